@@ -98,10 +98,10 @@ e2e: build ## test clusters of real processes: crashes, pauses, full disks, new 
 
 .PHONY: e2e-hosts
 e2e-hosts: ## follow docs/operations word by word on machines in namespaces: install, lose and replace them; needs Debian and root
-	@tests/hosts/run
+	@tests/e2e/hosts/run
 	@$(MAKE) --no-print-directory deb
 	@scripts/system-packages mmdebstrap:mmdebstrap
-	@tests/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar
+	@tests/e2e/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar
 
 .PHONY: browser check-http
 browser: build ## test the console in Debian's chromium: its buttons, and its pages on small and large screens
@@ -198,7 +198,7 @@ bench-coprocessor: packages ## measure query plans, compared with a plain scan o
 	$(CARGO) bench --workspace --bench coprocessor
 bench-raft: ## measure the Raft crate, compared with raft-rs; needs protoc
 	@scripts/system-packages protoc:protobuf-compiler
-	$(CARGO) run --release --manifest-path tests/raft-bench/Cargo.toml
+	$(CARGO) run --release --manifest-path tests/benches/raft-bench/Cargo.toml
 bench-raftstore: packages ## measure replication, compared with the disks alone
 	$(CARGO) bench --workspace --bench raftstore
 bench-storage: packages ## measure transactions, and a node compared with a server without storage

@@ -15,12 +15,12 @@ use raftstore::snapshot::{Limits, SnapManager};
 use raftstore::{
     Command, CommandResult, Config, Header, LocalRead, Router, SchedulerClient, Setup, bootstrap,
 };
-use runtime::Rng;
-use runtime::clock::Clock;
-use runtime::reply::Reply;
 use sim::store::scheduler::{Scripted, through_router};
 use slog::Logger;
 use tempfile::TempDir;
+use util::Rng;
+use util::clock::Clock;
+use util::reply::Reply;
 
 use crate::network::Network;
 

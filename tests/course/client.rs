@@ -12,8 +12,8 @@ use raftstore::{
     Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, LocalRead, RegionError,
     RegionSnapshot,
 };
-use runtime::reply::Reply;
 use sim::store::scheduler::Operator;
+use util::reply::Reply;
 
 use crate::cluster::{Cluster, millis};
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use engine::{Cf, Engines};
 use proto::{RegionId, StoreId};
 use raftstore::{Config, state};
-use runtime::Rng;
-use runtime::units::Period;
 use sim::store::scheduler::Scripted;
+use util::Rng;
+use util::units::Period;
 
 use crate::backend::{Backend, Disks, Ground};
 use crate::network::Network;

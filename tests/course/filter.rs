@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::StoreId;
-use runtime::Rng;
+use util::Rng;
 
 /// A reason for a message to be lost. Clients and the scheduler reach every store all the time.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use proto::StoreId;
 use proto::metapb::Peer;
 use raftstore::Config;
-use runtime::units::ByteSize;
+use util::units::ByteSize;
 
 use crate::cluster::{Cluster, millis, settings};
 use crate::filter::Filter;

@@ -13,9 +13,9 @@ use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::{RegionId, StoreId};
 use raftstore::snapshot::{self, SnapKey, SnapManager};
 use raftstore::{Router, SnapshotAccepted, Transport, Unsent};
-use runtime::Rng;
-use runtime::reply::Reply;
-use runtime::worker::Tasks;
+use util::Rng;
+use util::reply::Reply;
+use util::worker::Tasks;
 
 use crate::filter::Filter;
 

@@ -5,7 +5,7 @@ use engine::Cf;
 use proto::StoreId;
 use proto::metapb::Peer;
 use raftstore::{Config, RegionError};
-use runtime::units::ByteSize;
+use util::units::ByteSize;
 
 use crate::client::get;
 use crate::cluster::{millis, settings};

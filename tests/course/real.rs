@@ -11,11 +11,11 @@ use engine::{Engines, OpenMode};
 use proto::StoreId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::{Command, CommandResult, Header, LocalRead, Node};
-use runtime::clock::{Clock, Instant, SystemClock};
-use runtime::metrics::Metrics;
-use runtime::reply::Reply;
-use runtime::units::ByteSize;
-use runtime::worker::{Alarm, Runner, Worker};
+use util::clock::{Clock, Instant, SystemClock};
+use util::metrics::Metrics;
+use util::reply::Reply;
+use util::units::ByteSize;
+use util::worker::{Alarm, Runner, Worker};
 
 use crate::backend::{Backend, Ground, Medium};
 use crate::network::{Carrier, Network};

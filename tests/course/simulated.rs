@@ -27,10 +27,10 @@ use raftstore::worker::raft::Workers;
 use raftstore::worker::region::RegionWorker;
 use raftstore::worker::scheduler::SchedulerWorker;
 use raftstore::{Command, CommandResult, Header, LocalRead, RaftWorker, Router, StoreParts};
-use runtime::Rng;
-use runtime::clock::{Clock, ManualClock};
-use runtime::reply::Reply;
-use runtime::worker::Inline;
+use util::Rng;
+use util::clock::{Clock, ManualClock};
+use util::reply::Reply;
+use util::worker::Inline;
 
 use crate::backend::{Backend, Ground};
 use crate::network::ends;
@@ -226,7 +226,7 @@ impl State {
 
 impl Backend for Simulated {
     fn now(&self) -> Duration {
-        self.clock.now().since(runtime::clock::Instant::default())
+        self.clock.now().since(util::clock::Instant::default())
     }
 
     fn pass(&self, until: Duration) {

@@ -18,11 +18,11 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use raftstore::Config;
-use runtime::Rng;
-use runtime::clock::{Clock, ManualClock, SystemClock};
-use runtime::log::{Capture, Level};
 use slog::Logger;
 use tempfile::TempDir;
+use util::Rng;
+use util::clock::{Clock, ManualClock, SystemClock};
+use util::log::{Capture, Level};
 
 use crate::backend::{Backend, Ground, Medium};
 use crate::cluster::Cluster;

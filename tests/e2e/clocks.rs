@@ -10,11 +10,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
-use client::{Client, Error, Timestamp, Transaction};
-use runtime::Rng;
-use tests::cluster::{Cluster, Settings};
-use tests::eventually;
+use test_cluster::eventually;
+use test_cluster::{Cluster, Settings};
+use tinykv_client::{Client, Error, Timestamp, Transaction};
 use tokio::task::JoinSet;
+use util::Rng;
 
 use crate::world::{World, quick};
 
@@ -32,7 +32,7 @@ impl Clocks {
     /// Compiles the library that moves the clocks, and returns what the programs need in their environment.
     fn new(folder: &Path) -> (Clocks, Vec<(&'static str, PathBuf)>) {
         let library = folder.join("clock.so");
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("e2e/clock.c");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/clock.c");
         let compiled = Command::new("cc")
             .args(["-shared", "-fPIC", "-O1", "-o"])
             .args([&library, &source])
@@ -58,7 +58,7 @@ fn account(number: u64) -> String {
     format!("account{number}")
 }
 
-async fn balance(txn: &Transaction, number: u64) -> client::Result<u64> {
+async fn balance(txn: &Transaction, number: u64) -> tinykv_client::Result<u64> {
     let found = txn.get(account(number)).await?.expect("accounts stay");
     std::str::from_utf8(&found).map_err(Error::abort)?.parse().map_err(Error::abort)
 }
@@ -85,7 +85,7 @@ async fn transfer(client: Client, seed: u64, done: Arc<AtomicU32>, is_over: Arc<
 }
 
 /// Adds up all accounts. Returns when that was, as transactions see it.
-async fn audit(client: &Client) -> client::Result<Timestamp> {
+async fn audit(client: &Client) -> tinykv_client::Result<Timestamp> {
     let txn = client.begin().await?;
     let mut sum = 0;
     for number in 0..ACCOUNTS {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use runtime::clock::{Clock, SystemClock};
-use tests::eventually;
+use test_cluster::eventually;
+use util::clock::{Clock, SystemClock};
 
 use crate::world::{World, key, value};
 

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use tests::cluster::Cluster;
-use tests::eventually;
+use test_cluster::Cluster;
+use test_cluster::eventually;
 
 use crate::world::{World, quick};
 

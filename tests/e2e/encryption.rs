@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use client::{Client, Config};
-use runtime::clock::{Clock as _, SystemClock};
 use security::Role;
 use security::authority::{Authority, Made};
-use tests::cluster::{Cluster, Settings};
+use test_cluster::{Cluster, Settings};
+use tinykv_client::{Client, Config};
+use util::clock::{Clock as _, SystemClock};
 
 use crate::load::Load;
 use crate::world::{World, quick};
@@ -46,7 +46,7 @@ impl Certificates {
         ]
     }
 
-    async fn connect(&self, cluster: &Cluster) -> client::Result<Client> {
+    async fn connect(&self, cluster: &Cluster) -> tinykv_client::Result<Client> {
         let Made { certificate, key } = &self.client;
         let ca = self.folder.join("ca.pem");
         let config = Config::default().with_certificates(ca, certificate, key).unwrap();

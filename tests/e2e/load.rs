@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use bytes::Bytes;
-use client::Client;
-use tests::cluster::{Cluster, Settings};
-use tests::eventually;
-use tests::process::program;
+use test_cluster::eventually;
+use test_cluster::program;
+use test_cluster::{Cluster, Settings};
+use tinykv_client::Client;
 use tokio::task::JoinSet;
 
 use crate::world::{World, key, quick, value};
@@ -29,7 +29,7 @@ pub(crate) struct Written {
     done: BTreeMap<Bytes, Bytes>,
     /// The outcome is unknown: these rows may exist or not.
     unknown: BTreeMap<Bytes, Bytes>,
-    failures: Vec<client::Error>,
+    failures: Vec<tinykv_client::Error>,
 }
 
 impl Written {
@@ -101,7 +101,7 @@ impl Load {
     }
 }
 
-async fn write(client: &Client, key: &Bytes, value: &Bytes) -> client::Result<()> {
+async fn write(client: &Client, key: &Bytes, value: &Bytes) -> tinykv_client::Result<()> {
     let mut txn = client.begin().await?;
     txn.put(key.clone(), value.clone())?;
     txn.commit().await.map(drop)

@@ -20,6 +20,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 
+mod abuse;
+mod browser;
 mod clocks;
 mod crashes;
 mod disk;
@@ -28,5 +30,6 @@ mod load;
 mod pause;
 mod proxy;
 mod recover;
+mod s3;
 mod stores;
 mod world;

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Raw;
-use runtime::Rng;
 use sim::store::{Moment, Registers};
-use tests::eventually;
+use test_cluster::eventually;
+use tinykv_client::Raw;
 use tokio::task::JoinSet;
+use util::Rng;
 
 use crate::world::World;
 

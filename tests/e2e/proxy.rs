@@ -2,12 +2,12 @@
 
 use std::process::Command;
 
-use client::Client;
-use runtime::clock::{Clock as _, SystemClock};
 use security::Role;
-use tests::cluster::{Cluster, Settings};
-use tests::eventually;
-use tests::process::{Process, program};
+use test_cluster::eventually;
+use test_cluster::{Cluster, Settings};
+use test_cluster::{Process, program};
+use tinykv_client::Client;
+use util::clock::{Clock as _, SystemClock};
 
 use crate::encryption::Certificates;
 use crate::load::Load;

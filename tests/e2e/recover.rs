@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use tests::eventually;
-use tests::process::program;
+use test_cluster::eventually;
+use test_cluster::program;
 
 use crate::world::World;
 

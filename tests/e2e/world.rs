@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use client::Client;
-use client::scheduler::RegionAndLeader;
-use tests::cluster::{Cluster, Settings};
-use tests::eventually;
+use test_cluster::eventually;
+use test_cluster::{Cluster, Settings};
+use tinykv_client::Client;
+use tinykv_client::scheduler::RegionAndLeader;
 
 /// A cluster, and a client of it.
 pub(crate) struct World {

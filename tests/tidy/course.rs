@@ -76,7 +76,7 @@ fn places(ours: &str) -> Vec<String> {
     modules.pop();
     let folder = match modules.remove(0) {
         "course" => "tests/course".to_owned(),
-        "served" => "components/scheduler/tests/served".to_owned(),
+        "served" => "tests/programs/scheduler".to_owned(),
         name => format!("components/{name}/src"),
     };
     let mut places = Vec::new();

@@ -1,7 +1,7 @@
 //! The settings of the engines. Every setting has a default that fits a small machine.
 
-use runtime::units::ByteSize;
 use serde::{Deserialize, Serialize};
+use util::units::ByteSize;
 
 /// The settings of both engines of a store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

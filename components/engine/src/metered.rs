@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use runtime::clock::{Clock, Instant};
-use runtime::metrics::{Counter, Latency, Metrics, Unit};
+use util::clock::{Clock, Instant};
+use util::metrics::{Counter, Latency, Metrics, Unit};
 
 use crate::{
     Cf, Durability, Engine, KeyRange, Layout, Result, Snapshot, SstWriter, Statistics, WriteBatch,
@@ -97,7 +97,7 @@ impl Engine for Metered {
 
 #[cfg(test)]
 mod tests {
-    use runtime::clock::ManualClock;
+    use util::clock::ManualClock;
 
     use super::*;
     use crate::Memory;

@@ -3,8 +3,8 @@
 //! them.
 
 use proto::eraftpb::{ConfState, EntryType, HardState};
-use runtime::{Mutant, Rng, mark};
 use slog::Logger;
+use util_core::{Mutant, Rng, mark};
 
 use crate::error::{Result, StorageError};
 use crate::log::RaftLog;

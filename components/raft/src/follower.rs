@@ -1,7 +1,7 @@
 //! The follower: replicates the leader's log, votes, and campaigns after an election timeout.
 
 use proto::eraftpb::{Entry, Snapshot};
-use runtime::{Mutant, mark};
+use util_core::{Mutant, mark};
 
 use crate::core::{CampaignReason, Core, Transition};
 use crate::error::Result;

@@ -14,7 +14,7 @@ mod transfer;
 
 use bytes::Bytes;
 use proto::eraftpb::{ConfChange, Entry, EntryType};
-use runtime::{Mutant, mark};
+use util_core::{Mutant, mark};
 
 use self::transfer::Transfer;
 use crate::core::{Core, Transition};

@@ -28,7 +28,7 @@
 use std::collections::VecDeque;
 
 use proto::eraftpb::{Entry, Snapshot};
-use runtime::{Mutant, mark};
+use util_core::{Mutant, mark};
 
 use crate::error::{Result, StorageError};
 use crate::message::Position;

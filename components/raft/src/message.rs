@@ -10,7 +10,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use proto::eraftpb::{ConfChange, Entry, EntryType, Snapshot};
-use runtime::Mutant;
+use util_core::Mutant;
 
 /// The id of a node, unique in its group and never used again. Zero is not a valid id.
 pub type NodeId = u64;

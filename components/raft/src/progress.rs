@@ -29,7 +29,7 @@
 use std::collections::VecDeque;
 
 use proto::eraftpb::Entry;
-use runtime::mark;
+use util_core::mark;
 
 use crate::message::Position;
 use crate::unstable::entry_bytes;

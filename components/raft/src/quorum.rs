@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_majority_has_reached_the_result_and_no_greater_value() {
-        let mut rng = runtime::Rng::new(7);
+        let mut rng = util_core::Rng::new(7);
         for _ in 0..1000 {
             let members = usize::try_from(rng.range(1..8)).unwrap();
             let values: Vec<u64> = (0..members).map(|_| rng.below(6)).collect();

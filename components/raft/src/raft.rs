@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use proto::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType};
-use runtime::mark;
 use slog::{Logger, debug, info};
+use util_core::mark;
 
 use crate::candidate::{Candidate, Stage};
 use crate::core::{CampaignReason, Core, Transition};

@@ -10,8 +10,8 @@ use prost::Message as _;
 use proto::eraftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Snapshot,
 };
-use runtime::Mutant;
 use slog::Logger;
+use util_core::Mutant;
 
 use crate::error::Result;
 use crate::message::{Body, Message, Position};

@@ -1,7 +1,7 @@
 //! Sends entries to one follower, or a snapshot if the leader's log no longer has the entries.
 
 use proto::eraftpb::Entry;
-use runtime::mark;
+use util_core::mark;
 
 use crate::core::Core;
 use crate::error::{Result, StorageError};

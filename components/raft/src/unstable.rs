@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use proto::eraftpb::{Entry, Snapshot};
-use runtime::mark;
+use util_core::mark;
 
 use crate::message::Position;
 use crate::{Index, Term};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use runtime::Mutant;
-use runtime::units::{ByteSize, Period};
 use serde::{Deserialize, Serialize};
+use util::Mutant;
+use util::units::{ByteSize, Period};
 
 /// The settings of a store.
 ///

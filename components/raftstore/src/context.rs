@@ -5,9 +5,9 @@ use std::sync::Arc;
 use engine::{Engines, WriteBatch};
 use proto::StoreId;
 use proto::raft_serverpb::RaftMessage;
-use runtime::Rng;
-use runtime::clock::Instant;
 use slog::Logger;
+use util::Rng;
+use util::clock::Instant;
 
 use crate::config::{Config, Ticks};
 use crate::ports::Transport;

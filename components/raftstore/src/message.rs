@@ -12,7 +12,7 @@ use proto::RegionId;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::{RaftMessage, RaftTruncatedState};
-use runtime::reply::{Abandoned, Reply};
+use util::reply::{Abandoned, Reply};
 
 use crate::error::RegionError;
 use crate::snapshot::{Offer, SnapKey};

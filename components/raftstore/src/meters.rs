@@ -14,9 +14,9 @@
 
 use std::sync::Arc;
 
-use runtime::busy::{Activity, Busy};
-use runtime::clock::{Clock, Instant};
-use runtime::metrics::{Amount, Gauge, Latency, Metrics, Unit};
+use util::busy::{Activity, Busy};
+use util::clock::{Clock, Instant};
+use util::metrics::{Amount, Gauge, Latency, Metrics, Unit};
 
 /// The metrics of the raft thread.
 pub(crate) struct RaftMeters {

@@ -29,10 +29,10 @@ use engine::Engine;
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::RaftMessage;
 use proto::{RegionId, StoreId};
-use runtime::Mutant;
-use runtime::clock::{Clock, Instant};
-use runtime::reply::Reply;
-use runtime::worker::Tasks;
+use util::Mutant;
+use util::clock::{Clock, Instant};
+use util::reply::Reply;
+use util::worker::Tasks;
 
 use crate::error::RegionError;
 use crate::message::{
@@ -174,7 +174,7 @@ impl Router {
         let is_unchanged =
             after.term == before.term && after.region.epoch() == before.region.epoch();
         if !is_unchanged || !after.has_lease(self.0.clock.now()) {
-            runtime::mark!("lease ended during a read");
+            util::mark!("lease ended during a read");
             return LocalRead::Ask;
         }
         if !is_meant_for(header, &after) {

@@ -14,7 +14,7 @@ use proto::raft_serverpb::{
     PeerState, RaftApplyState, RaftLocalState, RaftTruncatedState, RegionLocalState, StoreIdent,
 };
 use proto::{RegionId, StoreId};
-use runtime::Mutant;
+use util::Mutant;
 
 use crate::error::{Error, Result};
 use crate::keys;

@@ -6,7 +6,7 @@ use proto::eraftpb::Entry;
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::{RaftApplyState, RaftMessage};
 use proto::schedulerpb::StoreStats;
-use runtime::reply::Reply;
+use util::reply::Reply;
 
 use crate::message::{Proposal, RegionSnapshot, SnapshotAccepted};
 use crate::ports::RegionHeartbeat;

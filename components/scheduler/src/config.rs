@@ -1,12 +1,12 @@
-//! The settings of the scheduler. [`program::arguments`] reads them from the file, the environment and the
+//! The settings of the scheduler. [`server_common::arguments`] reads them from the file, the environment and the
 //! command line.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use program::arguments::{FlagValue, SecurityFlags};
-use runtime::units::{ByteSize, Period};
 use serde::{Deserialize, Serialize};
+use server_common::arguments::{FlagValue, SecurityFlags};
+use util::units::{ByteSize, Period};
 
 use crate::schedule;
 
@@ -52,7 +52,7 @@ pub struct Config {
     /// Encryption of connections, and the roles of clients.
     pub security: security::Config,
     /// Logging.
-    pub log: runtime::log::Config,
+    pub log: util::log::Config,
     /// Storage engine.
     pub engine: engine::Config,
 }
@@ -141,7 +141,7 @@ impl Default for Config {
             meta: Meta::default(),
             limits: Limits::default(),
             security: security::Config::default(),
-            log: runtime::log::Config::default(),
+            log: util::log::Config::default(),
             engine,
         }
     }
@@ -236,7 +236,7 @@ fn has_host(url: &str) -> bool {
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
-impl program::arguments::Config for Config {
+impl server_common::arguments::Config for Config {
     const PROGRAM: &'static str = "tinyscheduler-server";
     const ABOUT: &'static str = "The scheduler of a TinyKV cluster: assigns timestamps and ids, \
          balances regions, and serves etcd's API.\n\n\
@@ -249,7 +249,7 @@ impl program::arguments::Config for Config {
         Config::validate(self)
     }
 
-    fn log(&self) -> &runtime::log::Config {
+    fn log(&self) -> &util::log::Config {
         &self.log
     }
 }
@@ -289,7 +289,7 @@ pub struct Flags {
     security: SecurityFlags,
 }
 
-impl program::arguments::Flags for Flags {
+impl server_common::arguments::Flags for Flags {
     fn values(&self) -> Vec<FlagValue> {
         let named = [
             ("name", "-name", &self.name),
@@ -311,8 +311,8 @@ impl program::arguments::Flags for Flags {
 mod tests {
     use std::ffi::OsString;
 
-    use ::tests::documented;
-    use program::arguments::{Action, ArgumentsError, Config as _, command, read};
+    use server_common::arguments::{Action, ArgumentsError, Config as _, command, read};
+    use test_util::documented;
 
     use super::*;
 

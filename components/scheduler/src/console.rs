@@ -5,11 +5,11 @@
 //! certificate of a scheduler does not permit to read it.
 
 use gateway::serve_console;
-use program::{ListenError, listen};
-use runtime::shutdown::Stopping;
-use runtime::worker::{Alarm, Thread};
 use security::Security;
+use server_common::{ListenError, listen};
 use slog::{Logger, info, warn};
+use util::shutdown::Stopping;
+use util::worker::{Alarm, Thread};
 
 use crate::config::Config;
 use crate::node::NodeError;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use proto::metapb::{self, Peer, Region};
 use proto::schedulerpb::StoreStats;
-use runtime::Rng;
-use runtime::clock::Instant;
+use util::Rng;
+use util::clock::Instant;
 
 use crate::cluster::Cluster;
 use crate::cluster::heartbeat::Accepted;

@@ -7,12 +7,12 @@
 //! machine) then finds that its lease has expired, and does not respond.
 
 use std::net::SocketAddr;
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use proto::schedulerpb::Member;
-use runtime::Rng;
-use runtime::clock::Instant;
 use security::Security;
+use util::Rng;
+use util::clock::Instant;
 
 use crate::config::Config;
 
@@ -115,11 +115,11 @@ impl Membership {
     }
 
     fn read(&self) -> std::sync::RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn write(&self) -> std::sync::RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 }
 

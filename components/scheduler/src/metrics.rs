@@ -1,6 +1,6 @@
 //! The metrics of the scheduler.
 
-use runtime::metrics::{Counter, Gauge, Metrics, Unit};
+use util::metrics::{Counter, Gauge, Metrics, Unit};
 
 /// All metrics.
 #[derive(Clone, Debug)]

@@ -7,21 +7,21 @@ use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use engine::Engine;
-use program::incoming::Incoming;
-use program::limiter::{LimitMeters, introduction};
-use program::pages::Pages;
-use program::{About, Failure, ListenError, LiveSettings, listen};
 use proto::schedulerpb::Member;
-use runtime::Rng;
-use runtime::clock::Clock;
-use runtime::metrics::Metrics;
-use runtime::shutdown::Stopping;
-use runtime::worker::{Alarm, Panicked, Tasks, Worker};
 use security::{ExpiryMeter, Guard, Security, Unusable};
+use server_common::incoming::Incoming;
+use server_common::limiter::{LimitMeters, introduction};
+use server_common::pages::Pages;
+use server_common::{About, Failure, ListenError, LiveSettings, listen};
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tonic::transport::Server;
+use util::Rng;
+use util::clock::Clock;
+use util::metrics::Metrics;
+use util::shutdown::Stopping;
+use util::worker::{Alarm, Panicked, Tasks, Worker};
 
 use crate::config::Config;
 use crate::core::Core;
@@ -130,9 +130,9 @@ impl From<engine::Error> for NodeError {
 #[cfg(feature = "rocksdb")]
 pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeError> {
     use engine::{Layout, OpenMode, Recovery, Rocks};
-    use program::{async_runtime, listen_to_signals, stop_on_panic};
-    use runtime::clock::SystemClock;
-    use runtime::shutdown::Stop;
+    use server_common::{async_runtime, listen_to_signals, stop_on_panic};
+    use util::clock::SystemClock;
+    use util::shutdown::Stop;
 
     let path = config.data_dir().join("meta");
     let (mode, recovery) = (OpenMode::CreateIfMissing, Recovery::Strict);
@@ -324,7 +324,7 @@ impl Running {
             Some(addr) => Some(listen(addr, "-status-addr").await?),
             None => None,
         };
-        let mut rng = Rng::from_clock(environment.clock.as_ref());
+        let mut rng = Rng::new(environment.clock.seed());
         let metadata = Metadata::find(config, &environment, &security, &mut rng).await?;
         let metrics = Metrics::new("tinyscheduler");
         let me = own_member(config, &security, addr, metadata.cluster_id);

@@ -7,13 +7,13 @@
 
 use std::sync::Arc;
 
-use program::Failure;
 use proto::metapb::{Cluster, Store};
 use proto::tinykvext::{StoreChange, Token};
-use runtime::Mutant;
-use runtime::reply::{Abandoned, Reply};
-use runtime::worker::Runner;
+use server_common::Failure;
 use slog::{Logger, info, warn};
+use util::Mutant;
+use util::reply::{Abandoned, Reply};
+use util::worker::Runner;
 
 use crate::error::{Error, Result};
 use crate::id::Ids;

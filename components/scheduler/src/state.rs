@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use proto::schedulerpb::{RegionHeartbeatResponse, ResponseHeader, Timestamp};
 use proto::tinykvext::Token;
-use runtime::clock::Clock;
 use security::Security;
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
+use util::clock::Clock;
 
 use crate::cluster::heartbeat::Accepted;
 use crate::core::Core;

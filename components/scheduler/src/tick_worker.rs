@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use runtime::clock::Instant;
-use runtime::worker::Runner;
 use slog::{Logger, info, warn};
+use util::clock::Instant;
+use util::worker::Runner;
 
 use crate::cluster::Cluster;
 use crate::cluster::shortage::Shortage;

@@ -42,8 +42,8 @@
 use std::time::Duration;
 
 use proto::schedulerpb::Timestamp;
-use runtime::Mutant;
-use runtime::clock::{Clock, Instant};
+use util::Mutant;
+use util::clock::{Clock, Instant};
 
 /// Number of bits of the logical part.
 pub const LOGICAL_BITS: u32 = 18;

@@ -1,11 +1,11 @@
-//! The settings of a node. [`program::arguments`] reads them from flags, files and environment variables.
+//! The settings of a node. [`server_common::arguments`] reads them from flags, files and environment variables.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use program::arguments::{FlagValue, SecurityFlags};
-use runtime::units::ByteSize;
 use serde::{Deserialize, Serialize};
+use server_common::arguments::{FlagValue, SecurityFlags};
+use util::units::ByteSize;
 
 use crate::node::MESSAGE_BYTES_MAX;
 
@@ -44,7 +44,7 @@ pub struct Config {
     /// Encryption of connections, and the roles of clients.
     pub security: security::Config,
     /// Logging.
-    pub log: runtime::log::Config,
+    pub log: util::log::Config,
     /// Storage engines.
     pub engine: engine::Config,
     /// Regions and their replication.
@@ -85,7 +85,7 @@ impl Default for Config {
             cut_off: false,
             limits: Limits::default(),
             security: security::Config::default(),
-            log: runtime::log::Config::default(),
+            log: util::log::Config::default(),
             engine: engine::Config::default(),
             raftstore: raftstore::Config::default(),
         }
@@ -136,7 +136,7 @@ impl Config {
     }
 }
 
-impl program::arguments::Config for Config {
+impl server_common::arguments::Config for Config {
     const PROGRAM: &'static str = "tinykv-server";
     const ABOUT: &'static str = "A TinyKV store: serves replicas of regions over gRPC.\n\n\
          Without arguments, the store listens on 127.0.0.1:20160, keeps its data in ./data, and \
@@ -149,7 +149,7 @@ impl program::arguments::Config for Config {
         Config::validate(self)
     }
 
-    fn log(&self) -> &runtime::log::Config {
+    fn log(&self) -> &util::log::Config {
         &self.log
     }
 }
@@ -181,7 +181,7 @@ pub struct Flags {
     security: SecurityFlags,
 }
 
-impl program::arguments::Flags for Flags {
+impl server_common::arguments::Flags for Flags {
     fn values(&self) -> Vec<FlagValue> {
         let raft = self.standalone.then(|| "false".to_owned());
         let named = [
@@ -202,8 +202,8 @@ impl program::arguments::Flags for Flags {
 mod tests {
     use std::ffi::OsString;
 
-    use ::tests::documented;
-    use program::arguments::{Action, ArgumentsError, Config as _, command, read};
+    use server_common::arguments::{Action, ArgumentsError, Config as _, command, read};
+    use test_util::documented;
 
     use super::*;
 

@@ -32,4 +32,6 @@ mod scheduler_adapter;
 pub mod service;
 mod standalone;
 mod status;
+#[cfg(test)]
+mod tests;
 pub mod transport;

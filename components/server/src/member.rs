@@ -14,16 +14,16 @@ use raftstore::snapshot::{Limits, SnapManager};
 use raftstore::{
     Admin, Command, CommandResult, Header, Node, RegionView, Router, SchedulerClient, Setup,
 };
-use runtime::Rng;
-use runtime::clock::{Clock, SystemClock};
-use runtime::metrics::Metrics;
-use runtime::reply::Reply;
-use runtime::worker::Alarm;
 use security::Security;
 use slog::{Logger, info, warn};
 use storage::Replicated;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use util::Rng;
+use util::clock::{Clock, SystemClock};
+use util::metrics::Metrics;
+use util::reply::Reply;
+use util::worker::Alarm;
 
 use crate::config::Config;
 use crate::meters::StreamMeters;
@@ -105,7 +105,7 @@ impl Member {
             snapshots: Arc::clone(&snapshots),
             clock: Arc::new(clock),
             // The seed is random, so that elections of different stores do not start at the same time.
-            rng: Rng::from_clock(&clock),
+            rng: Rng::new(clock.seed()),
             log: log.clone(),
         };
         let node = Node::start(setup, alarm, metrics)?;

@@ -1,7 +1,7 @@
 //! The metrics of the transport and of the engines.
 
 use engine::Engine;
-use runtime::metrics::{Counter, Gauge, Metrics, Unit};
+use util::metrics::{Counter, Gauge, Metrics, Unit};
 
 /// Messages and snapshots to and from other stores.
 #[derive(Clone, Debug)]

@@ -6,18 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use program::incoming::Incoming;
-use program::limiter::{Limiter, introduction};
-use program::pages::{self, OpenError, Pages};
-use program::{
+use security::{ExpiryMeter, Guard, Security, Unusable};
+use server_common::incoming::Incoming;
+use server_common::limiter::{Limiter, introduction};
+use server_common::pages::{self, OpenError, Pages};
+use server_common::{
     About, Failure, ListenError, LiveSettings, async_runtime, listen, listen_to_signals,
     stop_on_panic,
 };
-use runtime::clock::SystemClock;
-use runtime::metrics::Metrics;
-use runtime::shutdown::{Stop, Stopping};
-use runtime::worker::{Alarm, Panicked, Worker};
-use security::{ExpiryMeter, Guard, Security, Unusable};
 use slog::{Logger, info, warn};
 use storage::{Kv, Replicated, Standalone, Storage};
 use tokio::net::TcpListener;
@@ -25,6 +21,10 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tonic::transport::Server;
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
+use util::clock::SystemClock;
+use util::metrics::Metrics;
+use util::shutdown::{Stop, Stopping};
+use util::worker::{Alarm, Panicked, Worker};
 
 use crate::address;
 use crate::config::Config;

@@ -113,7 +113,7 @@ fn free_bytes(dir: &Path) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
-    use runtime::units::ByteSize;
+    use util::units::ByteSize;
 
     use super::*;
 

@@ -8,9 +8,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::error::Cause;
-use client::scheduler::heartbeats::RegionHeartbeats;
-use program::Failure;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
@@ -18,14 +15,17 @@ use proto::{RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
 };
-use runtime::Rng;
-use runtime::clock::{Clock, SystemClock};
-use runtime::reply::Reply;
 use security::Security;
+use server_common::Failure;
 use slog::{Logger, debug, info, warn};
 use storage::{Replicated, Storage as _};
+use tinykv_client::error::Cause;
+use tinykv_client::scheduler::heartbeats::RegionHeartbeats;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
+use util::Rng;
+use util::clock::{Clock, SystemClock};
+use util::reply::Reply;
 
 use crate::node::NodeError;
 use crate::transport::{AddressFuture, CutOff, Resolver};
@@ -35,7 +35,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct SchedulerAdapter {
     runtime: Runtime,
-    client: client::SchedulerClient,
+    client: tinykv_client::SchedulerClient,
     heartbeats: RegionHeartbeats,
     router: Arc<Mutex<Option<Router>>>,
     /// Stops the process if the store no longer belongs to the cluster.
@@ -71,9 +71,12 @@ impl SchedulerAdapter {
             if is_stopping() {
                 return Ok(None);
             }
-            let rng = Rng::from_clock(&SystemClock);
-            let config = client::Config { security: security.clone(), ..client::Config::default() };
-            let connected = client::SchedulerClient::connect(&addresses, config, rng);
+            let rng = Rng::new(SystemClock.seed());
+            let config = tinykv_client::Config {
+                security: security.clone(),
+                ..tinykv_client::Config::default()
+            };
+            let connected = tinykv_client::SchedulerClient::connect(&addresses, config, rng);
             match runtime.block_on(connected) {
                 Ok(client) => break client,
                 Err(error) => {
@@ -144,7 +147,10 @@ impl SchedulerAdapter {
         *self.router.lock().expect(UNPOISONED) = None;
     }
 
-    fn call<T>(&self, call: impl Future<Output = client::Result<T>>) -> Result<T, SchedulerError> {
+    fn call<T>(
+        &self,
+        call: impl Future<Output = tinykv_client::Result<T>>,
+    ) -> Result<T, SchedulerError> {
         if self.cut_off.is_on() {
             return Err(cut_off());
         }

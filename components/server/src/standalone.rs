@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use engine::{Engine, Layout, Metered, OpenMode, Recovery, Rocks};
-use runtime::clock::SystemClock;
-use runtime::metrics::Metrics;
-use runtime::worker::{Alarm, Worker};
 use storage::{GroupWriter, Standalone};
+use util::clock::SystemClock;
+use util::metrics::Metrics;
+use util::worker::{Alarm, Worker};
 
 use crate::config::Config;
 use crate::node::NodeError;

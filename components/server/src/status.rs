@@ -4,16 +4,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use engine::Engine;
-use program::limiter::{LimitMeters, Limiter};
-use program::pages::StatusSource;
 use proto::tinykvpb::tiny_kv_server::SERVICE_NAME;
 use raftstore::Router;
-use runtime::metrics::{Gauge, Metrics, Unit};
-use runtime::shutdown::Stopping;
 use security::ExpiryMeter;
 use serde_json::json;
+use server_common::limiter::{LimitMeters, Limiter};
+use server_common::pages::StatusSource;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+use util::metrics::{Gauge, Metrics, Unit};
+use util::shutdown::Stopping;
 
 use crate::meters::EngineGauges;
 

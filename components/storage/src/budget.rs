@@ -134,7 +134,7 @@ impl<'a> Reservation<'a> {
     fn take_step(&mut self, missing: usize) -> Result<()> {
         let step = missing.max(self.bytes.clamp(STEP_MIN, STEP_MAX));
         if !self.budget.acquire(step) {
-            runtime::mark!("no memory is left for a response");
+            util::mark!("no memory is left for a response");
             return Err(RegionError::Busy("responses take too much memory").into());
         }
         self.bytes += step;

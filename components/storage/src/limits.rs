@@ -129,7 +129,7 @@ impl<'a> ResponseSize<'a> {
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.bytes += key.len() + value.len() + ROW_OVERHEAD_BYTES;
         if self.bytes > self.limit {
-            runtime::mark!("a response would exceed its limit");
+            util::mark!("a response would exceed its limit");
             return Err(Error::TooLarge { limit: self.limit });
         }
         self.reservation.grow_to(self.bytes)

@@ -12,7 +12,7 @@ use engine::{Cf, Engine};
 use proto::RegionId;
 use proto::kvrpcpb::Context;
 use raftstore::{Command, CommandResult, Header, LocalRead, Router};
-use runtime::reply::{self, Handover, Reply};
+use util::reply::{self, Handover, Reply};
 
 use crate::error::{Error, RegionError, Result};
 use crate::region_reader::{RegionReader, lock_key};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use engine::{Cf, Durability, Engine, WriteBatch};
-use runtime::Mutant;
+use util::Mutant;
 
 use crate::error::{Error, Result};
 

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use engine::{Cf, Cursor, Durability, Engine, KeyRange, Layout, Snapshot, WriteBatch};
 use proto::kvrpcpb::Context;
-use runtime::reply::{Abandoned, Reply};
-use runtime::worker::{Runner, Tasks};
+use util::reply::{Abandoned, Reply};
+use util::worker::{Runner, Tasks};
 
 use crate::error::{Error, RegionError, Result};
 use crate::safe_point::SafePoint;
@@ -63,7 +63,7 @@ impl Standalone {
             return Box::pin(std::future::ready(Err(Error::invalid(reason))));
         }
         let Some(queued_bytes) = QueuedBytes::take(&self.waiting_bytes, bytes) else {
-            runtime::mark!("too many bytes wait for the disk");
+            util::mark!("too many bytes wait for the disk");
             let busy = RegionError::Busy("too many bytes wait for the disk").into();
             return Box::pin(std::future::ready(Err(busy)));
         };
@@ -229,7 +229,7 @@ impl Runner for GroupWriter {
 
 #[cfg(test)]
 mod tests {
-    use runtime::worker::Inline;
+    use util::worker::Inline;
 
     use super::*;
 
@@ -259,7 +259,7 @@ mod tests {
         assert!(answer(storage.write(&context, half())).is_none(), "it waits");
         let refused = answer(storage.write(&context, put(1000))).unwrap().unwrap_err();
         assert!(refused.to_string().contains("busy"), "{refused}");
-        assert_eq!(runtime::mark::hits("too many bytes wait for the disk"), 1);
+        assert_eq!(util::mark::hits("too many bytes wait for the disk"), 1);
         writer.run_all();
         assert!(answer(storage.write(&context, half())).is_none(), "there is room again");
         let never = answer(storage.write(&context, put(WAITING_BYTES_MAX))).unwrap().unwrap_err();

@@ -17,3 +17,5 @@ pub mod outcome;
 pub mod raft;
 pub mod store;
 pub mod swarm;
+#[cfg(test)]
+mod tests;

@@ -1,4 +1,4 @@
-//! Lists the [marks](mod@runtime::mark) that no run has reached. A mark names a rare branch of the
+//! Lists the [marks](mod@util::mark) that no run has reached. A mark names a rare branch of the
 //! production code.
 //!
 //! Marks are counted only in a build with the feature `marks`. The names of all marks come from the

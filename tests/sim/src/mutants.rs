@@ -7,7 +7,7 @@
 
 use std::process::Command;
 
-use runtime::clock::{Clock, SystemClock};
+use util::clock::{Clock, SystemClock};
 
 /// The violation that a child process has found.
 #[derive(Debug)]

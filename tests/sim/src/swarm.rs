@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use runtime::clock::{Clock, SystemClock};
+use util::clock::{Clock, SystemClock};
 
 /// The seeds to run.
 #[derive(Clone, Copy, Debug)]

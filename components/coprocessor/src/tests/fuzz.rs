@@ -6,8 +6,8 @@ use proto::tipb::{
     Aggregation, AnalyzeColumnsReq, AnalyzeReq, ByItem, DagRequest, ExecType, Executor, IndexScan,
     TopN,
 };
-use runtime::Rng;
-use tests::fuzz::{cases, damage};
+use test_util::fuzz::{cases, damage};
+use util::Rng;
 
 use super::bad_input::{dag, fixture, selection, step, table_scan};
 use super::language::Parser;

@@ -5,7 +5,7 @@ use proto::tipb::{
     Aggregation, ByItem, ColumnInfo, DagRequest, ExecType, Executor, Expr, ExprType, Limit,
     ScalarFuncSig as Sig, SelectResponse, Selection, TableScan, TopN,
 };
-use runtime::Rng;
+use util::Rng;
 
 use super::language::{column, constant, function};
 use super::model::cut;

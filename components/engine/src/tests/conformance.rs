@@ -388,7 +388,7 @@ fn a_checkpoint_is_an_engine_of_its_own(case: &Case<'_>) {
 
 fn a_size_is_about_right(case: &Case<'_>) {
     const VALUE_BYTES: u64 = 1000;
-    let mut random = runtime::Rng::new(1);
+    let mut random = util::Rng::new(1);
     for key in 0..400_u32 {
         let mut batch = WriteBatch::new();
         let value: Vec<u8> = (0..VALUE_BYTES).map(|_| random.next_u64().to_le_bytes()[0]).collect();

@@ -24,7 +24,7 @@ fn key(number: u32) -> Vec<u8> {
 
 /// Returns a value that is different for each key.
 fn value(number: u32) -> Vec<u8> {
-    let mut random = runtime::Rng::new(u64::from(number));
+    let mut random = util::Rng::new(u64::from(number));
     (0..100).map(|_| random.next_u64().to_le_bytes()[0]).collect()
 }
 
@@ -236,7 +236,7 @@ fn the_raft_engine_drops_an_incomplete_end_that_was_never_synced() {
 fn a_file_of_the_log_that_is_gone_from_the_middle_is_noticed() {
     let home = tempfile::tempdir().unwrap();
     let mut config = Config::default();
-    config.kv.write_buffer = runtime::units::ByteSize::kib(64);
+    config.kv.write_buffer = util::units::ByteSize::kib(64);
     let open = || {
         let mode = OpenMode::CreateIfMissing;
         Rocks::open(home.path(), Layout::Kv, &config, mode, Recovery::Strict)

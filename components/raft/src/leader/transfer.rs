@@ -2,7 +2,7 @@
 //! campaign. The functions are methods of [`Leader`], so this file and `leader.rs` import each
 //! other.
 
-use runtime::mark;
+use util_core::mark;
 
 use super::Leader;
 use crate::NodeId;

@@ -239,7 +239,7 @@ fn a_leader_asks_for_a_pending_snapshot_again_at_each_heartbeat_response() {
         ))
         .unwrap();
         assert!(raft.take_messages().is_empty());
-        assert_eq!(runtime::mark::hits("snapshot not ready"), n);
+        assert_eq!(util_core::mark::hits("snapshot not ready"), n);
     }
 }
 
@@ -266,7 +266,7 @@ fn the_last_common_position_is_found_in_a_few_reads() {
 
 #[test]
 fn binary_search_finds_the_same_position_as_a_linear_search() {
-    let mut rng = runtime::Rng::new(3);
+    let mut rng = util_core::Rng::new(3);
     for _ in 0..200 {
         let mut term = 1;
         let terms: Vec<Term> = (0..=rng.below(12))

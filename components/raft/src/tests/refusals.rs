@@ -1,6 +1,6 @@
 //! Invalid messages and states, and how a node refuses them.
 
-use runtime::mark;
+use util_core::mark;
 
 use super::*;
 use crate::{Error, RawNode};

@@ -28,7 +28,7 @@ use std::fs;
 use std::path::Path;
 
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
-use runtime::mark;
+use util_core::mark;
 
 use super::cluster::Cluster;
 use super::{add_node, beat, remove_node};
@@ -40,7 +40,7 @@ type Output = Result<String, Box<dyn Error>>;
 /// Runs all scripts in a folder of `testscripts`, and returns their number.
 fn run_scripts(folder: &str) -> usize {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts").join(folder);
-    tests::scripts::run_all(&folder, Script::default)
+    test_util::scripts::run_all(&folder, Script::default)
 }
 
 #[test]

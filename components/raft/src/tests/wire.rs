@@ -3,8 +3,8 @@
 
 use prost::Message as _;
 use proto::eraftpb::{self, MessageType};
-use runtime::Rng;
-use tests::fuzz::{cases, damage};
+use test_util::fuzz::{cases, damage};
+use util_core::Rng;
 
 use super::*;
 use crate::Error;
@@ -143,7 +143,7 @@ fn malformed_messages_are_refused() {
 
 #[test]
 fn arbitrary_records_never_cause_a_panic() {
-    let mut rng = runtime::Rng::new(11);
+    let mut rng = util_core::Rng::new(11);
     let mut nodes = [1, 2, 3].map(|id| raft(id, &[1, 2, 3], 10, 1));
     nodes[0].lead();
     let mut accepted = 0;

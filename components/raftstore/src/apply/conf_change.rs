@@ -9,7 +9,7 @@ use proto::eraftpb::{ConfChange, ConfChangeType, Entry};
 use proto::metapb::{Peer, Region};
 use proto::raft_cmdpb::RaftCmdRequest;
 use proto::{PeerId, StoreId};
-use runtime::Mutant;
+use util::Mutant;
 
 use super::{Applier, ApplyContext, Executed, malformed};
 use crate::error::RegionError;

@@ -27,7 +27,7 @@ use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::{AdminCmdType, RaftCmdRequest};
 use proto::raft_serverpb::RaftApplyState;
 use proto::{RegionId, StoreId};
-use runtime::Mutant;
+use util::Mutant;
 
 pub(crate) use conf_change::changed;
 pub(crate) use entry::{HEAD_BYTES_MAX, changes_region, encode_admin, encode_change_peer};
@@ -182,7 +182,7 @@ impl Applier {
     /// Checks a command on keys: the region must have the same range as when the client sent the command.
     fn check_version(&self, version: u64) -> Result<(), RegionError> {
         if !Mutant::UncheckedApplyEpoch.is_on() && version != self.region.epoch().version {
-            runtime::mark!("a command that met another epoch than it was proposed in");
+            util::mark!("a command that met another epoch than it was proposed in");
             return Err(self.epoch_not_match());
         }
         Ok(())
@@ -217,6 +217,6 @@ const KEY_TOO_LONG: &str = "a key is longer than the engine accepts";
 
 /// The error for an entry that is not a command. Such an entry has no effect on any replica.
 fn malformed() -> RegionError {
-    runtime::mark!("an entry that does not parse");
+    util::mark!("an entry that does not parse");
     RegionError::Refused("the command does not parse")
 }

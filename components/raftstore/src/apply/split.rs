@@ -13,7 +13,7 @@ use engine::Engine;
 use proto::RegionId;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::SplitRequest;
-use runtime::Mutant;
+use util::Mutant;
 
 use super::{Applier, ApplyContext, Executed, KEY_TOO_LONG};
 use crate::error::{Error, RegionError, Result};
@@ -53,7 +53,7 @@ impl Applier {
             let begin = state::initial_apply_state();
             state::put_apply_state(&mut context.batch, right.region_id(), &begin);
         } else {
-            runtime::mark!("a split whose right part was removed already");
+            util::mark!("a split whose right part was removed already");
             state::clear_data(&mut context.batch, &right.start_key, &right.end_key);
         }
         self.region = left.clone();

@@ -7,7 +7,7 @@
 use engine::{Cf, Op, WriteBatch};
 use proto::metapb::{Region, RegionEpoch};
 use raft::Storage as _;
-use runtime::Mutant;
+use util::Mutant;
 
 use super::Peer;
 use crate::apply;
@@ -38,7 +38,7 @@ impl Peer {
             return Err(RegionError::NotLeader { region, leader: self.leader() });
         }
         if header.term != 0 && header.term != self.term() && !Mutant::StaleTermWrite.is_on() {
-            runtime::mark!("a write that was computed in another term");
+            util::mark!("a write that was computed in another term");
             return Err(RegionError::Busy("leadership has changed since the command was computed"));
         }
         Ok(())

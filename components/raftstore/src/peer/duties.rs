@@ -6,9 +6,9 @@ use proto::metapb::Peer as PeerRecord;
 use proto::schedulerpb::PeerStats;
 use raft::Storage as _;
 use raft::progress::ProgressState;
-use runtime::reply::Reply;
-use runtime::ticker::Duties;
 use slog::warn;
+use util::reply::Reply;
+use util::ticker::Duties;
 
 use super::Peer;
 use crate::config::Ticks;

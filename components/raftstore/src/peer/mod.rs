@@ -182,7 +182,7 @@ impl Peer {
     /// Passes a message to Raft, after the check that it is not outdated.
     pub(crate) fn step(&mut self, message: proto::eraftpb::Message) -> Result<()> {
         let Ok(message) = raft::Message::try_from(message) else {
-            runtime::mark!("a malformed raft message");
+            util::mark!("a malformed raft message");
             return Ok(());
         };
         let from = message.from;

@@ -17,8 +17,8 @@
 //! - B3: a batch is proposed in the term in which its writes were admitted, or never.
 
 use engine::WriteBatch;
-use runtime::clock::Instant;
-use runtime::reply::Reply;
+use util::clock::Instant;
+use util::reply::Reply;
 
 use crate::apply::HEAD_BYTES_MAX;
 use crate::message::{CommandResult, Header};

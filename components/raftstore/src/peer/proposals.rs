@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use runtime::Mutant;
-use runtime::clock::Instant;
+use util::Mutant;
+use util::clock::Instant;
 
 use crate::message::Proposal;
 
@@ -42,7 +42,7 @@ impl Proposals {
             if entries.peek().is_some_and(is_there) {
                 taken.push(proposal);
             } else {
-                runtime::mark!("a proposal that another leader's entry replaced");
+                util::mark!("a proposal that another leader's entry replaced");
             }
         }
         self.forget_before(term);
@@ -63,7 +63,7 @@ impl Proposals {
             proposal.term < term && !Mutant::ReplyToWrongTerm.is_on()
         };
         while self.0.pop_front_if(is_lost).is_some() {
-            runtime::mark!("a proposal that a later term has cut off");
+            util::mark!("a proposal that a later term has cut off");
         }
     }
 

@@ -9,9 +9,9 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::Peer as PeerRecord;
 use raft::progress::ProgressState;
 use raft::{FollowerStatus, Position};
-use runtime::clock::Instant;
-use runtime::reply::Reply;
 use slog::info;
+use util::clock::Instant;
+use util::reply::Reply;
 
 use super::Peer;
 use super::proposal_batch::ProposalBatch;
@@ -99,7 +99,7 @@ impl Peer {
         let proposed = if term == self.term() {
             self.propose(context, apply::encode_write(header.epoch.version, &changes))
         } else {
-            runtime::mark!("a batch that was admitted in another term");
+            util::mark!("a batch that was admitted in another term");
             Err(RegionError::Busy("leadership has changed since the command was admitted"))
         };
         self.wait_for(proposed, since, replies);
@@ -180,11 +180,11 @@ impl Peer {
         let status = self.node.status();
         let transferee = status.followers.iter().find(|follower| follower.id == to.id);
         if transferee.is_some_and(|transferee| !is_responsive(context, transferee)) {
-            runtime::mark!("a transferee that does not respond");
+            util::mark!("a transferee that does not respond");
             return Err(RegionError::Busy("the transferee does not respond"));
         }
         if transferee.is_some_and(|transferee| transferee.is_installing) {
-            runtime::mark!("a transferee that installs a snapshot");
+            util::mark!("a transferee that installs a snapshot");
             return Err(RegionError::Busy("the transferee is installing a snapshot"));
         }
         info!(self.log, "leader transfer started"; "to" => to.id);

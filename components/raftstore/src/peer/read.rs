@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use runtime::Mutant;
-use runtime::clock::Instant;
-use runtime::reply::Reply;
+use util::Mutant;
+use util::clock::Instant;
+use util::reply::Reply;
 
 use super::Peer;
 use crate::context::Context;

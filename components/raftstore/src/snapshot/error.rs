@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use runtime::Mutant;
+use util::Mutant;
 
 use super::key::SnapId;
 

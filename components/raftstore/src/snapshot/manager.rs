@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use engine::Cf;
 use proto::raft_serverpb::RaftSnapshotData;
-use runtime::clock::Instant;
 use slog::{Logger, warn};
+use util::clock::Instant;
 
 use super::error::{Error, Result};
 use super::folder::Folder;

@@ -10,7 +10,7 @@ use engine::Cf;
 use prost::Message as _;
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftSnapshotData, SnapshotCfFile, SnapshotMeta};
-use runtime::Mutant;
+use util::Mutant;
 
 use super::error::{Error, Result};
 use super::key::SnapKey;

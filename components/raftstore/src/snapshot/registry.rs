@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use runtime::Mutant;
-use runtime::clock::Instant;
+use util::Mutant;
+use util::clock::Instant;
 
 use super::error::{Error, Result};
 use super::key::{Side, SnapId};

@@ -24,7 +24,7 @@ use proto::eraftpb::{HardState, Snapshot};
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftLocalState, RaftSnapshotData, RaftTruncatedState};
 use raft::{Ready, StorageError};
-use runtime::Mutant;
+use util::Mutant;
 
 use super::PeerStorage;
 use crate::error::{Error, Result};
@@ -95,7 +95,7 @@ impl PeerStorage {
                     || (Mutant::SnapshotBeforeSplit.is_on() && then.conf_ver == now.conf_ver)
             });
             if !is_as_now {
-                runtime::mark!("a snapshot of an earlier epoch");
+                util::mark!("a snapshot of an earlier epoch");
             }
             is_as_now
         });

@@ -3,8 +3,8 @@
 use proto::RegionId;
 use proto::eraftpb::{Message, MessageType};
 use proto::raft_serverpb::RaftMessage;
-use runtime::mark;
-use runtime::units::ByteSize;
+use util::mark;
+use util::units::ByteSize;
 
 use super::cluster::{Cluster, FIRST, Waiter, found, log_read, peer, put, quiet};
 use crate::config::Config;

@@ -1,7 +1,7 @@
 //! Bootstrapping a cluster, with a crash at every point, and with two stores at the same time.
 
 use proto::StoreId;
-use runtime::Rng;
+use util::Rng;
 
 use super::cluster::{Cluster, quiet};
 use super::machine::{LOSSES, Machine};

@@ -4,8 +4,8 @@ use engine::{Cf, MAX_KEY_BYTES, WriteBatch};
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::{PeerId, RegionId, StoreId};
-use runtime::mark;
-use runtime::units::ByteSize;
+use util::mark;
+use util::units::ByteSize;
 
 use super::cluster::{Cluster, FIRST, Waiter, batch, found, log_read, peer, put, quiet};
 use crate::config::Config;

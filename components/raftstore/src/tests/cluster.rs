@@ -9,11 +9,11 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::{PeerId, RegionId, StoreId};
-use runtime::clock::ManualClock;
-use runtime::log::{Capture, Level};
-use runtime::reply::{self, Reply};
-use runtime::units::Period;
 use tempfile::TempDir;
+use util::clock::ManualClock;
+use util::log::{Capture, Level};
+use util::reply::{self, Reply};
+use util::units::Period;
 
 use super::machine::{Machine, TICK, World};
 use super::net::{Net, to_store};

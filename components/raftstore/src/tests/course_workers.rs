@@ -5,11 +5,11 @@ use std::sync::Arc;
 use engine::{Cf, Durability, Engines, Faults, Faulty, Layout, Memory, WriteBatch};
 use proto::RegionId;
 use proto::metapb::Region;
-use runtime::clock::ManualClock;
-use runtime::units::ByteSize;
-use runtime::worker::{self, Inline, Queue, Tasks};
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
+use util::clock::ManualClock;
+use util::units::ByteSize;
+use util::worker::{self, Inline, Queue, Tasks};
 
 use crate::config::Config;
 use crate::keys;

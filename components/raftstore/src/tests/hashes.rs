@@ -2,7 +2,7 @@
 
 use engine::{Cf, Durability, Engine as _, WriteBatch};
 
-use runtime::mark;
+use util::mark;
 
 use super::cluster::{Cluster, FIRST, quiet};
 use crate::message::{Admin, AdminResponse, CommandResponse, StateHash};

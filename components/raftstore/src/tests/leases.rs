@@ -5,8 +5,8 @@ use std::sync::Arc;
 use proto::RegionId;
 use proto::eraftpb::MessageType;
 use proto::metapb::RegionEpoch;
-use runtime::clock::Clock as _;
-use runtime::mark;
+use util::clock::Clock as _;
+use util::mark;
 
 use super::cluster::{Cluster, FIRST, get_from, peer, put, quiet};
 use super::machine::TICK;
@@ -22,7 +22,7 @@ fn has_lease(cluster: &Cluster, store: u64) -> bool {
     matches!(cluster.process(store).unwrap().router.read(&header), LocalRead::Answered(Ok(_)))
 }
 
-fn lease(cluster: &Cluster, store: u64) -> Option<runtime::clock::Instant> {
+fn lease(cluster: &Cluster, store: u64) -> Option<util::clock::Instant> {
     cluster.process(store).unwrap().router.view(FIRST)?.lease_until
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proto::RegionId;
 use proto::eraftpb::ConfChangeType::AddNode;
-use runtime::units::{ByteSize, Period};
+use util::units::{ByteSize, Period};
 
 use super::cluster::{Cluster, FIRST, peer, quiet, short_logs};
 use super::net::to_store;

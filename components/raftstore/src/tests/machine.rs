@@ -8,10 +8,10 @@ use std::time::Duration;
 use engine::{Engine as _, Engines, Faults, Faulty, Layout, Observer};
 use proto::metapb::{Peer, Region};
 use proto::{RegionId, StoreId};
-use runtime::Rng;
-use runtime::clock::{Clock, ManualClock};
-use runtime::worker::Inline;
 use slog::Logger;
+use util::Rng;
+use util::clock::{Clock, ManualClock};
+use util::worker::Inline;
 
 use super::net::Net;
 use super::scheduler::TestScheduler;

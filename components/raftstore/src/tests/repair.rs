@@ -7,7 +7,7 @@ use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::{RaftSnapshotData, SnapshotMeta};
 use proto::{PeerId, RegionId, StoreId};
-use runtime::units::ByteSize;
+use util::units::ByteSize;
 
 use super::cluster::{Cluster, FIRST, peer, short_logs};
 use super::net::to_store;

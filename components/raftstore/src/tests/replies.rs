@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use proto::RegionId;
 use proto::eraftpb::ConfChangeType::RemoveNode;
 use proto::eraftpb::MessageType;
-use runtime::mark;
-use runtime::reply::Reply;
+use util::mark;
+use util::reply::Reply;
 
 use super::cluster::{Cluster, FIRST, peer, put, quiet, short_logs};
 use super::net::{from_store, kind};

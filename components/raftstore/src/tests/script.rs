@@ -31,7 +31,7 @@ use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::metapb::{Peer, Region};
 use proto::{PeerId, RegionId, StoreId};
-use runtime::mark;
+use util::mark;
 
 use super::cluster::{Cluster, FIRST, get_from, log_read, put, quiet, short_logs, spoil};
 use super::net::{from_store, kind, to_store};
@@ -46,7 +46,7 @@ type Output = Result<String, Box<dyn Error>>;
 /// Runs all scripts in a folder of `testscripts`, and returns how many there are.
 fn run_scripts(folder: &str) -> usize {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts").join(folder);
-    tests::scripts::run_all(&folder, Script::default)
+    test_util::scripts::run_all(&folder, Script::default)
 }
 
 #[test]
@@ -126,7 +126,7 @@ impl Script {
             None => quiet(),
             Some("short-logs") => short_logs(),
             Some("forgetful") => {
-                crate::Config { leader_missing_period: runtime::units::Period::secs(2), ..quiet() }
+                crate::Config { leader_missing_period: util::units::Period::secs(2), ..quiet() }
             }
             Some(option) => return Err(format!("no option {option}").into()),
         };

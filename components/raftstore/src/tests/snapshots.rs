@@ -9,8 +9,8 @@ use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::{RegionId, StoreId};
 use raft::Storage as _;
-use runtime::mark;
-use runtime::units::Period;
+use util::mark;
+use util::units::Period;
 
 use super::apply::Bench;
 use super::cluster::{Cluster, FIRST, peer, put, quiet, short_logs, spoil};

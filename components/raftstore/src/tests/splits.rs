@@ -6,7 +6,7 @@ use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::eraftpb::{Message, MessageType};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::RaftMessage;
-use runtime::mark;
+use util::mark;
 
 use super::cluster::{Cluster, FIRST, peer, quiet};
 use super::course_workers::Stepped;

@@ -5,8 +5,8 @@ use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::eraftpb::{Message, MessageType};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::RaftMessage;
-use runtime::clock::Clock as _;
-use runtime::mark;
+use util::clock::Clock as _;
+use util::mark;
 
 use super::cluster::{Cluster, FIRST, peer, quiet};
 use super::net::{from_store, kind};
@@ -135,7 +135,7 @@ fn a_peer_that_was_cut_off_learns_that_it_was_removed() {
 
 #[test]
 fn a_peer_of_which_nobody_is_left_that_it_knows_asks_the_scheduler() {
-    let config = Config { leader_missing_period: runtime::units::Period::secs(5), ..quiet() };
+    let config = Config { leader_missing_period: util::units::Period::secs(5), ..quiet() };
     let mut cluster = Cluster::new(6, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
     cluster.isolate(2);
@@ -159,7 +159,7 @@ fn a_peer_of_which_nobody_is_left_that_it_knows_asks_the_scheduler() {
 
 #[test]
 fn a_scheduler_that_has_not_heard_of_a_new_peer_does_not_remove_it() {
-    let config = Config { leader_missing_period: runtime::units::Period::secs(1), ..quiet() };
+    let config = Config { leader_missing_period: util::units::Period::secs(1), ..quiet() };
     let mut cluster = Cluster::new(2, &[1], config);
     cluster.scheduler.know(&region(6, &[1, 5]));
     let mut call = message(1, peer(2), 7);

@@ -18,10 +18,10 @@ use prost::Message as _;
 use proto::RegionId;
 use proto::eraftpb::Entry;
 use proto::metapb::Region;
-use runtime::Mutant;
-use runtime::reply::Reply;
-use runtime::worker::{Runner, Tasks};
 use slog::{Logger, error, info};
+use util::Mutant;
+use util::reply::Reply;
+use util::worker::{Runner, Tasks};
 
 use crate::apply::{Applier, ApplyContext, Executed, changes_region};
 use crate::error::{Error, Result};
@@ -132,13 +132,13 @@ impl ApplyWorker {
             if self.has_reads {
                 if changes_region(entry) {
                     // The entry may delete the data that an earlier entry is to read.
-                    runtime::mark!("written before an entry that changes the region");
+                    util::mark!("written before an entry that changes the region");
                     self.write()?;
                 } else if self.begins_term(region, entry) && !Mutant::ReadOfLaterTerm.is_on() {
                     // A read of an earlier term must not return what a later leader has written. That leader may
                     // serve reads under its lease as soon as it has applied this entry, and may not have applied
                     // its own writes yet. Then the next client would read an older value.
-                    runtime::mark!("written before the first entry of a later term");
+                    util::mark!("written before the first entry of a later term");
                     self.write()?;
                 }
             }
@@ -189,7 +189,7 @@ impl ApplyWorker {
         let applier = self.appliers.remove(&region);
         if has_data && applier.is_none() {
             // The last entry before the snapshot has removed the peer and written its tombstone.
-            runtime::mark!("a snapshot for a peer that has just been removed");
+            util::mark!("a snapshot for a peer that has just been removed");
             return Ok(());
         }
         let Some(shown) = &marker.region else {

@@ -3,7 +3,7 @@
 use proto::RegionId;
 use proto::metapb::Region;
 use proto::raft_serverpb::RaftMessage;
-use runtime::Mutant;
+use util::Mutant;
 
 use super::raft::{RaftWorker, snapshot_key};
 use crate::error::{Error, Result};
@@ -33,14 +33,14 @@ impl RaftWorker {
                 if self.peers.get(&region).is_some_and(|known| known.own() == peer) {
                     self.remove_peer(region)?;
                 } else {
-                    runtime::mark!("a peer that was removed twice");
+                    util::mark!("a peer that was removed twice");
                 }
             }
             Completion::HashWanted { index, view } => {
                 // Only one hash is computed at a time, because any client may request hashes, and other tasks
                 // must not wait for them.
                 if self.is_hashing {
-                    runtime::mark!("a hash is requested while another is computed");
+                    util::mark!("a hash is requested while another is computed");
                 } else {
                     self.is_hashing = true;
                     self.out.region.push(RegionTask::Hash { index, view });
@@ -126,7 +126,7 @@ impl RaftWorker {
         if let Some(known) = self.peers.get(&id)
             && matches!(known.stage, Stage::Destroying)
         {
-            runtime::mark!("the right part of a split is being removed already");
+            util::mark!("the right part of a split is being removed already");
             return Ok(());
         }
         // If the peer existed without data, its votes are on disk. But it may also have responded to a
@@ -168,7 +168,7 @@ impl RaftWorker {
         // The scheduler may not know the membership change yet that has created this peer.
         let is_newer = current.epoch().conf_ver > peer.known_conf_ver();
         if is_newer && !current.peers.contains(&peer.own()) {
-            runtime::mark!("the scheduler reports that a peer was removed");
+            util::mark!("the scheduler reports that a peer was removed");
             self.destroy(id, current.epoch());
         }
     }

@@ -4,8 +4,8 @@
 //! of all its regions send it their entries at the same time. So once a tick, each region that needs memory gets an equal
 //! share of the store's.
 
-use runtime::Mutant;
-use runtime::units::ByteSize;
+use util::Mutant;
+use util::units::ByteSize;
 
 use super::raft::RaftWorker;
 

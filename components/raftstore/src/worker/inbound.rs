@@ -3,9 +3,9 @@
 use proto::RegionId;
 use proto::metapb::Peer as PeerRecord;
 use proto::raft_serverpb::RaftMessage;
-use runtime::Mutant;
-use runtime::reply::Reply;
 use slog::debug;
+use util::Mutant;
+use util::reply::Reply;
 
 use super::raft::RaftWorker;
 use crate::error::{RegionError, Result};
@@ -92,7 +92,7 @@ impl RaftWorker {
     fn on_envelope(&mut self, envelope: RaftMessage, taken: Reply<SnapshotAccepted>) -> Result<()> {
         let id = RegionId::new(envelope.region_id);
         let Some(from) = super::store::validate(&envelope, self.context.store) else {
-            runtime::mark!("a malformed message between stores");
+            util::mark!("a malformed message between stores");
             return Ok(());
         };
         let Some(peer) = self.peers.get_mut(&id) else { return self.on_unknown(envelope) };

@@ -5,8 +5,8 @@ use prost::Message as _;
 use proto::RegionId;
 use proto::metapb::Region;
 use proto::raft_serverpb::RaftSnapshotData;
-use runtime::Mutant;
 use slog::info;
+use util::Mutant;
 
 use super::raft::RaftWorker;
 use crate::error::{Error, Result};
@@ -29,7 +29,7 @@ impl RaftWorker {
         let ticks = longest.as_nanos().div_ceil(tick.as_nanos());
         self.context.restart_wait_ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         if longest > own {
-            runtime::mark!("promises of other settings are kept after a restart");
+            util::mark!("promises of other settings are kept after a restart");
             self.old_promises = self.context.restart_wait_ticks;
         }
         if longest != known {

@@ -13,11 +13,11 @@ use engine::{Durability, WriteBatch};
 use proto::RegionId;
 use proto::raft_serverpb::RaftMessage;
 use proto::schedulerpb::StoreStats;
-use runtime::busy::Activity;
-use runtime::clock::Instant;
-use runtime::ticker::Duties;
-use runtime::worker::{Queue, Tasks};
 use slog::info;
+use util::busy::Activity;
+use util::clock::Instant;
+use util::ticker::Duties;
+use util::worker::{Queue, Tasks};
 
 use super::pending_votes::PendingVotes;
 use super::reports::Reports;

@@ -9,10 +9,10 @@ use proto::RegionId;
 use proto::eraftpb::{ConfState, Entry, Snapshot};
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftMessage, RaftSnapshotData, RegionLocalState};
-use runtime::Mutant;
-use runtime::clock::Clock;
-use runtime::worker::{Runner, Tasks};
 use slog::{Logger, debug, error, warn};
+use util::Mutant;
+use util::clock::Clock;
+use util::worker::{Runner, Tasks};
 
 use crate::config::Config;
 use crate::error::{Error, Result};

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use proto::RegionId;
-use runtime::Mutant;
-use runtime::worker::Tasks;
+use util::Mutant;
+use util::worker::Tasks;
 
 use crate::task::SchedulerTask;
 
@@ -68,7 +68,7 @@ impl Reports {
 #[cfg(test)]
 mod tests {
     use proto::metapb::{Peer, Region};
-    use runtime::worker::{self, Queue};
+    use util::worker::{self, Queue};
 
     use super::*;
     use crate::ports::RegionHeartbeat;

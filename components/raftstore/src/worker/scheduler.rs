@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use runtime::worker::{Runner, Tasks};
 use slog::{Logger, warn};
+use util::worker::{Runner, Tasks};
 
 use crate::message::Completion;
 use crate::ports::{SchedulerClient, SchedulerError};

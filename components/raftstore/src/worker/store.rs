@@ -8,8 +8,8 @@ use proto::eraftpb::Snapshot;
 use proto::metapb::{Peer as PeerRecord, Region, RegionEpoch};
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::{RegionId, StoreId};
-use runtime::Mutant;
 use slog::{debug, info};
+use util::Mutant;
 
 use super::raft::RaftWorker;
 use crate::error::Result;
@@ -59,7 +59,7 @@ impl RaftWorker {
                     return Ok(());
                 }
                 Verdict::LastMember => {
-                    runtime::mark!("a removed peer responds to the last member");
+                    util::mark!("a removed peer responds to the last member");
                     self.out.messages.extend(consent::answer(&envelope, &tombstone));
                     return Ok(());
                 }
@@ -71,7 +71,7 @@ impl RaftWorker {
         }
         if self.index.is_taken(id, &envelope.start_key, &envelope.end_key) {
             if wants_vote {
-                runtime::mark!("a vote request for the right part of a pending split");
+                util::mark!("a vote request for the right part of a pending split");
                 self.pending_votes.keep(id, envelope);
             }
             return Ok(());
@@ -133,7 +133,7 @@ impl RaftWorker {
         let range = peer.storage().cleared_by(&region);
         if self.index.is_taken(id, &range.start, &range.end) && !Mutant::OverlappingSnapshot.is_on()
         {
-            runtime::mark!("a snapshot that overlaps another region");
+            util::mark!("a snapshot that overlaps another region");
             debug!(self.context.log, "a snapshot has to wait for its range"; "region" => id.get());
             return false;
         }

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use super::Cluster;
 use super::region::RegionInfo;
 use crate::error::{Error, Result};
-use runtime::Mutant;
+use util::Mutant;
 
 /// The effect of a heartbeat.
 #[derive(Debug)]

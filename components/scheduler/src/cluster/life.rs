@@ -22,7 +22,7 @@
 
 use proto::metapb::{self, StoreState};
 use proto::tinykvext::StoreChange;
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::Cluster;
 use super::region::RegionInfo;

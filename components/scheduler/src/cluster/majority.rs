@@ -4,7 +4,7 @@
 //! need a snapshot. A drained store may stop at any time.
 
 use proto::metapb::Peer;
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::Cluster;
 use super::region::RegionInfo;

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::metapb::{self, Region, StoreState};
-use runtime::Mutant;
-use runtime::clock::Instant;
+use util::Mutant;
+use util::clock::Instant;
 
 use crate::error::{Error, Result};
 use holds::Holds;

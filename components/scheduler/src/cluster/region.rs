@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::schedulerpb::{PeerStats, RegionHeartbeatRequest};
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 /// One mebibyte, the unit of region sizes.
 const MIB: u64 = 1 << 20;

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::region::is_before_end;
-use runtime::Rng;
+use util::Rng;
 
 use super::region::RegionInfo;
 

@@ -3,7 +3,7 @@
 //! A new cluster is in this state until enough stores have registered. An administrator must see that, because
 //! the loss of a single store can mean the loss of data until then.
 
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::Cluster;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::metapb::{self, StoreState};
 use proto::schedulerpb::StoreStats;
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::regions::Load;
 use crate::error::{Error, Result};

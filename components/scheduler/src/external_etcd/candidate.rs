@@ -10,12 +10,12 @@ use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, TxnRequest,
 };
 use proto::schedulerpb::Member;
-use runtime::Mutant;
-use runtime::clock::Instant;
-use runtime::shutdown::Stopping;
-use runtime::worker::Tasks;
 use slog::{Logger, info, warn};
 use tonic::Status;
+use util::Mutant;
+use util::clock::Instant;
+use util::shutdown::Stopping;
+use util::worker::Tasks;
 
 use super::{Answer, Etcd, EtcdClient, created_at, first_range, get, put};
 use crate::member::Lease;

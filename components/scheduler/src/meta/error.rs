@@ -1,6 +1,6 @@
 //! The errors of etcd's API. The texts are those of etcd, because its clients distinguish errors by their texts.
 
-use runtime::reply::Abandoned;
+use util::reply::Abandoned;
 
 /// The reason for which a request is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::error::MetaError;
 

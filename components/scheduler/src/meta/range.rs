@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
-use runtime::Mutant;
+use util::Mutant;
 
 use super::error::MetaError;
 use super::key_range::KeyRange;

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, LeaseGrantRequest, ResponseHeader,
 };
 use proto::mvccpb::KeyValue;
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::error::MetaError;
 use super::key_range::KeyRange;

@@ -16,8 +16,8 @@ use proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use proto::mvccpb::KeyValue;
-use runtime::clock::Instant;
-use runtime::{Mutant, Rng};
+use util::clock::Instant;
+use util::{Mutant, Rng};
 
 use super::error::MetaError;
 use super::key_range::KeyRange;

@@ -6,8 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Durability, Engine};
-use program::Failure;
-use program::limiter::Permit;
 use prost::Message;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{
@@ -18,10 +16,12 @@ use proto::etcdserverpb::{
     RangeResponse, StatusResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use proto::mvccpb::KeyValue;
-use runtime::Rng;
-use runtime::clock::Clock;
-use runtime::reply::Reply;
-use runtime::worker::Runner;
+use server_common::Failure;
+use server_common::limiter::Permit;
+use util::Rng;
+use util::clock::Clock;
+use util::reply::Reply;
+use util::worker::Runner;
 
 use super::error::{MetaError, Outcome};
 use super::key_range::KeyRange;

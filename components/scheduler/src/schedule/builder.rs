@@ -3,7 +3,7 @@
 //! A leader is never removed. It first transfers the leadership to a follower on a healthy store, so that the
 //! region has a leader that can complete the removal.
 
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::operator::{Kind, Operator, Step};
 use crate::cluster::Cluster;

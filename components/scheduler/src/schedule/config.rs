@@ -1,7 +1,7 @@
 //! The settings of the schedulers.
 
-use runtime::units::Period;
 use serde::{Deserialize, Serialize};
+use util::units::Period;
 
 /// The limits and intervals of the schedulers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

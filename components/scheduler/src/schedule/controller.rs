@@ -21,7 +21,7 @@ use std::time::Duration;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::Peer;
 use proto::schedulerpb::{ChangePeer, OperatorStatus, RegionHeartbeatResponse, TransferLeader};
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::builder::ClusterView;
 use super::operator::{Kind, Operator, Step};

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::config::Config;
 use super::controller::{Command, Controller};
@@ -17,7 +17,7 @@ use super::operator::{Kind, Operator};
 use super::{ClusterView, Context};
 use crate::cluster::Cluster;
 use crate::id::Ids;
-use runtime::Rng;
+use util::Rng;
 
 /// Number of regions that the patrol checks at a time. A million regions take about a quarter of an hour.
 const PATROL_REGIONS: usize = 128;

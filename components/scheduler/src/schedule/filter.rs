@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use crate::cluster::stores::Store;
 

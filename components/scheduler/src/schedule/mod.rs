@@ -24,7 +24,7 @@ pub mod operator;
 pub mod replica_checker;
 pub mod scatter;
 
-use runtime::Rng;
+use util::Rng;
 
 use crate::cluster::stores::Store;
 use crate::id::Ids;

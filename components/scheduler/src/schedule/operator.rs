@@ -22,7 +22,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use proto::metapb::RegionEpoch;
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Load;

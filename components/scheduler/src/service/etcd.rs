@@ -7,7 +7,6 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use program::limiter::Permit;
 use proto::etcdserverpb::cluster_server::{Cluster, ClusterServer};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::kv_server::{Kv, KvServer};
@@ -26,11 +25,12 @@ use proto::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, StatusRequest,
     StatusResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
 };
-use runtime::reply::Reply;
-use runtime::worker::Tasks;
+use server_common::limiter::Permit;
 use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
+use util::reply::Reply;
+use util::worker::Tasks;
 
 use super::respond::{Answer, meta_status};
 use super::{ANSWER_QUEUE, ResponseStream, STREAM_QUEUE, ask, watches};
@@ -136,7 +136,7 @@ macro_rules! arms {
                             if request.get_ref().changes_records() {
                                 return Err(Status::permission_denied(RECORDS_ARE_CLOSED));
                             }
-                            let mut client = $client::new(endpoints.clone())
+                            let mut client = $tinykv_client::new(endpoints.clone())
                                 .max_decoding_message_size(usize::MAX);
                             client.$name(request.into_inner()).await
                         }

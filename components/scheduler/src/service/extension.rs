@@ -9,9 +9,9 @@ use proto::tinykvext::{
     ListStoresRequest, ListStoresResponse, ListTokensRequest, ListTokensResponse, MovePeerRequest,
     MovePeerResponse, PutTokenRequest, PutTokenResponse, StoreChange, StoreStatus,
 };
-use runtime::clock::Instant;
-use runtime::worker::Tasks;
 use tonic::{Request, Response};
+use util::clock::Instant;
+use util::worker::Tasks;
 
 use super::record;
 use super::respond::{self, Answer};

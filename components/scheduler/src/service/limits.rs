@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use program::limiter::{Admission, Bounded, Limiter, Lists, Terms};
+use server_common::limiter::{Admission, Bounded, Limiter, Lists, Terms};
 
 use super::respond::{stalled, too_many_calls, too_many_streams, too_much};
 use crate::config;

@@ -12,9 +12,9 @@ pub mod scheduler;
 pub mod status;
 pub mod watches;
 
-use runtime::reply::{Abandoned, Reply};
-use runtime::worker::Tasks;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
+use util::reply::{Abandoned, Reply};
+use util::worker::Tasks;
 
 use crate::error::{Error, Result};
 use crate::recorder::{Done, Task};

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use program::limiter::Permit;
 use prost::Message;
 use proto::schedulerpb::{self, ErrorType, RequestHeader, ResponseHeader};
+use server_common::limiter::Permit;
 use tonic::{Code, Status};
 
 use crate::error::Error;

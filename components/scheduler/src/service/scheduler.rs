@@ -16,10 +16,10 @@ use proto::schedulerpb::{
     StoreHeartbeatRequest, StoreHeartbeatResponse, TsoRequest, TsoResponse,
     UpdateGcSafePointRequest, UpdateGcSafePointResponse,
 };
-use runtime::reply::Reply;
-use runtime::worker::Tasks;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
+use util::reply::Reply;
+use util::worker::Tasks;
 
 use super::respond::{self, Answer};
 use super::{ANSWER_QUEUE, ResponseStream, STREAM_QUEUE, heartbeats};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use program::limiter::LimitMeters;
-use program::pages::StatusSource;
 use proto::schedulerpb::Member;
 use security::ExpiryMeter;
+use server_common::limiter::LimitMeters;
+use server_common::pages::StatusSource;
 
 use crate::service::limits::CallLimits;
 use crate::state::State;

@@ -7,16 +7,16 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use program::limiter::Permit;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchRequest, WatchResponse};
-use runtime::worker::{Refused, Tasks};
+use server_common::limiter::Permit;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{OwnedPermit, Sender};
 use tokio::time::sleep;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::tokio_stream::{Stream, StreamExt};
 use tonic::{Response, Status, Streaming};
+use util::worker::{Refused, Tasks};
 
 use crate::meta::MetaError;
 use crate::meta::watch::{SendResult, Sink};

@@ -12,9 +12,9 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{self, Peer, Region, RegionEpoch};
 use proto::schedulerpb::{PeerStats, StoreStats};
 use proto::tinykvext::StoreChange;
-use runtime::Rng;
-use runtime::clock::Instant;
-use runtime::units::Period;
+use util::Rng;
+use util::clock::Instant;
+use util::units::Period;
 
 use crate::cluster::region::RegionInfo;
 use crate::core::Core;

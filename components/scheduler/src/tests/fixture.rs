@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::metapb::{self, Peer, Region, RegionEpoch, StoreState};
 use proto::schedulerpb::RegionHeartbeatResponse;
-use runtime::Rng;
-use runtime::clock::Instant;
+use util::Rng;
+use util::clock::Instant;
 
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Load;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use proto::metapb;
 use proto::tinykvext::StoreChange;
-use runtime::clock::Instant;
+use util::clock::Instant;
 
 use super::convergence::World;
 use crate::cluster::stores::{DISCONNECTED_AFTER, Store};

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Engine, Faults, Faulty, Layout};
-use program::Failure;
 use proto::metapb::{Peer, Region, Store, StoreState};
 use proto::schedulerpb::{Member, StoreStats};
 use proto::tinykvext::StoreChange;
-use runtime::Rng;
-use runtime::clock::{Clock, ManualClock};
-use runtime::log::{Capture, Level};
-use runtime::metrics::Metrics;
-use runtime::reply::Reply;
-use runtime::shutdown::Stop;
-use runtime::worker::Runner;
 use security::Security;
+use server_common::Failure;
 use slog::{Discard, Logger, o};
+use util::Rng;
+use util::clock::{Clock, ManualClock};
+use util::log::{Capture, Level};
+use util::metrics::Metrics;
+use util::reply::Reply;
+use util::shutdown::Stop;
+use util::worker::Runner;
 
 use crate::cluster::region::RegionInfo;
 use crate::core::Core;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proto::metapb::{self, Peer, Region, RegionEpoch};
-use runtime::Rng;
-use runtime::clock::Instant;
+use util::Rng;
+use util::clock::Instant;
 
 use crate::cluster::Cluster;
 use crate::cluster::region::RegionInfo;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::metapb::StoreState;
 use proto::schedulerpb::PeerStats;
-use runtime::units::Period;
+use util::units::Period;
 
 use super::fixture::{
     World, assert_adds, assert_moves, assert_removes, assert_transfers, done, is_add_on,

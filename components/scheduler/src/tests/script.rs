@@ -36,8 +36,8 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::{self, Peer, Region, RegionEpoch, StoreState};
 use proto::schedulerpb::StoreStats;
 use proto::tinykvext::StoreChange;
-use runtime::Rng;
-use runtime::clock::Instant;
+use util::Rng;
+use util::clock::Instant;
 
 use super::fixture::done;
 use crate::cluster::region::RegionInfo;

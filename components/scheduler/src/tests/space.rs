@@ -15,8 +15,8 @@ use proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use proto::mvccpb::KeyValue;
-use runtime::Rng;
-use runtime::clock::Instant;
+use util::Rng;
+use util::clock::Instant;
 
 use crate::meta::range::range;
 use crate::meta::{Identity, KeySpace, Limits, MetaError};

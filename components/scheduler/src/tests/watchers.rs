@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, WatchResponse};
-use runtime::Rng;
+use util::Rng;
 
 use super::space::{Fixture, bytes};
 use crate::meta::key_range::KeyRange;

@@ -22,13 +22,13 @@ use proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest,
 };
 use proto::mvccpb::{Event, KeyValue};
-use runtime::Rng;
 use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::transport::Channel;
+use util::Rng;
 
-use crate::debian::Etcd;
 use crate::fixture::{Fixture, Requests, channel};
+use test_etcd::Etcd;
 
 const STEPS: usize = 1500;
 
@@ -297,7 +297,7 @@ async fn events(channel: &Channel, from: i64, until: i64) -> Vec<Event> {
 }
 
 async fn compare(seed: u64) {
-    let Some(etcd) = Etcd::start().await else { return };
+    let etcd = Etcd::start().await;
     let (ours, theirs) = (Fixture::new().await, channel(&etcd.url).await);
     let mut generator = Generator { rng: Rng::new(seed), revision: 1, leases: Vec::new() };
     let mut compacted = 0;

@@ -17,10 +17,10 @@ use proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use proto::mvccpb::event::EventType;
-use runtime::clock::{ManualClock, SystemClock};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::Code;
+use util::clock::{ManualClock, SystemClock};
 
 use crate::fixture::{Fixture, Requests, config, eventually};
 

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::debian::program;
 use crate::fixture::{Fixture, config};
+use test_etcd::program;
 
 /// Runs a command, checks that it succeeds, and returns its output.
 fn run(program: &Path, url: &str, arguments: &[&str]) -> String {
@@ -37,9 +37,9 @@ fn txn(program: &Path, url: &str, script: &str) -> String {
 /// With the address in etcdctl's notation, and as a URL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_gets_puts_deletes_compares_watches_and_leases() {
-    let Some(etcdctl) = program("etcdctl") else { return };
+    let etcdctl = program("etcdctl");
     for scheme in ["", "http://"] {
-        let clock = std::sync::Arc::new(runtime::clock::SystemClock);
+        let clock = std::sync::Arc::new(util::clock::SystemClock);
         let fixture = Fixture::with(config(), clock).await;
         let url = format!("{scheme}{}", fixture.url.trim_start_matches("http://"));
         keys(&etcdctl, &url);

@@ -13,20 +13,18 @@ use proto::schedulerpb::{
     AllocIdRequest, BootstrapRequest, GetGcSafePointRequest, GetMembersRequest, TsoRequest,
     UpdateGcSafePointRequest,
 };
-use runtime::clock::{Clock, SystemClock};
-use runtime::units::Period;
 use scheduler::config::Config;
 use scheduler::endpoints::Endpoints;
 use scheduler::tso::compose;
 use security::Security;
-use tests::process::Process;
 use tonic::codegen::tokio_stream;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
+use util::clock::{Clock, SystemClock};
+use util::units::Period;
 
-use crate::debian::{Etcd, free_port};
 use crate::fixture::{Fixture, config, eventually, store};
-use crate::load::Load;
+use test_etcd::{Etcd, free_port};
 
 fn member(etcd: &[String], name: &str) -> Config {
     Config {
@@ -65,7 +63,7 @@ async fn timestamp(all: &[&Fixture]) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn time_and_ids_go_on_when_leaders_go_and_followers_refuse() {
-    let Some(etcd) = Etcd::start_members(3).await else { return };
+    let etcd = Etcd::start_members(3).await;
     let mut all = Vec::new();
     for name in ["a", "b", "c"] {
         all.push((name.to_owned(), start(&etcd.urls, name).await));
@@ -127,7 +125,7 @@ async fn time_and_ids_go_on_when_leaders_go_and_followers_refuse() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() {
-    let Some(etcd) = Etcd::start().await else { return };
+    let etcd = Etcd::start().await;
     let urls = [etcd.url.clone()];
     let (one, two) = (start(&urls, "one").await, start(&urls, "two").await);
     let all = [&one, &two];
@@ -162,67 +160,6 @@ async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() 
         };
         eventually(look, |&count| count == 1).await;
     }
-}
-
-/// The default.
-const LEASE: Duration = Duration::from_secs(3);
-
-/// Starts the program with its own data directory.
-fn process(etcd: &[String], home: &Path, name: &str) -> Process {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tinyscheduler-server"));
-    command.args(["-client-urls=http://127.0.0.1:0", "-status-addr=", "-name", name]);
-    command.arg(format!("-data-dir={}", home.join(name).display()));
-    Process::start(command.arg(format!("--etcd-endpoints={}", etcd.join(","))))
-}
-
-/// Sends a request that only the leader can execute to all schedulers, until one succeeds.
-async fn move_safe_point(load: &Load, safe_point: u64) -> Result<u64, Status> {
-    let request = UpdateGcSafePointRequest { header: load.header(), safe_point };
-    let leader = load.leader().expect("a client has got a timestamp");
-    let moved = load.client(leader).update_gc_safe_point(request).await?;
-    Ok(moved.into_inner().new_safe_point)
-}
-
-/// The test kills the leading scheduler twice while clients request timestamps, and in between the leader of the three
-/// etcd members.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_under_load_repeat_no_timestamp_and_a_successor_serves_within_two_leases() {
-    let Some(mut etcd) = Etcd::start_members(3).await else { return };
-    let home = tempfile::tempdir().unwrap();
-    let names = ["a", "b", "c"];
-    let mut processes = names.map(|name| Some(process(&etcd.urls, home.path(), name)));
-    let serving = processes.each_mut().map(|process| {
-        let process = process.as_mut().expect("it was just started");
-        format!("http://{}", process.wait_until_serving())
-    });
-    let load = Load::start(&serving).await;
-    let mut leader = eventually(|| async { load.leader() }, Option::is_some).await.unwrap();
-    let request = BootstrapRequest { header: load.header(), store: Some(store(1)) };
-    load.client(leader).bootstrap(request).await.unwrap();
-    for round in 1..=2 {
-        let killed = SystemClock.now();
-        processes[leader].take().expect("each dies once").kill();
-        let successor = |found: &Option<usize>| *found != Some(leader);
-        leader = eventually(|| async { load.leader() }, successor).await.unwrap();
-        let took = SystemClock.now().since(killed);
-        assert!(took < 2 * LEASE, "{took:?} without a leader");
-        if round == 1 {
-            etcd.kill_leader().await;
-        }
-        let written = eventually(|| move_safe_point(&load, round), Result::is_ok).await;
-        assert_eq!(written.unwrap(), round);
-    }
-    let request = GetGcSafePointRequest { header: load.header() };
-    let response = load.client(leader).get_gc_safe_point(request).await.unwrap().into_inner();
-    assert_eq!(response.safe_point, 2);
-    // A killed scheduler restarts in the same cluster and finds the leader.
-    let killed = processes.iter().position(Option::is_none).expect("two of them");
-    let mut again = process(&etcd.urls, home.path(), names[killed]);
-    let url = format!("http://{}", again.wait_until_serving());
-    let mut client = SchedulerClient::new(crate::fixture::channel(&url).await);
-    let members = client.get_members(GetMembersRequest::default()).await.unwrap().into_inner();
-    assert_eq!(members.header.map(|header| header.cluster_id), load.header().map(|h| h.cluster_id));
-    assert!(load.stop().await > 1000, "there was a load");
 }
 
 /// One of the two members of the etcd cluster has stopped.

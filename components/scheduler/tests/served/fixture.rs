@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use engine::{Engine, Faults, Faulty, Layout};
-use program::{About, Failure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::watch_client::WatchClient;
@@ -13,15 +12,16 @@ use proto::schedulerpb::{
     BootstrapRequest, GetMembersRequest, PutStoreRequest, RegionHeartbeatRequest, RequestHeader,
     TsoRequest,
 };
-use runtime::clock::{Clock, SystemClock};
-use runtime::shutdown::Stop;
-use runtime::worker::Worker;
 use scheduler::config::Config;
 use scheduler::node::{Environment, NodeError, Running};
+use server_common::{About, Failure};
 use slog::{Discard, Logger, o};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
+use util::clock::{Clock, SystemClock};
+use util::shutdown::Stop;
+use util::worker::Worker;
 
 pub(crate) type Client = SchedulerClient;
 

@@ -11,12 +11,12 @@ use proto::schedulerpb::{
     AllocIdRequest, AskSplitRequest, GetRegionRequest, GetStoreRequest, StoreHeartbeatRequest,
     StoreStats,
 };
-use runtime::Rng;
-use tests::fuzz::{cases, damage};
+use test_util::fuzz::{cases, damage};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
+use util::Rng;
 
 use crate::fixture::{Fixture, store};
 

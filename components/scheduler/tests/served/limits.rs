@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{DeleteRangeRequest, PutResponse, RangeRequest};
-use runtime::clock::SystemClock;
-use runtime::units::ByteSize;
 use scheduler::config::{Config, Limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tonic::{Code, Response, Status};
+use util::clock::SystemClock;
+use util::units::ByteSize;
 
 use crate::etcd::{Watching, put, watch};
 use crate::fixture::{Fixture, Requests, config, eventually};

@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 
-mod debian;
 mod differential;
 mod etcd;
 mod etcdctl;
@@ -10,6 +9,5 @@ mod failover;
 mod fixture;
 mod fuzz;
 mod limits;
-mod load;
 mod new_cluster;
 mod service;

@@ -14,10 +14,10 @@ use proto::schedulerpb::{
     ScanRegionsRequest, ScatterRegionRequest, StoreHeartbeatRequest, StoreStats,
     UpdateGcSafePointRequest,
 };
-use runtime::clock::{ManualClock, SystemClock};
 use scheduler::tso::LOGICAL_BITS;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
+use util::clock::{ManualClock, SystemClock};
 
 async fn get_region(fixture: &Fixture, key: &[u8]) -> GetRegionResponse {
     let region_key = Bytes::copy_from_slice(key);
@@ -317,7 +317,7 @@ async fn no_timestamp_and_no_id_repeats_after_crashes_and_clock_jumps() {
             newest = given[19];
             clock.advance(Duration::from_millis(10));
         }
-        let wall = runtime::clock::Clock::wall(&clock);
+        let wall = util::clock::Clock::wall(&clock);
         let days = u32::try_from(i32::abs(jump)).unwrap();
         clock.set_wall(if jump < 0 { wall.saturating_sub(day * days) } else { wall + day * days });
         fixture = fixture.crash(&config, Arc::new(clock.clone())).await;

@@ -13,7 +13,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use program::limiter::{Bounded, Permit};
 use proto::RegionId;
 use proto::calls::Effect;
 use proto::eraftpb::{ConfChangeType, HardState};
@@ -36,12 +35,13 @@ use raftstore::{
     Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, PeerStatus,
     PeerStatusResult, RegionError, RegionTraffic, StateHash,
 };
-use runtime::clock::{Clock, SystemClock};
-use runtime::metrics::Counts;
-use runtime::reply::Reply;
+use server_common::limiter::{Bounded, Permit};
 use storage::txn::{ScanChanges, ScanLocks};
 use storage::{RequestContext, check_safe_point};
 use tonic::{Request, Response, Status, Streaming};
+use util::clock::{Clock, SystemClock};
+use util::metrics::Counts;
+use util::reply::Reply;
 
 use super::batch::Responses;
 use super::limiter::bounded;

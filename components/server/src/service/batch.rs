@@ -36,11 +36,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
-use program::limiter::{PART_BYTES, Permit};
 use prost::Message as _;
 use proto::tinykvext::batched_request::Request as AnyRequest;
 use proto::tinykvext::batched_response::Response as AnyResponse;
 use proto::tinykvext::{BatchRequest, BatchResponse, BatchedRequest, BatchedResponse};
+use server_common::limiter::{PART_BYTES, Permit};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::timeout;

@@ -11,12 +11,12 @@ use std::thread::available_parallelism;
 use std::time::Duration;
 
 use coprocessor::{Interrupt, Options, answer};
-use program::limiter::Permit;
 use proto::coprocessor::{Request, Response};
-use runtime::clock::{Clock, SystemClock};
+use server_common::limiter::Permit;
 use storage::RegionError;
 use tokio::sync::Semaphore;
 use tonic::Status;
+use util::clock::{Clock, SystemClock};
 
 use super::{Service, context};
 use crate::respond::{coprocessor_error, coprocessor_response, thread_panicked};

@@ -16,12 +16,12 @@
 //!
 //! A write gets its response whatever the limit says: after the write, *busy* would be wrong, and the response is
 //! short. Streams between stores have limits of their own. In a stream of batches each request acquires a slot, as a
-//! unary call does; see [`program::limiter`]. Calls for administration have no field for *busy* in their response, so a
+//! unary call does; see [`server_common::limiter`]. Calls for administration have no field for *busy* in their response, so a
 //! refused one ends with `RESOURCE_EXHAUSTED`.
 
 use std::sync::Arc;
 
-use program::limiter::{Admission, Bounded, Limiter, Lists, Terms};
+use server_common::limiter::{Admission, Bounded, Limiter, Lists, Terms};
 
 use crate::respond::{stalled, too_many_bytes, too_many_calls, too_many_streams};
 
@@ -101,7 +101,7 @@ mod tests {
     use bytes::Bytes;
     use http_body::Body as _;
     use http_body_util::Full;
-    use program::limiter::Permit;
+    use server_common::limiter::Permit;
     use tonic::Status;
     use tonic::body::Body;
     use tonic::codegen::{BoxFuture, Service, http};

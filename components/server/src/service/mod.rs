@@ -20,18 +20,18 @@ mod txn;
 
 use std::sync::Arc;
 
-use program::Failure;
-use program::limiter::{Bounded, Limiter, Permit};
 use prost::Message;
 use proto::calls::Effect;
 use proto::kvrpcpb::{Context, KvPair};
 use proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
-use runtime::clock::{Clock, SystemClock};
-use runtime::metrics::{Labelled, Latency, Metrics};
+use server_common::Failure;
+use server_common::limiter::{Bounded, Limiter, Permit};
 use slog::{Logger, error};
 use storage::RegionError;
 use tonic::{Request, Response, Status, Streaming};
+use util::clock::{Clock, SystemClock};
+use util::metrics::{Labelled, Latency, Metrics};
 
 use crate::node::MESSAGE_BYTES_MAX;
 use crate::respond::{ErrorFields, busy, error_fields, standalone};

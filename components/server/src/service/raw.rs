@@ -1,10 +1,10 @@
 //! The handlers of raw calls.
 
-use program::limiter::Permit;
 use proto::kvrpcpb::{
     KvPair, RawDeleteRequest, RawDeleteResponse, RawGetRequest, RawGetResponse, RawPutRequest,
     RawPutResponse, RawScanRequest, RawScanResponse,
 };
+use server_common::limiter::Permit;
 use storage::RequestContext;
 use tonic::Status;
 

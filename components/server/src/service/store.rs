@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engine::Engine;
-use program::limiter::Permit;
 use prost::Message as _;
 use proto::raft_serverpb::{Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
 use raftstore::snapshot::{Hold, Incoming, SnapKey, SnapManager};
 use raftstore::{Router, SchedulerClient, SnapshotAccepted};
-use runtime::reply::Reply;
+use server_common::limiter::Permit;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::sync::watch;
 use tonic::{Request, Status, Streaming};
+use util::reply::Reply;
 
 use crate::meters::StreamMeters;
 use crate::respond::{snapshot_refused, snapshot_timeout, wrong_cluster};
@@ -225,7 +225,7 @@ fn write(
 
 #[cfg(test)]
 mod tests {
-    use program::limiter::Limiter;
+    use server_common::limiter::Limiter;
 
     use super::*;
 

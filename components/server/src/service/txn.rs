@@ -1,6 +1,5 @@
 //! The handlers of transactional calls.
 
-use program::limiter::Permit;
 use proto::kvrpcpb;
 use proto::kvrpcpb::{
     Action, BatchRollbackRequest, BatchRollbackResponse, CheckTxnStatusRequest,
@@ -8,6 +7,7 @@ use proto::kvrpcpb::{
     PrewriteRequest, PrewriteResponse, ResolveLockRequest, ResolveLockResponse, ScanRequest,
     ScanResponse,
 };
+use server_common::limiter::Permit;
 use storage::RequestContext;
 use storage::mvcc::{Direction, Row};
 use storage::txn::{

@@ -9,7 +9,6 @@ use proto::raft_serverpb::RaftMessage;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use proto::{RegionId, StoreId};
 use raftstore::Unsent;
-use runtime::Mutant;
 use slog::{debug, info};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -17,6 +16,7 @@ use tokio::task::AbortHandle;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
+use util::Mutant;
 
 use super::{CLUSTER_KEY, Shared};
 use crate::node::MESSAGE_BYTES_MAX;
@@ -158,10 +158,13 @@ impl Task {
 
 impl Shared {
     /// Connects to the address of a store.
-    pub(super) async fn connect(&self, address: &str) -> Result<client::dial::Connection, String> {
+    pub(super) async fn connect(
+        &self,
+        address: &str,
+    ) -> Result<tinykv_client::dial::Connection, String> {
         let url = format!("http://{address}");
         let connecting =
-            client::dial::connect(&url, CONNECT_TIMEOUT, KEEPALIVE_INTERVAL, &self.security);
+            tinykv_client::dial::connect(&url, CONNECT_TIMEOUT, KEEPALIVE_INTERVAL, &self.security);
         connecting.await.map_err(|error| format!("{address}: {error}"))
     }
 }
@@ -183,9 +186,9 @@ mod tests {
     use bytes::Bytes;
     use proto::eraftpb;
     use raftstore::snapshot::{Limits, SnapManager};
-    use runtime::metrics::Metrics;
-    use runtime::units;
     use slog::{Discard, Logger, o};
+    use util::metrics::Metrics;
+    use util::units;
 
     use super::*;
     use crate::meters::StreamMeters;

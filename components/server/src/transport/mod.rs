@@ -25,10 +25,10 @@ use proto::StoreId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::snapshot::SnapManager;
 use raftstore::{Router, Transport, Unsent};
-use runtime::units::ByteSize;
 use security::Security;
 use slog::Logger;
 use tokio::runtime::Handle;
+use util::units::ByteSize;
 
 use crate::meters::StreamMeters;
 

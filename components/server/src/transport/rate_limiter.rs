@@ -4,11 +4,11 @@
 //! snapshots share one limit: each chunk reserves the time that its bytes need at this rate, and the next
 //! chunk starts after it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use runtime::clock::{Clock, Instant, SystemClock};
-use runtime::units::ByteSize;
+use parking_lot::{Mutex, MutexGuard};
+use util::clock::{Clock, Instant, SystemClock};
+use util::units::ByteSize;
 
 /// A limit in bytes per second.
 pub(crate) struct RateLimiter(Mutex<Reserved>);
@@ -49,7 +49,7 @@ impl RateLimiter {
     }
 
     fn reserved(&self) -> MutexGuard<'_, Reserved> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

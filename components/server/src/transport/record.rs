@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::raft_serverpb::RaftMessage;
 use proto::tinykvext::SentMessage;
-use runtime::clock::{Clock, SystemClock};
+use util::clock::{Clock, SystemClock};
 
 /// Maximum number of messages of a region.
 const MESSAGES_MAX: usize = 1024;
@@ -31,7 +31,7 @@ pub struct Record {
 /// The latest messages of a region.
 struct Recorded {
     /// When somebody has last asked for them.
-    asked: runtime::clock::Instant,
+    asked: util::clock::Instant,
     /// The number of the last message.
     last: u64,
     messages: VecDeque<SentMessage>,
@@ -88,14 +88,14 @@ impl Record {
     }
 
     fn regions(&self) -> MutexGuard<'_, BTreeMap<u64, Recorded>> {
-        self.regions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.regions.lock()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use proto::eraftpb::{Message, MessageType};
-    use runtime::clock::ManualClock;
+    use util::clock::ManualClock;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::write::WriteKind;
 use crate::error::{Error, Result};
-use runtime::Mutant;
+use util::Mutant;
 
 /// The number of low bits in a timestamp that are a counter within a millisecond.
 pub const LOGICAL_BITS: u32 = 18;

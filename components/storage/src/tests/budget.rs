@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
-use runtime::mark;
+use util::mark;
 
 use super::fixture::{Builder, Row, delete, lock, value, wait, write};
 use crate::mvcc::Direction;

@@ -5,7 +5,7 @@ use std::task::{Context as TaskContext, Poll, Waker};
 
 use engine::{Cf, Engine, Faults, Faulty, KeyRange, Layout, Memory, WriteBatch};
 use proto::kvrpcpb::Context;
-use runtime::worker::Inline;
+use util::worker::Inline;
 
 use super::fixture::{keys, wait};
 use crate::storage::{Changes, Pending, Storage};

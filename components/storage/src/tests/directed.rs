@@ -5,7 +5,7 @@ use std::task::{Context as TaskContext, Poll, Waker};
 use bytes::Bytes;
 use engine::{Cf, WriteBatch};
 use proto::kvrpcpb::Context;
-use runtime::mark;
+use util::mark;
 
 use super::fixture::{Builder, Row, delete, lock, put, value, wait, write};
 use crate::limits::ROW_OVERHEAD_BYTES;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::Bytes;
-use runtime::Rng;
+use util::Rng;
 
 use super::fixture::keys;
 use crate::txn::{Acquire, LatchGuard, Latches};
@@ -101,7 +101,7 @@ fn too_many_waiting_commands_are_refused_as_busy() {
     let refused = latches.acquire(keys(&[b"a", b"b"])).unwrap_err();
     let Error::Region(error) = refused else { panic!("{refused}") };
     assert!(matches!(*error, RegionError::Busy(_)), "{error}");
-    assert_eq!(runtime::mark::hits("too many commands wait for latches"), 1);
+    assert_eq!(util::mark::hits("too many commands wait for latches"), 1);
     // A command that does not have to wait is accepted.
     assert!(latches.acquire(keys(&[b"b"])).is_ok());
     drop(waiting);

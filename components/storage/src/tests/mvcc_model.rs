@@ -11,7 +11,7 @@ use bytes::Bytes;
 use engine::Cf;
 use proptest::prelude::*;
 use proto::kvrpcpb::Context;
-use runtime::mark;
+use util::mark;
 
 use super::fixture::{Builder, Row as Record, lock, value, wait, write};
 use crate::mvcc::{

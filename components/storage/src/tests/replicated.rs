@@ -19,9 +19,9 @@ use raftstore::{
     Config, RaftWorker, RegionHeartbeat, SchedulerClient, SchedulerError, Setup, StoreParts,
     Transport, Unsent, bootstrap,
 };
-use runtime::Rng;
-use runtime::clock::{Clock, ManualClock};
-use runtime::worker::Inline;
+use util::Rng;
+use util::clock::{Clock, ManualClock};
+use util::worker::Inline;
 
 use super::contract::Subject;
 use crate::mvcc::encode_user_key;

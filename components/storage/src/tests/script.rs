@@ -33,7 +33,7 @@ use bytes::Bytes;
 use engine::Cf;
 use goldenscript::{ArgumentConsumer, Command, Context as ScriptContext, Runner};
 use proto::kvrpcpb::Context;
-use runtime::mark;
+use util::mark;
 
 use super::fixture::{Recorder, wait};
 use crate::mvcc::{Direction, LOGICAL_BITS, Lock, Row, TS_MAX, Write, decode_user_key, split_key};
@@ -47,7 +47,7 @@ type Output = Result<String, Box<dyn Error>>;
 #[test]
 fn percolator() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
-    let count = tests::scripts::run_all(&folder, Script::new);
+    let count = test_util::scripts::run_all(&folder, Script::new);
     assert!(count >= 20, "{count} stories");
 }
 

@@ -11,7 +11,7 @@ use super::{Command, Outcome, View, check_given};
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
-use runtime::Mutant;
+use util::Mutant;
 
 /// Checks the status of a transaction at its primary key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl CheckStatus {
         if lock.primary != self.primary {
             // If another key were rolled back although the primary key is committed, the
             // transaction would be half committed.
-            runtime::mark!("the status was asked at a key that is not the primary");
+            util::mark!("the status was asked at a key that is not the primary");
             return Err(Error::invalid("the key is not the primary key of the transaction"));
         }
         if !lock.is_expired_at(self.current_ts) {

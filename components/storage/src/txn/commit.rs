@@ -94,7 +94,7 @@ impl Commit {
                 // The key was never prewritten. The original succeeds in this case, and its tests
                 // require it. A client that commits only prewritten keys does not come here,
                 // because a lock disappears only when a record replaces it.
-                runtime::mark!("a commit found neither a lock nor a record");
+                util::mark!("a commit found neither a lock nor a record");
                 return Ok(());
             }
         };

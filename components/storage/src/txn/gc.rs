@@ -215,7 +215,7 @@ impl Command for CollectPage {
         let mut outcome = Outcome::unchanged(Collected::default());
         for key in &self.keys {
             if !self.collect(view, key, &mut outcome)? {
-                runtime::mark!("a page of garbage was full");
+                util::mark!("a page of garbage was full");
                 outcome.answer.unfinished = Some(key.clone());
                 break;
             }

@@ -74,7 +74,7 @@ impl Latches {
         let keys: BTreeSet<Bytes> = keys.into_iter().collect();
         let mut queues = self.lock();
         if queues.waiting >= self.waiting_max && queues.is_contended(&keys) {
-            runtime::mark!("too many commands wait for latches");
+            util::mark!("too many commands wait for latches");
             return Err(RegionError::Busy("too many commands wait for the same keys").into());
         }
         let command = queues.enter(keys);

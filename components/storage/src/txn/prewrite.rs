@@ -19,7 +19,7 @@ use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
 use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
 use crate::yield_now::YieldNow;
-use runtime::Mutant;
+use util::Mutant;
 
 /// The size at which the response with conflicts is full. The client resolves these locks and tries
 /// again, so it finds the other conflicts later.
@@ -115,7 +115,7 @@ impl Command for Prewrite {
             }
             // The locks of other transactions can be much larger than the request.
             if size.bytes() >= REFUSAL_BYTES_MAX {
-                runtime::mark!("a refused prewrite does not report all conflicts");
+                util::mark!("a refused prewrite does not report all conflicts");
                 break;
             }
             view.reader.check(&encode_user_key(mutation.key()))?;
@@ -180,14 +180,14 @@ impl Prewrite {
         }
         match write.kind {
             WriteKind::Rollback if write.start_ts == self.start_ts => {
-                runtime::mark!("a prewrite came after its rollback");
+                util::mark!("a prewrite came after its rollback");
                 ControlFlow::Break(Verdict::Conflict { conflict_ts: ts })
             }
             // Another transaction was rolled back, so the next record decides.
             WriteKind::Rollback => ControlFlow::Continue(()),
             WriteKind::Put | WriteKind::Delete | WriteKind::Lock => {
                 if write.start_ts == self.start_ts {
-                    runtime::mark!("a prewrite came after its commit");
+                    util::mark!("a prewrite came after its commit");
                     return ControlFlow::Break(Verdict::Ours);
                 }
                 ControlFlow::Break(Verdict::Conflict { conflict_ts: ts })

@@ -92,7 +92,7 @@ impl Command for ResolvePage {
             // Another request may have resolved the lock after it was found.
             let lock = txn.get_lock(key)?.filter(|lock| lock.ts == self.start_ts);
             let Some(lock) = lock else {
-                runtime::mark!("a lock was resolved after the search");
+                util::mark!("a lock was resolved after the search");
                 continue;
             };
             match self.commit_ts {

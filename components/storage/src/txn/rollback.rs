@@ -12,7 +12,7 @@ use super::{Command, Outcome, View, check_given};
 use crate::error::{Abort, KeyError, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
-use runtime::Mutant;
+use util::Mutant;
 
 /// The maximum number of keys in one write.
 pub const ROLLBACK_PAGE_KEYS: usize = 256;

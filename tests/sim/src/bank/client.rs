@@ -4,11 +4,11 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use runtime::Rng;
 use storage::mvcc::{Direction, Row, physical_ms};
 use storage::txn::{CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Rollback, Scan};
 use storage::txn::{ScanLocks, TxnStatus};
 use storage::{KeyError, Kv, Locked};
+use util::Rng;
 
 use super::environment::Environment;
 use super::history::Outcome;

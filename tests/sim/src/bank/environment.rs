@@ -16,9 +16,9 @@ use std::task::{Context as TaskContext, Wake, Waker};
 use std::time::Duration;
 
 use proto::metapb::{Peer, Region};
-use runtime::Rng;
 use storage::mvcc::LOGICAL_BITS;
 use storage::{Kv, Limits, Replicated};
+use util::Rng;
 
 use super::history::{Counts, History};
 use super::slow::SlowStorage;

@@ -44,7 +44,7 @@ mod time;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use runtime::Rng;
+use util::Rng;
 
 use self::client::Client;
 use self::environment::Environment;

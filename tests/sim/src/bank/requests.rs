@@ -8,9 +8,9 @@ use std::task::{Context as TaskContext, Poll};
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region};
-use runtime::reply::{Abandoned, Reply};
 use storage::mvcc::encode_user_key;
 use storage::{Error, KeyError, Kv, RegionError, Result};
+use util::reply::{Abandoned, Reply};
 
 use super::environment::Environment;
 

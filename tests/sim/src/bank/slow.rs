@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::kvrpcpb::Context;
-use runtime::Rng;
 use storage::{Pending, Reader, Replicated, Storage, Wrapper};
+use util::Rng;
 
 use super::time::{Sleep, Time};
 use crate::store::settings::draw;

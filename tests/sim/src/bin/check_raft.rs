@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use runtime::clock::{Clock, SystemClock};
 use sim::check_raft::{SCOPES, Scope, search};
+use util::clock::{Clock, SystemClock};
 
 /// The text of `--help`.
 const HELP: &str = "\

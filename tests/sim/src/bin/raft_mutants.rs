@@ -1,7 +1,7 @@
 //! Shows that the simulation and the model checker of the Raft core can find bugs. The program enables one planted
 //! bug after the other, and runs seeds until a property is violated.
 //!
-//! `runtime::Mutant` lists the planted bugs. An environment variable selects the bug, and a process reads the variable
+//! `util::Mutant` lists the planted bugs. An environment variable selects the bug, and a process reads the variable
 //! only once, so each bug runs in a child process. First the program runs seeds without a bug, which must not fail.
 //! The program fails if a bug is not found.
 //!

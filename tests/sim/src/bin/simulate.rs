@@ -7,13 +7,13 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use runtime::clock::{Clock, SystemClock};
-use runtime::mark;
 use sim::bank;
 use sim::marks::{self, Reached};
 use sim::outcome::Failure;
 use sim::store::{Counts, Kind, LINES, Run, SchedulerCounts, run_in};
 use sim::swarm::Seeds;
+use util::clock::{Clock, SystemClock};
+use util::mark;
 
 /// The text of `--help`.
 const HELP: &str = "\

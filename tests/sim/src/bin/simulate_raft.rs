@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use runtime::clock::{Clock, SystemClock};
 use sim::outcome::Failure;
 use sim::raft::{Counts, LINES, Run, STEPS, run};
 use sim::swarm::Seeds;
+use util::clock::{Clock, SystemClock};
 
 /// The text of `--help`.
 const HELP: &str = "\

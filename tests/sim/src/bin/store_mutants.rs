@@ -13,7 +13,7 @@ use sim::store::Violation;
 use sim::swarm::Seeds;
 use sim::{bank, store};
 
-/// The bugs of `runtime::Mutant` that this simulation must find. The tests of snapshots find bug 16.
+/// The bugs of `util::Mutant` that this simulation must find. The tests of snapshots find bug 16.
 const BUGS: [(u32, &str); 12] = [
     (9, "the applied index is written in a separate batch"),
     (10, "log entries are deleted before the data that they produced is on disk"),

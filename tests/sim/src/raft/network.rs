@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use raft::{Message, NodeId};
-use runtime::Rng;
+use util::Rng;
 
 use super::machine::{MACHINES_MAX, slot};
 use super::params::Params;

@@ -5,7 +5,7 @@
 //! are perfect and the disks are slow, or the members change all the time.
 
 use raft::{Config, NodeId};
-use runtime::Rng;
+use util::Rng;
 
 /// The parameters of one run.
 #[derive(Clone, Debug)]

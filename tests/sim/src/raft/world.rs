@@ -1,8 +1,8 @@
 //! The simulated environment of a group: machines, network, clock and random numbers.
 
 use raft::{Body, Message, NodeId, RawNode, Result, Storage};
-use runtime::Rng;
 use slog::Logger;
+use util::Rng;
 
 use super::check::{
     Checks, Verdict, durable, expect_normal, leader_completeness, leader_longest, lease,

@@ -7,8 +7,8 @@ use proto::RegionId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::worker::raft::RaftWorker;
 use raftstore::{Admin, Command, CommandResult, Header, SnapshotAccepted};
-use runtime::reply::Reply;
-use runtime::worker::Inline;
+use util::reply::Reply;
+use util::worker::Inline;
 
 use super::check::{STORES, Verdict, shown};
 use super::halt::StepFaults;

@@ -21,8 +21,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use engine::{Faults, Observer};
 use raftstore::Result;
-use runtime::mark;
-use runtime::worker::{Alarm, Thread};
+use util::mark;
+use util::worker::{Alarm, Thread};
 
 use crate::marks::Reached;
 

@@ -18,8 +18,8 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::Peer;
 use proto::{RegionId, StoreId};
 use raftstore::{Admin, Header, RegionView};
-use runtime::Rng;
-use runtime::units::{ByteSize, Period};
+use util::Rng;
+use util::units::{ByteSize, Period};
 
 use super::events::Worker;
 use super::params::{self, Params, pick, small};

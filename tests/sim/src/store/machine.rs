@@ -12,9 +12,9 @@ use raftstore::worker::raft::{RaftWorker, Workers};
 use raftstore::worker::region::RegionWorker;
 use raftstore::worker::scheduler::SchedulerWorker;
 use raftstore::{Result, Router, SchedulerClient, Setup, StoreParts};
-use runtime::Rng;
-use runtime::clock::{Clock as _, Instant, ManualClock};
 use slog::Logger;
+use util::Rng;
+use util::clock::{Clock as _, Instant, ManualClock};
 
 use super::events::Worker;
 use super::halt::{self, WorkerSlot};

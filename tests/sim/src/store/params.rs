@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use raftstore::Config;
 use raftstore::snapshot::Limits;
-use runtime::Rng;
-use runtime::units::{ByteSize, Period};
+use util::Rng;
+use util::units::{ByteSize, Period};
 
 use super::settings::{Settings, StoreSettings, micros};
 use super::workload::Rates;

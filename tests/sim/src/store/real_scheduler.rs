@@ -28,14 +28,14 @@ use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, StoreS
 use proto::tinykvext::StoreChange;
 use proto::{RegionId, StoreId};
 use raftstore::{Admin, Header, RegionHeartbeat, state};
-use runtime::Rng;
-use runtime::clock::Instant;
-use runtime::units::Period;
 use scheduler::cluster::region::RegionInfo;
 use scheduler::cluster::stores::DISCONNECTED_AFTER;
 use scheduler::core::Core;
 use scheduler::schedule::config::Config;
 use scheduler::schedule::controller::Command;
+use util::Rng;
+use util::clock::Instant;
+use util::units::Period;
 
 use super::check::majority::Majority;
 use super::check::{STORES, Verdict, emptied};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raftstore::Config;
 use raftstore::snapshot::Limits;
-use runtime::Rng;
+use util::Rng;
 
 /// The settings that are constant while the simulation runs. A test may change them at any time,
 /// but the settings of a store take effect only at its next start.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::RegionId;
 use raftstore::RegionView;
-use runtime::Rng;
+use util::Rng;
 
 use super::check::{Checks, STORES, cover, leaders, records};
 use super::hard::Hard;

@@ -12,7 +12,7 @@
 //! the hard world it may also [stop](super::halt) during a step.
 
 use raftstore::Completion;
-use runtime::worker::{self, Inline, Queue, Runner, Tasks};
+use util::worker::{self, Inline, Queue, Runner, Tasks};
 
 use super::halt::{StepFaults, WorkerSlot};
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use prost::Message as _;
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use raftstore::snapshot::{Error, Incoming, Outgoing, Result, SnapKey, SnapManager};
-use runtime::Rng;
+use util::Rng;
 
 /// The size of a chunk. It is so small that even a small snapshot has several chunks.
 const CHUNK_BYTES: usize = 64;

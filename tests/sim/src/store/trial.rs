@@ -13,8 +13,8 @@ use std::time::Duration;
 use proto::RegionId;
 use proto::metapb::{Peer, Region};
 use raftstore::{Command, CommandResult, Header, state};
-use runtime::Rng;
-use runtime::reply::Reply;
+use util::Rng;
+use util::reply::Reply;
 
 use super::Verdict;
 use super::check::liveness::TRIAL;

@@ -21,11 +21,11 @@ use raftstore::worker::raft::RaftWorker;
 use raftstore::{
     Admin, Command, CommandResult, Header, LocalRead, Router, SchedulerClient as _, bootstrap,
 };
-use runtime::Rng;
-use runtime::clock::Instant;
-use runtime::reply::Reply;
 use slog::{Logger, o};
 use tempfile::TempDir;
+use util::Rng;
+use util::clock::Instant;
+use util::reply::Reply;
 
 use super::check::Verdict;
 use super::counts::Counts;

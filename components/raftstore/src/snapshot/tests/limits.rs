@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Cf, Cursor, Engine, KeyRange, Layout, Memory, Snapshot};
-use runtime::clock::{Clock, ManualClock};
-use runtime::log::{Capture, Level};
+use util::clock::{Clock, ManualClock};
+use util::log::{Capture, Level};
 
 use super::{KEY, Pair, Pairs, ROOMY, build_all, engine_with, log, manager, names, region};
 use crate::snapshot::registry::{Registry, SNAPSHOTS_MAX};

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use proto::metapb::Store;
-use runtime::Rng;
-use runtime::reply::Reply;
-use runtime::worker::Tasks;
+use util::Rng;
+use util::reply::Reply;
+use util::worker::Tasks;
 
 use crate::error::Error;
 use crate::recorder::{Done, Task};

@@ -1,26 +1,27 @@
 //! The simulated schedulers, etcd, network and time.
 
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use engine::{Faults, Faulty, Layout};
-use program::Failure;
+use parking_lot::{Mutex, MutexGuard};
 use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse, LeaseRevokeRequest, TxnRequest, TxnResponse,
 };
 use proto::schedulerpb::Member;
-use runtime::Rng;
-use runtime::clock::{Clock, Instant};
-use runtime::metrics::Metrics;
-use runtime::shutdown::Stop;
-use runtime::worker::{Inline, Tasks};
 use security::Security;
+use server_common::Failure;
 use slog::{Discard, Logger, o};
 use tokio::sync::oneshot;
 use tonic::Status;
+use util::Rng;
+use util::clock::{Clock, Instant};
+use util::metrics::Metrics;
+use util::shutdown::Stop;
+use util::worker::{Inline, Tasks};
 
 use super::clients::Clients;
 use crate::core::Core;
@@ -213,7 +214,7 @@ impl World {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Ends the simulation. Returns how many requests for timestamps succeeded, and how often the scheduler

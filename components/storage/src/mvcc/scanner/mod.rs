@@ -251,12 +251,12 @@ impl<'a> Scanner<'a> {
                 return Ok(Found::End);
             }
             if self.turn_records >= TURN_RECORDS {
-                runtime::mark!("a scan pauses");
+                util::mark!("a scan pauses");
                 self.turn_records = 0;
                 return Ok(Found::Pause);
             }
             if self.window.is_some() {
-                runtime::mark!("a scan opens another window");
+                util::mark!("a scan opens another window");
             }
             self.open_window()?;
         }

@@ -76,7 +76,7 @@ impl Values<'_> {
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
     ) -> Result<()> {
         if far_apart {
-            runtime::mark!("a scan looks values up together");
+            util::mark!("a scan looks values up together");
             let keys: Vec<_> = wanted.iter().map(|(key, _)| key).collect();
             let values = self.reader.get_many(Cf::Default, &keys)?;
             for ((key, start_ts), value) in wanted.iter().zip(values) {

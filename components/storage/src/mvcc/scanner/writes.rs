@@ -95,7 +95,7 @@ impl<'a> Writes<'a> {
     fn leave_forward(&mut self) -> Result<()> {
         while self.ts_here()?.is_some() {
             if !self.pace.may_step() {
-                runtime::mark!("a scan seeks past the rest of a key");
+                util::mark!("a scan seeks past the rest of a key");
                 self.pace.seek();
                 self.seek_user(0)?;
                 if self.ts_here()?.is_some() {
@@ -143,7 +143,7 @@ impl<'a> Writes<'a> {
                     WriteKind::Rollback | WriteKind::Lock => self.pace.must_step(),
                 }
             } else if !self.pace.may_step() {
-                runtime::mark!("a scan seeks past versions that are too new");
+                util::mark!("a scan seeks past versions that are too new");
                 self.pace.seek();
                 self.seek_user(version)?;
                 continue;
@@ -161,7 +161,7 @@ impl<'a> Writes<'a> {
             && ts <= version
         {
             if !self.pace.may_step() {
-                runtime::mark!("a reverse scan seeks to the version");
+                util::mark!("a reverse scan seeks to the version");
                 self.pace.seek();
                 self.seek_user(version)?;
                 return self.visible_forward(version);

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
-use runtime::Rng;
+use util::Rng;
 
 use super::world::{Outcome, World};
 use super::{ATTEMPTS_MAX, KEYS};

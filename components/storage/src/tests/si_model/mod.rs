@@ -30,7 +30,7 @@ use std::task::{Context as TaskContext, Waker};
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
-use runtime::Rng;
+use util::Rng;
 
 use self::client::Client;
 use self::world::{Seen, Transaction, World};

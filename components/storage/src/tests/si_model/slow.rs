@@ -8,8 +8,8 @@ use std::task::{Context as TaskContext, Poll};
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, Op};
 use proto::kvrpcpb::Context;
-use runtime::Rng;
-use runtime::reply::{Abandoned, Reply};
+use util::Rng;
+use util::reply::{Abandoned, Reply};
 
 use super::super::fixture::wait;
 use crate::mvcc::{Write, WriteKind, decode_user_key, split_key};

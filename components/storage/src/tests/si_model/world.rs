@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
-use runtime::Rng;
+use util::Rng;
 
 use super::ATTEMPTS_MAX;
 use super::slow::{Delay, Leader, Slow};

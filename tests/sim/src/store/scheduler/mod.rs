@@ -23,8 +23,8 @@ use proto::{RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
 };
-use runtime::Rng;
-use runtime::reply::Reply;
+use util::Rng;
+use util::reply::Reply;
 
 use super::real_scheduler::Report;
 pub use operator::Operator;

@@ -25,8 +25,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::metapb::{Peer, Region};
 use raftstore::{Command, CommandResult, Header};
-use runtime::Rng;
-use runtime::reply::Reply;
+use util::Rng;
+use util::reply::Reply;
 
 use super::check::Checks;
 use super::check::zones::Moment;

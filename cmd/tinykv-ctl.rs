@@ -1,0 +1,7 @@
+//! The program `tinykv-ctl`.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    ctl::main()
+}

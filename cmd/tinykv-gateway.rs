@@ -1,0 +1,7 @@
+//! The program `tinykv-gateway`.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    server_common::entry(gateway::run)
+}

@@ -1,0 +1,7 @@
+//! The program `tinykv-playground`.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    playground::main()
+}

@@ -1,7 +1,0 @@
-//! `tinykv-ctl`. The library contains the commands.
-
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    ctl::main(None)
-}

@@ -1,7 +1,0 @@
-//! The program `tinykv-gateway`.
-
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    program::entry(gateway::run)
-}

@@ -1,0 +1,304 @@
+//! The stream of batches: the order of responses, refused requests, and the ways in which a stream ends.
+//!
+//! The node runs in the process of the test, behind a real socket. Its writes wait until the test calls
+//! [`open`](node::Node::open), so a request can be in progress for as long as the test needs.
+
+mod node;
+
+use bytes::Bytes;
+use proto::kvrpcpb::{
+    GetRequest, Mutation, Op, PrewriteRequest, RawGetRequest, RawPutRequest, RawScanRequest,
+};
+use proto::tinykvext::batched_request::Request as AnyRequest;
+use proto::tinykvext::batched_response::Response as AnyResponse;
+use proto::tinykvext::{BatchedRequest, BatchedResponse};
+use server_common::limiter::Limiter;
+use tonic::Code;
+
+use self::node::{Node, nonsense};
+
+/// Limits that no test reaches unless it sets its own.
+const CALLS: usize = 4096;
+const BYTES: usize = 64 << 20;
+
+fn put(key: &str, bytes: usize) -> AnyRequest {
+    let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::from(vec![b'v'; bytes]));
+    AnyRequest::RawPut(Box::new(RawPutRequest { key, value, ..RawPutRequest::default() }))
+}
+
+fn get(key: &str) -> AnyRequest {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    AnyRequest::RawGet(Box::new(RawGetRequest { key, ..RawGetRequest::default() }))
+}
+
+fn prewrite() -> AnyRequest {
+    let key = Bytes::from_static(b"k");
+    let lock = Mutation { op: Op::Lock.into(), key: key.clone(), value: Bytes::new() };
+    let (mutations, primary_lock) = (vec![lock], key);
+    let times = PrewriteRequest { start_version: 5, lock_ttl: 1000, ..PrewriteRequest::default() };
+    AnyRequest::Prewrite(Box::new(PrewriteRequest { mutations, primary_lock, ..times }))
+}
+
+fn request(id: u64, request: AnyRequest) -> BatchedRequest {
+    BatchedRequest { id, timeout_ms: 0, request: Some(request) }
+}
+
+/// Returns the ids of responses in the order of their arrival.
+fn ids(answers: &[BatchedResponse]) -> Vec<u64> {
+    answers.iter().map(|answer| answer.id).collect()
+}
+
+/// Returns the result of a write, or the message of its region error.
+fn written(answer: &BatchedResponse) -> Result<(), String> {
+    match &answer.response {
+        Some(AnyResponse::RawPut(put)) if put.error.is_empty() => match &put.region_error {
+            None => Ok(()),
+            Some(error) => Err(error.message.clone()),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+fn code(answer: &BatchedResponse) -> Code {
+    match &answer.response {
+        Some(AnyResponse::Failure(failure)) => {
+            Code::from(i32::try_from(failure.code).expect("a code"))
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn responses_are_sent_as_soon_as_they_are_ready() {
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    let mut stream = node.stream().await;
+    stream.send(vec![request(1, put("a", 1)), request(2, get("x")), request(3, put("b", 1))]).await;
+    let first = stream.answers(1).await;
+    assert_eq!(ids(&first), [2], "the writes wait");
+    stream.send(vec![request(4, get("x"))]).await;
+    assert_eq!(ids(&stream.answers(1).await), [4]);
+    node.open();
+    let message = stream.message().await.expect("it is open").expect("more is to come");
+    let mut together = ids(&message.responses);
+    together.sort_unstable();
+    assert_eq!(together, [1, 3], "one message has both");
+    assert!(message.responses.iter().all(|answer| written(answer) == Ok(())));
+
+    stream.send(vec![request(1, get("a"))]).await;
+    stream.end();
+    let last = stream.answers(1).await;
+    assert!(
+        matches!(&last[0].response, Some(AnyResponse::RawGet(get)) if get.value == "v"),
+        "{last:?}"
+    );
+    assert!(stream.message().await.expect("it ends well").is_none());
+}
+
+#[tokio::test]
+async fn a_failed_request_gets_a_response_and_the_others_succeed() {
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    node.open();
+    let damage = RawPutRequest {
+        cf: "lock".to_owned(),
+        key: Bytes::from_static(b"a"),
+        value: Bytes::from_static(b"no lock"),
+        ..RawPutRequest::default()
+    };
+    let mut stream = node.stream().await;
+    stream.send(vec![request(1, AnyRequest::RawPut(Box::new(damage)))]).await;
+    assert_eq!(written(&stream.answers(1).await[0]), Ok(()));
+
+    let key = Bytes::from_static(b"a");
+    let ill = AnyRequest::Get(Box::new(GetRequest { key, version: 9, ..GetRequest::default() }));
+    let nothing = BatchedRequest { id: 3, timeout_ms: 0, request: None };
+    stream
+        .send(vec![request(2, ill), nothing, request(4, put("", 1)), request(5, put("b", 1))])
+        .await;
+    let mut answers = stream.answers(4).await;
+    answers.sort_unstable_by_key(|answer| answer.id);
+    assert_eq!(code(&answers[0]), Code::DataLoss, "as the call would end");
+    assert_eq!(code(&answers[1]), Code::Unimplemented);
+    let Some(AnyResponse::RawPut(refused)) = &answers[2].response else { panic!("{answers:?}") };
+    assert!(refused.error.contains("the key is empty"), "{refused:?}");
+    assert_eq!(written(&answers[3]), Ok(()));
+}
+
+#[tokio::test]
+async fn a_request_ends_when_its_timeout_expires() {
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    let mut stream = node.stream().await;
+    let hasty = BatchedRequest { timeout_ms: 20, ..request(1, put("a", 1)) };
+    stream.send(vec![hasty, request(2, put("b", 1))]).await;
+    let late = stream.answers(1).await;
+    assert_eq!((ids(&late), code(&late[0])), (vec![1], Code::DeadlineExceeded));
+    node.open();
+    assert_eq!(ids(&stream.answers(1).await), [2]);
+}
+
+#[tokio::test]
+async fn a_disconnected_client_holds_no_permits() {
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    let mut stream = node.stream().await;
+    stream
+        .send(vec![request(1, put("a", 100)), request(2, put("b", 100)), request(3, get("c"))])
+        .await;
+    assert_eq!(ids(&stream.answers(1).await), [3]);
+    node.until("two under way", || node.limiter.calls() == 2 && node.limiter.bytes() > 200).await;
+    drop(stream);
+    node.until("none under way", || (node.limiter.calls(), node.limiter.bytes()) == (0, 0)).await;
+}
+
+#[tokio::test]
+async fn requests_over_the_limits_are_refused_as_busy() {
+    let node = Node::start(Limiter::new(3, 10_000)).await;
+    let mut stream = node.stream().await;
+    let large = request(2, put("b", 9_900));
+    stream.send(vec![request(1, put("a", 100)), large, request(3, put("c", 1))]).await;
+    let refused = stream.answers(1).await;
+    assert_eq!(ids(&refused), [2], "its bytes are too many");
+    assert!(written(&refused[0]).unwrap_err().contains("bytes of requests"), "{refused:?}");
+    stream.send(vec![request(4, put("d", 1)), request(5, get("e")), request(6, get("f"))]).await;
+    let refused = stream.answers(2).await;
+    assert_eq!(ids(&refused), [5, 6], "there is no place");
+    for answer in refused {
+        let Some(AnyResponse::RawGet(get)) = answer.response else { panic!("{answer:?}") };
+        assert!(get.region_error.is_some_and(|error| error.message.contains("too many calls")));
+    }
+    // A unary call finds the same limit.
+    let alone = node.raw_get("x").await.region_error.expect("it is refused");
+    assert!(alone.message.contains("too many calls"), "{alone:?}");
+    node.open();
+    let mut done = ids(&stream.answers(3).await);
+    done.sort_unstable();
+    assert_eq!(done, [1, 3, 4]);
+    node.until("room again", || (node.limiter.calls(), node.limiter.bytes()) == (0, 0)).await;
+    stream.send(vec![request(7, get("a"))]).await;
+    assert_eq!(ids(&stream.answers(1).await), [7]);
+}
+
+#[tokio::test]
+async fn responses_count_against_the_limit_until_they_are_sent() {
+    // A scan holds its rows, and then also the encoded response.
+    let node = Node::start(Limiter::new(CALLS, 100_000)).await;
+    node.open();
+    let mut stream = node.stream().await;
+    for key in 0..3 {
+        stream.send(vec![request(key, put(&format!("k{key}"), 10_000))]).await;
+        assert_eq!(written(&stream.answers(1).await[0]), Ok(()));
+    }
+    let scan =
+        || AnyRequest::RawScan(Box::new(RawScanRequest { limit: 3, ..RawScanRequest::default() }));
+    stream.send(vec![request(10, scan()), request(11, scan())]).await;
+    let mut answers = stream.answers(2).await;
+    answers.sort_unstable_by_key(|answer| answer.id);
+    let rows = answers.into_iter().map(|answer| match answer.response {
+        Some(AnyResponse::RawScan(scan)) => (scan.kvs.len(), scan.region_error.is_some()),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(rows.collect::<Vec<_>>(), [(3, false), (0, true)]);
+    node.until("room again", || node.limiter.bytes() == 0).await;
+}
+
+/// The node does not read further requests until it has executed some.
+#[tokio::test]
+async fn a_stream_limits_its_requests_in_progress() {
+    const MESSAGES: u64 = 6;
+    const EACH: u64 = 500;
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    let mut stream = node.stream().await;
+    for message in 0..MESSAGES {
+        let requests = (0..EACH).map(|id| request(message * EACH + id, put("k", 1)));
+        stream.send(requests.collect()).await;
+    }
+    node.until("as many as there may be", || node.limiter.calls() > 1024).await;
+    // The node reads a call after everything that the client sent before it on the same connection.
+    assert_eq!(node.raw_get("x").await.region_error, None);
+    assert_eq!(node.limiter.calls(), 1500, "the third message was the last one");
+    node.open();
+    let mut done = ids(&stream.answers(usize::try_from(MESSAGES * EACH).unwrap()).await);
+    done.sort_unstable();
+    assert_eq!(done, (0..MESSAGES * EACH).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn an_invalid_message_ends_only_its_stream() {
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    let mut other = node.stream().await;
+    other.send(vec![request(1, put("a", 1))]).await;
+
+    let mut long = node.stream().await;
+    long.send((0..1025).map(|id| request(id, get("x"))).collect()).await;
+    let status = long.message().await.expect_err("the limit is 1024");
+    assert_eq!(status.code(), Code::InvalidArgument, "{status}");
+    assert!(status.message().contains("the limit is 1024"), "{status}");
+
+    let status = nonsense(&node.address).await;
+    assert_eq!(status.code(), Code::Internal, "{status}");
+
+    node.until("what came over them is gone", || node.limiter.calls() == 1).await;
+    node.open();
+    assert_eq!(ids(&other.answers(1).await), [1]);
+}
+
+#[tokio::test]
+async fn a_stopping_node_answers_the_requests_in_progress() {
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    let mut stream = node.stream().await;
+    stream.send(vec![request(1, put("a", 1)), request(2, get("x"))]).await;
+    assert_eq!(ids(&stream.answers(1).await), [2]);
+    node.limiter.close();
+    let message = stream.message().await.expect("it is open").expect("more is to come");
+    assert!(message.is_closing && message.responses.is_empty(), "{message:?}");
+    // A client may send this request before it receives `is_closing`.
+    stream.send(vec![request(3, put("b", 1))]).await;
+    stream.end();
+    node.until("both under way", || node.limiter.calls() == 2).await;
+    node.open();
+    let mut done = ids(&stream.answers(2).await);
+    done.sort_unstable();
+    assert_eq!(done, [1, 3]);
+    assert!(stream.message().await.expect("it ends well").is_none());
+
+    let mut late = node.stream().await;
+    let message = late.message().await.expect("it is open").expect("the node says that it stops");
+    assert!(message.is_closing, "{message:?}");
+}
+
+#[tokio::test]
+async fn the_number_of_streams_is_limited_and_shared() {
+    let mut node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    let (mut streams, mut taken) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        node.reconnect().await;
+        let before = streams.len();
+        let status = loop {
+            match node.try_stream().await {
+                Ok(stream) => streams.push(stream),
+                Err(status) => break status,
+            }
+        };
+        assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+        assert!(status.metadata().contains_key(proto::NOT_DONE), "{status:?}");
+        taken.push(streams.len() - before);
+    }
+    assert_eq!(taken, [171, 57, 19], "each connection leaves half as much as it takes");
+    streams.pop();
+    node.until_opened().await;
+}
+
+/// The client does not read the response to its get. Its two writes of one key wait for each other.
+#[tokio::test]
+async fn a_client_that_does_not_read_keeps_no_latches() {
+    // More than the client's window.
+    const LARGE: usize = 3 << 20;
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    node.open();
+    let mut stream = node.stream().await;
+    stream.send(vec![request(1, put("large", LARGE))]).await;
+    assert_eq!(written(&stream.answers(1).await[0]), Ok(()));
+    let mut deaf = node.stream().await;
+    deaf.send(vec![request(1, get("large")), request(2, prewrite()), request(3, prewrite())]).await;
+    node.until("the response waits", || node.limiter.bytes() > LARGE / 4).await;
+    stream.send(vec![request(2, prewrite())]).await;
+    assert_eq!(ids(&stream.answers(1).await), [2]);
+}

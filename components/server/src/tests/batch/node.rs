@@ -1,0 +1,182 @@
+//! A node in the process of the test, whose writes wait for a signal.
+
+use std::sync::Arc;
+
+use crate::node::transport;
+use crate::service::Service;
+use bytes::Bytes;
+use engine::{Engine, Layout, Memory};
+use proto::kvrpcpb::{Context, RawGetRequest, RawGetResponse};
+use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
+use proto::tinykvext::{
+    BatchRequest, BatchResponse, BatchedRequest, BatchedResponse, GetSafePointResponse,
+};
+use proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use security::Security;
+use server_common::Failure;
+use server_common::incoming::Incoming;
+use server_common::limiter::Limiter;
+use slog::{Discard, Logger, o};
+use storage::{Changes, Kv, Limits, Pending, Standalone, Storage, Wrapper};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status, Streaming};
+use util::metrics::Metrics;
+use util::shutdown::Stop;
+
+/// A storage whose writes wait until the gate is open.
+struct Gated {
+    inner: Standalone,
+    gate: watch::Receiver<bool>,
+}
+
+impl Wrapper for Gated {
+    fn inner(&self) -> &dyn Storage {
+        &self.inner
+    }
+
+    fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()> {
+        let mut gate = self.gate.clone();
+        Box::pin(async move {
+            gate.wait_for(|open| *open).await.expect("the test has it");
+            self.inner.write(context, changes).await
+        })
+    }
+}
+
+/// A node whose gate is closed.
+pub(crate) struct Node {
+    pub(crate) limiter: Arc<Limiter>,
+    pub(crate) address: String,
+    gate: watch::Sender<bool>,
+    channel: Channel,
+}
+
+impl Node {
+    pub(crate) async fn start(limiter: Arc<Limiter>) -> Self {
+        let (gate, watching) = watch::channel(false);
+        let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
+        let inner = Standalone::unsynced(engine).expect("it is empty");
+        let storage: Arc<dyn Storage> = Arc::new(Gated { inner, gate: watching });
+        let kv = Arc::new(Kv::new(storage, Limits::default()));
+        let failure = Arc::new(Failure::new(Stop::new().trigger()));
+        let (metrics, log) = (Metrics::new("tinykv"), Logger::root(Discard, o!()));
+        let service = Service::new(kv, failure, None, Arc::clone(&limiter), &metrics, log.clone());
+        let server = transport()
+            .add_service(service.clone().into_server())
+            .add_service(service.into_ext_server());
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
+        let address = listener.local_addr().expect("it is bound").to_string();
+        let incoming = Incoming::new(listener, Security::default().acceptor(log), &limiter);
+        tokio::spawn(server.serve_with_incoming(incoming));
+        let channel = connect(&address).await;
+        Node { limiter, address, gate, channel }
+    }
+
+    /// Lets all writes continue.
+    pub(crate) fn open(&self) {
+        self.gate.send_replace(true);
+    }
+
+    /// Opens another connection for the next streams, because the number of streams on a connection is
+    /// limited.
+    pub(crate) async fn reconnect(&mut self) {
+        self.channel = connect(&self.address).await;
+    }
+
+    pub(crate) async fn try_stream(&self) -> Result<Client, Status> {
+        let channel = self.channel.clone();
+        let (sender, receiver) = mpsc::channel(16);
+        let mut stub = TinyKvExtClient::new(channel);
+        let answers = stub.batch(ReceiverStream::new(receiver)).await?.into_inner();
+        Ok(Client { sender: Some(sender), answers, ahead: Vec::new() })
+    }
+
+    pub(crate) async fn stream(&self) -> Client {
+        self.try_stream().await.expect("there is room for a stream")
+    }
+
+    /// Tries to open a stream until the node has noticed that another one has ended.
+    pub(crate) async fn until_opened(&self) {
+        while self.try_stream().await.is_err() {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    pub(crate) async fn raw_get(&self, key: &'static str) -> RawGetResponse {
+        let request = RawGetRequest { key: Bytes::from(key), ..RawGetRequest::default() };
+        let mut stub = TinyKvClient::new(self.channel.clone());
+        stub.raw_get(request).await.expect("it serves").into_inner()
+    }
+
+    /// Checks a condition until it is true.
+    pub(crate) async fn until(&self, what: &str, is_so: impl Fn() -> bool) {
+        for _ in 0..2000 {
+            if is_so() {
+                return;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+        panic!("{what}: {} calls, {} bytes", self.limiter.calls(), self.limiter.bytes());
+    }
+}
+
+async fn connect(address: &str) -> Channel {
+    let endpoint = Endpoint::try_from(format!("http://{address}")).expect("an address");
+    endpoint.connect().await.expect("the node serves")
+}
+
+/// The client's side of a stream.
+pub(crate) struct Client {
+    sender: Option<mpsc::Sender<BatchRequest>>,
+    answers: Streaming<BatchResponse>,
+    /// Responses that the test has not read yet.
+    ahead: Vec<BatchedResponse>,
+}
+
+impl Client {
+    pub(crate) async fn send(&mut self, requests: Vec<BatchedRequest>) {
+        let sender = self.sender.as_ref().expect("it was not ended");
+        sender.send(BatchRequest { requests }).await.expect("the stream is open");
+    }
+
+    /// Ends the client's side of the stream.
+    pub(crate) fn end(&mut self) {
+        self.sender = None;
+    }
+
+    pub(crate) async fn message(&mut self) -> Result<Option<BatchResponse>, Status> {
+        self.answers.message().await
+    }
+
+    /// Returns the next `count` responses.
+    pub(crate) async fn answers(&mut self, count: usize) -> Vec<BatchedResponse> {
+        while self.ahead.len() < count {
+            let message = self.message().await.expect("it is open").expect("more is to come");
+            self.ahead.extend(message.responses);
+        }
+        self.ahead.drain(..count).collect()
+    }
+}
+
+/// Sends a message that is no batch, and returns the status with which the stream ends.
+pub(crate) async fn nonsense(address: &str) -> Status {
+    let mut grpc = tonic::client::Grpc::new(connect(address).await);
+    grpc.ready().await.expect("the node serves");
+    // The first field of this message is a number. In a batch it is a message.
+    let message = GetSafePointResponse { safe_point: 1 };
+    let (sender, receiver) = mpsc::channel(1);
+    sender.send(message).await.expect("there is room");
+    let codec = tonic_prost::ProstCodec::<GetSafePointResponse, BatchResponse>::new();
+    let path = PathAndQuery::from_static("/tinykvext.TinyKvExt/Batch");
+    let request = Request::new(ReceiverStream::new(receiver));
+    let opened = grpc.streaming(request, path, codec).await;
+    let ended = match opened {
+        Ok(answers) => answers.into_inner().message().await.map(drop),
+        Err(status) => Err(status),
+    };
+    ended.expect_err("it makes no sense")
+}

@@ -1,0 +1,124 @@
+//! Checks that the client understands every error of the server: its table is the inverse of `respond.rs`.
+
+use crate::respond::{
+    deadline_exceeded, error_fields, failure, key_error, region_error, region_error_only,
+    unknown_call,
+};
+use bytes::Bytes;
+use proto::kvrpcpb::LockInfo;
+use proto::metapb::{Peer, Region};
+use storage::mvcc::{Lock, WriteKind};
+use storage::{Abort, Error, KeyError, Locked, RegionError, Retryable};
+use tinykv_client::Timestamp;
+use tinykv_client::error::{Cause, Conflict};
+use tinykv_client::failure::{Failure, KeyFailure, Outcome};
+
+fn key() -> Bytes {
+    Bytes::from_static(b"k")
+}
+
+#[test]
+fn every_region_error_has_its_failure_and_outcome() {
+    let leader = Peer { id: 4, store_id: 5 };
+    let regions = vec![Region { id: 3, ..Region::default() }];
+    let cases = [
+        (
+            RegionError::NotLeader { region: 3, leader: Some(leader) },
+            Failure::NotLeader { leader: Some(leader) },
+            Outcome::NotDone,
+        ),
+        (
+            RegionError::NotLeader { region: 3, leader: None },
+            Failure::NotLeader { leader: None },
+            Outcome::NotDone,
+        ),
+        (RegionError::NotFound { region: 3 }, Failure::RegionNotFound, Outcome::NotDone),
+        (
+            RegionError::KeyNotInRegion { key: key(), region: 3, start: key(), end: key() },
+            Failure::KeyNotInRegion,
+            Outcome::NotDone,
+        ),
+        (
+            RegionError::EpochNotMatch { regions: regions.clone() },
+            Failure::EpochNotMatch { regions },
+            Outcome::NotDone,
+        ),
+        (RegionError::StaleCommand, Failure::StaleCommand, Outcome::Unknown),
+        (
+            RegionError::StoreNotMatch { asked: 1, actual: 2 },
+            Failure::StoreNotMatch,
+            Outcome::NotDone,
+        ),
+        (
+            RegionError::Busy("too much"),
+            Failure::Busy("the server is busy: too much".to_owned()),
+            Outcome::NotDone,
+        ),
+    ];
+    for (said, heard, outcome) in cases {
+        let failure = Failure::from_region_error(region_error(&said));
+        assert_eq!((&failure, failure.outcome()), (&heard, outcome), "{said}");
+    }
+}
+
+#[test]
+fn every_key_error_has_its_failure() {
+    let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put };
+    let info = LockInfo { primary_lock: key(), lock_version: 7, key: key(), lock_ttl: 9 };
+    let conflict =
+        storage::Conflict { start_ts: 1, conflict_ts: 2, key: key(), primary: Bytes::new() };
+    let heard =
+        Conflict { started_at: Timestamp::new(1), committed_at: Timestamp::new(2), key: key() };
+    let (retryable, abort) =
+        (Retryable::RolledBack { start_ts: 1 }, Abort::Committed { start_ts: 1, commit_ts: 2 });
+    let cases = [
+        (KeyError::Locked(Locked { key: key(), lock }), KeyFailure::Locked(info)),
+        (KeyError::Conflict(conflict), KeyFailure::Final(Cause::Conflict(Box::new(heard)))),
+        (
+            KeyError::Retryable(retryable.clone()),
+            KeyFailure::Final(Cause::RolledBack(retryable.to_string())),
+        ),
+        (KeyError::Abort(abort.clone()), KeyFailure::Final(Cause::Refused(abort.to_string()))),
+    ];
+    for (said, heard) in cases {
+        assert_eq!(KeyFailure::from_key_error(key_error(&said)), heard, "{said}");
+    }
+    let invalid = Error::Invalid("the key is empty".to_owned());
+    let refused = error_fields(&invalid).expect("it has a field").key.expect("this one");
+    assert_eq!(
+        KeyFailure::from_key_error(*refused),
+        KeyFailure::Final(Cause::Refused(invalid.to_string()))
+    );
+}
+
+#[test]
+fn internal_errors_leave_the_outcome_unknown() {
+    let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
+    let poisoned = Error::Engine(engine::Error::Poisoned { reason: "disk".to_owned() });
+    for error in [corrupt, poisoned] {
+        let failure = Failure::from_status(&error_fields(&error).expect_err("it has no field"));
+        assert_eq!(failure.outcome(), Outcome::Unknown, "{error}");
+    }
+}
+
+/// In a batch, only the status has another form.
+#[test]
+fn a_status_in_a_batch_has_the_same_failure() {
+    let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
+    let said = [
+        error_fields(&corrupt).expect_err("it has no field"),
+        error_fields(&Error::Engine(engine::Error::Poisoned { reason: "disk".to_owned() }))
+            .expect_err("it has no field"),
+        region_error_only(&Error::Invalid("no".to_owned())).expect_err("it has no field"),
+        unknown_call(),
+        deadline_exceeded(std::time::Duration::from_secs(1)),
+    ];
+    let all = (0..=16).map(|code| tonic::Status::new(tonic::Code::from(code), "why"));
+    for status in said.into_iter().chain(all) {
+        assert_eq!(
+            Failure::from_batch(&failure(&status)),
+            Failure::from_status(&status),
+            "{status}"
+        );
+    }
+}

@@ -1,0 +1,5 @@
+//! The services of a node, in the process of the test.
+
+mod batch;
+mod fuzz;
+mod inverse;

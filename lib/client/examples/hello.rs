@@ -1,0 +1,31 @@
+//! A first program: writes two keys, reads one, and lists them all.
+//!
+//! Start a cluster with `make playground`, and then run this from another shell:
+//!
+//! ```text
+//! cargo run --release -p client --example hello
+//! ```
+
+#![expect(clippy::print_stdout, reason = "a first program prints")]
+
+use tinykv_client::Client;
+
+#[tokio::main]
+async fn main() -> tinykv_client::Result<()> {
+    let client = Client::connect("127.0.0.1:2379").await?;
+    client
+        .transact(async |txn| {
+            txn.put("fruit/apple", "red")?;
+            txn.put("fruit/banana", "yellow")
+        })
+        .await?;
+
+    let txn = client.begin().await?;
+    if let Some(color) = txn.get("fruit/apple").await? {
+        println!("apples are {}", color.escape_ascii());
+    }
+    for (key, value) in txn.scan_prefix("fruit/", 100).await? {
+        println!("{} is {}", key.escape_ascii(), value.escape_ascii());
+    }
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! The settings of a client.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use security::{Security, Unusable};
+use slog::{Discard, Logger, o};
+use util::clock::SystemClock;
+
+/// Timeouts and other settings of a client.
+///
+/// There are two kinds of timeouts: for a single attempt, after which the client tries another peer or
+/// server, and for all attempts together, after which the operation fails.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// Timeout to connect to a server.
+    pub connect: Duration,
+    /// Timeout of one attempt of a call to the scheduler.
+    pub scheduler_attempt: Duration,
+    /// Timeout of all attempts of a call to the scheduler, including the search for the leader.
+    pub scheduler_total: Duration,
+    /// Timeout of one attempt of a call to a store. It has to be longer than an election, because a store
+    /// answers some calls only after the election.
+    pub store_attempt: Duration,
+    /// Timeout of all attempts of a read, a raw write or a prewrite, including the wait for locks.
+    pub operation_total: Duration,
+    /// Timeout of all attempts to commit the primary key. It is longer than the others, because the outcome
+    /// of the transaction may be unknown after it.
+    pub commit_total: Duration,
+    /// After this time, [`transact`](crate::Client::transact) does not run the function again. A run in
+    /// progress continues.
+    pub transact_total: Duration,
+    /// Maximum number of attempts of an operation.
+    pub attempts_max: u32,
+    /// Whether concurrent requests to one store share messages on a stream, if the store supports it. `false`
+    /// sends each request as a unary call, which costs more on both sides. The guarantees are the same.
+    pub batched: bool,
+    /// The certificates, if the cluster requires encryption.
+    pub security: Security,
+}
+
+impl Config {
+    /// Encrypts all connections, and shows a certificate to schedulers and stores. Each path is a PEM file: the
+    /// trusted authorities, the certificate of this program, and its key. The client uses new files without a restart.
+    pub fn with_certificates(
+        self,
+        ca: impl AsRef<Path>,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, Unusable> {
+        let files = security::Config {
+            ca: ca.as_ref().to_owned(),
+            certificate: certificate.as_ref().to_owned(),
+            key: key.as_ref().to_owned(),
+            ..security::Config::default()
+        };
+        let log = Logger::root(Discard, o!());
+        let security = Security::of_client(&files, Arc::new(SystemClock), log)?;
+        Ok(Config { security, ..self })
+    }
+
+    /// Encrypts all connections, and shows a token to schedulers and stores. Both paths are files: the trusted
+    /// authorities, and the token that `tinykv-ctl token create` has printed. The client uses new files without a restart.
+    pub fn with_token(
+        self,
+        ca: impl AsRef<Path>,
+        token: impl AsRef<Path>,
+    ) -> Result<Self, Unusable> {
+        let log = Logger::root(Discard, o!());
+        let clock = Arc::new(SystemClock);
+        let security = Security::of_token(ca.as_ref(), token.as_ref(), clock, log)?;
+        Ok(Config { security, ..self })
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config {
+            connect: Duration::from_secs(2),
+            scheduler_attempt: Duration::from_secs(3),
+            scheduler_total: Duration::from_secs(10),
+            store_attempt: Duration::from_secs(5),
+            operation_total: Duration::from_secs(20),
+            commit_total: Duration::from_secs(40),
+            transact_total: Duration::from_mins(1),
+            attempts_max: 1000,
+            batched: true,
+            security: Security::default(),
+        }
+    }
+}

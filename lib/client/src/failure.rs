@@ -1,0 +1,351 @@
+//! The table of failures: what each failure of an attempt says about the request, and what the client does.
+//!
+//! A store reports failures in its responses. This file decodes what `respond.rs` of the server encodes.
+//!
+//! | failure | executed? | update of the caches | pause before the next attempt |
+//! |---|---|---|---|
+//! | `not_leader`, with the leader | no | sets the leader | 1 to 10 ms |
+//! | `not_leader`, without | no | selects the next peer | 2 to 500 ms |
+//! | `region_not_found` | no | removes the region | 2 to 500 ms |
+//! | `key_not_in_region` | no | removes the region | 2 to 500 ms |
+//! | `epoch_not_match`, with regions | no | inserts the regions that are newer | 2 to 500 ms |
+//! | `epoch_not_match`, without | no | removes the region | 2 to 500 ms |
+//! | `stale_command` | **unknown** | none | 2 to 500 ms |
+//! | `store_not_match` | no | removes the store's address | 20 ms to 2 s |
+//! | a region error with only a message: busy | no | none | 2 to 500 ms |
+//! | a status with the mark [`NOT_DONE`](proto::NOT_DONE): the store has no memory for the request | no | none | 2 to 500 ms |
+//! | connection refused | no | removes the store's address, selects the next peer | 20 ms to 2 s |
+//! | broken connection, timeout, or a status for an internal error | **unknown** | removes the store's address, selects the next peer | 20 ms to 2 s |
+//! | the scheduler does not know the region or the store | no | removes the region | 20 ms to 1 s |
+//! | a status for an invalid request | no | none | no further attempt |
+//!
+//! The outcome is *unknown* if the store could have executed the request, or could still execute it. If the
+//! connection broke, the request may have arrived. A status code alone proves nothing: HTTP/2 itself uses
+//! `RESOURCE_EXHAUSTED`, also for requests that have arrived.
+//!
+//! Errors about a *key* are not in this table, because the attempt succeeded: see [`KeyFailure`].
+
+use std::time::Duration;
+
+use proto::errorpb;
+use proto::kvrpcpb::{KeyError, LockInfo};
+use proto::metapb::{Peer, Region};
+use proto::tinykvext;
+use tonic::{Code, ConnectError, Status};
+use util::Mutant;
+
+use crate::backoff::Reason;
+use crate::dial::with_sources;
+use crate::error::{Cause, Conflict};
+use crate::timestamp::Timestamp;
+
+/// Why an attempt failed.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub enum Failure {
+    /// The peer is not the leader of the region.
+    #[error("not the leader")]
+    NotLeader {
+        /// The leader, if the peer knows it.
+        leader: Option<Peer>,
+    },
+    /// The store has no peer of the region.
+    #[error("the region is not there")]
+    RegionNotFound,
+    /// The key is outside the region.
+    #[error("the key is not in the region")]
+    KeyNotInRegion,
+    /// The epoch of the region has changed.
+    #[error("the region has changed")]
+    EpochNotMatch {
+        /// The regions that now cover the range, if the store knows them.
+        regions: Vec<Region>,
+    },
+    /// The store does not know the outcome of the command.
+    #[error("the outcome of the command is unknown")]
+    StaleCommand,
+    /// Another store uses this address.
+    #[error("another store answered")]
+    StoreNotMatch,
+    /// The limit on requests is reached.
+    #[error("{0}")]
+    Busy(String),
+    /// The client could not connect to the store, and has not sent the request.
+    #[error("unreachable: {0}")]
+    Unreachable(String),
+    /// The client sent the request, and received no response.
+    #[error("{0}")]
+    NoResponse(String),
+    /// The scheduler did not return the region or the address of the store.
+    #[error("{0}")]
+    NotLocated(String),
+    /// The request is invalid.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// What is known about a request after a failed attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The store has not executed it, and will not.
+    NotDone,
+    /// The store may have executed it, or may still execute it.
+    Unknown,
+}
+
+/// How a failure changes the caches.
+#[derive(Clone, Debug, PartialEq)]
+pub enum CacheUpdate {
+    /// The caches do not change.
+    Nothing,
+    /// This peer is the leader of the region.
+    Leader(Peer),
+    /// The next request goes to another peer of the region.
+    NextPeer,
+    /// The cached region is outdated. The scheduler has the current one.
+    ForgetRegion,
+    /// These regions are current.
+    Regions(Vec<Region>),
+    /// The store has another address.
+    ForgetStore,
+    /// The store does not respond. It may have another address, and the region may have another leader.
+    ForgetStoreAndNextPeer,
+}
+
+impl Failure {
+    /// Returns the failure for the `region_error` of a response.
+    pub fn from_region_error(error: errorpb::Error) -> Self {
+        if let Some(not_leader) = error.not_leader {
+            return Failure::NotLeader { leader: not_leader.leader.filter(|peer| peer.id != 0) };
+        }
+        if let Some(epoch_not_match) = error.epoch_not_match {
+            return Failure::EpochNotMatch { regions: epoch_not_match.current_regions };
+        }
+        if error.region_not_found.is_some() {
+            return Failure::RegionNotFound;
+        }
+        if error.key_not_in_region.is_some() {
+            return Failure::KeyNotInRegion;
+        }
+        if error.stale_command.is_some() {
+            return Failure::StaleCommand;
+        }
+        if error.store_not_match.is_some() {
+            return Failure::StoreNotMatch;
+        }
+        Failure::Busy(error.message)
+    }
+
+    /// Returns the failure for a gRPC status.
+    pub fn from_status(status: &Status) -> Self {
+        let text = match std::error::Error::source(status) {
+            Some(source) => format!("{}: {}", status.message(), with_sources(source)),
+            None => status.message().to_owned(),
+        };
+        if was_not_sent(status) {
+            return Failure::Unreachable(text);
+        }
+        if is_marked_not_done(status) {
+            return Failure::Busy(text);
+        }
+        match status.code() {
+            // Internal errors, broken connections, and codes that gRPC itself uses if it knows no better one.
+            Code::Unavailable
+            | Code::DeadlineExceeded
+            | Code::Cancelled
+            | Code::Unknown
+            | Code::Internal
+            | Code::DataLoss
+            | Code::Aborted
+            | Code::ResourceExhausted
+            | Code::Ok => Failure::NoResponse(text),
+            Code::InvalidArgument
+            | Code::NotFound
+            | Code::AlreadyExists
+            | Code::PermissionDenied
+            | Code::FailedPrecondition
+            | Code::OutOfRange
+            | Code::Unimplemented
+            | Code::Unauthenticated => Failure::Refused(text),
+        }
+    }
+
+    /// Returns the failure for the form that a gRPC status has in a batch.
+    pub fn from_batch(failure: &tinykvext::Failure) -> Self {
+        let code = i32::try_from(failure.code).map_or(Code::Unknown, Code::from);
+        Failure::from_status(&Status::new(code, failure.message.clone()))
+    }
+
+    /// Returns the failure for an attempt that timed out.
+    pub fn from_timeout(waited: Duration) -> Self {
+        Failure::NoResponse(format!("no answer within {waited:?}"))
+    }
+
+    /// Returns what is known about the request.
+    pub fn outcome(&self) -> Outcome {
+        match self {
+            Failure::StaleCommand | Failure::NoResponse(_) => Outcome::Unknown,
+            Failure::NotLeader { .. }
+            | Failure::RegionNotFound
+            | Failure::KeyNotInRegion
+            | Failure::EpochNotMatch { .. }
+            | Failure::StoreNotMatch
+            | Failure::Busy(_)
+            | Failure::Unreachable(_)
+            | Failure::NotLocated(_)
+            | Failure::Refused(_) => Outcome::NotDone,
+        }
+    }
+
+    /// Returns how the failure changes the caches.
+    pub fn cache_update(&self) -> CacheUpdate {
+        match self {
+            Failure::NotLeader { leader: Some(leader) } => CacheUpdate::Leader(*leader),
+            Failure::NotLeader { leader: None } => CacheUpdate::NextPeer,
+            Failure::EpochNotMatch { regions } if !regions.is_empty() => {
+                CacheUpdate::Regions(regions.clone())
+            }
+            Failure::RegionNotFound
+            | Failure::KeyNotInRegion
+            | Failure::EpochNotMatch { .. }
+            | Failure::NotLocated(_) => CacheUpdate::ForgetRegion,
+            Failure::StoreNotMatch => CacheUpdate::ForgetStore,
+            Failure::Unreachable(_) | Failure::NoResponse(_) => CacheUpdate::ForgetStoreAndNextPeer,
+            Failure::StaleCommand | Failure::Busy(_) | Failure::Refused(_) => CacheUpdate::Nothing,
+        }
+    }
+
+    /// Returns the reason for the pause before the next attempt, or `None` if there is no further attempt.
+    pub(crate) fn pause(&self) -> Option<Reason> {
+        match self {
+            Failure::NotLeader { leader: Some(_) } => Some(Reason::Moved),
+            Failure::NotLeader { leader: None }
+            | Failure::RegionNotFound
+            | Failure::KeyNotInRegion
+            | Failure::EpochNotMatch { .. }
+            | Failure::StaleCommand
+            | Failure::Busy(_) => Some(Reason::Region),
+            Failure::StoreNotMatch | Failure::Unreachable(_) | Failure::NoResponse(_) => {
+                Some(Reason::Store)
+            }
+            Failure::NotLocated(_) => Some(Reason::Scheduler),
+            Failure::Refused(_) => None,
+        }
+    }
+}
+
+/// Returns whether the client could not connect, so that it has sent nothing.
+fn was_not_sent(status: &Status) -> bool {
+    let mut source = std::error::Error::source(status);
+    while let Some(error) = source {
+        if error.is::<ConnectError>() {
+            return true;
+        }
+        source = error.source();
+    }
+    false
+}
+
+/// Returns whether the store itself says that it has not executed the call.
+pub(crate) fn is_marked_not_done(status: &Status) -> bool {
+    status.metadata().contains_key(proto::NOT_DONE) && !Mutant::BusyAsUndetermined.is_on()
+}
+
+/// Why a request failed that the store executed.
+#[derive(Clone, Debug, PartialEq)]
+pub enum KeyFailure {
+    /// Another transaction has locked the key. The client resolves the lock, and tries again.
+    Locked(LockInfo),
+    /// Another attempt would fail as well.
+    Final(Cause),
+}
+
+impl KeyFailure {
+    /// Returns the failure for the error of a response.
+    pub fn from_key_error(error: KeyError) -> Self {
+        if let Some(lock) = error.locked {
+            return KeyFailure::Locked(lock);
+        }
+        if let Some(conflict) = error.conflict {
+            return KeyFailure::Final(Cause::Conflict(Box::new(Conflict {
+                started_at: Timestamp::new(conflict.start_ts),
+                committed_at: Timestamp::new(conflict.conflict_ts),
+                key: conflict.key,
+            })));
+        }
+        if !error.retryable.is_empty() {
+            return KeyFailure::Final(Cause::RolledBack(error.retryable));
+        }
+        if !error.abort.is_empty() {
+            return KeyFailure::Final(Cause::Refused(error.abort));
+        }
+        KeyFailure::Final(Cause::Malformed("an error that says nothing".to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEER: Peer = Peer { id: 4, store_id: 5 };
+
+    /// Checks the table at the top of this file row by row.
+    #[test]
+    fn each_failure_has_its_outcome_cache_update_and_pause() {
+        use Outcome::{NotDone, Unknown};
+        let why = || "why".to_owned();
+        let regions = vec![Region { id: 3, ..Region::default() }];
+        let elsewhere = CacheUpdate::ForgetStoreAndNextPeer;
+        let cases = [
+            (
+                Failure::NotLeader { leader: Some(PEER) },
+                (NotDone, CacheUpdate::Leader(PEER), Some(Reason::Moved)),
+            ),
+            (
+                Failure::NotLeader { leader: None },
+                (NotDone, CacheUpdate::NextPeer, Some(Reason::Region)),
+            ),
+            (Failure::RegionNotFound, (NotDone, CacheUpdate::ForgetRegion, Some(Reason::Region))),
+            (Failure::KeyNotInRegion, (NotDone, CacheUpdate::ForgetRegion, Some(Reason::Region))),
+            (
+                Failure::EpochNotMatch { regions: regions.clone() },
+                (NotDone, CacheUpdate::Regions(regions), Some(Reason::Region)),
+            ),
+            (
+                Failure::EpochNotMatch { regions: Vec::new() },
+                (NotDone, CacheUpdate::ForgetRegion, Some(Reason::Region)),
+            ),
+            (Failure::StaleCommand, (Unknown, CacheUpdate::Nothing, Some(Reason::Region))),
+            (Failure::StoreNotMatch, (NotDone, CacheUpdate::ForgetStore, Some(Reason::Store))),
+            (Failure::Busy(why()), (NotDone, CacheUpdate::Nothing, Some(Reason::Region))),
+            (Failure::Unreachable(why()), (NotDone, elsewhere.clone(), Some(Reason::Store))),
+            (Failure::NoResponse(why()), (Unknown, elsewhere, Some(Reason::Store))),
+            (
+                Failure::NotLocated(why()),
+                (NotDone, CacheUpdate::ForgetRegion, Some(Reason::Scheduler)),
+            ),
+            (Failure::Refused(why()), (NotDone, CacheUpdate::Nothing, None)),
+        ];
+        for (failure, expected) in cases {
+            let reaction = (failure.outcome(), failure.cache_update(), failure.pause());
+            assert_eq!(reaction, expected, "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn every_status_is_retried_or_refused() {
+        let refused = [3, 5, 6, 7, 9, 11, 12, 16];
+        for code in 0..=16 {
+            let failure = Failure::from_status(&Status::new(Code::from(code), "why"));
+            let kind = if refused.contains(&code) { Failure::Refused } else { Failure::NoResponse };
+            let expected = kind("why".to_owned());
+            assert_eq!(failure, expected, "{:?}", Code::from(code));
+        }
+        let mut status = Status::resource_exhausted("why");
+        status.metadata_mut().insert(proto::NOT_DONE, "1".parse().unwrap());
+        assert_eq!(Failure::from_status(&status), Failure::Busy("why".to_owned()));
+        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+        let status = Status::from_error(Box::new(ConnectError(Box::new(refused))));
+        let failure = Failure::from_status(&status);
+        assert!(matches!(failure, Failure::Unreachable(_)), "{failure:?}");
+    }
+}

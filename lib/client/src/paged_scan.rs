@@ -1,0 +1,103 @@
+//! Scans a range page by page, across regions.
+//!
+//! After a full page, the scan continues after the last key. After any other page, it continues at the end of
+//! the region. A region may split between two pages. The page then ends at the boundary that came with its
+//! response, so the scan skips no key.
+
+use bytes::Bytes;
+use util::Mutant;
+
+use crate::request::after;
+
+/// The pairs of one response, and where the next page begins.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    /// The pairs in key order. Only the last page of a range may be empty.
+    pub pairs: Vec<(Bytes, Bytes)>,
+    /// The start of the next page, or `None` at the end of the range.
+    pub next: Option<Bytes>,
+}
+
+/// The state of a scan.
+pub(crate) struct PagedScan {
+    /// The first key of the next page.
+    pub(crate) start: Bytes,
+    /// The end of the range, exclusive. An empty key stands for the end of the key space.
+    end: Bytes,
+    /// Maximum number of pairs in a page.
+    page: u32,
+    is_done: bool,
+}
+
+impl PagedScan {
+    /// Returns a scan of a range with at most `page` pairs in a page.
+    pub(crate) fn new((start, end): (Bytes, Bytes), page: u32) -> Self {
+        PagedScan { start, end, page, is_done: false }
+    }
+
+    /// Returns the size of the next page if the caller wants so many pairs, or `None` at the end.
+    pub(crate) fn page_size(&self, wanted: usize) -> Option<u32> {
+        let is_done = self.is_done || wanted == 0 || !self.contains(&self.start);
+        (!is_done).then(|| u32::try_from(wanted).unwrap_or(self.page).min(self.page))
+    }
+
+    /// Ends the scan after a page.
+    pub(crate) fn into_page(self, pairs: Vec<(Bytes, Bytes)>) -> Page {
+        let next = self.page_size(1).map(|_| self.start);
+        Page { pairs, next }
+    }
+
+    /// Returns whether a key is before the end of the range.
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        proto::region::is_before_end(key, &self.end)
+    }
+
+    /// Reduces the page size after a store has refused a page. If the values are large, fewer of them fit
+    /// into a response. A single pair always fits, so a refusal then has another reason. Returns whether to
+    /// try again.
+    pub(crate) fn shrink(&mut self, pairs: u32) -> bool {
+        self.page = (pairs / 4).max(1);
+        pairs > 1 && !Mutant::UnsplitLargePage.is_on()
+    }
+
+    /// Continues after a page with this last key. A page that is not full was the last one of its region.
+    pub(crate) fn advance(&mut self, last: Option<&Bytes>, is_full: bool, region_end: &Bytes) {
+        match last.filter(|_| is_full) {
+            Some(last) => self.start = after(last),
+            None if region_end.is_empty() => self.is_done = true,
+            None => self.start = region_end.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_page_continues_after_its_last_key_and_others_at_the_next_region() {
+        let key = |text: &'static str| Bytes::from_static(text.as_bytes());
+        let mut scan = PagedScan::new((key("a"), key("m")), 2);
+        assert_eq!(
+            (scan.page_size(9), scan.page_size(1), scan.page_size(0)),
+            (Some(2), Some(1), None)
+        );
+        scan.advance(Some(&key("c")), true, &key("f"));
+        assert_eq!((scan.start.as_ref(), scan.page_size(7)), (&b"c\0"[..], Some(2)));
+        scan.advance(Some(&key("d")), false, &key("f"));
+        assert_eq!((scan.start.as_ref(), scan.page_size(6)), (&b"f"[..], Some(2)));
+        scan.advance(None, false, &key("m"));
+        assert_eq!(scan.page_size(6), None, "the end is not in the range");
+
+        let mut scan = PagedScan::new((key("a"), key("")), 10);
+        assert_eq!((scan.shrink(9), scan.page_size(9)), (true, Some(2)));
+        assert_eq!((scan.shrink(2), scan.page_size(9)), (true, Some(1)));
+        assert!(!scan.shrink(1), "it is not the size");
+        assert_eq!(scan.into_page(Vec::new()).next, Some(key("a")));
+
+        let mut scan = PagedScan::new((key(""), key("")), 2);
+        scan.advance(None, false, &key(""));
+        assert_eq!(scan.page_size(6), None, "there is no region behind the last");
+        assert_eq!(scan.into_page(Vec::new()), Page::default());
+    }
+}

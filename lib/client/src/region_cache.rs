@@ -1,0 +1,265 @@
+//! A cache of the regions and their leaders.
+//!
+//! If clients asked the scheduler before every request, it would be the busiest process of the cluster. So a
+//! client caches the regions. Every request contains the epoch of its region, and a store refuses a request
+//! with an outdated one. So an outdated entry costs a round trip, and never causes a wrong result.
+//!
+//! ```text
+//!   start ""          "g"                "m"            ""  end
+//!     |--- region 2 ---|                  |--- region 4 ---|
+//!          peer 7 on store 1                   peer 9 on store 3: the peer to call
+//! ```
+//!
+//! Entries never overlap (C1): a new region removes those that overlap with it. A region with an older epoch
+//! does not replace a newer entry of the same region (C2).
+//!
+//! Keys have the encoding in which regions order them.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use proto::metapb::{Peer, Region};
+
+/// Maximum number of cached regions. If it is reached, the cache is cleared.
+const REGIONS_MAX: usize = 100_000;
+
+/// The target of a request.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Route {
+    /// The region.
+    pub(crate) region: Arc<Region>,
+    /// The peer to call, which is probably the leader.
+    pub(crate) peer: Peer,
+}
+
+/// The cache.
+#[derive(Debug, Default)]
+pub(crate) struct RegionCache {
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// By start key.
+    entries: BTreeMap<Bytes, Entry>,
+    /// The start key of each region in `entries`.
+    starts: BTreeMap<u64, Bytes>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    region: Arc<Region>,
+    /// The index of the peer to call.
+    peer_index: usize,
+}
+
+impl RegionCache {
+    /// Returns the target of requests for a key.
+    pub(crate) fn find(&self, key: &[u8]) -> Option<Route> {
+        let known = self.known();
+        let upto = (Bound::Unbounded, Bound::Included(key));
+        let (_, entry) = known.entries.range::<[u8], _>(upto).next_back()?;
+        entry.region.contains(key).then(|| entry.route())
+    }
+
+    /// Inserts a region. Returns the target of its requests, or `None` if the region has no peers.
+    pub(crate) fn insert(&self, region: Region, leader: Option<Peer>) -> Option<Route> {
+        let peer_index = leader.and_then(|leader| index_of(&region, &leader)).unwrap_or_default();
+        let entry = Entry { region: Arc::new(region), peer_index };
+        entry.region.peers.first()?;
+        let route = entry.route();
+        self.known().put(entry);
+        Some(route)
+    }
+
+    /// Inserts the regions that a store returned for an outdated route. If the region of the route is not
+    /// among them, it is removed. The leader is probably on the same store as before.
+    pub(crate) fn update(&self, route: &Route, regions: Vec<Region>) {
+        let mut known = self.known();
+        if !regions.iter().any(|region| is_older(region, &route.region)) {
+            known.forget(route.region.id);
+        }
+        for region in regions.into_iter().filter(|region| !region.peers.is_empty()) {
+            let on_store = |peer: &Peer| peer.store_id == route.peer.store_id;
+            let peer_index = region.peers.iter().position(on_store).unwrap_or_default();
+            known.put(Entry { region: Arc::new(region), peer_index });
+        }
+    }
+
+    /// Sets the leader of a region. If the cached region does not contain this peer, its members have
+    /// changed, and the region is removed.
+    pub(crate) fn set_leader(&self, route: &Route, leader: &Peer) {
+        let mut known = self.known();
+        let Some(entry) = known.entry(route) else { return };
+        match index_of(&entry.region, leader) {
+            Some(peer_index) => entry.peer_index = peer_index,
+            None => known.forget(route.region.id),
+        }
+    }
+
+    /// Selects the next peer, unless another caller has already changed the peer. Removes a region that had only one
+    /// peer when it was cached, because it may have more peers now.
+    pub(crate) fn next_peer(&self, route: &Route) {
+        let mut known = self.known();
+        match known.entry(route) {
+            Some(entry) if entry.region.peers.len() == 1 => known.forget(route.region.id),
+            Some(entry) if entry.peer() == route.peer => {
+                entry.peer_index = (entry.peer_index + 1) % entry.region.peers.len();
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    /// Removes a region, unless it is newer than the route.
+    pub(crate) fn forget(&self, route: &Route) {
+        let mut known = self.known();
+        if known.entry(route).is_some() {
+            known.forget(route.region.id);
+        }
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        // A panic cannot interrupt a change, so the cache is consistent.
+        self.known.lock()
+    }
+}
+
+impl Known {
+    /// Returns the entry of a route, unless the region has changed since.
+    fn entry(&mut self, route: &Route) -> Option<&mut Entry> {
+        let start = self.starts.get(&route.region.id)?;
+        let entry = self.entries.get_mut(start).expect("C1: every start has its entry");
+        (entry.region.region_epoch == route.region.region_epoch).then_some(entry)
+    }
+
+    fn put(&mut self, entry: Entry) {
+        let region = &entry.region;
+        if let Some(start) = self.starts.get(&region.id)
+            && is_older(region, &self.entries[start].region)
+        {
+            return; // C2
+        }
+        if self.entries.len() >= REGIONS_MAX {
+            (self.entries, self.starts) = Default::default();
+        }
+        self.forget(region.id);
+        for id in self.overlapping(region) {
+            self.forget(id);
+        }
+        self.starts.insert(region.id, region.start_key.clone());
+        self.entries.insert(region.start_key.clone(), entry);
+    }
+
+    fn overlapping(&self, region: &Region) -> Vec<u64> {
+        let start = region.start_key.as_ref();
+        let before = (Bound::Unbounded, Bound::Excluded(start));
+        let before = self.entries.range::<[u8], _>(before).next_back();
+        let from = (Bound::Included(start), Bound::Unbounded);
+        let is_before_end =
+            |entry: &&Entry| proto::region::is_before_end(&entry.region.start_key, &region.end_key);
+        let after = self.entries.range::<[u8], _>(from).map(|(_, entry)| entry);
+        let inside = after.take_while(is_before_end);
+        let before = before.map(|(_, entry)| entry).filter(|entry| entry.region.contains(start));
+        before.into_iter().chain(inside).map(|entry| entry.region.id).collect()
+    }
+
+    fn forget(&mut self, id: u64) {
+        if let Some(start) = self.starts.remove(&id) {
+            self.entries.remove(&start);
+        }
+    }
+}
+
+impl Entry {
+    fn peer(&self) -> Peer {
+        self.region.peers[self.peer_index]
+    }
+
+    fn route(&self) -> Route {
+        Route { region: Arc::clone(&self.region), peer: self.peer() }
+    }
+}
+
+/// Returns the index of a peer. Only the store id counts, because a region has one peer on each store.
+fn index_of(region: &Region, leader: &Peer) -> Option<usize> {
+    region.peers.iter().position(|peer| peer.store_id == leader.store_id)
+}
+
+/// Returns whether a region is an older version of the other one.
+fn is_older(region: &Region, other: &Region) -> bool {
+    region.id == other.id && region.epoch().is_older_than(&other.epoch())
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::metapb::RegionEpoch;
+
+    use super::*;
+
+    fn region(id: u64, start: &'static str, end: &'static str, version: u64) -> Region {
+        Region {
+            id,
+            start_key: start.into(),
+            end_key: end.into(),
+            region_epoch: Some(RegionEpoch { conf_ver: 1, version }),
+            peers: (1..=3).map(|store| Peer { id: id * 10 + store, store_id: store }).collect(),
+        }
+    }
+
+    fn at(cache: &RegionCache, key: &str) -> Option<(u64, u64)> {
+        cache.find(key.as_bytes()).map(|route| (route.region.id, route.peer.store_id))
+    }
+
+    #[test]
+    fn a_region_is_found_by_its_keys_and_replaces_overlapping_ones() {
+        let cache = RegionCache::default();
+        assert_eq!(at(&cache, "a"), None);
+        cache.insert(region(2, "", "", 1), None);
+        assert_eq!((at(&cache, ""), at(&cache, "z")), (Some((2, 1)), Some((2, 1))));
+        cache.insert(region(3, "g", "m", 2), Some(Peer { id: 33, store_id: 3 }));
+        assert_eq!((at(&cache, "a"), at(&cache, "g"), at(&cache, "m")), (None, Some((3, 3)), None));
+        cache.insert(region(2, "", "g", 2), None);
+        cache.insert(region(4, "m", "", 2), None);
+        for (key, id) in [("f", 2), ("l", 3), ("m", 4)] {
+            assert_eq!(at(&cache, key).map(|(id, _)| id), Some(id));
+        }
+        cache.insert(region(2, "", "", 1), None);
+        assert_eq!(at(&cache, "g"), Some((3, 3)), "C2: an older description");
+        cache.insert(region(5, "f", "n", 3), None);
+        assert_eq!((at(&cache, "a"), at(&cache, "f"), at(&cache, "z")), (None, Some((5, 1)), None));
+        assert!(cache.insert(Region { peers: Vec::new(), ..region(6, "", "", 9) }, None).is_none());
+    }
+
+    #[test]
+    fn updates_change_no_newer_entry() {
+        let cache = RegionCache::default();
+        let old = cache.insert(region(2, "", "", 1), None).unwrap();
+        cache.next_peer(&old);
+        assert_eq!(at(&cache, "a"), Some((2, 2)));
+        cache.next_peer(&old);
+        assert_eq!(at(&cache, "a"), Some((2, 2)), "another caller has selected it already");
+        cache.set_leader(&old, &Peer { id: 23, store_id: 3 });
+        assert_eq!(at(&cache, "a"), Some((2, 3)));
+
+        cache
+            .update(&cache.find(b"a").unwrap(), vec![region(2, "m", "", 2), region(4, "", "m", 2)]);
+        assert_eq!((at(&cache, "a"), at(&cache, "z")), (Some((4, 3)), Some((2, 3))));
+        cache.forget(&old);
+        cache.set_leader(&old, &Peer { id: 21, store_id: 1 });
+        assert_eq!(at(&cache, "z"), Some((2, 3)), "the route has another epoch");
+        let new = cache.find(b"z").unwrap();
+        cache.update(&new, vec![region(2, "", "", 1)]);
+        assert_eq!(at(&cache, "z"), Some((2, 3)), "the store is outdated");
+        cache.set_leader(&new, &Peer { id: 29, store_id: 9 });
+        assert_eq!(at(&cache, "z"), None, "its members have changed");
+
+        let mut young = region(5, "", "", 3);
+        young.peers.truncate(1);
+        let only = cache.insert(young, None).unwrap();
+        cache.next_peer(&only);
+        assert_eq!(at(&cache, "a"), None, "it may have more peers now");
+    }
+}

@@ -1,0 +1,382 @@
+//! Sends requests to regions: finds the region of a key, calls its leader, and tries again after a failure.
+//!
+//! ```text
+//!            ┌───────────────────────────────────────────────┐
+//!            v                                               │ pause
+//!   key -> locate -> attempt -> failure? -> update the caches ┘
+//!          cache,    one call,     │
+//!          scheduler one timeout   └ no: return the response
+//! ```
+//!
+//! The table in [`failure`](crate::failure) defines the reaction to each failure. This module contains what all
+//! operations share: the limits on time and attempts, the list of attempts, and the handling of unknown outcomes.
+//! The [`Effect`] of a request decides about the latter:
+//!
+//! | request | repeated after an unknown outcome? | if the outcome stays unknown |
+//! |---|---|---|
+//! | reads | yes | no effect |
+//! | prewrite, rollback, status check, lock resolution, commit of secondary keys | yes, they are idempotent | other clients find the outcome |
+//! | commit of the primary key | yes, it is idempotent | **the operation is undetermined** |
+//! | raw put, raw delete | no: it could overwrite a newer write | **the operation is undetermined** |
+//! | split, change of peers | no: if the first request succeeded, the second one is refused | **the operation is undetermined** |
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use proto::calls::Effect;
+use proto::kvrpcpb::Context;
+use tokio::time::error::Elapsed;
+use tokio::time::{sleep, timeout};
+use tonic::{Response, Status};
+use util::Rng;
+use util::clock::Clock;
+
+use crate::backoff::{Backoff, Reason};
+use crate::config::Config;
+use crate::error::{Attempts, Cause, Error, Result};
+use crate::failure::{CacheUpdate, Failure, Outcome};
+use crate::region_cache::{RegionCache, Route};
+use crate::rpc::{Rpc, exchange};
+use crate::scheduler::SchedulerClient;
+use crate::stores::{Stores, Stub};
+use crate::txn::key_queues::KeyQueues;
+use crate::txn::outcomes::TxnOutcomes;
+use crate::txn::shared::Callers;
+
+/// One operation of a caller, with all its attempts.
+pub(crate) struct Operation {
+    name: &'static str,
+    total: Duration,
+    attempts_max: u32,
+    attempts: Attempts,
+    backoff: Backoff,
+    /// A request that decides the outcome was sent, and its outcome is unknown.
+    is_unknown: bool,
+    /// Such a request is in flight. If the operation times out now, its outcome is unknown.
+    is_in_flight: bool,
+}
+
+impl Operation {
+    /// Returns the time limit for all attempts together.
+    pub(crate) fn total(&self) -> Duration {
+        self.total
+    }
+
+    /// Changes the name in error messages, for the next step of a long operation.
+    pub(crate) fn rename(&mut self, name: &'static str) {
+        self.name = name;
+    }
+
+    /// Adds a failed attempt to the list for the error message.
+    pub(crate) fn record_failure(&mut self, target: impl Into<String>, failure: &impl ToString) {
+        self.attempts.add(target, failure.to_string());
+    }
+
+    /// Waits before the next attempt. Fails if the limit on attempts is reached.
+    pub(crate) async fn pause(&mut self, reason: Reason) -> Result<(), Cause> {
+        self.pause_at_most(reason, Duration::MAX).await
+    }
+
+    /// Does the same as [`pause`](Self::pause), but waits at most for `limit`.
+    pub(crate) async fn pause_at_most(
+        &mut self,
+        reason: Reason,
+        limit: Duration,
+    ) -> Result<(), Cause> {
+        if self.attempts.count() >= self.attempts_max {
+            return Err(Cause::Exhausted);
+        }
+        sleep(self.backoff.pause(reason).min(limit)).await;
+        Ok(())
+    }
+
+    /// Sets whether a request that decides the outcome is in flight.
+    pub(crate) fn set_in_flight(&mut self, is_in_flight: bool) {
+        self.is_in_flight = is_in_flight;
+    }
+
+    /// Forgets an unknown outcome, because a later response has revealed it.
+    pub(crate) fn set_known(&mut self) {
+        (self.is_unknown, self.is_in_flight) = (false, false);
+    }
+
+    /// Returns the result for the caller. An unknown outcome takes precedence over every later error, because such an
+    /// error says nothing about the request that was sent before.
+    pub(crate) fn finish<T>(self, result: Result<Result<T, Cause>, Elapsed>) -> Result<T> {
+        let cause = match result {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(_)) | Err(_) if self.is_unknown || self.is_in_flight => Cause::Undetermined,
+            Ok(Err(cause)) => cause,
+            Err(_) => Cause::Exhausted,
+        };
+        Err(Error::new(self.name, cause, self.attempts))
+    }
+}
+
+/// What all operations of a client share.
+pub(crate) struct Requests {
+    pub(crate) scheduler: SchedulerClient,
+    pub(crate) config: Config,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) txn_outcomes: TxnOutcomes,
+    pub(crate) key_queues: KeyQueues,
+    pub(crate) callers: Callers,
+    regions: RegionCache,
+    stores: Stores,
+    rng: Mutex<Rng>,
+}
+
+/// What follows after a failed attempt.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Next {
+    /// Another attempt, after a pause for this reason.
+    Retry(Reason),
+    /// The operation fails.
+    Fail(Cause),
+}
+
+impl Requests {
+    pub(crate) fn new(
+        scheduler: SchedulerClient,
+        config: Config,
+        clock: Arc<dyn Clock>,
+        rng: Rng,
+    ) -> Self {
+        let stores = Stores::new(scheduler.clone(), config.clone());
+        Requests {
+            scheduler,
+            config,
+            clock,
+            txn_outcomes: TxnOutcomes::default(),
+            key_queues: KeyQueues::default(),
+            callers: Callers::default(),
+            regions: RegionCache::default(),
+            stores,
+            rng: Mutex::new(rng),
+        }
+    }
+
+    /// Returns a new random generator for one operation.
+    pub(crate) fn new_rng(&self) -> Rng {
+        Rng::new(self.rng.lock().next_u64())
+    }
+
+    /// Starts an operation.
+    pub(crate) fn operation(&self, name: &'static str, total: Duration) -> Operation {
+        Operation {
+            name,
+            total,
+            attempts_max: self.config.attempts_max,
+            attempts: Attempts::default(),
+            backoff: Backoff::new(self.new_rng()),
+            is_unknown: false,
+            is_in_flight: false,
+        }
+    }
+
+    /// Runs an operation with the default time limit.
+    pub(crate) async fn run<T>(
+        &self,
+        name: &'static str,
+        attempts: impl AsyncFnOnce(&mut Operation) -> Result<T, Cause>,
+    ) -> Result<T> {
+        let mut operation = self.operation(name, self.config.operation_total);
+        let result = timeout(operation.total(), attempts(&mut operation)).await;
+        operation.finish(result)
+    }
+
+    /// Calls a store once, for a request that is not for a region.
+    pub(crate) async fn call_store<T, F>(
+        &self,
+        store: u64,
+        call: impl FnOnce(Stub) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let limit = self.config.store_attempt;
+        let result = match self.stores.get(store).await {
+            Ok(stub) => match timeout(limit, call(Stub::clone(&stub))).await {
+                Ok(Ok(response)) => Ok(response.into_inner()),
+                Ok(Err(status)) => Err(Failure::from_status(&status)),
+                Err(_) => Err(Failure::from_timeout(limit)),
+            },
+            Err(failure) => Err(failure),
+        };
+        if result.is_err() {
+            self.stores.forget(store);
+        }
+        result
+    }
+
+    /// Sends a request to the region of a key until it succeeds. Returns the response and the region.
+    pub(crate) async fn send<R: Rpc>(
+        &self,
+        operation: &mut Operation,
+        key: &[u8],
+        request: &R,
+    ) -> Result<(R::Response, Arc<proto::metapb::Region>), Cause> {
+        loop {
+            let route = self.locate(operation, key).await?;
+            operation.set_in_flight(R::EFFECT.decides_outcome());
+            let attempt = self.attempt(&route, request).await;
+            operation.set_in_flight(false);
+            match attempt {
+                Ok(response) => {
+                    operation.backoff.answered();
+                    return Ok((response, route.region));
+                }
+                Err(failure) => match self.handle_failure::<R>(operation, &route, &failure) {
+                    Next::Retry(reason) => operation.pause(reason).await?,
+                    Next::Fail(cause) => return Err(cause),
+                },
+            }
+        }
+    }
+
+    /// Records a failed attempt, updates the caches, and returns what follows.
+    pub(crate) fn handle_failure<R: Rpc>(
+        &self,
+        operation: &mut Operation,
+        route: &Route,
+        failure: &Failure,
+    ) -> Next {
+        let target = format!("store {} for region {}", route.peer.store_id, route.region.id);
+        operation.record_failure(target, failure);
+        self.update_caches(route, failure);
+        let is_unknown = failure.outcome() == Outcome::Unknown && R::EFFECT.decides_outcome();
+        operation.is_unknown |= is_unknown;
+        if is_unknown && R::EFFECT == Effect::NonIdempotent {
+            return Next::Fail(Cause::Undetermined);
+        }
+        match failure.pause() {
+            Some(reason) => Next::Retry(reason),
+            None => Next::Fail(Cause::Refused(failure.to_string())),
+        }
+    }
+
+    /// Returns the region of a key and the peer to call, from the cache or from the scheduler.
+    pub(crate) async fn locate(
+        &self,
+        operation: &mut Operation,
+        key: &[u8],
+    ) -> Result<Route, Cause> {
+        loop {
+            if let Some(route) = self.regions.find(key) {
+                return Ok(route);
+            }
+            let failure = match self.scheduler.region(key).await {
+                Ok(Some(found)) if found.region.contains(key) => {
+                    match self.regions.insert(found.region, found.leader) {
+                        Some(route) => return Ok(route),
+                        None => "the region has no peers".to_owned(),
+                    }
+                }
+                Ok(Some(found)) => format!("region {} does not have the key", found.region.id),
+                Ok(None) => "no region is known there".to_owned(),
+                Err(error) if error.is_retryable() => error.to_string(),
+                Err(error) => return Err(error.cause().clone()),
+            };
+            operation.record_failure("the scheduler", &failure);
+            operation.pause(Reason::Scheduler).await?;
+        }
+    }
+
+    /// Sends a request once.
+    pub(crate) async fn attempt<R: Rpc>(
+        &self,
+        route: &Route,
+        request: &R,
+    ) -> Result<R::Response, Failure> {
+        let stub = self.stores.get(route.peer.store_id).await?;
+        let region = Context {
+            region_id: route.region.id,
+            region_epoch: route.region.region_epoch,
+            peer: Some(route.peer),
+            term: 0,
+        };
+        let limit = self.config.store_attempt;
+        let exchanged = timeout(limit, exchange(&stub, request, region)).await;
+        let mut response = exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(limit)))?;
+        match R::take_region_error(&mut response) {
+            None => Ok(response),
+            Some(error) => Err(Failure::from_region_error(*error)),
+        }
+    }
+
+    fn update_caches(&self, route: &Route, failure: &Failure) {
+        match failure.cache_update() {
+            CacheUpdate::Nothing => {}
+            CacheUpdate::Leader(leader) => self.regions.set_leader(route, &leader),
+            CacheUpdate::NextPeer => self.regions.next_peer(route),
+            CacheUpdate::ForgetRegion => self.regions.forget(route),
+            CacheUpdate::Regions(regions) => self.regions.update(route, regions),
+            CacheUpdate::ForgetStore => self.stores.forget(route.peer.store_id),
+            CacheUpdate::ForgetStoreAndNextPeer => {
+                self.stores.forget(route.peer.store_id);
+                self.regions.next_peer(route);
+            }
+        }
+    }
+}
+
+/// Checks the error text of a response. An empty text means success.
+pub(crate) fn check_error(text: String) -> Result<(), Cause> {
+    if text.is_empty() { Ok(()) } else { Err(Cause::Refused(text)) }
+}
+
+/// The limits of stores.
+const KEY_BYTES_MAX: usize = 8 << 10;
+const VALUE_BYTES_MAX: usize = 6 << 20;
+
+/// Checks that stores accept a key.
+pub(crate) fn check_key(key: &[u8]) -> Result<(), Cause> {
+    match key.len() {
+        0 => Err(Cause::Invalid("the key is empty".to_owned())),
+        len if len > KEY_BYTES_MAX => {
+            let text = format!("the key has {len} bytes, the limit is {KEY_BYTES_MAX}");
+            Err(Cause::Invalid(text))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that stores accept a value.
+pub(crate) fn check_value(value: &[u8]) -> Result<(), Cause> {
+    let len = value.len();
+    if len > VALUE_BYTES_MAX {
+        let text = format!("the value has {len} bytes, the limit is {VALUE_BYTES_MAX}");
+        return Err(Cause::Invalid(text));
+    }
+    Ok(())
+}
+
+/// Checks that stores accept a key and its value. Every write checks this, too.
+pub fn check_pair(key: &[u8], value: &[u8]) -> Result<(), Cause> {
+    check_key(key)?;
+    check_value(value)
+}
+
+/// Returns the smallest key after this one.
+pub(crate) fn after(key: &[u8]) -> Bytes {
+    let mut next = Vec::with_capacity(key.len() + 1);
+    next.extend_from_slice(key);
+    next.push(0);
+    next.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_and_values_have_the_limits_of_stores() {
+        assert!(check_key(b"k").is_ok() && check_key(&[0; 8 << 10]).is_ok());
+        assert!(check_key(b"").is_err() && check_key(&[0; (8 << 10) + 1]).is_err());
+        assert!(check_value(b"").is_ok() && check_value(&vec![0; 6 << 20]).is_ok());
+        assert!(check_value(&vec![0; (6 << 20) + 1]).is_err());
+        assert_eq!(after(b"a"), b"a\0"[..]);
+    }
+}

@@ -1,0 +1,328 @@
+//! The client of the scheduler, for stores, clients and tools.
+//!
+//! There may be several schedulers, of which one is the leader. [`SchedulerClient`] finds the leader. If a
+//! call fails, it searches again and repeats the call until the timeout.
+//!
+//! All calls may be repeated: reads change nothing, a newer heartbeat replaces an older one, the safe point
+//! only rises, and an id that was lost is never used. The exception is
+//! [`bootstrap`](SchedulerClient::bootstrap), which handles a repetition. So no error of this module is
+//! undetermined.
+//!
+//! | response | reaction |
+//! |---|---|
+//! | without an error | returns it |
+//! | with an error in its header | returns the error |
+//! | status `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED`, `UNKNOWN`, `INTERNAL` or `RESOURCE_EXHAUSTED`, or a timeout | searches the leader, and tries again after a pause |
+//! | status `FAILED_PRECONDITION` with `mismatch cluster id` | returns an error: the scheduler belongs to another cluster |
+//! | status `NOT_FOUND` | returns an error: the object does not exist |
+//! | another status | returns an error: the scheduler rejected the request |
+//!
+//! Two calls are streams: timestamps, which all callers of a process share, and [region
+//! heartbeats](self::heartbeats).
+
+mod calls;
+mod forward;
+pub mod heartbeats;
+mod holds;
+mod members;
+mod stores;
+mod timestamps;
+mod tokens;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use proto::schedulerpb::scheduler_client::SchedulerClient as Stub;
+use proto::schedulerpb::{ErrorType, RegionHeartbeatResponse, RequestHeader, ResponseHeader};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Response, Status};
+use util::Rng;
+
+use self::heartbeats::RegionHeartbeats;
+use self::members::{Leader, Members, NoLeader};
+use self::timestamps::Timestamps;
+use crate::backoff::{Backoff, Reason};
+use crate::config::Config;
+use crate::dial::{urls, with_sources};
+use crate::error::{Attempts, Cause, Error, Result};
+use crate::timestamp::Timestamp;
+
+/// The client. Clones share one connection.
+#[derive(Clone)]
+pub struct SchedulerClient {
+    members: Arc<Members>,
+    timestamps: Timestamps,
+    rng: Arc<Mutex<Rng>>,
+}
+
+/// A region and its leader.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RegionAndLeader {
+    /// The region.
+    pub region: proto::metapb::Region,
+    /// The leader, if the scheduler knows it.
+    pub leader: Option<proto::metapb::Peer>,
+}
+
+impl SchedulerClient {
+    /// Connects to the leader of the schedulers at these addresses, such as `127.0.0.1:2379` or
+    /// `http://127.0.0.1:2379`. An address may also be a list with commas. Tries until the timeout of a call.
+    ///
+    /// The caller must be inside an async runtime, because the client spawns a task.
+    pub async fn connect(addresses: &[&str], config: Config, rng: Rng) -> Result<Self> {
+        const OPERATION: &str = "connect to the scheduler";
+        let urls = urls(addresses.iter().copied(), config.security.is_on());
+        let urls = urls.map_err(|reason| Error::unsent(OPERATION, Cause::Invalid(reason)))?;
+        let members = Arc::new(Members::new(urls, config));
+        let timestamps = Timestamps::start(Arc::clone(&members), rng.fork("timestamps"));
+        let client = SchedulerClient { members, timestamps, rng: Arc::new(Mutex::new(rng)) };
+        let mut attempts = Attempts::default();
+        let found = client.find_leader(&mut attempts);
+        match timeout(client.members.config().scheduler_total, found).await {
+            Ok(Ok(())) => Ok(client),
+            Ok(Err(cause)) => Err(Error::new(OPERATION, cause, attempts)),
+            Err(_) => Err(Error::new(OPERATION, Cause::Exhausted, attempts)),
+        }
+    }
+
+    /// Returns the cluster id.
+    pub fn cluster_id(&self) -> u64 {
+        self.members.cluster().expect("a client exists once it has found the leader")
+    }
+
+    /// Returns a timestamp that is greater than all timestamps that were issued before this call.
+    pub async fn timestamp(&self) -> Result<Timestamp> {
+        let limit = self.members.config().scheduler_total;
+        let cause = match timeout(limit, self.timestamps.next()).await {
+            Ok(Ok(timestamp)) => return Ok(timestamp),
+            Ok(Err(cause)) => cause,
+            Err(_) => Cause::Exhausted,
+        };
+        let mut attempts = Attempts::default();
+        let (target, reason) = self.timestamps.last_error();
+        attempts.add(target, reason);
+        Err(Error::new("take a timestamp", cause, attempts))
+    }
+
+    /// Opens the stream of region heartbeats. `handler` receives every response, and the error of a stream
+    /// that broke. The client then opens a new stream, unless the scheduler belongs to another cluster. The
+    /// handler runs on the async runtime, and must not block.
+    pub fn region_heartbeats<H>(&self, handler: H) -> RegionHeartbeats
+    where
+        H: FnMut(Result<RegionHeartbeatResponse>) + Send + 'static,
+    {
+        RegionHeartbeats::start(Arc::clone(&self.members), self.new_rng(), handler)
+    }
+
+    /// Returns a new random generator for one operation.
+    fn new_rng(&self) -> Rng {
+        let mut rng = self.rng.lock();
+        Rng::new(rng.next_u64())
+    }
+
+    async fn find_leader(&self, attempts: &mut Attempts) -> Result<(), Cause> {
+        let mut backoff = Backoff::new(self.new_rng());
+        loop {
+            match self.members.leader().await {
+                Ok(_) => return Ok(()),
+                Err(NoLeader::Final(cause)) => return Err(cause),
+                Err(NoLeader::Unknown(target, reason)) => attempts.add(target, reason),
+            }
+            sleep(backoff.pause(Reason::Scheduler)).await;
+        }
+    }
+
+    /// Makes a call of the original service, and repeats it until the timeout.
+    async fn call<T, F>(
+        &self,
+        operation: &'static str,
+        send: impl Fn(Stub, Option<RequestHeader>) -> F,
+    ) -> Result<T>
+    where
+        T: HasHeader,
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call_leader(operation, |leader| send(leader.stub, leader.header)).await
+    }
+
+    /// Makes a call to the leader, and repeats it until the timeout.
+    async fn call_leader<T, F>(
+        &self,
+        operation: &'static str,
+        send: impl Fn(Leader) -> F,
+    ) -> Result<T>
+    where
+        T: HasHeader,
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let config = self.members.config();
+        let mut attempts = Attempts::default();
+        let mut backoff = Backoff::new(self.new_rng());
+        let all = async {
+            while attempts.count() < config.attempts_max {
+                match self.attempt(&send).await {
+                    Ok(answer) => return Ok(answer),
+                    Err(AttemptError::Final(cause)) => return Err(cause),
+                    Err(AttemptError::Again(target, reason)) => attempts.add(target, reason),
+                }
+                sleep(backoff.pause(Reason::Scheduler)).await;
+            }
+            Err(Cause::Exhausted)
+        };
+        let done = timeout(config.scheduler_total, all).await;
+        done.unwrap_or(Err(Cause::Exhausted))
+            .map_err(|cause| Error::new(operation, cause, attempts))
+    }
+
+    async fn attempt<T, F>(&self, send: &impl Fn(Leader) -> F) -> Result<T, AttemptError>
+    where
+        T: HasHeader,
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let leader = match self.members.leader().await {
+            Ok(leader) => leader,
+            Err(NoLeader::Unknown(target, reason)) => {
+                return Err(AttemptError::Again(target, reason));
+            }
+            Err(NoLeader::Final(cause)) => return Err(AttemptError::Final(cause)),
+        };
+        let failed =
+            match timeout(self.members.config().scheduler_attempt, send(leader.clone())).await {
+                Ok(Ok(response)) => {
+                    let answer = response.into_inner();
+                    return match header_error(answer.header()) {
+                        None => Ok(answer),
+                        Some(cause) => Err(AttemptError::Final(cause)),
+                    };
+                }
+                Ok(Err(status)) => final_cause(&status),
+                Err(_) => Err("no answer in time".to_owned()),
+            };
+        match failed {
+            Ok(cause) => Err(AttemptError::Final(cause)),
+            Err(reason) => {
+                self.members.forget(&leader).await;
+                Err(AttemptError::Again(leader.url, reason))
+            }
+        }
+    }
+}
+
+/// Why an attempt failed.
+enum AttemptError {
+    /// Another attempt may succeed. The fields are the scheduler's address and the error.
+    Again(String, String),
+    /// The call fails.
+    Final(Cause),
+}
+
+/// A response with a header.
+trait HasHeader {
+    fn header(&self) -> Option<&ResponseHeader>;
+}
+
+/// Returns the error of a header.
+fn header_error(header: Option<&ResponseHeader>) -> Option<Cause> {
+    let error = header?.error.as_ref()?;
+    let message = || error.message.clone();
+    match ErrorType::try_from(error.r#type) {
+        Ok(ErrorType::Ok) => None,
+        Ok(ErrorType::NotBootstrapped) => Some(Cause::NotBootstrapped),
+        Ok(ErrorType::AlreadyBootstrapped) => Some(Cause::AlreadyBootstrapped),
+        Ok(ErrorType::StoreTombstone) => Some(Cause::Tombstone(message())),
+        Ok(ErrorType::RegionNotFound) => Some(Cause::NotFound(message())),
+        Ok(ErrorType::Unknown | ErrorType::IncompatibleVersion) | Err(_) => {
+            Some(Cause::Refused(message()))
+        }
+    }
+}
+
+/// Returns the error of the call if another attempt is useless, and otherwise the text for the list of
+/// attempts.
+fn final_cause(status: &Status) -> Result<Cause, String> {
+    let message = status.message().to_owned();
+    match status.code() {
+        Code::FailedPrecondition if is_foreign(&message) => Ok(Cause::ForeignCluster(message)),
+        Code::NotFound => Ok(Cause::NotFound(message)),
+        Code::Unavailable
+        | Code::DeadlineExceeded
+        | Code::Cancelled
+        | Code::Unknown
+        | Code::Internal
+        | Code::ResourceExhausted => Err(describe(status)),
+        Code::Ok
+        | Code::InvalidArgument
+        | Code::AlreadyExists
+        | Code::PermissionDenied
+        | Code::FailedPrecondition
+        | Code::Aborted
+        | Code::OutOfRange
+        | Code::Unimplemented
+        | Code::DataLoss
+        | Code::Unauthenticated => Ok(Cause::Refused(message)),
+    }
+}
+
+/// Returns whether the scheduler has refused the cluster id. It has no other sign than this text.
+fn is_foreign(message: &str) -> bool {
+    message.contains("mismatch cluster id")
+}
+
+/// Returns the text for a failed attempt.
+fn describe(status: &Status) -> String {
+    match std::error::Error::source(status) {
+        Some(source) => with_sources(source),
+        None => status.message().to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::schedulerpb;
+
+    use super::*;
+
+    #[test]
+    fn errors_in_headers_are_final() {
+        let header = |kind: i32| ResponseHeader {
+            cluster_id: 1,
+            error: Some(schedulerpb::Error { r#type: kind, message: "why".to_owned() }),
+        };
+        let of = |kind: ErrorType| header_error(Some(&header(kind.into())));
+        assert_eq!(header_error(None), None);
+        assert_eq!(header_error(Some(&ResponseHeader::default())), None);
+        assert_eq!(of(ErrorType::Ok), None);
+        assert_eq!(of(ErrorType::NotBootstrapped), Some(Cause::NotBootstrapped));
+        assert_eq!(of(ErrorType::AlreadyBootstrapped), Some(Cause::AlreadyBootstrapped));
+        assert_eq!(of(ErrorType::StoreTombstone), Some(Cause::Tombstone("why".to_owned())));
+        assert_eq!(of(ErrorType::RegionNotFound), Some(Cause::NotFound("why".to_owned())));
+        let refused = Some(Cause::Refused("why".to_owned()));
+        assert_eq!(of(ErrorType::Unknown), refused);
+        assert_eq!(of(ErrorType::IncompatibleVersion), refused);
+        assert_eq!(header_error(Some(&header(99))), refused, "one that is not known yet");
+    }
+
+    /// Checks all status codes.
+    #[test]
+    fn every_status_is_final_or_retried() {
+        let again = [
+            Code::Unavailable,
+            Code::DeadlineExceeded,
+            Code::Cancelled,
+            Code::Unknown,
+            Code::Internal,
+            Code::ResourceExhausted,
+        ];
+        for code in (0..=16).map(Code::from) {
+            let judged = final_cause(&Status::new(code, "why"));
+            assert_eq!(judged.is_err(), again.contains(&code), "{code:?}");
+        }
+        let not_found = final_cause(&Status::not_found("no store"));
+        assert_eq!(not_found, Ok(Cause::NotFound("no store".to_owned())));
+        let text = "mismatch cluster id, need 1 but got 2";
+        let foreign = final_cause(&Status::failed_precondition(text));
+        assert_eq!(foreign, Ok(Cause::ForeignCluster(text.to_owned())));
+        let other = final_cause(&Status::failed_precondition("too early"));
+        assert_eq!(other, Ok(Cause::Refused("too early".to_owned())));
+    }
+}

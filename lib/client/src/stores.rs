@@ -1,0 +1,86 @@
+//! A cache of the connections to stores, by store id.
+//!
+//! The scheduler knows the address of each store. The client connects when it sends the first request, and
+//! keeps the connection. If a store does not respond, the client removes the connection and the address,
+//! because the store may have restarted elsewhere.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use proto::metapb::StoreState;
+use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
+use proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use tokio::sync::OnceCell;
+
+use crate::batch::Batches;
+use crate::config::Config;
+use crate::dial::{dial, url};
+use crate::failure::Failure;
+use crate::scheduler::SchedulerClient;
+
+/// Maximum size of a response. The stores have a lower limit.
+const ANSWER_BYTES_MAX: usize = 128 << 20;
+
+/// The stubs of the two gRPC services of a store, on one connection.
+#[derive(Clone)]
+pub(crate) struct Stub {
+    /// Reads and writes.
+    pub(crate) kv: TinyKvClient,
+    /// Administration and batches.
+    pub(crate) ext: TinyKvExtClient,
+    /// The stream of batches, which starts with the first request, and the time limit of its requests. `None`
+    /// if the settings disable batches.
+    batches: Option<(OnceLock<Batches>, Duration)>,
+}
+
+impl Stub {
+    /// Returns the stream of batches, if the settings and the store allow it.
+    pub(crate) fn batches(&self) -> Option<&Batches> {
+        let (stream, patience) = self.batches.as_ref()?;
+        let batches = stream.get_or_init(|| Batches::start(self.ext.clone(), *patience));
+        batches.is_supported().then_some(batches)
+    }
+}
+
+/// The cache.
+pub(crate) struct Stores {
+    scheduler: SchedulerClient,
+    config: Config,
+    known: Mutex<BTreeMap<u64, Arc<OnceCell<Arc<Stub>>>>>,
+}
+
+impl Stores {
+    pub(crate) fn new(scheduler: SchedulerClient, config: Config) -> Self {
+        Stores { scheduler, config, known: Mutex::default() }
+    }
+
+    /// Returns the stubs of a store, and connects if necessary. Concurrent callers share one attempt to
+    /// connect.
+    pub(crate) async fn get(&self, id: u64) -> Result<Arc<Stub>, Failure> {
+        let cell = {
+            let mut known = self.known.lock();
+            Arc::clone(known.entry(id).or_default())
+        };
+        cell.get_or_try_init(|| self.connect(id)).await.cloned()
+    }
+
+    /// Removes a store that has moved or does not respond.
+    pub(crate) fn forget(&self, id: u64) {
+        self.known.lock().remove(&id);
+    }
+
+    async fn connect(&self, id: u64) -> Result<Arc<Stub>, Failure> {
+        let found = self.scheduler.store(id).await;
+        let store = found.map_err(|error| Failure::NotLocated(error.to_string()))?;
+        let store = store.filter(|store| store.state() != StoreState::Tombstone);
+        let store = store.ok_or_else(|| Failure::NotLocated(format!("there is no store {id}")))?;
+        let url = url(&store.address).map_err(Failure::Unreachable)?;
+        let channel = dial(&url, &self.config).await.map_err(Failure::Unreachable)?;
+        let kv = TinyKvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let ext = TinyKvExtClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let batches = self.config.batched.then(|| (OnceLock::new(), self.config.store_attempt));
+        Ok(Arc::new(Stub { kv, ext, batches }))
+    }
+}

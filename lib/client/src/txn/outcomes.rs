@@ -1,0 +1,53 @@
+//! A cache of the outcomes of transactions whose locks this client has found.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+use crate::timestamp::Timestamp;
+
+/// Maximum number of cached outcomes. If it is reached, the cache is cleared.
+const OUTCOMES_MAX: usize = 2048;
+
+/// The outcome of a transaction. It never changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TxnOutcome {
+    CommittedAt(Timestamp),
+    RolledBack,
+}
+
+/// The cache, by start timestamp.
+#[derive(Debug, Default)]
+pub(crate) struct TxnOutcomes(Mutex<BTreeMap<u64, TxnOutcome>>);
+
+impl TxnOutcomes {
+    pub(crate) fn get(&self, start_ts: u64) -> Option<TxnOutcome> {
+        self.0.lock().get(&start_ts).copied()
+    }
+
+    pub(crate) fn insert(&self, start_ts: u64, outcome: TxnOutcome) {
+        let mut outcomes = self.0.lock();
+        if outcomes.len() >= OUTCOMES_MAX {
+            outcomes.clear();
+        }
+        outcomes.insert(start_ts, outcome);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_is_cleared_when_it_is_full() {
+        let outcomes = TxnOutcomes::default();
+        assert_eq!(outcomes.get(1), None);
+        outcomes.insert(1, TxnOutcome::RolledBack);
+        outcomes.insert(2, TxnOutcome::CommittedAt(Timestamp::new(3)));
+        assert_eq!(outcomes.get(1), Some(TxnOutcome::RolledBack));
+        assert_eq!(outcomes.get(2), Some(TxnOutcome::CommittedAt(Timestamp::new(3))));
+        (10..10 + OUTCOMES_MAX as u64)
+            .for_each(|start| outcomes.insert(start, TxnOutcome::RolledBack));
+        assert_eq!(outcomes.get(1), None);
+    }
+}

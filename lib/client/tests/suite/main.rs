@@ -1,0 +1,60 @@
+//! Tests the client against clusters with failures.
+//!
+//! - [`scheduler`]: the scheduler client with a real scheduler ([`real`]), behind a proxy that can interrupt
+//!   the network ([`gate`]).
+//! - [`table`]: every row of the table of failures.
+//! - [`raw`], [`txn`], [`transact`]: the guarantees of the interfaces.
+//! - [`batch`]: the stream of batches. The other tests use it as well, because it is the default.
+//! - [`bank`]: many concurrent transactions with random failures.
+//!
+//! All but the first use a [`world`]: a simulated cluster with real sockets ([`services`], [`streams`]), a
+//! simple model of the storage ([`model`]), and failures that the test chooses.
+
+mod gate;
+mod model;
+mod real;
+mod services;
+mod shared;
+mod streams;
+mod world;
+
+mod bank;
+mod batch;
+mod raw;
+mod scheduler;
+mod table;
+mod transact;
+mod txn;
+
+use std::time::Duration;
+
+use tinykv_client::Config;
+
+/// Returns short timeouts for local servers.
+pub(crate) fn config() -> Config {
+    Config {
+        connect: Duration::from_millis(500),
+        scheduler_attempt: Duration::from_millis(500),
+        scheduler_total: Duration::from_secs(10),
+        ..Config::default()
+    }
+}
+
+/// Repeats a call until its result fits. The test waits only for the result; the pause leaves CPU time for
+/// the servers.
+pub(crate) async fn eventually<T, F>(mut ask: impl FnMut() -> F, fits: impl Fn(&T) -> bool) -> T
+where
+    F: Future<Output = T>,
+    T: std::fmt::Debug,
+{
+    let mut last = None;
+    for _ in 0..1000 {
+        let answer = ask().await;
+        if fits(&answer) {
+            return answer;
+        }
+        last = Some(answer);
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    panic!("it never came to fit: {last:?}");
+}

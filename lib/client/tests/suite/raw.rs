@@ -1,0 +1,93 @@
+//! The guarantees of raw calls.
+
+use bytes::Bytes;
+use tinykv_client::error::Cause;
+
+use crate::world::World;
+
+#[tokio::test]
+async fn puts_and_deletes_take_effect() {
+    let world = World::start(1).await;
+    let raw = world.client().await.raw();
+    assert_eq!(raw.get("k").await.unwrap(), None);
+    raw.put("k", "v").await.unwrap();
+    raw.put("empty", "").await.unwrap();
+    assert_eq!(raw.get("k").await.unwrap(), Some("v".into()));
+    assert_eq!(raw.get("empty").await.unwrap(), Some(Bytes::new()), "an empty value is a value");
+    raw.delete("k").await.unwrap();
+    raw.delete("k").await.unwrap();
+    assert_eq!(raw.get("k").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_scan_crosses_regions_and_ends_where_it_should() {
+    let world = World::start(3).await;
+    let raw = world.client().await.raw();
+    for number in 0..30 {
+        raw.put(format!("k{number:02}"), number.to_string()).await.unwrap();
+    }
+    for (key, store) in [("k05", 2), ("k10", 3), ("k10x", 1), ("k20", 2)] {
+        world.split(key.into());
+        world.lead(key.as_bytes(), store);
+    }
+    let cases = [
+        ("", "", 100, 0..30),
+        ("k03", "", 100, 3..30),
+        ("k03", "k12", 100, 3..12),
+        ("k03", "", 5, 3..8),
+        ("k10", "k10", 5, 0..0),
+        ("k09", "k11", 100, 9..11),
+        ("x", "", 100, 0..0),
+        ("", "", 0, 0..0),
+    ];
+    for (start, end, limit, expected) in cases {
+        let pairs = raw.scan(start, end, limit).await.unwrap();
+        let keys: Vec<Bytes> = pairs.into_iter().map(|(key, _)| key).collect();
+        let expected: Vec<Bytes> = expected.map(|number| format!("k{number:02}").into()).collect();
+        assert_eq!(keys, expected, "[{start}, {end}) {limit}");
+    }
+
+    // A page ends at the end of its region.
+    let (mut next, mut sizes) = (Some(Bytes::new()), Vec::new());
+    while let Some(start) = next {
+        let page = raw.scan_page(start, "", 8).await.unwrap();
+        sizes.push(page.pairs.len());
+        next = page.next;
+    }
+    assert_eq!(sizes, [5, 5, 1, 8, 1, 8, 2]);
+}
+
+#[tokio::test]
+async fn a_scan_of_large_values_reduces_its_page_size() {
+    let world = World::start(1).await;
+    let client = world.client().await;
+    for number in 0..20 {
+        client.raw().put(format!("k{number:02}"), vec![b'v'; 6000]).await.unwrap();
+    }
+    world.state().model.answer_bytes = Some(20_000);
+    assert_eq!(client.raw().scan_prefix("k", 100).await.unwrap().len(), 20);
+    assert_eq!(client.raw().scan_prefix("k1", 100).await.unwrap().len(), 10);
+
+    // A single pair always fits into a response, so the client stops here.
+    world.state().model.answer_bytes = Some(10);
+    let error = client.raw().scan("", "", 100).await.unwrap_err();
+    assert!(matches!(error.cause(), Cause::Refused(_)), "{error}");
+}
+
+#[tokio::test]
+async fn invalid_requests_are_not_sent() {
+    let world = World::start(1).await;
+    let raw = world.client().await.raw();
+    let refused = [
+        raw.put("", "v").await,
+        raw.put(vec![b'k'; 8193], "v").await,
+        raw.put("k", vec![0; (6 << 20) + 1]).await,
+        raw.delete("").await,
+        raw.get("").await.map(drop),
+    ];
+    for error in refused.map(Result::unwrap_err) {
+        assert!(matches!(error.cause(), Cause::Invalid(_)), "{error}");
+        assert!(!error.is_retryable() && !error.is_undetermined());
+    }
+    assert!(world.state().calls.is_empty());
+}

@@ -1,0 +1,202 @@
+//! Transactions that share a commit, because they change the same key.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tinykv_client::{Client, Error, Transaction};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use util::Rng;
+
+use crate::world::World;
+
+const COUNTER: &str = "counter";
+
+fn number(value: Option<&Bytes>) -> u64 {
+    let parse = |value: &Bytes| std::str::from_utf8(value).ok()?.parse().ok();
+    value.map_or(0, |value| parse(value).expect("the test writes only numbers"))
+}
+
+async fn count(client: &Client) -> u64 {
+    let now = client.scheduler().timestamp().await.expect("the scheduler responds");
+    let value = client.snapshot(now).get(COUNTER).await.expect("reads are repeated");
+    number(value.as_ref())
+}
+
+/// Takes the next number.
+async fn next(txn: &mut Transaction) -> tinykv_client::Result<u64> {
+    let next = number(txn.get(COUNTER).await?.as_ref()) + 1;
+    txn.put(COUNTER, next.to_string())?;
+    Ok(next)
+}
+
+#[tokio::test]
+async fn callers_that_change_one_key_share_a_commit() {
+    let world = World::start(1).await;
+    let client = world.client().await;
+    let mut callers = JoinSet::new();
+    for _ in 0..64 {
+        let client = client.clone();
+        callers.spawn(async move { client.transact(next).await.unwrap() });
+    }
+    let mut numbers = callers.join_all().await;
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(1..=64));
+    let commits = world.count("kv_commit");
+    assert!(commits < 16, "{commits} commits for 64 transactions");
+}
+
+#[tokio::test]
+async fn who_waits_for_ever_in_its_function_stops_nobody_else() {
+    let world = World::start(1).await;
+    let client = world.client().await;
+    let mut callers = JoinSet::new();
+    for caller in 0..20 {
+        let client = client.clone();
+        callers.spawn(async move {
+            let call = client.transact(async |txn| {
+                let next = next(txn).await?;
+                if caller == 7 {
+                    std::future::pending::<()>().await;
+                }
+                Ok(next)
+            });
+            timeout(Duration::from_secs(3), call).await.ok().map(Result::unwrap)
+        });
+    }
+    let numbers = callers.join_all().await;
+    let mut numbers: Vec<u64> = numbers.into_iter().flatten().collect();
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(1..=19), "all but one");
+}
+
+/// The counter and `x` only grow. So if all see them change in the same order, their pairs of values grow as well.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn everybody_sees_changes_in_the_same_order() {
+    let world = World::start(1).await;
+    let (client, other) = (world.client().await, world.client().await);
+    let mut callers = JoinSet::new();
+    for caller in 0..24 {
+        let client = client.clone();
+        callers.spawn(async move {
+            let mut seen = Vec::new();
+            for _ in 0..8 {
+                let read = client.transact(async |txn| {
+                    let count = next(txn).await? - 1;
+                    let x = if caller % 2 == 0 {
+                        txn.get("x").await?
+                    } else {
+                        txn.scan("x", "y", 1).await?.pop().map(|(_, value)| value)
+                    };
+                    Ok((count, number(x.as_ref())))
+                });
+                seen.push(read.await.unwrap());
+            }
+            seen
+        });
+    }
+    let mut pairs = Vec::new();
+    for x in 1.. {
+        let mut txn = other.begin().await.unwrap();
+        txn.put("x", x.to_string()).unwrap();
+        txn.commit().await.unwrap();
+        let snapshot = other.snapshot(other.scheduler().timestamp().await.unwrap());
+        let count = number(snapshot.get(COUNTER).await.unwrap().as_ref());
+        pairs.push((count, number(snapshot.get("x").await.unwrap().as_ref())));
+        if count == 24 * 8 {
+            break;
+        }
+    }
+    pairs.extend(callers.join_all().await.into_iter().flatten());
+    pairs.sort_unstable();
+    assert!(pairs.windows(2).all(|pair| pair[0].1 <= pair[1].1), "{pairs:?}");
+}
+
+/// What became of a call.
+enum Outcome {
+    Taken(u64),
+    /// The function did not like the number.
+    Refused,
+    Unknown,
+}
+
+/// Takes a number, and writes it under the caller's name. Some functions refuse some numbers, some are slow, and some
+/// callers stop waiting.
+async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
+    let before = count(client).await;
+    let (is_picky, pause) = (rng.chance(1, 4), rng.below(20));
+    let call = client.transact(async |txn| {
+        let next = next(txn).await?;
+        if is_picky && next.is_multiple_of(3) {
+            return Err(Error::abort(next));
+        }
+        if pause > 15 {
+            sleep(Duration::from_millis(pause)).await;
+        }
+        txn.put(name.to_owned(), next.to_string())?;
+        Ok(next)
+    });
+    let patience = if rng.chance(1, 8) { rng.below(200) } else { 60_000 };
+    match timeout(Duration::from_millis(patience), call).await {
+        Ok(Ok(next)) => {
+            assert!(next > before, "{name} read {before} before, and took {next}");
+            Outcome::Taken(next)
+        }
+        Ok(Err(error)) if error.is_undetermined() => Outcome::Unknown,
+        Ok(Err(error)) => {
+            let refused = error.to_string();
+            let refused =
+                refused.strip_prefix("cannot commit: ").and_then(|text| text.parse().ok());
+            let refused: u64 = refused.expect("the function refuses a number");
+            let now = count(client).await;
+            assert!(now + 1 >= refused, "{name} refused {refused}, but the counter is {now}");
+            Outcome::Refused
+        }
+        Err(_) => Outcome::Unknown,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shared_transactions_are_like_single_ones_whatever_happens() {
+    let world = World::start(3).await;
+    // The clients stand for two processes, which do not share transactions with each other.
+    let clients = [world.client().await, world.client().await];
+    world.state().chaos = 40;
+    let mut callers = JoinSet::new();
+    for caller in 0..24 {
+        let client = clients[caller % 2].clone();
+        callers.spawn(async move {
+            let (mut rng, mut outcomes) = (Rng::new(caller as u64), Vec::new());
+            for visit_number in 0..8 {
+                let name = format!("n{caller:02}-{visit_number}");
+                let outcome = visit(&client, &name, &mut rng).await;
+                outcomes.push((name, outcome));
+            }
+            outcomes
+        });
+    }
+    let outcomes: Vec<_> = callers.join_all().await.into_iter().flatten().collect();
+    world.state().chaos = 0;
+    let client = &clients[0];
+    let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
+    let written = snapshot.scan("n", "o", 1000).await.unwrap();
+    let mut numbers: Vec<u64> = written.iter().map(|(_, value)| number(Some(value))).collect();
+    numbers.sort_unstable();
+    assert!(numbers.iter().copied().eq(1..=count(client).await), "each once: {numbers:?}");
+    let (mut taken, mut refused) = (0, 0);
+    for (name, outcome) in &outcomes {
+        let found = snapshot.get(name.clone()).await.unwrap();
+        match outcome {
+            Outcome::Taken(next) => {
+                assert_eq!(number(found.as_ref()), *next, "{name}");
+                taken += 1;
+            }
+            Outcome::Refused => {
+                assert_eq!(found, None, "{name} has refused its number");
+                refused += 1;
+            }
+            Outcome::Unknown => {}
+        }
+    }
+    assert!(taken > 96 && refused > 4, "{taken} taken, {refused} refused");
+}

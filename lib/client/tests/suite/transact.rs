@@ -1,0 +1,125 @@
+//! Transactions that run again after a conflict, and transactions with an unknown outcome.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use proto::kvrpcpb::CommitRequest;
+use tinykv_client::error::Cause;
+use tinykv_client::{Client, Config, Error};
+use tokio::task::JoinSet;
+
+use crate::world::{Fault, World, impatient};
+
+/// Increments a counter, as in `docs/client.md`.
+async fn visit(client: &Client, runs: &AtomicUsize) -> tinykv_client::Result<u64> {
+    client
+        .transact(async |txn| {
+            runs.fetch_add(1, Ordering::Relaxed);
+            let visits: u64 = match txn.get("visits").await? {
+                Some(number) => String::from_utf8_lossy(&number).parse().map_err(Error::abort)?,
+                None => 0,
+            };
+            txn.put("visits", (visits + 1).to_string())?;
+            Ok(visits + 1)
+        })
+        .await
+}
+
+#[tokio::test]
+async fn many_transactions_that_change_one_key_all_succeed() {
+    const VISITORS: usize = 64;
+    let world = World::start(1).await;
+    let client = world.client().await;
+    let runs = std::sync::Arc::new(AtomicUsize::new(0));
+    let mut visitors = JoinSet::new();
+    for _ in 0..VISITORS {
+        let (client, runs) = (client.clone(), runs.clone());
+        visitors.spawn(async move { visit(&client, &runs).await.unwrap() });
+    }
+    let mut numbers = visitors.join_all().await;
+    numbers.sort_unstable();
+    assert!(numbers.iter().copied().eq(1..=VISITORS as u64), "each counts: {numbers:?}");
+    // The first transaction runs once, and may cause a conflict for one other. All others run at most twice.
+    let runs = runs.load(Ordering::Relaxed);
+    assert!(runs <= 2 * VISITORS, "{runs} runs");
+}
+
+#[tokio::test]
+async fn after_a_conflict_the_function_runs_with_new_reads() {
+    let world = World::start(1).await;
+    let (client, runs) = (world.client().await, AtomicUsize::new(0));
+    let seen = client
+        .transact(async |txn| {
+            let seen = txn.get("k").await?;
+            if runs.fetch_add(1, Ordering::Relaxed) == 0 {
+                let mut faster = client.begin().await?;
+                faster.put("k", "theirs")?;
+                faster.commit().await?;
+            }
+            txn.put("k", "ours")?;
+            Ok(seen)
+        })
+        .await
+        .unwrap();
+    assert_eq!((seen, runs.into_inner()), (Some("theirs".into()), 2));
+}
+
+#[tokio::test]
+async fn an_error_of_the_function_aborts_the_transaction() {
+    let world = World::start(1).await;
+    let client = world.client().await;
+    let paid = client.transact(async |txn| {
+        txn.put("balance", "-5")?;
+        Err::<(), _>(Error::abort("there is not enough money"))
+    });
+    let error = paid.await.unwrap_err();
+    assert_eq!(error.to_string(), "cannot commit: there is not enough money");
+    assert!(!error.is_retryable() && !error.is_undetermined());
+    assert_eq!(client.begin().await.unwrap().get("balance").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn after_the_timeout_transact_returns_the_last_error() {
+    let world = World::start(1).await;
+    let config = Config { transact_total: Duration::ZERO, ..crate::config() };
+    let client = world.client_with(config).await;
+    let slow = client.transact(async |txn| {
+        let mut faster = client.begin().await?;
+        faster.put("k", "theirs")?;
+        faster.commit().await?;
+        txn.put("k", "ours")
+    });
+    let error = slow.await.unwrap_err();
+    assert!(matches!(error.cause(), Cause::Conflict(_)), "{error}");
+}
+
+/// Reads a key that the transaction wrote, as `docs/client.md` recommends.
+#[tokio::test]
+async fn an_undetermined_transaction_is_not_repeated_and_a_read_reveals_its_outcome() {
+    for (fault, is_done) in [(Fault::LoseAnswer, true), (Fault::Silence, false)] {
+        let world = World::start(1).await;
+        let (client, runs) = (world.client_with(impatient()).await, AtomicUsize::new(0));
+        (0..1000).for_each(|_| world.fault("kv_commit", fault.clone()));
+        let start = client.scheduler().timestamp().await.unwrap();
+        let error = visit(&client, &runs).await.unwrap_err();
+        assert!(error.is_undetermined(), "{error}");
+        assert_eq!(runs.into_inner(), 1, "to do it again could do it twice");
+
+        world.state().faults.clear();
+        let seen = client.begin().await.unwrap().get("visits").await.unwrap();
+        assert_eq!(seen.is_some(), is_done);
+        // The commit request arrives late.
+        let late = client.scheduler().timestamp().await.unwrap();
+        let locked = world.state().model.latest_start("visits");
+        assert!(locked > start.get());
+        let commit = CommitRequest {
+            start_version: locked,
+            keys: vec!["visits".into()],
+            commit_version: late.get(),
+            ..CommitRequest::default()
+        };
+        let answer = world.state().model.kv_commit(&commit);
+        assert_eq!(answer.error.is_none(), is_done);
+        assert_eq!(client.begin().await.unwrap().get("visits").await.unwrap(), seen);
+    }
+}

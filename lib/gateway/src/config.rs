@@ -1,0 +1,213 @@
+//! The settings of a gateway. [`server_common::arguments`] reads them from flags, files and environment variables.
+
+use std::fmt;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use server_common::arguments::{FlagValue, SecurityFlags};
+use util::units::ByteSize;
+
+/// The settings of a gateway. Every field is a setting of the same name in kebab case.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Config {
+    /// IP address and port on which the gateway serves HTTP.
+    pub addr: String,
+    /// Address of the scheduler. Several addresses are separated by commas.
+    pub scheduler: String,
+    /// Which kind of keys the cluster holds.
+    pub keys: Keys,
+    /// Limits on connections and requests in progress.
+    pub limits: Limits,
+    /// Encryption of connections, and the roles of clients.
+    pub security: security::Config,
+    /// Logging.
+    pub log: util::log::Config,
+}
+
+/// The kind of keys that a cluster holds. The cluster itself does not know it, and both kinds would mix in one key
+/// space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Keys {
+    /// Keys of transactions.
+    #[default]
+    Transactional,
+    /// Keys without transactions.
+    Raw,
+}
+
+impl Keys {
+    /// Returns the path below which the keys are.
+    pub(crate) fn path(self) -> &'static str {
+        match self {
+            Keys::Transactional => "/v1/keys",
+            Keys::Raw => "/v1/raw",
+        }
+    }
+}
+
+impl fmt::Display for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Keys::Transactional => "transactional",
+            Keys::Raw => "raw",
+        })
+    }
+}
+
+/// Limits on connections and requests in progress, over all clients.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Limits {
+    /// Maximum number of connections. Further ones are closed at once.
+    pub connections: u32,
+    /// Maximum number of requests in progress. Further ones are refused.
+    pub calls: u32,
+    /// Maximum memory for bodies of requests, and for responses that clients have not received yet. Further requests are
+    /// refused.
+    pub bytes: ByteSize,
+}
+
+/// The largest request and its response, with some room.
+const BYTES_MIN: ByteSize = ByteSize::mib(64);
+
+impl Default for Limits {
+    fn default() -> Self {
+        Limits { connections: 1024, calls: 256, bytes: ByteSize::mib(256) }
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config {
+            addr: "127.0.0.1:2383".to_owned(),
+            scheduler: "127.0.0.1:2379".to_owned(),
+            keys: Keys::default(),
+            limits: Limits::default(),
+            security: security::Config::default(),
+            log: util::log::Config::default(),
+        }
+    }
+}
+
+impl server_common::arguments::Config for Config {
+    const PROGRAM: &'static str = "tinykv-gateway";
+    const ABOUT: &'static str = "An HTTP gateway for a TinyKV cluster: reads and writes keys with curl, and from any \
+         language.\n\n\
+         Without arguments, the gateway listens on 127.0.0.1:2383, and connects to the cluster of the scheduler at \
+         127.0.0.1:2379. Long flags may also be written with one dash: -addr=127.0.0.1:80.";
+    const VARIABLES: &'static str = "TINYGATEWAY_";
+    type Flags = Flags;
+
+    fn validate(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        if self.addr.parse::<SocketAddr>().is_err() {
+            problems.push(format!(
+                "addr must be an IP address and a port, such as 127.0.0.1:2383, not {:?}",
+                self.addr
+            ));
+        }
+        if self.scheduler.trim().is_empty() {
+            problems.push("scheduler must name an address, such as 127.0.0.1:2379".to_owned());
+        }
+        if self.limits.connections == 0 || self.limits.calls == 0 {
+            problems.push("limits.connections and limits.calls must not be zero".to_owned());
+        }
+        if self.limits.bytes < BYTES_MIN {
+            problems.push("limits.bytes must be at least 64MiB".to_owned());
+        }
+        problems
+            .extend(self.security.validate().into_iter().map(|text| format!("security.{text}")));
+        problems
+    }
+
+    fn log(&self) -> &util::log::Config {
+        &self.log
+    }
+}
+
+/// The flags of a gateway.
+#[derive(Debug, clap::Args)]
+pub struct Flags {
+    /// IP address and port to serve HTTP on [default: 127.0.0.1:2383].
+    #[arg(long, value_name = "IP:PORT", global = true)]
+    addr: Option<String>,
+
+    /// Address of the scheduler; several addresses with commas between them [default: 127.0.0.1:2379].
+    #[arg(long, value_name = "HOST:PORT,...", global = true)]
+    scheduler: Option<String>,
+
+    /// Serve a cluster that holds raw keys, without transactions.
+    #[arg(long, global = true)]
+    raw: bool,
+
+    #[command(flatten)]
+    security: SecurityFlags,
+}
+
+impl server_common::arguments::Flags for Flags {
+    fn values(&self) -> Vec<FlagValue> {
+        let keys = self.raw.then(|| Keys::Raw.to_string());
+        let named = [
+            ("addr", "-addr", &self.addr),
+            ("scheduler", "-scheduler", &self.scheduler),
+            ("keys", "--raw", &keys),
+        ];
+        let value = |(setting, flag, value): (_, _, &Option<String>)| {
+            FlagValue::from(setting, flag, value.as_ref())
+        };
+        named.into_iter().filter_map(value).chain(self.security.values()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use server_common::arguments::{Action, ArgumentsError, Config as _, command, read};
+    use test_util::documented;
+
+    use super::*;
+
+    fn action(arguments: &[&str]) -> Result<Action<Config>, ArgumentsError> {
+        let arguments = std::iter::once("tinykv-gateway").chain(arguments.iter().copied());
+        read(arguments.map(OsString::from), [])
+    }
+
+    #[test]
+    fn flags_change_the_defaults() {
+        let config = |arguments: &[&str]| match action(arguments).unwrap() {
+            Action::Serve(loaded) => loaded.config,
+            Action::Print(text) => panic!("{text}"),
+        };
+        assert_eq!(config(&[]), Config::default());
+        let changed = config(&["-addr=127.0.0.1:0", "--raw", "--set", "limits.calls=7"]);
+        assert_eq!((changed.addr.as_str(), changed.keys), ("127.0.0.1:0", Keys::Raw));
+        assert_eq!(changed.limits.calls, 7);
+    }
+
+    #[test]
+    fn invalid_settings_are_refused_with_every_reason() {
+        let arguments =
+            ["-addr=x", "-scheduler=", "--set", "limits.bytes=1MiB", "--set", "limits.calls=0"];
+        let error = action(&arguments).unwrap_err().to_string();
+        for name in ["addr", "scheduler", "limits.bytes", "limits.connections", "security.key"] {
+            let is_wrong = name != "security.key";
+            assert_eq!(error.contains(&format!("\n  - {name} ")), is_wrong, "{name}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_configuration_page_lists_all_settings() {
+        let Action::Print(described) = action(&["config"]).unwrap() else {
+            panic!("it should print")
+        };
+        let mut rows = documented::settings(&described, Config::VARIABLES);
+        let flags = command::<Config>();
+        rows.extend(
+            flags.get_arguments().map(|flag| vec![format!("`--{}`", flag.get_long().unwrap())]),
+        );
+        assert_eq!(documented::complaints(Config::PROGRAM, &rows), Vec::<String>::new());
+    }
+}

@@ -1,0 +1,264 @@
+//! Shares one look at the cluster among all open pages.
+//!
+//! ```text
+//!   Observer ── every second, while a page is open ──► the latest parts ──► page 1: what changed since its last event
+//!                                                                      └──► page 2
+//! ```
+//!
+//! The peers of a region change faster than a cluster. So the observer looks at them every [`GLANCE`], while a page shows
+//! the region.
+//!
+//! Only the latest parts are kept. A page that reads slowly gets fewer and larger changes, and costs no memory.
+
+use std::collections::BTreeMap;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{Stream, unfold};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Sleep, sleep};
+use util::clock::{Clock as _, SystemClock};
+
+use super::parts::Parts;
+use super::view::{Seen, View};
+
+/// The number of looks after the last page has closed. A page that is loaded again then still has its activity.
+const LAST_LOOKS: u32 = 20;
+
+/// The time from one look at the peers of a region to the next.
+const GLANCE: Duration = Duration::from_millis(250);
+
+/// Maximum number of open pages.
+const PAGES_MAX: usize = 256;
+
+/// The future of a look.
+pub(super) type Looking<'a> = Pin<Box<dyn Future<Output = Seen> + Send + 'a>>;
+
+/// Looks at a cluster.
+pub(super) trait Look: Send + 'static {
+    /// Returns the state of all pages, with the peers of the regions in `watched`.
+    fn look<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a>;
+
+    /// Returns the state of the last look, but with what the peers are now.
+    fn glance<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a>;
+
+    /// Forgets the last look, because it will be old at the next one.
+    fn forget(&mut self);
+}
+
+/// The latest parts, and who needs them.
+pub(super) struct Feed {
+    latest: watch::Sender<Arc<Seen>>,
+    /// The time from one look to the next. It is longer if a look takes long, so that looks use at most half of the time.
+    interval: Duration,
+    /// Ends the pause before the next look.
+    hurry: Notify,
+    demand: Mutex<Demand>,
+}
+
+#[derive(Default)]
+struct Demand {
+    observer: Option<Box<dyn Look>>,
+    /// The task that looks at the cluster while `observer` is away.
+    task: JoinSet<()>,
+    /// The number of pages that show the peers of a region.
+    regions: BTreeMap<u64, usize>,
+}
+
+impl Feed {
+    pub(super) fn new(observer: impl Look, interval: Duration) -> Arc<Self> {
+        let demand = Demand { observer: Some(Box::new(observer)), ..Demand::default() };
+        let latest = watch::Sender::default();
+        Arc::new(Feed { latest, interval, hurry: Notify::new(), demand: Mutex::new(demand) })
+    }
+
+    /// Looks at the cluster now, because something has just changed.
+    pub(super) fn hurry(&self) {
+        self.hurry.notify_one();
+    }
+
+    /// Returns the changes for a page, each as JSON. The first one has everything. Returns `None` if too many pages are
+    /// open.
+    pub(super) fn changes(
+        self: &Arc<Self>,
+        view: View,
+    ) -> Option<impl Stream<Item = String> + use<>> {
+        let mut demand = self.demand();
+        if self.latest.receiver_count() >= PAGES_MAX {
+            return None;
+        }
+        let page = Page::new(Arc::clone(self), view, &mut demand);
+        if let Some(observer) = demand.observer.take() {
+            demand.task.spawn(Arc::clone(self).look(observer));
+        }
+        drop(demand);
+        self.hurry();
+        Some(unfold(page, |mut page| async { Some((page.next().await?, page)) }))
+    }
+
+    async fn look(self: Arc<Self>, mut observer: Box<dyn Look>) {
+        let mut unread = 0;
+        loop {
+            let start = SystemClock.now();
+            let watched = self.watched();
+            self.publish(observer.look(&watched).await);
+            let taken = SystemClock.now().since(start);
+            let pause = self.interval.saturating_sub(taken).max(taken);
+            self.wait(sleep(pause), &mut *observer).await;
+            unread = if self.latest.receiver_count() == 0 { unread + 1 } else { 0 };
+            if unread > LAST_LOOKS {
+                // A new page takes the lock before it subscribes, so it finds either this task or the observer.
+                let mut demand = self.demand();
+                if self.latest.receiver_count() == 0 {
+                    self.latest.send_replace(Arc::default());
+                    observer.forget();
+                    demand.observer = Some(observer);
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Waits for the next look at the cluster. Meanwhile it looks at the peers that pages show.
+    async fn wait(&self, end: Sleep, observer: &mut dyn Look) {
+        let mut end = pin!(end);
+        loop {
+            tokio::select! {
+                () = &mut end => return,
+                () = self.hurry.notified() => return,
+                () = sleep(GLANCE) => {}
+            }
+            let watched = self.watched();
+            if !watched.is_empty() {
+                self.publish(observer.glance(&watched).await);
+            }
+        }
+    }
+
+    fn watched(&self) -> Vec<u64> {
+        self.demand().regions.keys().copied().collect()
+    }
+
+    fn publish(&self, seen: Seen) {
+        self.latest.send_if_modified(|latest| {
+            let is_new = **latest != seen;
+            *latest = Arc::new(seen);
+            is_new
+        });
+    }
+
+    fn demand(&self) -> MutexGuard<'_, Demand> {
+        self.demand.lock()
+    }
+}
+
+/// An open page.
+struct Page {
+    feed: Arc<Feed>,
+    latest: watch::Receiver<Arc<Seen>>,
+    /// What the page has.
+    sent: Parts,
+    view: View,
+}
+
+impl Page {
+    fn new(feed: Arc<Feed>, view: View, demand: &mut Demand) -> Self {
+        if let Some(region) = view.region {
+            *demand.regions.entry(region).or_default() += 1;
+        }
+        let mut latest = feed.latest.subscribe();
+        latest.mark_changed();
+        Page { feed, latest, sent: Parts::default(), view }
+    }
+
+    /// Waits for the next change.
+    async fn next(&mut self) -> Option<String> {
+        loop {
+            self.latest.changed().await.ok()?;
+            let latest = Arc::clone(&self.latest.borrow_and_update());
+            let parts = latest.shown(self.view);
+            if let Some(change) = self.sent.change(&parts) {
+                self.sent = parts;
+                return Some(change);
+            }
+        }
+    }
+}
+
+impl Drop for Page {
+    fn drop(&mut self) {
+        let Some(region) = self.view.region else { return };
+        let mut demand = self.feed.demand();
+        if let Some(pages) = demand.regions.get_mut(&region) {
+            *pages -= 1;
+            if *pages == 0 {
+                demand.regions.remove(&region);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt as _;
+    use tokio::sync::mpsc::{Sender, channel};
+
+    use super::*;
+
+    /// Counts its looks, so that each one differs from the last one, and reports when they end.
+    struct Counter(u32, Sender<()>);
+
+    impl Look for Counter {
+        fn look<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a> {
+            let mut parts = Parts::default();
+            self.0 += 1;
+            parts.put("look", &self.0);
+            for region in watched {
+                parts.put(format!("moment/{region}/1"), region);
+            }
+            Box::pin(async { Seen { parts, ..Seen::default() } })
+        }
+
+        fn glance<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a> {
+            self.look(watched)
+        }
+
+        fn forget(&mut self) {
+            self.1.try_send(()).expect("the test reads it");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_looks_end_some_time_after_the_last_page_has_closed() {
+        let (sender, mut ended) = channel(1);
+        let feed = Feed::new(Counter(0, sender), Duration::from_millis(1));
+        for _ in 0..2 {
+            let mut page = Box::pin(feed.changes(View::default()).expect("there are few pages"));
+            assert_ne!(page.next().await, None);
+            assert_ne!(page.next().await, None);
+            drop(page);
+            ended.recv().await.expect("the counter exists");
+            assert!(feed.demand().observer.is_some());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_page_gets_only_the_peers_that_it_shows() {
+        let (sender, _ended) = channel(1);
+        let feed = Feed::new(Counter(0, sender), Duration::from_hours(1));
+        let open = |region| {
+            let view = View { region, ..View::default() };
+            Box::pin(feed.changes(view).expect("there are few pages"))
+        };
+        let (mut one, mut all) = (open(Some(7)), open(None));
+        let has_peers = |event: Option<String>| event.map(|event| event.contains("moment/7/1"));
+        assert_eq!(has_peers(one.next().await), Some(true));
+        assert_eq!(has_peers(all.next().await), Some(false));
+        assert_ne!(one.next().await, None, "an hour before the next look at the cluster");
+        drop(one);
+        assert!(feed.demand().regions.is_empty());
+    }
+}

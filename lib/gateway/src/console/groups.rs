@@ -1,0 +1,397 @@
+//! What has happened in the Raft groups of the regions that pages show, moment by moment.
+//!
+//! ```text
+//!   look ──► all peers have entry 40
+//!   look ──► all peers have applied entry 43 ──► a moment: "Entries 41 to 43 were committed."
+//!   look ──► the same                        ──► no moment
+//! ```
+//!
+//! - A group may take several steps between two looks. A moment then has their sum.
+//! - The memory is limited: [`MOMENTS_MAX`] moments and [`MESSAGES_MAX`] messages for each region that a page shows, or
+//!   has shown in the last [`KEPT`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use proto::tinykvext::SentMessage;
+use serde::Serialize;
+use util::clock::Instant;
+
+use super::cluster::Region;
+use super::messages::{Message, message};
+use super::parts::Parts;
+use super::peers::{Look, Peer, Role};
+use super::words::stores;
+
+/// Maximum number of moments of a region.
+const MOMENTS_MAX: u64 = 300;
+
+/// Maximum number of messages of a region.
+const MESSAGES_MAX: usize = 2000;
+
+/// How long the moments of a region remain after its last page has closed. A page that is loaded again still has them.
+const KEPT: Duration = Duration::from_secs(20);
+
+/// The moments of all regions that pages show.
+#[derive(Default)]
+pub(super) struct Groups(BTreeMap<u64, Group>);
+
+/// The moments of a region.
+struct Group {
+    moments: Parts,
+    /// The number of the last moment.
+    last: u64,
+    /// The time of the last moment.
+    at: u64,
+    /// What changed at the last moment.
+    changes: Vec<String>,
+    peers: Vec<Peer>,
+    /// The last entry that was committed. A silent leader may have been the only one that knew it.
+    committed: u64,
+    /// The end of the region.
+    end: String,
+    said: Said,
+    /// The time of the last look.
+    seen: Instant,
+}
+
+/// The messages of a region. Those that a look has found are a part.
+#[derive(Default)]
+struct Said {
+    parts: Parts,
+    /// The number of each part, and how many messages it has.
+    sizes: VecDeque<(u64, usize)>,
+    /// The number of the last message of each store.
+    heard: BTreeMap<u64, u64>,
+}
+
+/// A moment, as the pages get it.
+#[derive(Serialize)]
+struct Moment<'a> {
+    /// Milliseconds since the beginning of 1970. Each moment of a region has a later time than the one before.
+    at: u64,
+    /// What has changed since the moment before.
+    changes: &'a [String],
+    peers: &'a [Peer],
+}
+
+impl Groups {
+    /// Adds a look at a region. `wall` is the time since the beginning of 1970.
+    pub(super) fn add(&mut self, now: Instant, wall: Duration, region: &Region, look: Look) {
+        let group = self.0.entry(region.id).or_insert_with(|| Group {
+            moments: Parts::default(),
+            last: 0,
+            at: 0,
+            changes: Vec::new(),
+            peers: Vec::new(),
+            committed: 0,
+            end: region.end.clone(),
+            said: Said::default(),
+            seen: now,
+        });
+        group.seen = now;
+        group.said.add(region.id, &look.sent);
+        group.add(wall, region, look.peers);
+    }
+
+    /// Returns the number of the last known message of each store of a region.
+    pub(super) fn heard(&self, region: u64) -> BTreeMap<u64, u64> {
+        self.0.get(&region).map(|group| group.said.heard.clone()).unwrap_or_default()
+    }
+
+    /// Forgets the regions that no page shows any more.
+    pub(super) fn forget_old(&mut self, now: Instant) {
+        self.0.retain(|_, group| now.since(group.seen) <= KEPT);
+    }
+
+    /// Adds the moments to the state of the pages.
+    pub(super) fn put(&self, parts: &mut Parts) {
+        for group in self.0.values() {
+            parts.extend(&group.moments);
+            parts.extend(&group.said.parts);
+        }
+    }
+}
+
+impl Group {
+    fn add(&mut self, wall: Duration, region: &Region, peers: Vec<Peer>) {
+        let committed = peers.iter().map(|peer| peer.committed.max(peer.applied)).max();
+        let committed = committed.unwrap_or_default().max(self.committed);
+        let mut changes = steps(&self.peers, &peers, [self.committed, committed]);
+        if self.end != region.end {
+            changes.insert(0, format!("The region was split, and ends at {} now.", region.end));
+        }
+        (self.peers, self.committed, self.end) = (peers, committed, region.end.clone());
+        // What has no words belongs to the last moment.
+        if !changes.is_empty() || self.last == 0 {
+            let at = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+            (self.at, self.changes) = (at.max(self.at + 1), changes);
+            self.last += 1;
+        }
+        let name = |number: u64| format!("moment/{}/{number}", region.id);
+        let moment = Moment { at: self.at, changes: &self.changes, peers: &self.peers };
+        self.moments.put(name(self.last), &moment);
+        if let Some(old) = self.last.checked_sub(MOMENTS_MAX) {
+            self.moments.remove(&name(old));
+        }
+    }
+}
+
+impl Said {
+    fn add(&mut self, region: u64, sent: &BTreeMap<u64, Vec<SentMessage>>) {
+        let all = sent.iter().flat_map(|(from, sent)| sent.iter().map(|sent| message(*from, sent)));
+        let all: Vec<Message> = all.collect();
+        if all.is_empty() {
+            return;
+        }
+        for (store, sent) in sent {
+            self.heard.extend(sent.last().map(|last| (*store, last.number)));
+        }
+        let name = |number: u64| format!("said/{region}/{number}");
+        let number = self.sizes.back().map_or(0, |(number, _)| number + 1);
+        self.sizes.push_back((number, all.len()));
+        self.parts.put(name(number), &all);
+        while self.sizes.iter().map(|(_, size)| size).sum::<usize>() > MESSAGES_MAX
+            && let Some((old, _)) = self.sizes.pop_front()
+        {
+            self.parts.remove(&name(old));
+        }
+    }
+}
+
+/// A peer at two looks.
+type Pair<'a> = (&'a Peer, &'a Peer);
+
+/// Returns a sentence for each change between two looks. `committed` has the last committed entry at both.
+fn steps(old: &[Peer], new: &[Peer], committed: [u64; 2]) -> Vec<String> {
+    if old.is_empty() {
+        return Vec::new();
+    }
+    let before = |peer: &Peer| old.iter().find(|old| old.store == peer.store);
+    let pairs: Vec<Pair<'_>> = new.iter().filter_map(|peer| Some((before(peer)?, peer))).collect();
+    let mut responding = pairs.clone();
+    responding.retain(|(old, new)| old.role.is_some() && new.role.is_some());
+    let mut found = changes_of_members(old, new);
+    found.extend(votes(&responding));
+    found.extend(pairs.iter().filter_map(change_of_role));
+    found.extend(changes_of_logs(responding, committed));
+    found
+}
+
+fn changes_of_members(old: &[Peer], new: &[Peer]) -> Vec<String> {
+    let beyond = |these: &[Peer], others: &[Peer]| -> Vec<u64> {
+        let is_other = |store: &u64| others.iter().any(|other| other.store == *store);
+        these.iter().map(|peer| peer.store).filter(|store| !is_other(store)).collect()
+    };
+    let added = beyond(new, old).into_iter().map(|store| format!("Store {store} got a replica."));
+    let removed = beyond(old, new).into_iter();
+    added.chain(removed.map(|store| format!("Store {store} gave up its replica."))).collect()
+}
+
+/// Says what was appended, committed and applied.
+fn changes_of_logs(pairs: Vec<Pair<'_>>, [before, now]: [u64; 2]) -> Vec<String> {
+    let is_restored = |(old, new): &Pair<'_>| new.first > old.last + 1;
+    let (restored, following): (Vec<_>, Vec<_>) = pairs.into_iter().partition(is_restored);
+    let mut found = Vec::new();
+    for (_, Peer { store, first, .. }) in restored {
+        found.push(format!("Store {store} got a snapshot that ends with entry {}.", first - 1));
+    }
+    for (_, Peer { store, last, .. }) in following.iter().filter(|(old, new)| new.last < old.last) {
+        found.push(format!("Store {store} dropped its entries after {last}."));
+    }
+    found.extend(progress(&following, "appended", |peer| peer.last));
+    if before > 0 && now > before {
+        let verb = if now == before + 1 { "was" } else { "were" };
+        let entries = entries(before + 1, now).replace("entr", "Entr");
+        found.push(format!("{entries} {verb} committed."));
+    }
+    found.extend(progress(&following, "applied", |peer| peer.applied));
+    found
+}
+
+/// Says who has voted for whom.
+fn votes(pairs: &[Pair<'_>]) -> Vec<String> {
+    let mut votes: BTreeMap<(u64, u64), Vec<u64>> = BTreeMap::new();
+    for (old, new) in pairs {
+        if new.vote != 0 && (new.term, new.vote) != (old.term, old.vote) {
+            votes.entry((new.term, new.vote)).or_default().push(new.store);
+        }
+    }
+    let say = |((term, candidate), voters): (&(u64, u64), &Vec<u64>)| {
+        format!("{} voted for store {candidate} in term {term}.", stores(voters))
+    };
+    votes.iter().map(say).collect()
+}
+
+fn change_of_role((old, new): &Pair<'_>) -> Option<String> {
+    let term = new.term;
+    let what = match (old.role, new.role) {
+        (before, now) if before == now && (now != Some(Role::Leader) || old.term == term) => {
+            return None;
+        }
+        (_, None) => "stopped responding".to_owned(),
+        (None, Some(Role::Leader)) => format!("responds again, and leads in term {term}"),
+        (None, Some(_)) => "responds again".to_owned(),
+        (_, Some(Role::Leader)) => format!("became leader in term {term}"),
+        (_, Some(Role::OldLeader)) => format!("does not know yet that term {term} has ended"),
+        (_, Some(Role::Candidate)) => "asks for votes".to_owned(),
+        (_, Some(Role::Follower)) => format!("follows in term {term}"),
+    };
+    Some(format!("Store {} {what}.", new.store))
+}
+
+/// Says which stores have gone how far. Stores that have done the same share a sentence.
+fn progress(pairs: &[Pair<'_>], verb: &str, index: impl Fn(&Peer) -> u64) -> Vec<String> {
+    let mut steps: BTreeMap<(u64, u64), Vec<u64>> = BTreeMap::new();
+    for (old, new) in pairs {
+        let (before, now) = (index(old), index(new));
+        if now > before {
+            steps.entry((before + 1, now)).or_default().push(new.store);
+        }
+    }
+    let say = |((first, last), who): (&(u64, u64), &Vec<u64>)| {
+        format!("{} {verb} {}.", stores(who), entries(*first, *last))
+    };
+    steps.iter().map(say).collect()
+}
+
+/// Returns words such as `entry 43`, `entries 42 and 43` and `entries 41 to 43`.
+pub(super) fn entries(first: u64, last: u64) -> String {
+    match last - first {
+        0 => format!("entry {last}"),
+        1 => format!("entries {first} and {last}"),
+        _ => format!("entries {first} to {last}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a peer whose numbers are the term, the vote, and the last, committed and applied entry.
+    fn peer(store: u64, role: Role, [term, vote, last, committed, applied]: [u64; 5]) -> Peer {
+        Peer { store, role: Some(role), term, vote, first: 6, last, committed, applied }
+    }
+
+    fn silent(store: u64) -> Peer {
+        Peer { store, ..Peer::default() }
+    }
+
+    #[track_caller]
+    fn check(old: &[Peer], new: &[Peer], committed: [u64; 2], expected: &str) {
+        assert_eq!(steps(old, new, committed).join(" "), expected);
+    }
+
+    #[test]
+    fn a_write_is_appended_committed_and_applied() {
+        use Role::{Follower, Leader};
+        let at = |entry| [7, 1, entry, entry, entry];
+        let before =
+            [peer(1, Leader, at(40)), peer(4, Follower, at(40)), peer(5, Follower, at(40))];
+        let after = [
+            peer(1, Leader, at(43)),
+            peer(4, Follower, [7, 1, 43, 40, 40]),
+            peer(5, Follower, [7, 1, 41, 40, 40]),
+        ];
+        check(&before, &before, [40, 40], "");
+        check(
+            &before,
+            &after,
+            [40, 43],
+            "Store 5 appended entry 41. Stores 1 and 4 appended entries 41 to 43. Entries 41 to 43 were \
+             committed. Store 1 applied entries 41 to 43.",
+        );
+    }
+
+    #[test]
+    fn an_election_names_the_votes_and_the_leader() {
+        use Role::{Candidate, Follower, Leader, OldLeader};
+        let at = |term, vote| [term, vote, 40, 40, 40];
+        let before =
+            [peer(1, Leader, at(7, 1)), peer(4, Follower, at(7, 1)), peer(5, Follower, at(7, 1))];
+        let during = [silent(1), peer(4, Candidate, at(8, 4)), peer(5, Follower, at(7, 1))];
+        let after = [silent(1), peer(4, Leader, at(8, 4)), peer(5, Follower, at(8, 4))];
+        let back =
+            [peer(1, OldLeader, at(7, 1)), peer(4, Leader, at(8, 4)), peer(5, Follower, at(8, 4))];
+        let end =
+            [peer(1, Follower, at(8, 0)), peer(4, Leader, at(8, 4)), peer(5, Follower, at(8, 4))];
+        let committed = [40, 40];
+        check(
+            &before,
+            &during,
+            committed,
+            "Store 4 voted for store 4 in term 8. Store 1 stopped responding. Store 4 asks for votes.",
+        );
+        check(
+            &during,
+            &after,
+            committed,
+            "Store 5 voted for store 4 in term 8. Store 4 became leader in term 8.",
+        );
+        check(&after, &back, committed, "Store 1 responds again.");
+        check(&back, &end, committed, "Store 1 follows in term 8.");
+    }
+
+    #[test]
+    fn a_new_replica_gets_a_snapshot() {
+        use Role::{Follower, Leader};
+        let leader = peer(1, Leader, [7, 1, 90, 90, 90]);
+        let empty = Peer { first: 1, ..peer(4, Follower, [7, 0, 0, 0, 0]) };
+        let full = Peer { first: 91, ..peer(4, Follower, [7, 0, 90, 90, 90]) };
+        let [one, two, three] =
+            [vec![leader.clone()], vec![leader.clone(), empty], vec![leader, full]];
+        check(&one, &two, [90, 90], "Store 4 got a replica.");
+        check(&two, &three, [90, 90], "Store 4 got a snapshot that ends with entry 90.");
+        check(&three, &one, [90, 90], "Store 4 gave up its replica.");
+    }
+
+    /// Adds a look at a region whose only peer has entry 10 and some more.
+    fn look(groups: &mut Groups, second: u64, end: &str, more: u64) -> Parts {
+        let entry = 10 + more;
+        let region = Region { id: 2, end: end.into(), ..Region::default() };
+        let peers = vec![peer(1, Role::Leader, [7, 1, entry, entry, entry])];
+        let since = Duration::from_secs(second);
+        let look = Look { peers, sent: BTreeMap::new() };
+        groups.add(Instant::from_start(since), since, &region, look);
+        let mut parts = Parts::default();
+        groups.put(&mut parts);
+        parts
+    }
+
+    #[test]
+    fn the_oldest_messages_are_forgotten() {
+        let mut said = Said::default();
+        for look in 1..=3 {
+            let message =
+                |index: u64| SentMessage { number: 1000 * look + index, ..SentMessage::default() };
+            said.add(2, &BTreeMap::from([(4, (0..1000).map(message).collect()), (5, vec![])]));
+        }
+        assert_eq!((said.sizes.len(), said.heard), (2, BTreeMap::from([(4, 3999)])));
+        assert_ne!(said.parts.only(|name| name == "said/2/2"), Parts::default());
+        assert_eq!(said.parts.only(|name| name == "said/2/0"), Parts::default());
+    }
+
+    #[test]
+    fn only_changes_are_moments_and_the_oldest_are_forgotten() {
+        let mut groups = Groups::default();
+        let first = look(&mut groups, 1, "", 1);
+        assert_eq!(look(&mut groups, 2, "", 1), first);
+        let split = first.change(&look(&mut groups, 3, "m", 1)).expect("a split is a change");
+        assert!(
+            split.contains(r#""at":3000,"changes":["The region was split, and ends at m now."]"#),
+            "{split}"
+        );
+        for entry in 2..=MOMENTS_MAX {
+            look(&mut groups, 4, "m", entry);
+        }
+        let last = groups.0[&2].moments.clone();
+        let has = |number: u64| {
+            last.only(|name| name == format!("moment/2/{number}")) != Parts::default()
+        };
+        assert_eq!([1, 2, MOMENTS_MAX + 1, MOMENTS_MAX + 2].map(has), [false, true, true, false]);
+        groups.forget_old(Instant::from_start(Duration::from_secs(4) + KEPT));
+        assert_eq!(groups.0.len(), 1);
+        groups.forget_old(Instant::from_start(Duration::from_secs(5) + KEPT));
+        assert_eq!(groups.0.len(), 0);
+    }
+}

@@ -1,0 +1,223 @@
+//! Reads, writes and their latency in the last hour.
+//!
+//! ```text
+//!   calls since each store started ──every 10 s──► what is new since the last answer ──► a point of the charts
+//! ```
+//!
+//! - A store that does not answer adds nothing to a point. Its next answer counts as an average since its last one.
+//! - If no store answers, the point has no numbers, and the charts have a gap.
+//! - The memory is limited: [`POINTS_MAX`] points, and the last answer of each store.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use proto::tinykvext::StoreLoadResponse;
+use serde::Serialize;
+use util::clock::Instant;
+use util::metrics::Counts;
+
+use super::parts::Parts;
+
+/// The time from one point to the next.
+pub(super) const PERIOD: Duration = Duration::from_secs(10);
+
+/// Maximum number of points: those of an hour.
+const POINTS_MAX: usize = 360;
+
+/// The percentage of calls that are not slower than the latency of a point.
+const PERCENT: u64 = 99;
+
+/// The calls that a store has executed since it started.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Calls {
+    reads: Counts,
+    writes: Counts,
+}
+
+/// The load during one period.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+struct Load {
+    /// Reads per second.
+    reads: f64,
+    /// Writes per second.
+    writes: f64,
+    /// The 99th percentile of the latency of reads in microseconds. `None` without reads.
+    read_latency: Option<u64>,
+    /// The 99th percentile of the latency of writes in microseconds. `None` without writes.
+    write_latency: Option<u64>,
+}
+
+/// A point of the charts.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+struct Point {
+    /// Milliseconds since the beginning of 1970.
+    at: u64,
+    /// The load of all stores that answered. `None` if no store did.
+    load: Option<Load>,
+}
+
+/// The load of the last hour.
+#[derive(Default)]
+pub(super) struct History {
+    points: VecDeque<Point>,
+    /// The number of the first point.
+    first: u64,
+    /// The last answer of each store.
+    last: BTreeMap<u64, (Instant, Calls)>,
+    /// The load of each store that answered, during the last period.
+    stores: BTreeMap<u64, Load>,
+}
+
+impl From<StoreLoadResponse> for Calls {
+    fn from(response: StoreLoadResponse) -> Self {
+        let [reads, writes] =
+            [response.reads, response.writes].map(|counts| Counts::from_slice(&counts));
+        Calls { reads, writes }
+    }
+}
+
+impl Calls {
+    fn since(self, earlier: &Calls) -> Calls {
+        let (reads, writes) =
+            (self.reads.since(&earlier.reads), self.writes.since(&earlier.writes));
+        Calls { reads, writes }
+    }
+
+    fn load(&self, reads: f64, writes: f64) -> Load {
+        let latency = |counts: &Counts| {
+            let micros = counts.percentile(PERCENT)?.as_micros();
+            u64::try_from(micros).ok()
+        };
+        let (read_latency, write_latency) = (latency(&self.reads), latency(&self.writes));
+        Load { reads, writes, read_latency, write_latency }
+    }
+}
+
+impl History {
+    /// Adds a point. `answers` has all stores of the cluster, and when each of them answered, if it did.
+    pub(super) fn add(&mut self, wall: Duration, answers: BTreeMap<u64, Option<(Instant, Calls)>>) {
+        self.last.retain(|store, _| answers.contains_key(store));
+        self.stores.clear();
+        let is_first = self.last.is_empty();
+        let (mut all, mut reads, mut writes) = (Calls::default(), 0.0, 0.0);
+        for (store, answer) in answers {
+            let Some((now, calls)) = answer else { continue };
+            // The first answer of a store says nothing about the time in which it made these calls.
+            let Some((before, earlier)) = self.last.insert(store, (now, calls)) else { continue };
+            let (new, passed) = (calls.since(&earlier), now.since(before));
+            let load = new.load(per_second(&new.reads, passed), per_second(&new.writes, passed));
+            all.reads += new.reads;
+            all.writes += new.writes;
+            reads += load.reads;
+            writes += load.writes;
+            self.stores.insert(store, load);
+        }
+        if is_first {
+            return;
+        }
+        let at = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        let load = (!self.stores.is_empty()).then(|| all.load(reads, writes));
+        self.points.push_back(Point { at, load });
+        if self.points.len() > POINTS_MAX {
+            self.points.pop_front();
+            self.first += 1;
+        }
+    }
+
+    /// Adds the points, and the load of each store, to the state of the pages.
+    pub(super) fn put(&self, parts: &mut Parts) {
+        for (number, point) in (self.first..).zip(&self.points) {
+            parts.put(format!("point/{number}"), point);
+        }
+        for (store, load) in &self.stores {
+            parts.put(format!("load/{store}"), load);
+        }
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "nobody makes 2^53 calls in a period")]
+fn per_second(counts: &Counts, passed: Duration) -> f64 {
+    // Without the limit, two answers at the same time would make an infinite rate.
+    let rate = counts.total() as f64 / passed.as_secs_f64().max(1.0);
+    // A chart needs no more digits.
+    (rate * 100.0).round() / 100.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads and writes per second.
+    type Rates = [f64; 2];
+
+    fn rates(load: &Load) -> Rates {
+        [load.reads, load.writes]
+    }
+
+    /// Adds the answers of stores: reads of up to 10 µs, and writes of up to 20 µs. Returns the rates of the last point.
+    fn add(history: &mut History, second: u64, answers: &[Option<[u64; 2]>]) -> Option<Rates> {
+        let now = Instant::from_start(Duration::from_secs(second));
+        let answer = |[reads, writes]: [u64; 2]| {
+            let (reads, writes) = (vec![reads], vec![0, writes]);
+            let response = StoreLoadResponse { reads, writes, ..StoreLoadResponse::default() };
+            (now, response.into())
+        };
+        let answers = answers.iter().map(|calls| calls.map(answer));
+        history.add(Duration::ZERO, (1..).zip(answers).collect());
+        history.points.back()?.load.as_ref().map(rates)
+    }
+
+    fn rates_of_stores(history: &History) -> Vec<(u64, Rates)> {
+        history.stores.iter().map(|(store, load)| (*store, rates(load))).collect()
+    }
+
+    #[test]
+    fn a_rate_is_what_is_new_since_the_last_answer() {
+        let mut history = History::default();
+        assert_eq!(add(&mut history, 5, &[Some([1000, 1000]), Some([0, 0])]), None);
+        assert_eq!(
+            history.points.len(),
+            0,
+            "nobody knows in which time the stores made these calls"
+        );
+        let second = add(&mut history, 15, &[Some([1100, 1000]), Some([20, 1])]);
+        assert_eq!(second, Some([12.0, 0.1]));
+        assert_eq!(rates_of_stores(&history), [(1, [10.0, 0.0]), (2, [2.0, 0.1])]);
+        let load = history.points[0].load.as_ref().expect("both stores answered");
+        assert_eq!((load.read_latency, load.write_latency), (Some(9), Some(20)));
+        let third = add(&mut history, 25, &[Some([1100, 1000]), Some([20, 1])]);
+        assert_eq!(third, Some([0.0, 0.0]));
+        assert_eq!(history.points[1].load.as_ref().and_then(|load| load.read_latency), None);
+    }
+
+    #[test]
+    fn a_store_that_restarts_has_no_negative_rate() {
+        let mut history = History::default();
+        add(&mut history, 0, &[Some([1000, 1000])]);
+        assert_eq!(add(&mut history, 10, &[Some([50, 0])]), Some([5.0, 0.0]));
+    }
+
+    #[test]
+    fn a_store_that_does_not_answer_leaves_a_gap() {
+        let mut history = History::default();
+        add(&mut history, 0, &[Some([0, 0]), Some([0, 0])]);
+        assert_eq!(add(&mut history, 10, &[Some([100, 0]), None]), Some([10.0, 0.0]));
+        assert_eq!(rates_of_stores(&history), [(1, [10.0, 0.0])]);
+        assert_eq!(add(&mut history, 20, &[None, None]), None);
+        assert_eq!((history.points.len(), rates_of_stores(&history)), (2, vec![]));
+        let back = add(&mut history, 30, &[Some([300, 0]), Some([600, 0])]);
+        assert_eq!(back, Some([30.0, 0.0]), "the average of the time without answers");
+    }
+
+    #[test]
+    fn the_history_ends_after_an_hour() {
+        let mut history = History::default();
+        for number in 0..1000 {
+            add(&mut history, 10 * number, &[Some([0, 0])]);
+        }
+        assert_eq!((history.points.len(), history.first), (POINTS_MAX, 999 - 360));
+        // Removed stores are forgotten, too.
+        add(&mut history, 10_000, &[]);
+        assert!(history.last.is_empty());
+    }
+}

@@ -1,0 +1,139 @@
+//! The pages of the console, and the events that keep them up to date.
+//!
+//! ```text
+//!   index.html, *.js ◄── pages ───┐
+//!   the state, live ◄─── feed ────┼── observer ──► client ──► scheduler and stores
+//!   kill, split, ... ──► actions ─┘       └─► assess, activity: sentences
+//! ```
+//!
+//! The pages are plain files in `console/`, beside `src/`. They need no other server, and no build step.
+//!
+//! - One look at the cluster serves all open pages. While no page is open, nobody looks ([`feed`]).
+//! - The charts and the heat map show the last hour, so a small request every ten seconds goes on ([`recorder`]).
+//! - A page gets only what has changed ([`parts`]).
+//! - A page cannot run code that is not in these files: the headers of [`pages`] forbid it.
+
+pub(crate) mod actions;
+mod activity;
+pub(crate) mod assess;
+mod cluster;
+mod feed;
+mod groups;
+mod guard;
+mod heat;
+mod heat_map;
+mod load;
+mod messages;
+mod observer;
+mod pages;
+mod parts;
+mod peers;
+mod recorder;
+mod view;
+mod words;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::middleware::from_fn;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use futures_util::StreamExt as _;
+use security::Security;
+use serde::Deserialize;
+use slog::{Discard, Logger, o};
+use tinykv_client::Client;
+use tokio::net::TcpListener;
+use util::shutdown::Stop;
+
+use self::actions::Actions;
+use self::feed::Feed;
+use self::observer::Observer;
+use self::recorder::SharedHeat;
+use self::view::View;
+use crate::config::Config;
+use crate::data;
+use crate::server::{GatewayError, serve};
+
+/// The time from one look at the cluster to the next.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after which a page gets a comment in place of an event. A page that gets neither reconnects.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// Returns the routes of the console.
+pub(crate) fn routes(client: Client) -> Router {
+    let heat = SharedHeat::default();
+    let feed = Feed::new(Observer::new(client.clone()).recording(&heat), INTERVAL);
+    without_actions(&feed, heat, client)
+}
+
+/// Looks at a cluster, and says in a sentence how it is.
+pub async fn assess_cluster(client: Client) -> assess::Assessment {
+    Observer::new(client).assess().await
+}
+
+#[derive(Deserialize)]
+struct Wanted {
+    key: String,
+}
+
+/// Returns the id of the region that contains a key.
+async fn find(State(client): State<Client>, Query(Wanted { key }): Query<Wanted>) -> Response {
+    let scheduler = client.scheduler();
+    let mut encoded = Vec::new();
+    codec::bytes::encode(&mut encoded, key.as_bytes());
+    // The boundaries show whether the cluster holds transactional keys, which regions order by their encoded form.
+    let found = match scheduler.region(key.as_bytes()).await {
+        Ok(Some(found)) if observer::is_transactional(&found.region) => {
+            scheduler.region(&encoded).await
+        }
+        found => found,
+    };
+    match found {
+        Ok(Some(found)) => found.region.id.to_string().into_response(),
+        Ok(None) | Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    }
+}
+
+fn without_actions(feed: &Arc<Feed>, heat: SharedHeat, client: Client) -> Router {
+    let events = Router::new().route("/console/events", get(events)).with_state(Arc::clone(feed));
+    let search = Router::new().route("/console/region", get(find)).with_state(client);
+    pages::routes().merge(events).merge(search).merge(heat_map::routes(heat))
+}
+
+/// Serves all routes of a gateway to the browsers of this machine, with buttons for actions on stores and regions. Ends
+/// only after an error.
+pub async fn serve_playground(
+    listener: TcpListener,
+    client: Client,
+    config: &Config,
+    actions: Arc<dyn Actions>,
+) -> Result<(), GatewayError> {
+    let heat = SharedHeat::default();
+    let observer = Observer::new(client.clone()).recording(&heat);
+    let feed = Feed::new(observer.with_actions(Arc::clone(&actions)), INTERVAL);
+    let console = without_actions(&feed, heat, client.clone());
+    let console = console.merge(actions::routes(feed, actions));
+    let routes = data::routes(client, config).merge(console).layer(from_fn(guard::guard));
+    let (stop, logger) = (Stop::new(), Logger::root(Discard, o!()));
+    // The port is open to this machine only, and needs no tokens.
+    serve(listener, routes, config, &Security::default(), stop.stopping(), &logger).await
+}
+
+async fn events(State(feed): State<Arc<Feed>>, Query(view): Query<View>) -> Response {
+    let Some(changes) = feed.changes(view) else {
+        let why = "too many pages are open; close some of them\n";
+        return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
+    };
+    let events = changes.map(|change| io::Result::Ok(Event::default().data(change)));
+    // An event is visible to the page, and a comment is not. The page has to know that the server is there.
+    let alive =
+        KeepAlive::new().interval(SILENCE_MAX).event(Event::default().event("alive").data(""));
+    Sse::new(events).keep_alive(alive).into_response()
+}

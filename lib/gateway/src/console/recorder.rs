@@ -1,0 +1,72 @@
+//! Asks the stores for their load, also while no page is open: who opens a page wants to see the last hour.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
+use proto::tinykvext::StoreLoadResponse;
+use tinykv_client::Client;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use util::clock::{Clock as _, Instant, SystemClock};
+
+use super::heat::Heat;
+use super::load::{History, PERIOD};
+use super::observer::{SCHEDULER_MAX, STORE_MAX};
+use super::parts::Parts;
+
+/// The heat that a recorder writes, and the page reads.
+pub(super) type SharedHeat = Arc<Mutex<Heat>>;
+
+/// Records the load of a cluster until it is dropped.
+pub(super) struct Recorder {
+    history: Arc<Mutex<History>>,
+    /// Ends with this value.
+    _task: JoinSet<()>,
+}
+
+impl Recorder {
+    /// Starts to record.
+    pub(super) fn start(client: Client, heat: SharedHeat) -> Self {
+        let history = Arc::default();
+        let mut task = JoinSet::new();
+        task.spawn(record(client, Arc::clone(&history), heat));
+        Recorder { history, _task: task }
+    }
+
+    /// Adds the load of the last hour to the state of the pages.
+    pub(super) fn put(&self, parts: &mut Parts) {
+        lock(&self.history).put(parts);
+    }
+}
+
+async fn record(client: Client, history: Arc<Mutex<History>>, heat: SharedHeat) {
+    let (scheduler, admin) = (client.scheduler(), client.admin());
+    let mut period = interval(PERIOD);
+    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut stores = Vec::new();
+    loop {
+        period.tick().await;
+        // While the scheduler does not respond, the stores are the same as before.
+        if let Ok(Ok(found)) = timeout(SCHEDULER_MAX, scheduler.stores(false)).await {
+            stores = found.iter().map(|store| store.id).collect();
+        }
+        let answers = stores.iter().map(async |store| {
+            let answer = timeout(STORE_MAX, admin.store_load(*store)).await.ok()?.ok()?;
+            Some((SystemClock.now(), answer))
+        });
+        let answers = join_all(answers).await;
+        let answers: BTreeMap<u64, _> = stores.iter().copied().zip(answers).collect();
+        let wall = SystemClock.wall();
+        lock(&heat).add(wall, &answers);
+        let calls = |(store, answer): (u64, Option<(Instant, StoreLoadResponse)>)| {
+            (store, answer.map(|(at, response)| (at, response.into())))
+        };
+        lock(&history).add(wall, answers.into_iter().map(calls).collect());
+    }
+}
+
+pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock()
+}

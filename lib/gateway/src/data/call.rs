@@ -1,0 +1,140 @@
+//! A request in progress, and its share of the gateway's memory.
+//!
+//! A request counts the bytes of its body as they arrive, and those of its response until the client has received
+//! them. If the limit is reached, the request is refused, and nothing is written.
+//!
+//! The size of a value is known only when it has arrived from the store. So each request may need one value more than
+//! the limit allows, and the limit on the number of requests also bounds the memory.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, HttpBody as _};
+use axum::http::StatusCode;
+use server_common::limiter::{Limiter, Permit};
+use tokio::time::timeout;
+
+use crate::problem::Problem;
+
+/// How long the gateway waits for the next part of a body.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How much of a body that is too large the gateway still reads. Most clients read the response only after they have
+/// sent the whole body.
+const SKIPPED_MAX: usize = 64 << 20;
+
+/// What the gateway needs to keep a key or a value, beside its bytes.
+const KEPT_BYTES: usize = 128;
+
+/// A request in progress.
+pub(crate) struct Call(Arc<Permit>);
+
+impl Call {
+    /// Starts a request without a body.
+    pub(crate) fn start(limiter: &Arc<Limiter>) -> Result<Self, Problem> {
+        let permit = limiter.expect_call(None).filter(Permit::acquire_slot);
+        Ok(Call(Arc::new(permit.ok_or_else(Problem::busy)?)))
+    }
+
+    /// Starts a request, and receives its body of at most `max` bytes.
+    pub(crate) async fn receive(
+        limiter: &Arc<Limiter>,
+        mut body: Body,
+        max: usize,
+    ) -> Result<(Self, Bytes), Problem> {
+        let permit = limiter.expect_call(None).ok_or_else(Problem::busy)?;
+        let (mut received, mut skipped) = (Vec::new(), 0);
+        loop {
+            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
+            let frame = match timeout(STALL_TIMEOUT, frame).await {
+                Ok(None) => break,
+                Ok(Some(Ok(frame))) => frame,
+                Ok(Some(Err(_))) | Err(_) => {
+                    let detail = "the body has stopped arriving; send the request again";
+                    return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "incomplete", detail));
+                }
+            };
+            let Ok(part) = frame.into_data() else { continue };
+            if skipped == 0 && received.len() + part.len() <= max {
+                if !permit.acquire_bytes(part.len()) {
+                    return Err(Problem::busy());
+                }
+                received.extend_from_slice(&part);
+                continue;
+            }
+            received = Vec::new();
+            permit.release_bytes();
+            skipped += part.len();
+            if skipped > SKIPPED_MAX {
+                break;
+            }
+        }
+        if skipped > 0 {
+            return Err(Problem::too_large("the body", max));
+        }
+        if !permit.acquire_slot() {
+            return Err(Problem::busy());
+        }
+        Ok((Call(Arc::new(permit)), received.into()))
+    }
+
+    /// Counts bytes that the gateway needs for the response, until the end of the request.
+    pub(crate) fn count(&self, bytes: usize) -> Result<(), Problem> {
+        if self.0.acquire_bytes(bytes) { Ok(()) } else { Err(Problem::busy()) }
+    }
+
+    /// Counts the bytes of a response until the client has received them.
+    pub(crate) fn hold(&self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
+        let bytes = bytes.into();
+        if !self.0.acquire_bytes(bytes.len()) {
+            return Err(Problem::busy());
+        }
+        Ok(Bytes::from_owner(Held { bytes, _permit: Arc::clone(&self.0) }))
+    }
+}
+
+/// Counts bytes until they are dropped, also after the end of their request.
+pub(crate) fn keep(limiter: &Arc<Limiter>, bytes: Bytes) -> Result<Bytes, Problem> {
+    let permit = limiter.expect_call(None).ok_or_else(Problem::busy)?.for_memory();
+    if !permit.acquire_bytes(bytes.len() + KEPT_BYTES) {
+        return Err(Problem::busy());
+    }
+    Ok(Bytes::from_owner(Held { bytes, _permit: Arc::new(permit) }))
+}
+
+/// Bytes that count against a permit until they are dropped.
+struct Held {
+    bytes: Bytes,
+    _permit: Arc<Permit>,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn bodies_and_responses_count_until_they_are_dropped() {
+        let limiter = Limiter::new(1, 10);
+        let (call, body) = Call::receive(&limiter, Body::from("12345"), 5).await.unwrap();
+        assert_eq!((body.as_ref(), limiter.bytes(), limiter.calls()), (&b"12345"[..], 5, 1));
+        assert_eq!(Call::start(&limiter).err(), Some(Problem::busy()), "there is one place");
+        let response = call.hold("abcde").unwrap();
+        assert_eq!(call.hold("f"), Err(Problem::busy()));
+        drop(call);
+        assert_eq!((response.as_ref(), limiter.bytes()), (&b"abcde"[..], 10));
+        drop(response);
+        assert_eq!((limiter.bytes(), limiter.calls()), (0, 0));
+        let too_large = Call::receive(&limiter, Body::from("123456"), 5).await.err().unwrap();
+        assert_eq!(too_large.status, StatusCode::PAYLOAD_TOO_LARGE);
+        let busy = Call::receive(&limiter, Body::from("12345678901"), 20).await.err();
+        assert_eq!((busy, limiter.bytes()), (Some(Problem::busy()), 0));
+    }
+}

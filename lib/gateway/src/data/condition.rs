@@ -1,0 +1,133 @@
+//! `If-Match` and `If-None-Match`: a condition on the value of a single key.
+
+use std::hash::{DefaultHasher, Hasher as _};
+
+use axum::body::Bytes;
+use axum::http::StatusCode;
+use axum::http::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
+use tinykv_client::Transaction;
+
+use crate::problem::Problem;
+
+/// Returns the tag of a value. It depends only on the value and on the version of the standard library, so gateways of
+/// the same version return the same tags, also after a restart.
+///
+/// Nothing is gained by a value that has the tag of another one on purpose: its author can also write without a
+/// condition.
+pub(crate) fn etag(value: &[u8]) -> String {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(value);
+    format!("\"{:x}-{:016x}\"", value.len(), hasher.finish())
+}
+
+/// Returns the error of a write whose condition does not hold.
+pub(super) fn condition_failed() -> Problem {
+    let detail = "the condition of If-Match or If-None-Match does not hold; read the key again";
+    Problem::new(StatusCode::PRECONDITION_FAILED, "condition-failed", detail)
+}
+
+/// What must be true of the present value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Condition {
+    /// Nothing.
+    None,
+    /// The key does not exist.
+    Absent,
+    /// The key exists.
+    Exists,
+    /// The value has one of these tags.
+    HasTag(Vec<String>),
+}
+
+impl Condition {
+    /// Returns whether the condition holds in a transaction.
+    pub(super) async fn check(
+        &self,
+        txn: &Transaction,
+        key: &Bytes,
+    ) -> tinykv_client::Result<bool> {
+        Ok(*self == Condition::None || self.holds(txn.get(key).await?.as_deref()))
+    }
+
+    /// Fails unless the condition holds in a transaction.
+    pub(super) async fn require(&self, txn: &Transaction, key: &Bytes) -> Result<(), Problem> {
+        if self.check(txn, key).await? { Ok(()) } else { Err(condition_failed()) }
+    }
+
+    /// Reads the condition of a write.
+    pub(crate) fn of_write(headers: &HeaderMap) -> Result<Self, Problem> {
+        match (tags(headers, &IF_MATCH), tags(headers, &IF_NONE_MATCH)) {
+            (None, None) => Ok(Condition::None),
+            (None, Some(tags)) if tags == ["*"] => Ok(Condition::Absent),
+            (Some(tags), None) if tags == ["*"] => Ok(Condition::Exists),
+            (Some(tags), None) => Ok(Condition::HasTag(tags)),
+            (_, Some(_)) => Err(Problem::invalid(
+                "a write has either If-Match, or If-None-Match: *; use POST /v1/txn for other \
+                 conditions",
+            )),
+        }
+    }
+
+    /// Returns whether the condition holds for a value.
+    pub(crate) fn holds(&self, value: Option<&[u8]>) -> bool {
+        match (self, value) {
+            (Condition::None, _) | (Condition::Absent, None) | (Condition::Exists, Some(_)) => true,
+            (Condition::HasTag(tags), Some(value)) => tags.contains(&etag(value)),
+            (Condition::Absent, Some(_)) | (Condition::Exists | Condition::HasTag(_), None) => {
+                false
+            }
+        }
+    }
+}
+
+/// Returns whether a reader has the value with this tag already.
+pub(crate) fn is_known(headers: &HeaderMap, tag: &str) -> bool {
+    let known = tags(headers, &IF_NONE_MATCH).unwrap_or_default();
+    known.iter().any(|known| known == "*" || known.trim_start_matches("W/") == tag)
+}
+
+/// Returns the tags of a header. The tags of this gateway contain no commas.
+fn tags(headers: &HeaderMap, name: &HeaderName) -> Option<Vec<String>> {
+    let mut lines = headers.get_all(name).iter().peekable();
+    lines.peek()?;
+    let lines = lines.map(|line| String::from_utf8_lossy(line.as_bytes()).into_owned());
+    let tags = lines.collect::<Vec<_>>().join(",");
+    Some(tags.split(',').map(|tag| tag.trim().to_owned()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(lines: &[(HeaderName, &'static str)]) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for (name, value) in lines {
+            headers.append(name, value.parse().unwrap());
+        }
+        headers
+    }
+
+    #[test]
+    fn each_header_has_its_condition() {
+        let (red, blue) = (etag(b"red"), etag(b"blue"));
+        let either = format!("{red}, {blue}").leak();
+        let cases = [
+            (vec![], [true, true, true]),
+            (vec![(IF_NONE_MATCH, "*")], [true, false, false]),
+            (vec![(IF_MATCH, "*")], [false, true, true]),
+            (vec![(IF_MATCH, "\"x\""), (IF_MATCH, either)], [false, true, false]),
+        ];
+        for (lines, expected) in cases {
+            let condition = Condition::of_write(&headers(&lines)).unwrap();
+            for (value, expected) in [None, Some(&b"red"[..]), Some(b"green")].iter().zip(expected)
+            {
+                assert_eq!(condition.holds(*value), expected, "{condition:?} {value:?}");
+            }
+        }
+        for lines in [vec![(IF_NONE_MATCH, "\"x\"")], vec![(IF_MATCH, "*"), (IF_NONE_MATCH, "*")]] {
+            assert!(Condition::of_write(&headers(&lines)).is_err(), "{lines:?}");
+        }
+        assert!(is_known(&headers(&[(IF_NONE_MATCH, either)]), &red));
+        assert!(!is_known(&headers(&[(IF_MATCH, either)]), &red));
+    }
+}

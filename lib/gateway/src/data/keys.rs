@@ -1,0 +1,177 @@
+//! Reads, writes and deletes a single key.
+//!
+//! The key is the rest of the path, or the parameter `key`. A transactional write is a transaction that also checks the
+//! condition of the request, so no other write comes between the check and the write.
+
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+
+use super::Api;
+use super::condition::{Condition, condition_failed, etag, is_known};
+use super::list::{self, Origin};
+use super::text::{Parameters, percent_decode};
+use crate::config::Keys;
+use crate::problem::Problem;
+
+/// The largest value that stores accept.
+pub(crate) const VALUE_BYTES_MAX: usize = 6 << 20;
+
+/// The media type of values.
+pub(crate) const OCTETS: &str = "application/octet-stream";
+
+/// The header with the timestamp at which a key was read.
+const AT: HeaderName = HeaderName::from_static("tinykv-at");
+
+/// What a request is about.
+struct Target {
+    kind: Keys,
+    key: Option<Bytes>,
+    parameters: Parameters,
+}
+
+impl Target {
+    fn read(api: &Api, uri: &Uri) -> Result<Self, Problem> {
+        let kind =
+            if uri.path().starts_with(Keys::Raw.path()) { Keys::Raw } else { Keys::Transactional };
+        api.check_kind(kind)?;
+        let mut parameters = Parameters::read(uri.query())?;
+        let key = key(&uri.path()[kind.path().len()..], &mut parameters)?;
+        Ok(Target { kind, key, parameters })
+    }
+}
+
+/// Returns the key of a request: the rest of its path, or its parameter.
+pub(crate) fn key(rest: &str, parameters: &mut Parameters) -> Result<Option<Bytes>, Problem> {
+    match rest.strip_prefix('/') {
+        Some(rest) => Ok(Some(percent_decode(rest)?.into())),
+        None => parameters.take_key("key"),
+    }
+}
+
+/// Returns the key of a write, which has no further parameters.
+pub(crate) fn written(key: Option<Bytes>, parameters: Parameters) -> Result<Bytes, Problem> {
+    parameters.finish()?;
+    key.ok_or_else(|| {
+        Problem::invalid("name the key in the path, or in the parameter key or key_base64")
+    })
+}
+
+/// Returns the error for a key that does not exist.
+pub(crate) fn missing() -> Problem {
+    let detail = "the key does not exist; PUT a value to create it";
+    Problem::new(StatusCode::NOT_FOUND, "not-found", detail)
+}
+
+/// Returns the value of a key. Without a key, returns a list.
+pub(crate) async fn get(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let Target { kind, key, mut parameters } = Target::read(&api, &uri)?;
+    let call = api.start()?;
+    let Some(key) = key else {
+        let origin = match kind {
+            Keys::Raw => Origin::Raw,
+            Keys::Transactional => Origin::Snapshot,
+        };
+        return list::get(&api, &call, origin, parameters).await;
+    };
+    let (value, at) = match kind {
+        Keys::Raw => {
+            parameters.finish()?;
+            (api.client.raw().get(key).await?, None)
+        }
+        Keys::Transactional => {
+            let at = parameters.take_number("at")?;
+            parameters.finish()?;
+            let at = api.timestamp(at).await?;
+            (api.client.snapshot(at).get(key).await?, Some(at))
+        }
+    };
+    let value = call.hold(value.ok_or_else(missing)?)?;
+    let Some(at) = at else { return Ok(([(CONTENT_TYPE, OCTETS)], value).into_response()) };
+    let tag = etag(&value);
+    let tags = [(ETAG, tag.clone()), (AT, at.to_string())];
+    if is_known(&headers, &tag) {
+        return Ok((StatusCode::NOT_MODIFIED, tags).into_response());
+    }
+    Ok((tags, [(CONTENT_TYPE, OCTETS)], value).into_response())
+}
+
+/// Writes a value.
+pub(crate) async fn put(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    let Target { kind, key, parameters } = Target::read(&api, &uri)?;
+    let key = written(key, parameters)?;
+    let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
+    match kind {
+        Keys::Raw => {
+            check_unconditional(&headers)?;
+            api.client.raw().put(key, value).await?;
+            Ok(StatusCode::NO_CONTENT.into_response())
+        }
+        Keys::Transactional => {
+            write(&api, &key, Some(&value), &Condition::of_write(&headers)?).await?;
+            Ok((StatusCode::NO_CONTENT, [(ETAG, etag(&value))]).into_response())
+        }
+    }
+}
+
+/// Deletes a key, which need not exist.
+pub(crate) async fn delete(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<StatusCode, Problem> {
+    let Target { kind, key, parameters } = Target::read(&api, &uri)?;
+    let key = written(key, parameters)?;
+    let _call = api.start()?;
+    match kind {
+        Keys::Raw => {
+            check_unconditional(&headers)?;
+            api.client.raw().delete(key).await?;
+        }
+        Keys::Transactional => {
+            write(&api, &key, None, &Condition::of_write(&headers)?).await?;
+        }
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Writes or deletes a transactional key, if the condition holds.
+async fn write(
+    api: &Api,
+    key: &Bytes,
+    value: Option<&Bytes>,
+    condition: &Condition,
+) -> Result<(), Problem> {
+    let transaction = async |txn: &mut tinykv_client::Transaction| {
+        if !condition.check(txn, key).await? {
+            return Ok(false);
+        }
+        match value {
+            Some(value) => txn.put(key, value)?,
+            None => txn.delete(key)?,
+        }
+        Ok(true)
+    };
+    if api.client.transact(transaction).await? { Ok(()) } else { Err(condition_failed()) }
+}
+
+/// Refuses the conditions that a raw write cannot check.
+fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
+    if !headers.contains_key(IF_MATCH) && !headers.contains_key(IF_NONE_MATCH) {
+        return Ok(());
+    }
+    let detail = "raw writes have no conditions; leave out If-Match and If-None-Match, or use a \
+                  cluster with transactional keys";
+    Err(Problem::invalid(detail))
+}

@@ -1,0 +1,206 @@
+//! Lists keys and values, page by page.
+//!
+//! A page ends at its limit of pairs or of bytes, and contains a cursor for the next one. The cursor contains the rest
+//! of the range, and the timestamp: all pages of transactional keys show the same state.
+
+use axum::body::Bytes;
+use axum::response::Response;
+use codec::text::encode_base64;
+use serde::Serialize;
+use tinykv_client::{Raw, Snapshot, Timestamp, Transaction, prefix_end};
+use utoipa::ToSchema;
+
+use super::call::Call;
+use super::text::{self, Pair, Parameters};
+use super::txn::Entry;
+use super::{Api, json};
+use crate::problem::Problem;
+
+/// The number of pairs in a page, unless the request has another limit.
+const LIMIT: usize = 100;
+
+/// The largest limit.
+const LIMIT_MAX: usize = 1000;
+
+/// A page ends after the pair with which it reaches this size.
+const PAGE_BYTES: usize = 8 << 20;
+
+/// How many pairs the gateway reads first. It knows only afterwards how large the values are.
+const FIRST_STEP: usize = 2;
+
+/// How many pairs the gateway reads at once at most. After small values, large ones may follow.
+const STEP_MAX: usize = 128;
+
+/// The keys that are not read yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Rest {
+    /// 0 for raw keys.
+    at: Timestamp,
+    start: Bytes,
+    /// Exclusive. Empty stands for the end of the key space.
+    end: Bytes,
+}
+
+impl Rest {
+    fn to_cursor(&self) -> String {
+        let at = self.at.get().to_be_bytes();
+        let length = u32::try_from(self.start.len()).expect("keys are short").to_be_bytes();
+        encode_base64(&[&at[..], &length, &self.start, &self.end].concat())
+    }
+
+    fn from_cursor(cursor: &[u8]) -> Result<Self, Problem> {
+        let bytes = text::decode("cursor", cursor)?;
+        let read = || {
+            let (at, rest) = bytes.split_first_chunk()?;
+            let (length, keys) = rest.split_first_chunk()?;
+            let (start, end) = keys.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+            let at = Timestamp::new(u64::from_be_bytes(*at));
+            Some(Rest { at, start: bytes.slice_ref(start), end: bytes.slice_ref(end) })
+        };
+        read()
+            .ok_or_else(|| Problem::invalid("the cursor is damaged; use `next` of a page as it is"))
+    }
+}
+
+/// Returns the smaller end of two ranges.
+fn first_end(one: Bytes, other: Bytes) -> Bytes {
+    match (one.is_empty(), other.is_empty()) {
+        (true, _) => other,
+        (_, true) => one,
+        (false, false) => one.min(other),
+    }
+}
+
+/// What a list shows.
+pub(crate) enum Origin<'a> {
+    Raw,
+    /// The state at a timestamp, which is a parameter.
+    Snapshot,
+    /// The state that a transaction sees.
+    Transaction(&'a Transaction),
+}
+
+/// Returns a page of keys and values.
+pub(crate) async fn get(
+    api: &Api,
+    call: &Call,
+    origin: Origin<'_>,
+    mut parameters: Parameters,
+) -> Result<Response, Problem> {
+    let limit = parameters.take_number("limit")?.map_or(Ok(LIMIT), usize::try_from);
+    let limit = limit.ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
+    let limit = limit
+        .ok_or_else(|| Problem::invalid(format!("limit must be a number from 1 to {LIMIT_MAX}")))?;
+    let has_timestamp = matches!(origin, Origin::Snapshot);
+    let rest = if let Some(cursor) = parameters.take_text("cursor") {
+        // The range and the timestamp are in the cursor.
+        parameters.finish()?;
+        let rest = Rest::from_cursor(&cursor)?;
+        if has_timestamp != (rest.at > Timestamp::default()) {
+            let detail = "the cursor is of another kind of list; begin this list again";
+            return Err(Problem::invalid(detail));
+        }
+        if has_timestamp {
+            api.timestamp(Some(rest.at.get())).await?;
+        }
+        rest
+    } else {
+        let mut take = |name| parameters.take_key(name).map(Option::unwrap_or_default);
+        let (prefix, start, end) = (take("prefix")?, take("start")?, take("end")?);
+        let end = first_end(end, prefix_end(&prefix));
+        let at = if has_timestamp { parameters.take_number("at")? } else { None };
+        parameters.finish()?;
+        let at = if has_timestamp { api.timestamp(at).await? } else { Timestamp::default() };
+        Rest { at, start: start.max(prefix), end }
+    };
+    let at = has_timestamp.then(|| rest.at.to_string());
+    let source = match origin {
+        Origin::Raw => Source::Raw(api.client.raw()),
+        Origin::Snapshot => Source::Snapshot(api.client.snapshot(rest.at)),
+        Origin::Transaction(txn) => Source::Transaction(txn),
+    };
+    let (pairs, next) = read(call, &source, rest, limit).await?;
+    json(call, &Page { at, pairs, next: next.map(|rest| rest.to_cursor()) })
+}
+
+/// A part of a list.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Page {
+    /// The timestamp of the read. All pages of a list have the same.
+    // Text, because JavaScript rounds large numbers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    at: Option<String>,
+    #[schema(value_type = Vec<Entry>)]
+    pairs: Vec<Pair>,
+    /// The cursor for the next page. null after the last one.
+    #[schema(required)]
+    next: Option<String>,
+}
+
+/// Where the pairs come from.
+enum Source<'a> {
+    Raw(Raw),
+    Snapshot(Snapshot),
+    Transaction(&'a Transaction),
+}
+
+impl Source<'_> {
+    async fn page(&self, rest: &Rest, limit: u32) -> tinykv_client::Result<tinykv_client::Page> {
+        match self {
+            Source::Raw(raw) => raw.scan_page(&rest.start, &rest.end, limit).await,
+            Source::Snapshot(snapshot) => snapshot.scan_page(&rest.start, &rest.end, limit).await,
+            Source::Transaction(txn) => txn.scan_page(&rest.start, &rest.end, limit).await,
+        }
+    }
+}
+
+/// Reads a page, and returns what remains.
+async fn read(
+    call: &Call,
+    source: &Source<'_>,
+    mut rest: Rest,
+    limit: usize,
+) -> Result<(Vec<Pair>, Option<Rest>), Problem> {
+    let (mut pairs, mut bytes, mut step) = (Vec::new(), 0, FIRST_STEP);
+    while pairs.len() < limit && bytes < PAGE_BYTES {
+        let wanted = step.min(limit - pairs.len());
+        let page = source.page(&rest, u32::try_from(wanted).unwrap_or(u32::MAX)).await?;
+        let size = |(key, value): &(Bytes, Bytes)| key.len() + value.len();
+        let added = page.pairs.iter().map(size).sum::<usize>();
+        call.count(added)?;
+        bytes += added;
+        let found = page.pairs.into_iter();
+        pairs.extend(found.map(|(key, value)| Pair { key, value: Some(value) }));
+        let Some(next) = page.next else { return Ok((pairs, None)) };
+        rest.start = next;
+        // As many as fit, if the next values are as large as these.
+        let fitting = PAGE_BYTES.saturating_sub(bytes) / (bytes / pairs.len().max(1)).max(1);
+        step = (4 * step).min(STEP_MAX).min(fitting.max(1));
+    }
+    Ok((pairs, Some(rest)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_contains_the_rest_of_the_range() {
+        let key = Bytes::from_static;
+        for (start, end) in [(&b"a\0"[..], &b"b"[..]), (b"", b""), (b"\xff", b"")] {
+            let rest = Rest { at: Timestamp::new(7), start: key(start), end: key(end) };
+            assert_eq!(Rest::from_cursor(rest.to_cursor().as_bytes()), Ok(rest));
+        }
+        for cursor in ["", "a", "AAAAAAAAAAAAAAAJYQ==", "?"] {
+            assert!(Rest::from_cursor(cursor.as_bytes()).is_err(), "{cursor}");
+        }
+    }
+
+    #[test]
+    fn the_smaller_end_counts_and_an_empty_one_is_infinite() {
+        let end = |one, other| first_end(Bytes::from_static(one), Bytes::from_static(other));
+        assert_eq!([end(b"a", b"b"), end(b"", b"b"), end(b"a", b"")], ["a", "b", "a"]);
+        assert_eq!(end(b"", b""), "");
+    }
+}

@@ -1,0 +1,215 @@
+//! Reads and writes keys.
+//!
+//! ```text
+//!   request ──► call      memory for the body and for the response
+//!               text      keys and values in URLs and JSON
+//!               keys      a single key        condition: ETag and If-Match
+//!               list      pages of keys
+//!               txn       conditions and several writes at once
+//!               session   transactions over several requests
+//!                 └─────► client ──► the response, or a problem
+//! ```
+
+mod call;
+mod condition;
+mod keys;
+mod list;
+mod openapi;
+mod session;
+mod text;
+mod txn;
+
+use std::sync::{Arc, LazyLock};
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::handler::Handler;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, MethodRouter, any, on};
+use serde::Serialize;
+use server_common::limiter::Limiter;
+use tinykv_client::{Client, Timestamp};
+
+use self::call::Call;
+use self::openapi::{Doc, Takes};
+use self::session::Sessions;
+use crate::config::{Config, Keys};
+use crate::problem::Problem;
+
+const JSON: &str = "application/json";
+
+/// What all requests share.
+#[derive(Clone)]
+pub(crate) struct Api {
+    client: Client,
+    /// The kind of keys that the cluster holds.
+    keys: Keys,
+    limiter: Arc<Limiter>,
+    sessions: Arc<Sessions>,
+}
+
+impl Api {
+    /// Starts a request without a body.
+    fn start(&self) -> Result<Call, Problem> {
+        self.sessions.expire();
+        Call::start(&self.limiter)
+    }
+
+    /// Starts a request, and receives its body of at most `max` bytes.
+    async fn receive(&self, body: Body, max: usize) -> Result<(Call, Bytes), Problem> {
+        self.sessions.expire();
+        Call::receive(&self.limiter, body, max).await
+    }
+
+    /// Refuses requests for the kind of keys that the cluster does not hold.
+    fn check_kind(&self, kind: Keys) -> Result<(), Problem> {
+        if kind == self.keys {
+            return Ok(());
+        }
+        let detail = format!(
+            "this cluster holds {} keys; use {}, or correct the setting `keys` of the gateway",
+            self.keys,
+            self.keys.path()
+        );
+        Err(Problem::new(StatusCode::BAD_REQUEST, "wrong-kind", detail))
+    }
+
+    /// Returns the timestamp for a read: `at`, or the present one.
+    async fn timestamp(&self, at: Option<u64>) -> Result<Timestamp, Problem> {
+        let now = self.client.scheduler().timestamp().await?;
+        match at.map(Timestamp::new) {
+            None => Ok(now),
+            Some(at) if at <= now => Ok(at),
+            Some(_) => Err(Problem::invalid(
+                "`at` is in the future; use the timestamp of an earlier response",
+            )),
+        }
+    }
+}
+
+/// A path, the function that answers a method, and what it does.
+type Route = (&'static str, MethodRouter<Api>, Doc);
+
+/// Returns the table of all routes.
+fn table() -> Vec<Route> {
+    [transactional_routes(), raw_routes(), transaction_routes()].into_iter().flatten().collect()
+}
+
+/// Returns the routes of single transactional keys.
+fn transactional_routes() -> Vec<Route> {
+    use Takes::{At, Condition, Key, Known, Range};
+    let list = "List transactional keys with their values, or read the key of the parameter `key`";
+    let (get, put) = ("Read a transactional key", "Write a transactional key");
+    let delete = "Delete a transactional key, which need not exist";
+    let (all, one) = ("/v1/keys", "/v1/keys/{*key}");
+    vec![
+        route(all, keys::get, Doc::list("listKeys", list, &[Key, Range, At, Known])),
+        route(all, keys::put, Doc::put("putKeyOfQuery", put, &[Key, Condition])),
+        route(all, keys::delete, Doc::delete("deleteKeyOfQuery", delete, &[Key, Condition])),
+        route(one, keys::get, Doc::get("getKey", get, &[At, Known])),
+        route(one, keys::put, Doc::put("putKey", put, &[Condition])),
+        route(one, keys::delete, Doc::delete("deleteKey", delete, &[Condition])),
+    ]
+}
+
+/// Returns the routes of raw keys.
+fn raw_routes() -> Vec<Route> {
+    use Takes::{Key, Range};
+    let list = "List raw keys with their values, or read the key of the parameter `key`";
+    let (put, delete) = ("Write a raw key", "Delete a raw key, which need not exist");
+    let (all, one) = ("/v1/raw", "/v1/raw/{*key}");
+    vec![
+        route(all, keys::get, Doc::list("listRawKeys", list, &[Key, Range])),
+        route(all, keys::put, Doc::put("putRawKeyOfQuery", put, &[Key])),
+        route(all, keys::delete, Doc::delete("deleteRawKeyOfQuery", delete, &[Key])),
+        route(one, keys::get, Doc::get("getRawKey", "Read a raw key", &[])),
+        route(one, keys::put, Doc::put("putRawKey", put, &[])),
+        route(one, keys::delete, Doc::delete("deleteRawKey", delete, &[])),
+    ]
+}
+
+/// Returns the routes of transactions, and that of the description.
+fn transaction_routes() -> Vec<Route> {
+    use Takes::{Condition, Key, Range};
+    let list =
+        "List keys with their values in a transaction, or read the key of the parameter `key`";
+    let get = "Read a key in a transaction, with its own writes";
+    let (put, delete) = ("Write a key at the commit", "Delete a key at the commit");
+    let (all, one) = ("/v1/txns/{id}/keys", "/v1/txns/{id}/keys/{*key}");
+    let in_query = "deleteKeyInTransactionOfQuery";
+    vec![
+        route("/v1/txn", txn::post, Doc::run_transaction()),
+        route("/v1/txns", session::begin, Doc::begin()),
+        route(all, session::get, Doc::list("listKeysInTransaction", list, &[Key, Range])),
+        route(all, session::put, Doc::put("putKeyInTransactionOfQuery", put, &[Key, Condition])),
+        route(all, session::delete, Doc::delete(in_query, delete, &[Key, Condition])),
+        route(one, session::get, Doc::get("getKeyInTransaction", get, &[])),
+        route(one, session::put, Doc::put("putKeyInTransaction", put, &[Condition])),
+        route(one, session::delete, Doc::delete("deleteKeyInTransaction", delete, &[Condition])),
+        route("/v1/txns/{id}/commit", session::commit, Doc::commit()),
+        route("/v1/txns/{id}/rollback", session::rollback, Doc::roll_back()),
+        route("/v1/openapi.json", describe, Doc::describe()),
+    ]
+}
+
+fn route<H, T>(path: &'static str, handler: H, doc: Doc) -> Route
+where
+    H: Handler<T, Api>,
+    T: 'static,
+{
+    let filter = MethodFilter::try_from(doc.method.clone()).expect("it is a standard method");
+    (path, on(filter, handler), doc)
+}
+
+/// Returns the routes below `/v1`.
+pub(crate) fn routes(client: Client, config: &Config) -> Router {
+    let limiter = Limiter::new(config.limits.calls as usize, config.limits.bytes.as_usize());
+    let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);
+    table()
+        .into_iter()
+        .fold(Router::new(), add)
+        .method_not_allowed_fallback(refuse_method)
+        .route("/v1/{*path}", any(refuse_path))
+        .with_state(Api { client, keys: config.keys, limiter, sessions: Arc::default() })
+}
+
+/// Returns the routes of a port that serves no data.
+pub(crate) fn no_routes() -> Router {
+    let refuse = || async {
+        let detail = "the scheduler serves only the console; start `tinykv-gateway` on another port to read and write keys";
+        Problem::new(StatusCode::NOT_FOUND, "no-data", detail)
+    };
+    Router::new().route("/v1/{*path}", any(refuse))
+}
+
+/// Returns a response in JSON, whose bytes count as memory in use.
+fn json(call: &Call, content: &impl Serialize) -> Result<Response, Problem> {
+    Ok(([(CONTENT_TYPE, JSON)], call.hold(to_json(content))?).into_response())
+}
+
+/// Returns a short response in JSON. It follows a write, which an error would deny.
+fn written_json(content: &impl Serialize) -> Response {
+    ([(CONTENT_TYPE, JSON)], to_json(content)).into_response()
+}
+
+fn to_json(content: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(content).expect("all keys of its objects are texts")
+}
+
+/// Returns the description of the interface for tools.
+async fn describe() -> impl IntoResponse {
+    static DESCRIBED: LazyLock<String> = LazyLock::new(openapi::describe);
+    ([(CONTENT_TYPE, JSON)], DESCRIBED.as_str())
+}
+
+async fn refuse_method() -> Problem {
+    let detail = "this path does not support the method; /v1/openapi.json lists the methods";
+    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "wrong-method", detail)
+}
+
+async fn refuse_path() -> Problem {
+    let detail = "there is nothing at this path; /v1/openapi.json lists the paths";
+    Problem::new(StatusCode::NOT_FOUND, "wrong-path", detail)
+}

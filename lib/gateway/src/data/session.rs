@@ -1,0 +1,350 @@
+//! Transactions over several requests.
+//!
+//! ```text
+//!   POST /v1/txns ──► id ──► GET, PUT, DELETE /v1/txns/ID/keys/KEY ──► POST /v1/txns/ID/commit
+//!                                                                 └──► POST /v1/txns/ID/rollback
+//! ```
+//!
+//! The gateway keeps a transaction until a minute after its last request. The writes count as memory in use until the
+//! transaction ends. Other requests never wait for an open transaction, because it takes its locks only at the commit.
+//!
+//! Each transaction ends once, in a task that continues if the client closes the connection. The gateway remembers how
+//! the last transactions ended, so a commit can be repeated, and then returns the same response. After that, or on
+//! another gateway, the outcome is unknown.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
+use tinykv_client::{Timestamp, Transaction};
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use super::call::keep;
+use super::condition::Condition;
+use super::keys::{OCTETS, VALUE_BYTES_MAX, key, missing, written};
+use super::list::{self, Origin};
+use super::text::Parameters;
+use super::{Api, json, written_json};
+use crate::config::Keys;
+use crate::problem::{Outcome, Problem};
+
+/// How long a transaction waits for its next request.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Maximum number of open transactions.
+const OPEN_MAX: usize = 1000;
+
+/// Of how many transactions the gateway remembers how they ended.
+const ENDED_MAX: usize = 10_000;
+
+/// An open transaction. Its requests wait for each other. It is `None` as soon as the transaction ends.
+type Slot = Arc<tokio::sync::Mutex<Option<Transaction>>>;
+
+/// The transactions of a gateway.
+#[derive(Default)]
+pub(crate) struct Sessions(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    /// By id.
+    open: BTreeMap<u64, Session>,
+    /// The ids of the last transactions and how they ended, the oldest first.
+    ended: VecDeque<(u64, End)>,
+}
+
+struct Session {
+    used: Instant,
+    slot: Slot,
+}
+
+/// How a transaction ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum End {
+    /// All writes exist since this timestamp. A transaction without writes has none.
+    Committed(Option<Timestamp>),
+    /// Nothing is written: the client asked for it, or sent no request for too long.
+    RolledBack,
+    /// The commit failed, or its outcome is unknown.
+    Failed(Problem),
+}
+
+impl Table {
+    fn end(&mut self, id: u64, end: End) {
+        self.open.remove(&id);
+        if self.ended.len() >= ENDED_MAX {
+            self.ended.pop_front();
+        }
+        self.ended.push_back((id, end));
+    }
+}
+
+impl Sessions {
+    /// Returns the transactions after it has ended those that have waited too long.
+    fn current(&self) -> MutexGuard<'_, Table> {
+        let mut table = self.0.lock();
+        if !table.open.is_empty() {
+            let now = Instant::now();
+            let is_late = |session: &Session| {
+                let is_in_use = Arc::strong_count(&session.slot) > 1;
+                !is_in_use && now.duration_since(session.used) >= IDLE_TIMEOUT
+            };
+            let late = table.open.iter().filter(|(_, session)| is_late(session));
+            let late: Vec<u64> = late.map(|(&id, _)| id).collect();
+            for id in late {
+                table.end(id, End::RolledBack);
+            }
+        }
+        table
+    }
+
+    /// Ends the transactions that have waited too long, which releases the memory for their writes.
+    pub(crate) fn expire(&self) {
+        drop(self.current());
+    }
+
+    fn add(&self, txn: Transaction) -> Result<u64, Problem> {
+        let mut table = self.current();
+        if table.open.len() >= OPEN_MAX {
+            let detail = "the gateway has too many open transactions; commit or roll back yours, \
+                          and try again";
+            return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail));
+        }
+        let id = txn.start().get();
+        let slot = Arc::new(tokio::sync::Mutex::new(Some(txn)));
+        table.open.insert(id, Session { used: Instant::now(), slot });
+        Ok(id)
+    }
+
+    fn find(&self, id: u64) -> Option<Slot> {
+        let mut table = self.current();
+        let session = table.open.get_mut(&id)?;
+        session.used = Instant::now();
+        Some(Arc::clone(&session.slot))
+    }
+
+    /// Records that a transaction was in use until now.
+    fn note_use(&self, id: u64) {
+        if let Some(session) = self.current().open.get_mut(&id) {
+            session.used = Instant::now();
+        }
+    }
+
+    /// Returns how a transaction ended, or `None` if the gateway does not know it.
+    fn ended(&self, id: u64) -> Option<End> {
+        self.current()
+            .ended
+            .iter()
+            .rev()
+            .find(|(ended, _)| *ended == id)
+            .map(|(_, end)| end.clone())
+    }
+
+    /// Ends a transaction, unless it has ended before. Returns how it ended.
+    async fn end<F>(self: &Arc<Self>, id: u64, end: impl FnOnce(Transaction) -> F) -> Option<End>
+    where
+        F: Future<Output = End> + Send + 'static,
+    {
+        let Some(slot) = self.find(id) else { return self.ended(id) };
+        let mut slot = slot.lock_owned().await;
+        let Some(txn) = slot.take() else { return self.ended(id) };
+        let (ending, sessions) = (end(txn), Arc::clone(self));
+        // Other requests for this transaction wait for the slot until everybody can see the end.
+        let ended = tokio::spawn(async move {
+            let end = ending.await;
+            sessions.current().end(id, end.clone());
+            drop(slot);
+            end
+        });
+        match ended.await {
+            Ok(end) => Some(end),
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
+        }
+    }
+
+    /// Returns the error of a request for a transaction that is not open.
+    fn refuse(&self, id: u64) -> Problem {
+        match self.ended(id) {
+            Some(End::Committed(_)) => committed_before(),
+            Some(End::Failed(problem)) => problem,
+            Some(End::RolledBack) => rolled_back(),
+            None => unknown_transaction(),
+        }
+    }
+}
+
+async fn commit_now(txn: Transaction) -> End {
+    match txn.commit().await {
+        Ok(committed) => End::Committed(committed.at()),
+        Err(error) => End::Failed(failed_commit(error.into())),
+    }
+}
+
+/// Returns the error of a commit. The transaction has ended, so a repetition of the same request would not help.
+fn failed_commit(problem: Problem) -> Problem {
+    if problem.outcome == Outcome::Unknown {
+        return problem;
+    }
+    let detail = format!("{}; nothing is written, so begin another transaction", problem.detail);
+    Problem::new(StatusCode::CONFLICT, "conflict", detail)
+}
+
+fn committed_before() -> Problem {
+    let detail = "the transaction is committed; begin another one for further requests";
+    Problem {
+        outcome: Outcome::Done,
+        ..Problem::new(StatusCode::CONFLICT, "transaction-ended", detail)
+    }
+}
+
+/// Reads the id from a path, and returns it with the part of the path after it.
+fn split(uri: &Uri) -> Result<(u64, &str), Problem> {
+    let rest = uri.path().strip_prefix("/v1/txns/").unwrap_or_default();
+    let (id, rest) = rest.split_once('/').unwrap_or((rest, ""));
+    let id = id.parse().map_err(|_| Problem::invalid("the id of a transaction is a number"))?;
+    Ok((id, rest))
+}
+
+fn rolled_back() -> Problem {
+    let detail = "the transaction is rolled back, because of a request or because it waited for \
+                  more than a minute; begin another transaction";
+    Problem::new(StatusCode::CONFLICT, "rolled-back", detail)
+}
+
+fn unknown_transaction() -> Problem {
+    let detail = "the gateway does not know the transaction; begin another one";
+    Problem::new(StatusCode::NOT_FOUND, "no-transaction", detail)
+}
+
+/// Returns the outcome of a commit whose response nobody has.
+fn unknown_commit() -> Problem {
+    let detail = "the outcome of the commit is unknown, if there was one before; read a key that \
+                  the transaction wrote";
+    Problem {
+        outcome: Outcome::Unknown,
+        ..Problem::new(StatusCode::GATEWAY_TIMEOUT, "outcome-unknown", detail)
+    }
+}
+
+/// An open transaction.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Begun {
+    /// The id, which is also the timestamp of all reads.
+    // Text, because JavaScript rounds large numbers.
+    id: String,
+}
+
+/// A committed transaction.
+#[derive(Serialize, ToSchema)]
+pub(super) struct Committed {
+    /// The timestamp of the commit. A transaction without writes has none.
+    #[schema(required)]
+    at: Option<String>,
+}
+
+/// Begins a transaction.
+pub(crate) async fn begin(State(api): State<Api>) -> Result<Response, Problem> {
+    api.check_kind(Keys::Transactional)?;
+    let call = api.start()?;
+    let id = api.sessions.add(api.client.begin().await?)?;
+    Ok((StatusCode::CREATED, json(&call, &Begun { id: id.to_string() })?).into_response())
+}
+
+/// A key in a transaction.
+struct Target {
+    id: u64,
+    slot: Slot,
+    key: Option<Bytes>,
+    parameters: Parameters,
+}
+
+impl Target {
+    fn read(api: &Api, uri: &Uri) -> Result<Self, Problem> {
+        let (id, rest) = split(uri)?;
+        let mut parameters = Parameters::read(uri.query())?;
+        let key = key(rest.strip_prefix("keys").unwrap_or_default(), &mut parameters)?;
+        let slot = api.sessions.find(id).ok_or_else(|| api.sessions.refuse(id))?;
+        Ok(Target { id, slot, key, parameters })
+    }
+}
+
+/// Returns the value of a key, or a list, with the transaction's own writes.
+pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
+    let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
+    let call = api.start()?;
+    let slot = slot.lock().await;
+    let txn = slot.as_ref().ok_or_else(|| api.sessions.refuse(id))?;
+    let Some(key) = key else {
+        return list::get(&api, &call, Origin::Transaction(txn), parameters).await;
+    };
+    parameters.finish()?;
+    let value = call.hold(txn.get(key).await?.ok_or_else(missing)?)?;
+    Ok(([(CONTENT_TYPE, OCTETS)], value).into_response())
+}
+
+/// Writes a key at the commit.
+pub(crate) async fn put(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<StatusCode, Problem> {
+    let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
+    let key = written(key, parameters)?;
+    let condition = Condition::of_write(&headers)?;
+    let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
+    // The body may have taken longer than the next request may take.
+    api.sessions.note_use(id);
+    let (key, value) = (keep(&api.limiter, key)?, keep(&api.limiter, value)?);
+    let mut slot = slot.lock().await;
+    let txn = slot.as_mut().ok_or_else(|| api.sessions.refuse(id))?;
+    condition.require(txn, &key).await?;
+    txn.put(key, value)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Deletes a key at the commit.
+pub(crate) async fn delete(
+    State(api): State<Api>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<StatusCode, Problem> {
+    let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
+    let key = keep(&api.limiter, written(key, parameters)?)?;
+    let condition = Condition::of_write(&headers)?;
+    let mut slot = slot.lock().await;
+    let txn = slot.as_mut().ok_or_else(|| api.sessions.refuse(id))?;
+    condition.require(txn, &key).await?;
+    txn.delete(key)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Commits a transaction, or returns the response of its commit again.
+pub(crate) async fn commit(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
+    match api.sessions.end(split(&uri)?.0, commit_now).await {
+        Some(End::Committed(at)) => {
+            Ok(written_json(&Committed { at: at.map(|at| at.to_string()) }))
+        }
+        Some(End::Failed(problem)) => Err(problem),
+        Some(End::RolledBack) => Err(rolled_back()),
+        None => Err(unknown_commit()),
+    }
+}
+
+/// Ends a transaction without writing anything.
+pub(crate) async fn rollback(State(api): State<Api>, uri: Uri) -> Result<StatusCode, Problem> {
+    match api.sessions.end(split(&uri)?.0, async |_| End::RolledBack).await {
+        Some(End::Committed(_)) => Err(committed_before()),
+        Some(End::Failed(problem)) if problem.outcome == Outcome::Unknown => Err(problem),
+        // A failed commit wrote nothing, too.
+        Some(End::RolledBack | End::Failed(_)) => Ok(StatusCode::NO_CONTENT),
+        None => Err(unknown_commit()),
+    }
+}

@@ -1,0 +1,212 @@
+//! Decides whether a client may make a request.
+//!
+//! With encryption, the role of the client's certificate or token decides. Without it, every program that reaches the
+//! port has full access, and on a loopback address these are the programs of this machine. Browsers are programs of this
+//! machine that run code of others, so two more rules apply to them:
+//!
+//! - The pages of other sites may send some requests. Browsers then name the site in the header `Origin`, or say in
+//!   `Sec-Fetch-Site` that it is another one. The gateway refuses such requests, except for a link to the console. It
+//!   sends no CORS headers, so browsers send no other requests.
+//! - A page can let its own name point to 127.0.0.1, and then has the same origin as the gateway. So a loopback address
+//!   serves only requests to an IP address or to `localhost`, unless the connection is encrypted.
+
+use std::net::{IpAddr, SocketAddr};
+
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::StatusCode;
+use axum::http::header::{HOST, HeaderName, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
+use axum::http::uri::Authority;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt as _;
+use security::{Class, Identity, Security};
+use slog::{Logger, warn};
+use util::shutdown::Stopping;
+
+use crate::listener::Caller;
+use crate::login;
+use crate::problem::Problem;
+use crate::tokens::token_of;
+
+/// The header that keeps responses from the pages of other sites.
+const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+
+/// What the guard needs to know about the port.
+#[derive(Clone)]
+pub(crate) struct Guard {
+    /// Whether other sites could pretend to be this one.
+    is_loopback: bool,
+    security: Security,
+    stopping: Stopping,
+    logger: Logger,
+}
+
+/// The path of the events of the console, which continue for as long as the page is open.
+const EVENTS: &str = "/console/events";
+
+impl Guard {
+    /// Returns the guard of a port.
+    pub(crate) fn new(
+        address: SocketAddr,
+        security: &Security,
+        stopping: Stopping,
+        logger: Logger,
+    ) -> Self {
+        let security = security.clone();
+        Guard { is_loopback: address.ip().is_loopback(), security, stopping, logger }
+    }
+
+    /// Returns the token, if the request is permitted because of it.
+    fn check(&self, caller: &Caller, request: &Request) -> Result<Option<String>, Problem> {
+        let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
+        let identity = caller.peer.identity().expect("it is known before the first request");
+        if self.is_loopback && identity.is_plain() && !host.is_none_or(is_local) {
+            let detail = "this port serves only its own machine; use an IP address or localhost in \
+                          the URL";
+            return Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, "wrong-host", detail));
+        }
+        let origin =
+            request.headers().get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default());
+        let is_foreign =
+            origin.is_some_and(|origin| origin.split_once("://").map(|(_, site)| site) != host);
+        if is_foreign || is_from_foreign_page(request) {
+            let detail = "pages of other sites may not use the gateway; send the request from a \
+                          program, or from the server of the page";
+            return Err(Problem::new(StatusCode::FORBIDDEN, "wrong-origin", detail));
+        }
+        let class = class(request.uri().path());
+        let Some(class) = class.filter(|class| !identity.may(*class)) else { return Ok(None) };
+        let token = token_of(request.headers());
+        self.check_token(identity, token, class)?;
+        Ok(token.map(str::to_owned))
+    }
+
+    /// Checks the token of a client whose certificate does not permit the request.
+    fn check_token(
+        &self,
+        identity: &Identity,
+        token: Option<&str>,
+        class: Class,
+    ) -> Result<(), Problem> {
+        let unidentified = |why| Problem::new(StatusCode::UNAUTHORIZED, "not-identified", why);
+        let Some(token) = token else {
+            if identity.roles().is_empty() {
+                let why = "show a certificate, or a token that `tinykv-ctl token create` makes";
+                return Err(unidentified(why));
+            }
+            warn!(self.logger, "request not permitted"; "identity" => identity.name());
+            let why = format!(
+                "the certificate does not permit {class}; use one that `tinykv-ctl cert client` makes"
+            );
+            return Err(Problem::new(StatusCode::FORBIDDEN, "not-permitted", why));
+        };
+        let Some(known) = self.security.owner_of(token) else {
+            let why = "the token is unknown, has ended, or was revoked; a new one works after ten seconds";
+            return Err(unidentified(why));
+        };
+        if known.may(class) {
+            return Ok(());
+        }
+        warn!(self.logger, "request not permitted"; "identity" => known.name());
+        let why = format!("the {} does not permit {class}", known.name());
+        Err(Problem::new(StatusCode::FORBIDDEN, "not-permitted", why))
+    }
+
+    /// Ends the events for a page when its token is revoked, or when the gateway stops.
+    fn limit(&self, token: Option<String>, events: Response) -> Response {
+        let (security, stopping) = (self.security.clone(), self.stopping.clone());
+        events.map(|body| {
+            let is_valid = move |_: &_| {
+                let owner = token.as_ref().map(|token| security.owner_of(token));
+                std::future::ready(owner.is_none_or(|owner| owner.is_some()))
+            };
+            let events = body.into_data_stream().take_while(is_valid);
+            let stopped = Box::pin(async move { stopping.asked().await });
+            Body::from_stream(events.take_until(stopped))
+        })
+    }
+}
+
+/// Returns whether a browser sends the request for the page of another site. Users may follow links to the console.
+fn is_from_foreign_page(request: &Request) -> bool {
+    let text = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let is_link = text("sec-fetch-mode") == Some("navigate") && !is_data(request.uri().path());
+    matches!(text("sec-fetch-site"), Some("cross-site" | "same-site")) && !is_link
+}
+
+fn is_data(path: &str) -> bool {
+    path.starts_with("/v1/")
+}
+
+/// Returns which permission a path needs. Everything outside of `/v1` shows the state of the cluster, and no data.
+fn class(path: &str) -> Option<Class> {
+    match path {
+        "/v1/openapi.json" | login::PATH | "/console/style.css" | "/console/icon.svg" => None,
+        _ if is_data(path) => Some(Class::Data),
+        _ => Some(Class::Status),
+    }
+}
+
+/// Returns whether a host is an IP address or `localhost`. No site can choose what these names mean.
+fn is_local(host: &str) -> bool {
+    let Ok(authority) = host.parse::<Authority>() else { return false };
+    let name = authority.host().trim_start_matches('[').trim_end_matches(']');
+    name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
+}
+
+/// Passes a request on if the client may make it.
+pub(crate) async fn guard(
+    State(guard): State<Guard>,
+    ConnectInfo(caller): ConnectInfo<Caller>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let _in_progress = caller.activity.begin();
+    let is_events = request.uri().path() == EVENTS;
+    let is_page = !is_data(request.uri().path()) && login::is_for_person(request.headers());
+    let mut response = match guard.check(&caller, &request) {
+        Ok(token) if is_events => guard.limit(token, next.run(request).await),
+        Ok(_) => next.run(request).await,
+        Err(problem) if is_page && problem.status == StatusCode::UNAUTHORIZED => login::page(""),
+        Err(problem) => problem.into_response(),
+    };
+    // A browser must not take a value for a script or a page.
+    let headers = response.headers_mut();
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_of_other_sites_may_only_link_to_the_console() {
+        let cases = [
+            ("/", "none", "navigate", false),
+            ("/", "cross-site", "navigate", false),
+            ("/", "cross-site", "no-cors", true),
+            ("/v1/keys/a", "cross-site", "navigate", true),
+            ("/v1/keys/a", "same-site", "no-cors", true),
+            ("/v1/keys/a", "same-origin", "cors", false),
+        ];
+        for (path, site, mode, is_foreign) in cases {
+            let request = Request::builder().uri(path);
+            let request = request.header("sec-fetch-site", site).header("sec-fetch-mode", mode);
+            let request = request.body(axum::body::Body::empty()).unwrap();
+            assert_eq!(is_from_foreign_page(&request), is_foreign, "{path} {site} {mode}");
+        }
+    }
+
+    #[test]
+    fn names_that_others_control_are_not_local() {
+        for host in ["127.0.0.1:2382", "[::1]:2382", "localhost", "LOCALHOST:1", "10.0.0.1"] {
+            assert!(is_local(host), "{host}");
+        }
+        for host in ["example.org", "127.0.0.1.example.org:2382", "localhost.example.org", ""] {
+            assert!(!is_local(host), "{host}");
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! HTTP for programs without gRPC, and a console for browsers.
+//!
+//! ```text
+//!   curl, Python, JavaScript ──► data ─────┐
+//!   browsers ──────────────────► console ──┴─► client ──► scheduler and stores
+//! ```
+//!
+//! The program `tinykv-gateway` runs a [`server`](run): `listener` accepts connections, and `guard` decides whether a
+//! client may make a request. docs/http.md describes the interface.
+
+pub mod config;
+mod console;
+mod data;
+mod guard;
+mod listener;
+mod login;
+mod problem;
+mod server;
+mod tokens;
+
+use axum::Router;
+use tinykv_client::Client;
+
+pub use config::{Config, Keys};
+pub use console::actions::{Action, Actions, Done, Fault, Load};
+pub use console::assess::{Assessment, Level};
+pub use console::{assess_cluster, serve_playground};
+pub use server::{GatewayError, run, serve_console};
+
+/// Returns all routes of a cluster's gateway.
+pub fn routes(client: Client, config: &Config) -> Router {
+    data::routes(client.clone(), config).merge(console::routes(client))
+}

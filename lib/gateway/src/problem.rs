@@ -1,0 +1,169 @@
+//! Errors as programs read them: `application/problem+json`, with a code that does not change and what to do.
+//!
+//! | `outcome` | what it says about a write |
+//! |---|---|
+//! | `not-done` | the cluster changed nothing |
+//! | `done` | the writes exist already: another request has committed the transaction |
+//! | `unknown` | the write succeeded, failed, or may still succeed |
+//!
+//! No other response has the status 504. So a program that only looks at the status also takes no unknown outcome for
+//! a refusal.
+
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use tinykv_client::error::Cause;
+use utoipa::ToSchema;
+
+/// Whether the cluster changed nothing, or a write may have succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Outcome {
+    NotDone,
+    Done,
+    Unknown,
+}
+
+/// The error of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    pub(crate) status: StatusCode,
+    pub(crate) code: &'static str,
+    /// What happened, and what to do.
+    pub(crate) detail: String,
+    pub(crate) outcome: Outcome,
+}
+
+impl Problem {
+    /// Returns an error of a request that was not executed.
+    pub(crate) fn new(status: StatusCode, code: &'static str, detail: impl Into<String>) -> Self {
+        Problem { status, code, detail: detail.into(), outcome: Outcome::NotDone }
+    }
+
+    /// Returns an error of a request that is invalid.
+    pub(crate) fn invalid(detail: impl Into<String>) -> Self {
+        Problem::new(StatusCode::BAD_REQUEST, "invalid", detail)
+    }
+
+    /// Returns an error of a request with too many bytes.
+    pub(crate) fn too_large(what: &str, max: usize) -> Self {
+        let detail = format!("{what} has more than {max} bytes; send less at a time");
+        Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", detail)
+    }
+
+    /// Returns an error of a gateway whose memory for requests is in use.
+    pub(crate) fn busy() -> Self {
+        let detail = "the gateway has too many requests in progress; try again, or raise \
+                      limits.bytes and limits.calls of the gateway";
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail)
+    }
+}
+
+/// Returns the status, the code, and what to do.
+fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
+    match cause {
+        Cause::Undetermined => (
+            StatusCode::GATEWAY_TIMEOUT,
+            "outcome-unknown",
+            "the write succeeded, failed, or may still succeed; read the key before you repeat it",
+        ),
+        Cause::Exhausted => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "unavailable",
+            "try again; if this continues, check the stores and the scheduler",
+        ),
+        Cause::NotBootstrapped => {
+            (StatusCode::SERVICE_UNAVAILABLE, "unavailable", "start a store, and try again")
+        }
+        Cause::Conflict(_) | Cause::RolledBack(_) => {
+            (StatusCode::CONFLICT, "conflict", "try again")
+        }
+        Cause::Invalid(_) | Cause::Refused(_) => {
+            (StatusCode::BAD_REQUEST, "invalid", "change the request")
+        }
+        Cause::Aborted(_)
+        | Cause::AlreadyBootstrapped
+        | Cause::Tombstone(_)
+        | Cause::NotFound(_)
+        | Cause::ForeignCluster(_)
+        | Cause::Malformed(_) => (
+            StatusCode::BAD_GATEWAY,
+            "cluster-error",
+            "check the settings `scheduler` and `keys` of the gateway",
+        ),
+    }
+}
+
+impl From<tinykv_client::Error> for Problem {
+    fn from(error: tinykv_client::Error) -> Self {
+        let (status, code, advice) = classify(error.cause());
+        let outcome = if error.is_undetermined() { Outcome::Unknown } else { Outcome::NotDone };
+        Problem { status, code, detail: format!("{error}; {advice}"), outcome }
+    }
+}
+
+/// An error as JSON.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Body<'a> {
+    title: &'a str,
+    status: u16,
+    /// The kind of the error, which does not change.
+    code: &'a str,
+    /// What happened, and what to do.
+    detail: &'a str,
+    #[schema(inline)]
+    outcome: Outcome,
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let Problem { status, code, detail, outcome } = &self;
+        let title = status.canonical_reason().unwrap_or_default();
+        let body = Body { title, status: status.as_u16(), code, detail, outcome: *outcome };
+        let body = serde_json::to_vec(&body).expect("it has only texts and numbers");
+        let mut response = (*status, body).into_response();
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        if *status == StatusCode::UNAUTHORIZED {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        if *status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unknown_outcome_has_the_status_504() {
+        let text = || "why".to_owned();
+        let cases = [
+            (Cause::Undetermined, 504),
+            (Cause::Exhausted, 503),
+            (Cause::NotBootstrapped, 503),
+            (Cause::RolledBack(text()), 409),
+            (Cause::Invalid(text()), 400),
+            (Cause::Refused(text()), 400),
+            (Cause::Malformed(text()), 502),
+            (Cause::ForeignCluster(text()), 502),
+        ];
+        for (cause, status) in cases {
+            assert_eq!(classify(&cause).0.as_u16(), status, "{cause}");
+        }
+    }
+
+    #[test]
+    fn errors_say_what_to_do() {
+        let aborted = Problem::from(tinykv_client::Error::abort("a reason"));
+        assert_eq!((aborted.status.as_u16(), aborted.outcome), (502, Outcome::NotDone));
+        assert!(aborted.detail.starts_with("cannot commit: a reason; "), "{}", aborted.detail);
+        let busy = Problem::busy().into_response();
+        assert_eq!(busy.headers()[CONTENT_TYPE], "application/problem+json");
+        assert_eq!(busy.headers()[RETRY_AFTER], "1");
+    }
+}

@@ -1,0 +1,175 @@
+//! Starts and stops a gateway.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use security::{Security, Unusable};
+use server_common::{
+    About, Failure, ListenError, async_runtime, listen, listen_to_signals, stop_on_panic,
+};
+use slog::{Logger, info, warn};
+use tinykv_client::Client;
+use tokio::net::TcpListener;
+use util::clock::SystemClock;
+use util::shutdown::{Stop, Stopping};
+
+use crate::config::Config;
+use crate::guard::{Guard, guard};
+use crate::listener::{Caller, Listener};
+use crate::login;
+use crate::{console, data};
+
+/// The pause between two attempts to connect to the scheduler.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long the requests in progress may take after a signal.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a gateway stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum GatewayError {
+    /// The gateway cannot listen on its address.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Certificates(#[from] Unusable),
+    /// Other machines would reach the port without encryption.
+    #[error("{0}")]
+    Exposed(String),
+    /// The cluster refuses the client.
+    #[error(transparent)]
+    Client(#[from] tinykv_client::Error),
+    /// The system refused to start a thread or to handle signals.
+    #[error("the process cannot run: {0}")]
+    System(#[from] io::Error),
+    /// An internal error stopped the gateway.
+    #[error("the gateway had to stop: {0}")]
+    Failed(String),
+}
+
+/// Runs a gateway until a signal or an error stops it.
+pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), GatewayError> {
+    let addr: SocketAddr = config.addr.parse().expect("the settings were validated");
+    config.security.check_exposure(addr).map_err(GatewayError::Exposed)?;
+    if !config.security.is_on() && !addr.ip().is_loopback() {
+        warn!(logger, "every program that reaches this port has full access"; "addr" => %addr);
+    }
+    // For stores the gateway is a client, so its certificate must not be that of a store.
+    let security = Security::of_client(&config.security, Arc::new(SystemClock), logger.clone())?;
+    let stop = Stop::new();
+    listen_to_signals(stop.trigger(), logger.clone())?;
+    let failure = Arc::new(Failure::new(stop.trigger()));
+    stop_on_panic(Arc::clone(&failure));
+    let served = async_runtime()?.block_on(async {
+        let (listener, addr) = listen(addr, "-addr").await?;
+        let routes = |client| {
+            info!(logger, "serving"; "addr" => %addr);
+            crate::routes(client, config)
+        };
+        serve_cluster(listener, config, &security, &stop.stopping(), logger, routes).await
+    });
+    if let Some(reason) = failure.reason() {
+        return Err(GatewayError::Failed(reason.to_owned()));
+    }
+    served?;
+    info!(logger, "stopped");
+    Ok(())
+}
+
+/// Serves the console of a cluster, without its data, until the process is asked to stop. `scheduler` is the address of a
+/// scheduler.
+pub async fn serve_console(
+    listener: TcpListener,
+    scheduler: &str,
+    security: &Security,
+    stopping: &Stopping,
+    logger: &Logger,
+) -> Result<(), GatewayError> {
+    let config = Config { scheduler: scheduler.to_owned(), ..Config::default() };
+    let routes = |client| console::routes(client).merge(data::no_routes());
+    serve_cluster(listener, &config, security, stopping, logger, routes).await
+}
+
+/// Connects to a cluster, and serves it until the process is asked to stop.
+async fn serve_cluster(
+    listener: TcpListener,
+    config: &Config,
+    security: &Security,
+    stopping: &Stopping,
+    logger: &Logger,
+    routes: impl FnOnce(Client) -> Router,
+) -> Result<(), GatewayError> {
+    let Some(client) = connect(config, security, stopping, logger).await? else { return Ok(()) };
+    let routes = routes(client.clone()).merge(login::routes(security.clone()));
+    tokio::select! {
+        served = serve(listener, routes, config, security, stopping.clone(), logger) => served,
+        never = client.scheduler().follow_tokens(security, logger) => match never {},
+    }
+}
+
+/// Tries to connect until it succeeds. Returns `None` after a signal.
+async fn connect(
+    config: &Config,
+    security: &Security,
+    stopping: &Stopping,
+    logger: &Logger,
+) -> Result<Option<Client>, GatewayError> {
+    let attempts = async {
+        loop {
+            let settings = tinykv_client::Config {
+                security: security.clone(),
+                ..tinykv_client::Config::default()
+            };
+            match Client::connect_with(&config.scheduler, settings).await {
+                Err(error) if error.is_retryable() => {
+                    warn!(logger, "the scheduler cannot be reached; trying again"; "error" => %error);
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                connected => return connected,
+            }
+        }
+    };
+    tokio::select! {
+        connected = attempts => {
+            let client = connected?;
+            info!(logger, "connected to the scheduler"; "cluster" => client.scheduler().cluster_id());
+            Ok(Some(client))
+        }
+        () = stopping.asked() => Ok(None),
+    }
+}
+
+/// Serves routes until the process is asked to stop, and then completes the requests in progress.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    routes: Router,
+    config: &Config,
+    security: &Security,
+    stopping: Stopping,
+    logger: &Logger,
+) -> Result<(), GatewayError> {
+    let address = listener.local_addr()?;
+    let guarding = Guard::new(address, security, stopping.clone(), logger.clone());
+    let routes = routes.layer(from_fn_with_state(guarding, guard));
+    let connections = config.limits.connections as usize;
+    let listener = Listener::new(listener, security.acceptor_of_pages(logger.clone()), connections);
+    let asked = stopping.clone();
+    let serving = axum::serve(listener, routes.into_make_service_with_connect_info::<Caller>())
+        .with_graceful_shutdown(async move { asked.asked().await });
+    let late = async {
+        stopping.asked().await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+    };
+    tokio::select! {
+        served = async { serving.await } => served?,
+        () = late => {
+            warn!(logger, "some calls did not end in time"; "waited" => ?DRAIN_TIMEOUT);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,368 @@
+//! The certificates and the key of a process, read from files and checked together.
+//!
+//! A set of files is either usable as a whole or refused as a whole: the key must belong to the certificate, and
+//! the certificate must be valid now, for this kind of process, and from a trusted authority. Otherwise a process
+//! would start, and fail at its first connection.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::HeaderValue;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::{self, kx_group};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, StoresServerSessions, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::time_provider::TimeProvider;
+use rustls::version::{TLS12, TLS13};
+use rustls::{
+    CipherSuite, ClientConfig, InconsistentKeys, RootCertStore, ServerConfig,
+    SupportedProtocolVersion,
+};
+use util::clock::Clock;
+
+use crate::certificate::Certificate;
+use crate::config::{Config, MinTls};
+use crate::explain::{OURSELVES, explain};
+use crate::identity::Role;
+use crate::rules::Rules;
+use crate::token::PREFIX;
+use crate::verifier::{ClientVerifier, ServerVerifier};
+
+/// The protocols that a client and a server agree on in the handshake.
+const HTTP2: &[u8] = b"h2";
+const HTTP1: &[u8] = b"http/1.1";
+
+/// Why certificates cannot be used. The text names the file, the reason, and what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Unusable(pub(crate) String);
+
+/// What a process does with its certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// It accepts connections, and makes some.
+    Server,
+    /// It only makes connections.
+    Client,
+}
+
+/// Everything that connections need from one set of files.
+#[derive(Debug)]
+pub(crate) struct Credentials {
+    /// What ports need. `None` in a process that has a token in place of a certificate.
+    pub(crate) ports: Option<Ports>,
+    /// For connections to servers of the cluster.
+    pub(crate) cluster: Arc<ClientConfig>,
+    /// For connections to an external etcd, to which the rules of the cluster do not apply.
+    pub(crate) etcd: Arc<ClientConfig>,
+    /// The value of the header `Authorization`.
+    pub(crate) token: Option<HeaderValue>,
+    /// The time since the beginning of 1970 at which the certificate or its authority ends.
+    pub(crate) ends: Duration,
+}
+
+/// What a process needs to accept connections.
+#[derive(Debug)]
+pub(crate) struct Ports {
+    /// For ports that serve gRPC.
+    pub(crate) grpc: Arc<ServerConfig>,
+    /// For the same ports, if clients may have a token in place of a certificate.
+    pub(crate) grpc_with_tokens: Arc<ServerConfig>,
+    /// For ports that serve pages.
+    pub(crate) pages: Arc<ServerConfig>,
+    pub(crate) rules: Arc<Rules>,
+}
+
+/// Shows the wall clock of the process to `rustls`.
+struct Wall(Arc<dyn Clock>);
+
+impl fmt::Debug for Wall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Wall")
+    }
+}
+
+impl TimeProvider for Wall {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(self.0.wall()))
+    }
+}
+
+/// Makes the server send a ticket with which no session can be resumed.
+///
+/// The ticket tells a client that the server accepted its certificate: TLS 1.3 has no other sign of it before the
+/// first response. Sessions are not resumed, because the server would not verify the certificate again, which may
+/// have expired or been revoked.
+#[derive(Debug)]
+struct Forgets;
+
+impl StoresServerSessions for Forgets {
+    fn put(&self, _: Vec<u8>, _: Vec<u8>) -> bool {
+        true
+    }
+
+    fn get(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn take(&self, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    fn can_cache(&self) -> bool {
+        false
+    }
+}
+
+/// The cryptography that connections use.
+///
+/// It lacks the group `secp384r1`, which servers of `rustls` prefer to all others. With `ring`, the key exchange then
+/// takes longer than the rest of a handshake. Every implementation of TLS 1.3 supports one of the other groups.
+#[expect(
+    deprecated,
+    reason = "the alternative needs cmake; docs/security.md says what it would add"
+)]
+pub(crate) fn provider() -> CryptoProvider {
+    let mut provider = ring::default_provider();
+    provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
+    // The fastest first, for data and for handshakes. All are safe.
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
+}
+
+/// Reads all objects of a kind from a PEM file.
+fn read<T: PemObject>(setting: &str, path: &Path, what: &str) -> Result<Vec<T>, Unusable> {
+    let unusable = |reason: String| {
+        Unusable(format!("cannot use {} (security.{setting}): {reason}", path.display()))
+    };
+    let bytes = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+    let objects: Result<Vec<T>, pem::Error> = T::pem_slice_iter(&bytes).collect();
+    let objects = objects.map_err(|error| unusable(format!("it is not a PEM file: {error}")))?;
+    if objects.is_empty() {
+        return Err(unusable(format!("it contains no {what} in PEM format")));
+    }
+    Ok(objects)
+}
+
+impl Credentials {
+    /// Reads and checks the files that the settings name.
+    pub(crate) fn load(
+        config: &Config,
+        usage: Usage,
+        provider: &Arc<CryptoProvider>,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Self, Unusable> {
+        let files = Files::read(config, provider)?;
+        let own = Certificate::read(&files.chain()[0])
+            .ok_or_else(|| files.unusable("it is malformed"))?;
+        let rules = Arc::new(Rules::new(&config.cluster, &config.roles, &own));
+        files.check(usage, &rules, clock.wall())?;
+
+        let versions = match config.min_tls {
+            MinTls::Tls12 => &[&TLS13, &TLS12][..],
+            MinTls::Tls13 => &[&TLS13],
+        };
+        let time = || Arc::new(Wall(Arc::clone(clock)));
+        let resolver = Arc::new(SingleCertAndKey::from(files.own.clone()));
+        let server = |is_mandatory, protocol: &[u8]| {
+            let (trust, rules) = (Arc::clone(&files.clients), Arc::clone(&rules));
+            let verifier = Arc::new(ClientVerifier { trust, rules, is_mandatory });
+            let mut server = ServerConfig::builder_with_details(Arc::clone(provider), time())
+                .with_protocol_versions(versions)
+                .expect("the provider supports both versions")
+                .with_client_cert_verifier(verifier)
+                .with_cert_resolver(Arc::clone(&resolver) as _);
+            server.alpn_protocols = vec![protocol.to_vec()];
+            server.session_storage = Arc::new(Forgets);
+            server.send_tls13_tickets = 1;
+            Arc::new(server)
+        };
+        let (cluster, etcd) = clients(&files.servers, &rules, versions, provider, clock);
+        let client = |mut client: ClientConfig| {
+            client.client_auth_cert_resolver = Arc::clone(&resolver) as _;
+            Arc::new(client)
+        };
+        Ok(Credentials {
+            ports: Some(Ports {
+                grpc: server(true, HTTP2),
+                grpc_with_tokens: server(false, HTTP2),
+                pages: server(false, HTTP1),
+                rules,
+            }),
+            cluster: client(cluster),
+            etcd: client(etcd),
+            token: None,
+            ends: files.ends(&own),
+        })
+    }
+
+    /// Reads the authorities, and the token that the process shows in place of a certificate.
+    pub(crate) fn of_token(
+        ca: &Path,
+        token: &Path,
+        provider: &Arc<CryptoProvider>,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Self, Unusable> {
+        if ca.as_os_str().is_empty() {
+            let reason = "a token needs security.ca, too: the file with the trusted authorities";
+            return Err(Unusable(reason.to_owned()));
+        }
+        let unusable = |reason: &str| Unusable(format!("cannot use {}: {reason}", token.display()));
+        let text = std::fs::read_to_string(token).map_err(|error| unusable(&error.to_string()))?;
+        let value = HeaderValue::try_from(format!("Bearer {}", text.trim()));
+        let mut value = value.map_err(|_| unusable("it contains no token"))?;
+        if !text.trim().starts_with(PREFIX) {
+            return Err(unusable("it contains no token; `tinykv-ctl token create` prints one"));
+        }
+        value.set_sensitive(true);
+        let (roots, _) = trusted(ca)?;
+        let trust = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider));
+        let trust = trust.build().map_err(|error| Unusable(error.to_string()))?;
+        let rules = Arc::new(Rules::of_any_cluster());
+        let (cluster, etcd) = clients(&trust, &rules, &[&TLS13], provider, clock);
+        let (cluster, etcd) = (Arc::new(cluster), Arc::new(etcd));
+        Ok(Credentials { ports: None, cluster, etcd, token: Some(value), ends: Duration::MAX })
+    }
+}
+
+/// Returns the settings of connections to the cluster and to an external etcd. They show no certificate.
+fn clients(
+    trust: &Arc<WebPkiServerVerifier>,
+    rules: &Arc<Rules>,
+    versions: &[&'static SupportedProtocolVersion],
+    provider: &Arc<CryptoProvider>,
+    clock: &Arc<dyn Clock>,
+) -> (ClientConfig, ClientConfig) {
+    let client = |verifier: Arc<dyn ServerCertVerifier>| {
+        let time = Arc::new(Wall(Arc::clone(clock)));
+        let mut client = ClientConfig::builder_with_details(Arc::clone(provider), time)
+            .with_protocol_versions(versions)
+            .expect("the provider supports both versions")
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+            .with_no_client_auth();
+        client.alpn_protocols = vec![HTTP2.to_vec()];
+        client.resumption = Resumption::disabled();
+        client
+    };
+    let (trust, rules) = (Arc::clone(trust), Arc::clone(rules));
+    (client(Arc::new(ServerVerifier { trust: Arc::clone(&trust), rules })), client(trust))
+}
+
+/// Reads the trusted authorities.
+fn trusted(path: &Path) -> Result<(Arc<RootCertStore>, Vec<CertificateDer<'static>>), Unusable> {
+    let authorities: Vec<CertificateDer<'_>> = read("ca", path, "certificate")?;
+    let mut roots = RootCertStore::empty();
+    for authority in &authorities {
+        roots.add(authority.clone()).map_err(|error| {
+            Unusable(format!("cannot use {} (security.ca): {error}", path.display()))
+        })?;
+    }
+    Ok((Arc::new(roots), authorities))
+}
+
+/// The contents of the files.
+struct Files<'a> {
+    config: &'a Config,
+    provider: &'a CryptoProvider,
+    roots: Arc<RootCertStore>,
+    authorities: Vec<CertificateDer<'static>>,
+    own: CertifiedKey,
+    clients: Arc<dyn ClientCertVerifier>,
+    servers: Arc<WebPkiServerVerifier>,
+}
+
+impl<'a> Files<'a> {
+    fn read(config: &'a Config, provider: &'a Arc<CryptoProvider>) -> Result<Self, Unusable> {
+        let (roots, authorities) = trusted(&config.ca)?;
+        let chain = read("certificate", &config.certificate, "certificate")?;
+        let mut keys: Vec<PrivateKeyDer<'_>> = read("key", &config.key, "private key")?;
+        let own = CertifiedKey::from_der(chain, keys.swap_remove(0), provider);
+        let own = own.map_err(|error| {
+            let (key, certificate) = (config.key.display(), config.certificate.display());
+            if error != rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
+                return Unusable(format!("cannot use {key} (security.key): {error}"));
+            }
+            Unusable(format!(
+                "the key in {key} (security.key) does not belong to the certificate in \
+                 {certificate} (security.certificate); copy both from the same place"
+            ))
+        })?;
+        let lists: Vec<CertificateRevocationListDer<'_>> = if config.revoked.as_os_str().is_empty()
+        {
+            Vec::new()
+        } else {
+            read("revoked", &config.revoked, "revocation list")?
+        };
+        let refused = |error: rustls::client::VerifierBuilderError| {
+            Unusable(format!("cannot use {} (security.revoked): {error}", config.revoked.display()))
+        };
+        // An authority without a list revokes nothing. An old list is better than no connections.
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+            .with_crls(lists.clone())
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(refused)?;
+        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
+            .with_crls(lists)
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(refused)?;
+        Ok(Files { config, provider, roots, authorities, own, clients, servers })
+    }
+
+    fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.own.cert
+    }
+
+    fn unusable(&self, reason: &str) -> Unusable {
+        let path = self.config.certificate.display();
+        Unusable(format!("cannot use {path} (security.certificate): {reason}"))
+    }
+
+    /// Checks that others will accept our certificate.
+    fn check(&self, usage: Usage, rules: &Rules, now: Duration) -> Result<(), Unusable> {
+        let now = UnixTime::since_unix_epoch(now);
+        let (own, intermediates) = self.chain().split_first().expect("it was read from there");
+        let refused = |error| {
+            self.unusable(&explain(&std::io::Error::other::<rustls::Error>(error), OURSELVES))
+        };
+        let as_client = self.clients.verify_client_cert(own, intermediates, now);
+        as_client.map_err(refused)?;
+        if usage == Usage::Client {
+            return Ok(());
+        }
+        let algorithms = self.provider.signature_verification_algorithms.all;
+        let as_server = ParsedCertificate::try_from(own).and_then(|own| {
+            let roots = &self.roots;
+            verify_server_cert_signed_by_trust_anchor(&own, roots, intermediates, now, algorithms)
+        });
+        as_server.map_err(refused)?;
+        let identity = rules.identify(own).map_err(|error| self.unusable(&error.to_string()))?;
+        if identity.roles().contains(&Role::Store) {
+            return Ok(());
+        }
+        Err(self.unusable(
+            "it has not the role of a store; make one with tinykv-ctl cert store, or set \
+             security.roles.store",
+        ))
+    }
+
+    /// When our certificate ends, or before that the last authority that may have signed it.
+    fn ends(&self, own: &Certificate) -> Duration {
+        let last = self.chain().last().and_then(|last| Certificate::read(last));
+        let issuer = last.map(|last| last.issuer);
+        let authorities = self.authorities.iter().filter_map(|der| Certificate::read(der));
+        let signers = authorities.filter(|authority| Some(&authority.subject) == issuer.as_ref());
+        signers.map(|authority| authority.ends).max().map_or(own.ends, |ends| ends.min(own.ends))
+    }
+}

@@ -1,0 +1,104 @@
+//! When a certificate ends, and from when on this is a warning.
+
+use std::time::Duration;
+
+use util::metrics::{Gauge, Metrics, Unit};
+
+use crate::Security;
+use crate::explain::rounded;
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// From so long before the end on, the end is a warning.
+const WARNING_DISTANCE: Duration = Duration::from_hours(30 * 24);
+
+/// How often the warning is logged.
+pub(crate) const WARNING_PERIOD: Duration = DAY;
+
+/// When the certificate of a process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    ends: Duration,
+    now: Duration,
+}
+
+impl Expiry {
+    pub(crate) fn new(ends: Duration, now: Duration) -> Self {
+        Expiry { ends, now }
+    }
+
+    /// The end as seconds since the beginning of 1970, which is what Prometheus compares with `time()`.
+    pub fn timestamp(self) -> u64 {
+        self.ends.as_secs()
+    }
+
+    /// The time that is left. Zero if the certificate has expired.
+    pub fn left(self) -> Duration {
+        self.ends.saturating_sub(self.now)
+    }
+
+    /// The whole days that are left.
+    pub fn days(self) -> u64 {
+        self.left().as_secs() / DAY.as_secs()
+    }
+
+    /// What to tell an operator if the end is less than 30 days away.
+    pub fn warning(self) -> Option<String> {
+        let left = rounded(self.left());
+        if self.left().is_zero() {
+            return Some("it has expired, so every new connection is refused".to_owned());
+        }
+        (self.left() < WARNING_DISTANCE).then(|| {
+            format!("it expires in {left}; the process takes up a new one without a restart")
+        })
+    }
+}
+
+/// Shows the end of the certificate among the metrics of a process.
+pub struct ExpiryMeter {
+    security: Security,
+    ends: Gauge,
+}
+
+impl ExpiryMeter {
+    /// Declares the metric.
+    pub fn new(security: Security, metrics: &Metrics) -> Self {
+        const NAME: &str = "certificate_expiry_timestamp";
+        let help = "When the certificate of this process ends, since 1970; 0 without encryption";
+        ExpiryMeter { security, ends: metrics.gauge(NAME, Unit::Seconds, help) }
+    }
+
+    /// The whole days until the certificate ends, for the status of a process. `None` without encryption.
+    pub fn days(&self) -> Option<u64> {
+        self.security.expiry().map(Expiry::days)
+    }
+
+    /// Brings the metric up to date.
+    pub fn measure(&self) {
+        let ends = self.security.expiry().map_or(0, Expiry::timestamp);
+        self.ends.set(i64::try_from(ends).unwrap_or(i64::MAX));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_encryption_the_metric_is_zero() {
+        let metrics = Metrics::new("tinykv");
+        ExpiryMeter::new(Security::default(), &metrics).measure();
+        assert!(metrics.text().contains("tinykv_certificate_expiry_timestamp_seconds 0\n"));
+    }
+
+    #[test]
+    fn the_last_thirty_days_are_a_warning() {
+        let expiry = |left: Duration| Expiry::new(DAY * 100 + left, DAY * 100);
+        assert_eq!((expiry(DAY * 30).warning(), expiry(DAY * 30).days()), (None, 30));
+        let warning = expiry(DAY * 29 + DAY / 2).warning().unwrap();
+        assert!(warning.starts_with("it expires in 29 days;"), "{warning}");
+        let expired = Expiry::new(DAY, DAY * 2);
+        assert_eq!((expired.left(), expired.days()), (Duration::ZERO, 0));
+        assert!(expired.warning().unwrap().starts_with("it has expired"));
+    }
+}

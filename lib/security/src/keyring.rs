@@ -1,0 +1,187 @@
+//! Keeps the certificates of a process up to date.
+//!
+//! ```text
+//!   files ca, certificate, key ── look at most once a second, when a connection begins ──► changed?
+//!      they fit together      ──► new connections use them; open ones continue
+//!      they do not fit        ──► new connections use the previous set; one warning
+//! ```
+//!
+//! So an administrator can replace the files one after the other, in any order and while the process runs.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use rustls::crypto::CryptoProvider;
+use slog::{Logger, info, warn};
+use util::clock::{Clock, Instant};
+
+use crate::config::Config;
+use crate::credentials::{Credentials, Unusable, Usage, provider};
+use crate::expiry::{Expiry, WARNING_PERIOD};
+use crate::identity::Identity;
+use crate::tokens::Tokens;
+
+/// How often the files are looked at.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// Which version of a file this is: its device, number, length, and times of change.
+type Version = Option<[i128; 5]>;
+
+fn version(path: &Path) -> Version {
+    let file = fs::metadata(path).ok()?;
+    let time = |seconds: i64, nanos: i64| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
+    Some([
+        file.dev().into(),
+        file.ino().into(),
+        file.len().into(),
+        time(file.mtime(), file.mtime_nsec()),
+        time(file.ctime(), file.ctime_nsec()),
+    ])
+}
+
+pub(crate) struct Keyring {
+    config: Config,
+    /// The file with the token that the process shows in place of a certificate. Empty if it has a certificate.
+    token: PathBuf,
+    usage: Usage,
+    /// The tokens of others.
+    tokens: Tokens,
+    provider: Arc<CryptoProvider>,
+    clock: Arc<dyn Clock>,
+    log: Logger,
+    state: Mutex<State>,
+}
+
+struct State {
+    credentials: Arc<Credentials>,
+    versions: [Version; 5],
+    checked: Instant,
+    /// Why the newest files are not used.
+    complaint: Option<Unusable>,
+    /// When the end of the certificate was last announced.
+    warned: Option<Instant>,
+}
+
+impl Keyring {
+    pub(crate) fn open(
+        config: Config,
+        token: PathBuf,
+        usage: Usage,
+        clock: Arc<dyn Clock>,
+        log: Logger,
+    ) -> Result<Self, Unusable> {
+        let provider = Arc::new(provider());
+        let versions = versions(&config, &token);
+        let credentials = Arc::new(load(&config, &token, usage, &provider, &clock)?);
+        let checked = clock.now();
+        let state = State { credentials, versions, checked, complaint: None, warned: None };
+        let (state, tokens) = (Mutex::new(state), Tokens::default());
+        let keyring = Keyring { config, token, usage, tokens, provider, clock, log, state };
+        keyring.warn_of_end(&mut keyring.lock());
+        Ok(keyring)
+    }
+
+    /// Whether the process has a token in place of a certificate.
+    pub(crate) fn has_token(&self) -> bool {
+        !self.token.as_os_str().is_empty()
+    }
+
+    /// The tokens of others.
+    pub(crate) fn tokens(&self) -> &Tokens {
+        &self.tokens
+    }
+
+    /// Returns the owner of the valid token with this hash.
+    pub(crate) fn owner(&self, hash: &[u8]) -> Option<Arc<Identity>> {
+        self.tokens.owner(hash, self.clock.wall().as_secs())
+    }
+
+    /// Whether somebody has a valid token.
+    pub(crate) fn expects_tokens(&self) -> bool {
+        self.tokens.are_in_use(self.clock.wall().as_secs())
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// The newest usable set.
+    pub(crate) fn current(&self) -> Arc<Credentials> {
+        let mut state = self.lock();
+        let now = self.clock.now();
+        if now.since(state.checked) >= CHECK_PERIOD {
+            state.checked = now;
+            self.renew(&mut state);
+            self.warn_of_end(&mut state);
+        }
+        Arc::clone(&state.credentials)
+    }
+
+    /// When the certificate ends.
+    pub(crate) fn expiry(&self) -> Expiry {
+        Expiry::new(self.current().ends, self.clock.wall())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    fn renew(&self, state: &mut State) {
+        // Looked at before the files are read: a file that changes meanwhile is read again.
+        let versions = versions(&self.config, &self.token);
+        if versions == state.versions {
+            return;
+        }
+        match load(&self.config, &self.token, self.usage, &self.provider, &self.clock) {
+            Ok(credentials) => {
+                (state.credentials, state.versions) = (Arc::new(credentials), versions);
+                (state.complaint, state.warned) = (None, None);
+                info!(self.log, "certificates renewed";
+                    "path" => %self.config.certificate.display());
+            }
+            // The versions stay, so the files are read again until they fit.
+            Err(error) if state.complaint.as_ref() != Some(&error) => {
+                warn!(self.log, "new certificates are not used, the previous ones are";
+                    "error" => %error);
+                state.complaint = Some(error);
+            }
+            Err(_) => {}
+        }
+    }
+
+    fn warn_of_end(&self, state: &mut State) {
+        let expiry = Expiry::new(state.credentials.ends, self.clock.wall());
+        let now = self.clock.now();
+        let is_due = state.warned.is_none_or(|warned| now.since(warned) >= WARNING_PERIOD);
+        if let Some(warning) = expiry.warning()
+            && is_due
+        {
+            state.warned = Some(now);
+            warn!(self.log, "certificate must be renewed";
+                "path" => %self.config.certificate.display(), "error" => warning);
+        }
+    }
+}
+
+fn load(
+    config: &Config,
+    token: &Path,
+    usage: Usage,
+    provider: &Arc<CryptoProvider>,
+    clock: &Arc<dyn Clock>,
+) -> Result<Credentials, Unusable> {
+    if token.as_os_str().is_empty() {
+        Credentials::load(config, usage, provider, clock)
+    } else {
+        Credentials::of_token(&config.ca, token, provider, clock)
+    }
+}
+
+fn versions(config: &Config, token: &Path) -> [Version; 5] {
+    let Config { ca, certificate, key, revoked, .. } = config;
+    [ca, certificate, key, revoked, token].map(version)
+}

@@ -1,0 +1,213 @@
+//! Encrypted connections whose ends know each other.
+//!
+//! All connections of a cluster use mutual TLS: both ends show a certificate, and each certificate comes from an
+//! authority that the other end trusts. The certificate also says what its owner may do.
+//!
+//! ```text
+//!   settings ──► Security ──► Connector ──── TLS, both certificates ────► Acceptor ──► Peer ──► Guard ──► service
+//!                  ▲          a client, or a store that connects          a server    who      may it?
+//!   files ─────────┘ taken up again when they change
+//! ```
+//!
+//! - [`Security`] holds the certificates of a process. Without certificates it makes and accepts plain connections,
+//!   so callers need no second way.
+//! - [`identity`] has the roles, and [`calls`] the permission that each call needs.
+//! - [`authority`] makes certificates, for `tinykv-ctl cert` and for tests.
+//! - A [`token`] takes the place of a certificate for people and programs that have none.
+//!
+//! # What is left out
+//!
+//! An open connection continues when its certificate expires or is revoked. Sessions are not resumed: a new
+//! connection always verifies the certificate.
+
+mod acceptor;
+pub mod authority;
+mod bearer;
+pub mod calls;
+mod certificate;
+mod config;
+mod connector;
+mod credentials;
+mod der;
+mod expiry;
+mod explain;
+mod farewell;
+mod guard;
+pub mod identity;
+mod keyring;
+mod rules;
+mod stream;
+#[cfg(test)]
+mod tests;
+pub mod token;
+mod tokens;
+mod verifier;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use http::HeaderValue;
+use slog::Logger;
+use util::clock::Clock;
+
+pub use acceptor::{Accepted, Acceptor, Peer};
+pub use bearer::{Bearer, Calling, Watched};
+pub use config::{Config, MinTls};
+pub use connector::Connector;
+pub use credentials::Unusable;
+pub use expiry::{Expiry, ExpiryMeter};
+pub use guard::{Guard, Guarded};
+pub use identity::{Class, Identity, Role};
+pub use rules::{Roles, Rule, RuleError};
+pub use stream::Stream;
+pub use tokens::{Token, shown};
+
+use acceptor::Port;
+use connector::Target;
+use credentials::{Credentials, Usage};
+use keyring::Keyring;
+
+/// Gives the cryptography of this crate to libraries that encrypt connections of their own.
+pub fn provide_cryptography() {
+    // An error means that they have it already.
+    let _ = credentials::provider().install_default();
+}
+
+/// The certificates of a process, or none. Clones share them.
+#[derive(Clone, Default)]
+pub struct Security(Option<Arc<Keyring>>);
+
+impl Security {
+    /// For a process that accepts connections. Its certificate must be that of a store.
+    pub fn of_server(
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        log: Logger,
+    ) -> Result<Self, Unusable> {
+        Self::open(config, Usage::Server, clock, log)
+    }
+
+    /// For a process that only makes connections.
+    pub fn of_client(
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        log: Logger,
+    ) -> Result<Self, Unusable> {
+        Self::open(config, Usage::Client, clock, log)
+    }
+
+    fn open(
+        config: &Config,
+        usage: Usage,
+        clock: Arc<dyn Clock>,
+        log: Logger,
+    ) -> Result<Self, Unusable> {
+        if let Some(problem) = config.validate().first() {
+            return Err(Unusable(format!("security.{problem}")));
+        }
+        if !config.is_on() {
+            return Ok(Security(None));
+        }
+        let keyring = Keyring::open(config.clone(), PathBuf::new(), usage, clock, log)?;
+        Ok(Security(Some(Arc::new(keyring))))
+    }
+
+    /// For a process that only makes connections, and shows a token in place of a certificate. Both paths are files: the
+    /// trusted authorities, and the token.
+    pub fn of_token(
+        ca: &Path,
+        token: &Path,
+        clock: Arc<dyn Clock>,
+        log: Logger,
+    ) -> Result<Self, Unusable> {
+        let config = Config { ca: ca.to_owned(), ..Config::default() };
+        let keyring = Keyring::open(config, token.to_owned(), Usage::Client, clock, log)?;
+        Ok(Security(Some(Arc::new(keyring))))
+    }
+
+    /// Whether connections are encrypted.
+    pub fn is_on(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Accepts connections for a port that serves gRPC. Every client needs a certificate or a token.
+    pub fn acceptor(&self, log: Logger) -> Acceptor {
+        Acceptor::new(self.clone(), Port::Grpc, log)
+    }
+
+    /// Accepts connections for a port that serves pages. A client without a certificate is anonymous, and has no
+    /// role.
+    pub fn acceptor_of_pages(&self, log: Logger) -> Acceptor {
+        Acceptor::new(self.clone(), Port::Pages, log)
+    }
+
+    /// Connects to stores and schedulers.
+    pub fn connector(&self) -> Connector {
+        Connector::new(self.clone(), Target::Cluster)
+    }
+
+    /// Connects to an external etcd: encrypted if its URL begins with `https`.
+    pub fn connector_to_etcd(&self) -> Connector {
+        Connector::new(self.clone(), Target::Etcd)
+    }
+
+    /// Replaces the tokens that clients may show in place of a certificate.
+    pub fn learn_tokens<'a>(&self, tokens: impl IntoIterator<Item = Token<'a>>) {
+        if let Some(keyring) = &self.0 {
+            keyring.tokens().replace(tokens);
+        }
+    }
+
+    /// Returns the owner of a valid token.
+    pub fn owner_of(&self, token: &str) -> Option<Arc<Identity>> {
+        self.0.as_ref()?.owner(&token::hash(token))
+    }
+
+    /// Whether the token with this hash is valid.
+    fn is_valid(&self, hash: &[u8]) -> bool {
+        self.0.as_ref().is_some_and(|keyring| keyring.owner(hash).is_some())
+    }
+
+    fn expects_tokens(&self) -> bool {
+        self.0.as_ref().is_some_and(|keyring| keyring.expects_tokens())
+    }
+
+    /// The header with the token of this process.
+    fn token(&self) -> Option<HeaderValue> {
+        let keyring = self.0.as_ref().filter(|keyring| keyring.has_token())?;
+        keyring.current().token.clone()
+    }
+
+    /// When the certificate ends. `None` without certificates.
+    pub fn expiry(&self) -> Option<Expiry> {
+        self.0.as_ref().map(|keyring| keyring.expiry())
+    }
+
+    fn credentials(&self) -> Option<Arc<Credentials>> {
+        self.0.as_ref().map(|keyring| keyring.current())
+    }
+
+    fn accepts_plain(&self) -> bool {
+        self.0.as_ref().is_none_or(|keyring| keyring.config().accept_plain)
+    }
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_on() { "Security(on)" } else { "Security(off)" })
+    }
+}
+
+impl PartialEq for Security {
+    /// Whether both are off, or share their certificates.
+    fn eq(&self, other: &Self) -> bool {
+        match (&self.0, &other.0) {
+            (Some(ours), Some(theirs)) => Arc::ptr_eq(ours, theirs),
+            (None, None) => true,
+            (Some(_), None) | (None, Some(_)) => false,
+        }
+    }
+}
+
+impl Eq for Security {}

@@ -1,0 +1,59 @@
+//! The authority: its files, and what it refuses.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use util::clock::Clock as _;
+
+use super::fixture::Fixture;
+use crate::Role;
+use crate::authority::Authority;
+
+#[test]
+fn only_the_owner_reads_keys() {
+    let fixture = Fixture::new();
+    fixture.store();
+    fixture.client(Role::Viewer);
+    let entries = std::fs::read_dir(fixture.home.path()).unwrap().map(Result::unwrap);
+    let mut files: Vec<_> = entries
+        .map(|entry| {
+            let mode = entry.metadata().unwrap().permissions().mode() & 0o777;
+            (entry.file_name().into_string().unwrap(), mode)
+        })
+        .collect();
+    files.sort();
+    let expected = [
+        ("ca-key.pem", 0o600),
+        ("ca.pem", 0o644),
+        ("store-localhost-key.pem", 0o600),
+        ("store-localhost.pem", 0o644),
+        ("viewer-ada-key.pem", 0o600),
+        ("viewer-ada.pem", 0o644),
+    ];
+    assert_eq!(files, expected.map(|(name, mode)| (name.to_owned(), mode)));
+}
+
+#[test]
+fn requests_that_make_no_sense_are_refused() {
+    let fixture = Fixture::new();
+    let (home, now) = (fixture.home.path(), fixture.clock.wall());
+    let empty = tempfile::tempdir().unwrap();
+    let authority = &fixture.authority;
+    let store = |host: &str| authority.store(&[host.to_owned()], now).map(drop);
+    let cases = [
+        (Authority::create(home, "shop", now).map(drop), "there is an authority in "),
+        (
+            Authority::create(empty.path(), "", now).map(drop),
+            "\"\" cannot be the name of a cluster",
+        ),
+        (Authority::open(empty.path()).map(drop), "cannot use "),
+        (store("10.0.0.1:20160"), "\"10.0.0.1:20160\" is not the name or the IP address of a host"),
+        (store("http://db"), "\"http://db\" is not the name"),
+        (authority.client("../ada", Role::Admin, now).map(drop), "\"../ada\" cannot be the name"),
+        (authority.client("ada", Role::Store, now).map(drop), "a client has the role admin"),
+        (authority.revoke(&home.join("ca-key.pem"), now).map(drop), "cannot use "),
+    ];
+    for (outcome, expected) in cases {
+        let error = outcome.unwrap_err().to_string();
+        assert!(error.starts_with(expected), "{error}");
+    }
+}

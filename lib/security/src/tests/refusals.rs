@@ -1,0 +1,325 @@
+//! Every way in which a connection is refused: the client reads why, the log has one line, and others are served.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::danger::ServerCertVerifier;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, SupportedProtocolVersion};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use util::clock::{Clock as _, ManualClock};
+
+use super::fixture::{DAY, Fixture, GET, Server, call};
+use crate::authority::Authority;
+use crate::credentials::provider;
+use crate::{Config, MinTls, Role, Security};
+
+/// Expects that a client is refused, with one text in its error and another in the log.
+async fn assert_refused(
+    fixture: &Fixture,
+    client: &Security,
+    server: &Server,
+    (at_client, at_server): (&str, &str),
+) {
+    let error = call(client, &server.url(), GET).await.unwrap_err();
+    assert!(error.contains(at_client), "the client reads {error:?}, not {at_client:?}");
+    let complaint = fixture.complaint().await;
+    assert!(complaint.contains(at_server), "the log has {complaint:?}, not {at_server:?}");
+}
+
+/// A clock that shows another time.
+fn clock_ahead(of: &ManualClock, distance: Duration) -> ManualClock {
+    let clock = ManualClock::new();
+    clock.advance((of.wall() + distance).saturating_sub(clock.wall()));
+    clock
+}
+
+#[tokio::test]
+async fn an_expired_certificate_is_refused() {
+    let fixture = Fixture::new();
+    let client = fixture.client(Role::Client);
+    fixture.clock.advance(DAY * 300);
+    // The clock of the client stands still, so the client believes that its certificate is valid.
+    let behind = clock_ahead(&fixture.clock, Duration::ZERO);
+    let client = fixture.client_security_at(&client, &behind);
+    let store = fixture.store();
+    fixture.clock.advance(DAY * 70);
+    let server = fixture.serve(&store).await;
+    let texts =
+        ("has expired or is not valid yet", "of the client expired 5 days ago; make a new one");
+    assert_refused(&fixture, &client, &server, texts).await;
+}
+
+#[tokio::test]
+async fn a_certificate_that_is_not_valid_yet_is_refused() {
+    let fixture = Fixture::new();
+    let server = fixture.serve(&fixture.store()).await;
+    let ahead = clock_ahead(&fixture.clock, DAY * 10);
+    let made = fixture.authority.client("ada", Role::Client, ahead.wall()).unwrap();
+    let client = Fixture::config(fixture.home.path(), made);
+    let client = fixture.client_security_at(&client, &ahead);
+    let texts = ("has expired or is not valid yet", "is valid only in 9 days; compare the clocks");
+    assert_refused(&fixture, &client, &server, texts).await;
+}
+
+#[tokio::test]
+async fn a_revoked_certificate_is_refused() {
+    let fixture = Fixture::new();
+    let (ada, store) = (fixture.client(Role::Client), fixture.store());
+    let made = fixture.authority.client("bob", Role::Client, fixture.clock.wall()).unwrap();
+    let bob = Fixture::config(fixture.home.path(), made);
+    let revoked = fixture.authority.revoke(&ada.certificate, fixture.clock.wall()).unwrap();
+    let server = fixture.serve(&Config { revoked, ..store }).await;
+    let texts = ("it is revoked", "the certificate of the client is revoked");
+    assert_refused(&fixture, &fixture.client_security(&ada), &server, texts).await;
+
+    let bob_security = fixture.client_security(&bob);
+    assert_eq!(call(&bob_security, &server.url(), GET).await.as_deref(), Ok("bob"));
+    // The server reads the longer list without a restart.
+    fixture.authority.revoke(&bob.certificate, fixture.clock.wall()).unwrap();
+    fixture.clock.advance(Duration::from_secs(1));
+    assert_refused(&fixture, &bob_security, &server, texts).await;
+    assert_refused(&fixture, &fixture.client_security(&ada), &server, texts).await;
+}
+
+#[tokio::test]
+async fn certificates_of_another_authority_are_refused_by_both_ends() {
+    let fixture = Fixture::new();
+    let server = fixture.serve(&fixture.store()).await;
+    let home = tempfile::tempdir().unwrap();
+    // Even of the same name.
+    let foreign = Authority::create(home.path(), "shop", fixture.clock.wall()).unwrap();
+    let made = foreign.client("eve", Role::Admin, fixture.clock.wall()).unwrap();
+    let client = Fixture::config(home.path(), made);
+    let texts = ("the certificate of the server is from an authority", "the client refused our");
+    assert_refused(&fixture, &fixture.client_security(&client), &server, texts).await;
+
+    // A client that trusts the server is still refused.
+    let trusted = home.path().join("both.pem");
+    let authorities = [home.path(), fixture.home.path()].map(|folder| folder.join("ca.pem"));
+    let both = authorities.map(|path| std::fs::read_to_string(path).unwrap()).concat();
+    std::fs::write(&trusted, both).unwrap();
+    let client = fixture.client_security(&Config { ca: trusted, ..client });
+    let texts = ("from an authority that is not in security.ca there", "is from an authority");
+    assert_refused(&fixture, &client, &server, texts).await;
+}
+
+#[tokio::test]
+async fn certificates_of_another_cluster_are_refused_even_from_the_same_authority() {
+    let fixture = Fixture::new();
+    let server = fixture.serve(&fixture.store()).await;
+    let authority = Authority::open(fixture.home.path()).unwrap().of_cluster("bank").unwrap();
+    let made = authority.store(&["bank.example".to_owned()], fixture.clock.wall()).unwrap();
+    let store = Fixture::config(fixture.home.path(), made);
+    let client = fixture.server_security(&store);
+    let texts = ("localhost has a certificate of the cluster \"shop\"", "the client refused our");
+    assert_refused(&fixture, &client, &server, texts).await;
+
+    let client = fixture.server_security(&Config { cluster: "*".to_owned(), ..store });
+    let text =
+        "bank.example has a certificate of the cluster \"bank\", and this is the cluster \"shop\"";
+    assert_refused(&fixture, &client, &server, ("belongs to another cluster", text)).await;
+}
+
+#[tokio::test]
+async fn a_certificate_without_a_role_is_refused() {
+    let fixture = Fixture::new();
+    let mut store = fixture.store();
+    store.roles.client = vec!["CN=bob".parse().unwrap()];
+    let server = fixture.serve(&store).await;
+    let client = fixture.client_security(&fixture.client(Role::Client));
+    let texts = ("has no role there", "ada has no role in this cluster: no rule");
+    assert_refused(&fixture, &client, &server, texts).await;
+    let client = fixture.client_security(&fixture.client(Role::Viewer));
+    let error = call(&client, &server.url(), GET).await.unwrap_err();
+    assert_eq!(
+        error,
+        "7: the certificate does not permit reading and writing data; its roles: viewer"
+    );
+}
+
+#[tokio::test]
+async fn a_server_with_another_name_is_refused() {
+    let fixture = Fixture::new();
+    let server = fixture.serve(&fixture.store()).await;
+    let client = fixture.client_security(&fixture.client(Role::Client));
+    let url = format!("http://127.0.0.2:{}", server.port);
+    let error = call(&client, &url, GET).await.unwrap_err();
+    let text = "is not valid for the name 127.0.0.2, only for localhost, 127.0.0.1, ::1; make a";
+    assert!(error.contains(text), "{error}");
+    let complaint = fixture.complaint().await;
+    assert!(complaint.contains("it is not valid for the name of this server"), "{complaint}");
+}
+
+#[tokio::test]
+async fn a_role_permits_only_its_calls() {
+    let fixture = Fixture::new();
+    let server = fixture.serve(&fixture.store()).await;
+    let url = server.url();
+    let client = fixture.client_security(&fixture.client(Role::Client));
+    let denied = "7: the certificate does not permit Raft messages; its roles: client";
+    assert_eq!(call(&client, &url, "/tinykvpb.TinyKv/Raft").await, Err(denied.to_owned()));
+    assert_eq!(fixture.complaints(), ["call not permitted: "]);
+    let unknown = call(&client, &url, "/tinykvpb.TinyKv/Invented").await;
+    assert_eq!(unknown, Err("12: there is no such call".to_owned()));
+    let store = fixture.server_security(&fixture.store());
+    assert_eq!(call(&store, &url, "/tinykvpb.TinyKv/Raft").await, Ok("localhost".to_owned()));
+    let admin = fixture.client_security(&fixture.client(Role::Admin));
+    call(&admin, &url, "/tinykvext.TinyKvExt/SplitRegion").await.unwrap_err();
+    let entries = fixture.capture.take();
+    let audited = entries.iter().find(|entry| entry.message == "administrative call").unwrap();
+    assert_eq!(audited.values["identity"], "ada");
+    assert_eq!(audited.values["name"], "/tinykvext.TinyKvExt/SplitRegion");
+}
+
+/// Accepts every server, as a careless client does.
+#[derive(Debug)]
+struct Careless;
+
+impl ServerCertVerifier for Careless {
+    fn verify_server_cert(
+        &self,
+        _: &rustls::pki_types::CertificateDer<'_>,
+        _: &[rustls::pki_types::CertificateDer<'_>],
+        _: &rustls::pki_types::ServerName<'_>,
+        _: &[u8],
+        _: rustls::pki_types::UnixTime,
+    ) -> Result<rustls::client::danger::ServerCertVerified, rustls::Error> {
+        Ok(rustls::client::danger::ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &rustls::pki_types::CertificateDer<'_>,
+        _: &rustls::DigitallySignedStruct,
+    ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+        Ok(rustls::client::danger::HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &rustls::pki_types::CertificateDer<'_>,
+        _: &rustls::DigitallySignedStruct,
+    ) -> Result<rustls::client::danger::HandshakeSignatureValid, rustls::Error> {
+        Ok(rustls::client::danger::HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<rustls::SignatureScheme> {
+        provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Makes a handshake as a foreign client without a certificate does, and reads what comes.
+async fn shake_hands(
+    address: SocketAddr,
+    version: &'static SupportedProtocolVersion,
+    protocol: &str,
+) -> std::io::Result<Vec<u8>> {
+    let mut config = ClientConfig::builder_with_provider(Arc::new(provider()))
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(Careless))
+        .with_no_client_auth();
+    config.alpn_protocols = vec![protocol.into()];
+    let stream = TcpStream::connect(address).await?;
+    let name = address.ip().into();
+    let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
+    stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await?;
+    let mut read = Vec::new();
+    stream.read_to_end(&mut read).await.map(|_| read)
+}
+
+#[tokio::test]
+async fn clients_with_another_version_or_protocol_or_no_certificate_are_refused() {
+    let fixture = Fixture::new();
+    let store = fixture.store();
+    let server = fixture.serve(&store).await;
+    let address = SocketAddr::from(([127, 0, 0, 1], server.port));
+    let cases = [
+        (&TLS13, "h2", "the client has no certificate; make one with tinykv-ctl cert"),
+        (&TLS12, "h2", "supports no common version of TLS; update it, or set security.min-tls"),
+        (&TLS13, "http/1.1", "does not speak the protocol of this port over TLS"),
+    ];
+    for (version, protocol, expected) in cases {
+        shake_hands(address, version, protocol).await.unwrap_err();
+        let complaint = fixture.complaint().await;
+        assert!(complaint.contains(expected), "{complaint:?}");
+    }
+    let server = fixture.serve(&Config { min_tls: MinTls::Tls12, ..store }).await;
+    let address = SocketAddr::from(([127, 0, 0, 1], server.port));
+    shake_hands(address, &TLS12, "h2").await.unwrap_err();
+    let complaint = fixture.complaint().await;
+    assert!(complaint.contains("the client has no certificate"), "{complaint:?}");
+}
+
+#[tokio::test]
+async fn pages_are_open_to_clients_without_a_certificate_who_have_no_role() {
+    let fixture = Fixture::new();
+    let security = fixture.server_security(&fixture.store());
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let serve = async {
+        let (stream, from) = listener.accept().await.unwrap();
+        let mut page = security.acceptor_of_pages(fixture.log.clone()).accept(stream, from);
+        page.read_exact(&mut [0; 18]).await.unwrap();
+        let name = page.peer().identity().unwrap().name().to_owned();
+        page.write_all(name.as_bytes()).await.unwrap();
+        page.shutdown().await.unwrap();
+    };
+    let (page, ()) = tokio::join!(shake_hands(address, &TLS13, "http/1.1"), serve);
+    assert_eq!(page.unwrap(), b"anonymous");
+}
+
+#[tokio::test]
+async fn a_slow_handshake_ends_and_does_not_delay_other_clients() {
+    let fixture = Fixture::new();
+    let security = fixture.server_security(&fixture.store());
+    let acceptor = security.acceptor(fixture.log.clone()).within(Duration::from_secs(1));
+    let server = fixture.serve_with(&security, acceptor).await;
+    let address = SocketAddr::from(([127, 0, 0, 1], server.port));
+    let mut silent = TcpStream::connect(address).await.unwrap();
+    let mut slow = TcpStream::connect(address).await.unwrap();
+    // The head of a first message that never comes.
+    slow.write_all(&[22, 3, 1, 1, 0]).await.unwrap();
+    let client = fixture.client_security(&fixture.client(Role::Client));
+    assert_eq!(call(&client, &server.url(), GET).await.as_deref(), Ok("ada"));
+    assert_eq!(fixture.complaints(), [""; 0], "both are still connected");
+    assert_eq!(slow.read(&mut [0; 1]).await.unwrap(), 0);
+    assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0);
+    let complaints = fixture.complaints();
+    assert!(complaints.len() == 1, "a silent connection is no event: {complaints:?}");
+    assert!(complaints[0].contains("did not complete the TLS handshake in time"));
+}
+
+#[test]
+fn files_that_do_not_fit_are_refused_at_the_start() {
+    let fixture = Fixture::new();
+    let (store, client) = (fixture.store(), fixture.client(Role::Admin));
+    let open = |config: &Config| {
+        let clock = Arc::new(fixture.clock.clone());
+        Security::of_server(config, clock, fixture.log.clone()).unwrap_err().to_string()
+    };
+    let missing = Config { key: "missing.pem".into(), ..store.clone() };
+    let error = open(&missing);
+    assert!(error.starts_with("cannot use missing.pem (security.key): No such file"), "{error}");
+    let cases = [
+        (Config { key: store.ca.clone(), ..store.clone() }, "it contains no private key in PEM"),
+        (Config { key: client.key.clone(), ..store.clone() }, "does not belong to the certificate"),
+        (Config { key: "".into(), ..store.clone() }, "security.key must name a file, because ca"),
+        (client.clone(), "the certificate of this process was not made for servers"),
+        (Config { cluster: "bank".into(), ..store.clone() }, "and this is the cluster \"bank\""),
+    ];
+    for (config, expected) in cases {
+        let error = open(&config);
+        assert!(error.contains(expected), "{error}");
+    }
+    fixture.clock.advance(DAY * 400);
+    let error = open(&store);
+    assert!(error.contains("of this process expired 35 days ago; make a new one"), "{error}");
+}

@@ -1,0 +1,103 @@
+//! The tokens of the cluster, as a process knows them, and how servers find one in a request.
+//!
+//! Clients send their token with each call, as `Authorization: Bearer tinykv_...`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use parking_lot::RwLock;
+
+use crate::identity::Identity;
+use crate::token::role;
+
+/// A valid token.
+#[derive(Clone, Copy, Debug)]
+pub struct Token<'a> {
+    /// The hash of its text.
+    pub hash: &'a [u8],
+    /// Name of its owner.
+    pub name: &'a str,
+    /// Name of its role.
+    pub role: &'a str,
+    /// When it ends, in seconds since 1970.
+    pub ends: u64,
+}
+
+/// The owner of a token, and when the token ends.
+#[derive(Debug)]
+struct Known {
+    owner: Arc<Identity>,
+    ends: u64,
+}
+
+/// The valid tokens. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tokens(Arc<RwLock<BTreeMap<Vec<u8>, Known>>>);
+
+impl Tokens {
+    /// Replaces all known tokens.
+    pub(crate) fn replace<'a>(&self, tokens: impl IntoIterator<Item = Token<'a>>) {
+        let known = |token: Token<'_>| {
+            let owner = Identity::new(&format!("token {}", token.name), vec![role(token.role)?]);
+            Some((token.hash.to_vec(), Known { owner: Arc::new(owner), ends: token.ends }))
+        };
+        let tokens = tokens.into_iter().filter_map(known).collect();
+        *self.0.write() = tokens;
+    }
+
+    /// Returns the owner of the token with this hash, if the token is valid at `now`, in seconds since 1970.
+    pub(crate) fn owner(&self, hash: &[u8], now: u64) -> Option<Arc<Identity>> {
+        let tokens = self.0.read();
+        let known = tokens.get(hash).filter(|known| known.ends > now)?;
+        Some(Arc::clone(&known.owner))
+    }
+
+    /// Whether somebody has a token that is valid at `now`.
+    pub(crate) fn are_in_use(&self, now: u64) -> bool {
+        let tokens = self.0.read();
+        tokens.values().any(|known| known.ends > now)
+    }
+}
+
+/// Returns the token that a program shows with a request.
+pub fn shown(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+    use crate::token::hash;
+
+    #[test]
+    fn a_token_is_valid_until_it_ends() {
+        let tokens = Tokens::default();
+        let (ada, store) = (hash("a"), hash("b"));
+        let token = Token { hash: &ada, name: "ada", role: "client", ends: 20 };
+        tokens.replace([token, Token { hash: &store, role: "store", ..token }]);
+        assert_eq!(tokens.owner(&ada, 19).unwrap().name(), "token ada");
+        assert!(tokens.owner(&ada, 20).is_none() && tokens.owner(b"unknown", 19).is_none());
+        assert!(tokens.owner(&store, 19).is_none(), "no token makes a store");
+        assert!(tokens.are_in_use(19) && !tokens.are_in_use(20));
+    }
+
+    #[test]
+    fn programs_show_their_token_in_a_header() {
+        let cases = [
+            ("Bearer tinykv_1", Some("tinykv_1")),
+            ("bearer  tinykv_1", Some("tinykv_1")),
+            ("Basic YTpi", None),
+            ("tinykv_1", None),
+        ];
+        for (value, token) in cases {
+            let value = HeaderValue::from_static(value);
+            assert_eq!(shown(&HeaderMap::from_iter([(AUTHORIZATION, value)])), token);
+        }
+        assert_eq!(shown(&HeaderMap::new()), None);
+    }
+}

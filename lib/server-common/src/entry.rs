@@ -1,0 +1,96 @@
+//! The main function of a program: reads the settings, runs the program, and logs why it failed.
+
+use std::fmt::Display;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use slog::{Logger, error, warn};
+use util::clock::SystemClock;
+use util::log::{LevelSwitch, Log};
+use util::settings::Settings;
+
+use crate::arguments::{self, Action, ArgumentsError, Config, LoadedConfig};
+use crate::live_settings::LiveSettings;
+use crate::write_man_pages;
+
+/// The exit code if the settings or the flags are wrong.
+const MISUSED: u8 = 2;
+
+/// The exit code if the disk is full, as the number of this error. A supervisor should not start the program again: a store
+/// would use up its reserve before anybody has freed space.
+const DISK_FULL: u8 = 28;
+
+/// How engines and the system report a full disk.
+const NO_SPACE: &str = "No space left on device";
+
+/// The settings of a program while it runs.
+#[derive(Clone, Debug, Default)]
+pub struct About {
+    /// The settings.
+    pub settings: LiveSettings,
+    /// The log level, which `settings` can change.
+    pub level: LevelSwitch,
+}
+
+impl About {
+    /// Returns these settings with their defaults and origins.
+    pub fn new<C: Config + 'static>(settings: Settings, level: LevelSwitch) -> Self {
+        let (settings, switch) = (LiveSettings::new::<C>(settings), level.clone());
+        settings.on_change("log.level", move |config: &C| switch.set(config.log().level));
+        About { settings, level }
+    }
+
+    /// Returns settings that have no other origin than the program itself.
+    pub fn of<C: Config + 'static>(config: &C) -> Self {
+        Self::new::<C>(Settings::defaults(config), LevelSwitch::default())
+    }
+}
+
+/// Runs a program. `serve` returns after a signal, or with an error.
+pub fn entry<C: Config + 'static, E: Display>(
+    serve: impl FnOnce(&C, &About, &Logger) -> Result<(), E>,
+) -> ExitCode {
+    if let Some(status) = write_man_pages(arguments::command::<C>()) {
+        return status;
+    }
+    // Settings are valid UTF-8, so other variables are none.
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let loaded = match arguments::read::<C>(std::env::args_os(), variables) {
+        Ok(Action::Serve(loaded)) => *loaded,
+        Ok(Action::Print(text)) => {
+            print(&text);
+            return ExitCode::SUCCESS;
+        }
+        // Clap also reports `--help` and `--version` as errors.
+        Err(ArgumentsError::Flags(error)) => error.exit(),
+        Err(error) => {
+            complain(C::PROGRAM, &error);
+            return ExitCode::from(MISUSED);
+        }
+    };
+    let LoadedConfig { config, settings, unknown } = loaded;
+    let log = Log::open(config.log(), Arc::new(SystemClock));
+    for name in unknown {
+        warn!(log.logger(), "unknown environment variable ignored"; "name" => name);
+    }
+    let about = About::new::<C>(settings, log.level().clone());
+    match serve(&config, &about, log.logger()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let error = error.to_string();
+            error!(log.logger(), "cannot serve"; "error" => &error);
+            if error.contains(NO_SPACE) { ExitCode::from(DISK_FULL) } else { ExitCode::FAILURE }
+        }
+    }
+}
+
+#[expect(clippy::print_stdout, reason = "what was asked for goes to the standard output")]
+fn print(text: &str) {
+    print!("{text}");
+}
+
+#[expect(clippy::print_stderr, reason = "there is no log yet")]
+fn complain(program: &str, error: &ArgumentsError) {
+    eprintln!("{program}: {error}");
+}

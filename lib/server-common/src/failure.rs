@@ -1,0 +1,43 @@
+//! Stops the process after an internal error: a failed disk, a panic, a lost leadership.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use util::shutdown::Trigger;
+
+/// Stops the process, and keeps the first reason.
+#[derive(Debug)]
+pub struct Failure {
+    reason: OnceLock<String>,
+    is_dismissed: AtomicBool,
+    trigger: Trigger,
+}
+
+impl Failure {
+    /// Returns a `Failure` that stops the process with this trigger.
+    pub fn new(trigger: Trigger) -> Self {
+        Failure { reason: OnceLock::new(), is_dismissed: AtomicBool::new(false), trigger }
+    }
+
+    /// Stops the process for this reason.
+    pub fn report(&self, reason: &str) {
+        let _ = self.reason.set(reason.to_owned());
+        self.trigger.ask();
+    }
+
+    /// Stops a process that the cluster needs no more.
+    pub fn dismiss(&self, reason: &str) {
+        self.is_dismissed.store(true, Ordering::Relaxed);
+        self.report(reason);
+    }
+
+    /// Returns whether the cluster needs the process no more. Then a restart makes no sense.
+    pub fn is_dismissed(&self) -> bool {
+        self.is_dismissed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the reason, if the process has to stop.
+    pub fn reason(&self) -> Option<&str> {
+        self.reason.get().map(String::as_str)
+    }
+}

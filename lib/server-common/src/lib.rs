@@ -1,0 +1,38 @@
+//! What the servers share: settings, startup, shutdown, the status port, and limits on connections and calls.
+//!
+//! ```text
+//!   defaults, file, variables, flags ──► arguments ──► Settings ──► the server
+//!   administrators ────────────────────► live_settings ─► new values, while the server runs
+//!   SIGINT, SIGTERM ───────────────────► signals ────► Trigger ──┐
+//!   panics, disk errors ───────────────► failure ────► Trigger ──┴─► Stopping, which the server watches
+//!   administrators, probes, Prometheus ► pages ──────► StatusSource: the state of the server
+//!   connections ───────────────────────► incoming ───► the transport
+//!   calls ─────────────────────────────► limiter ────► the gRPC services, or an error
+//! ```
+//!
+//! This crate is separate from `util`, because the simulation uses `util` and must build without
+//! sockets, signals and a command line.
+//!
+//! Each server has its own gRPC server and its own errors for refused calls, because the calls of a store and
+//! of a scheduler have nothing in common.
+
+pub mod arguments;
+mod entry;
+mod failure;
+pub mod incoming;
+pub mod limiter;
+pub mod listener;
+mod live_settings;
+mod manual;
+mod opening;
+pub mod pages;
+mod process;
+mod serving;
+mod signals;
+
+pub use entry::{About, entry};
+pub use failure::Failure;
+pub use live_settings::{ChangeError, LiveSettings};
+pub use manual::write_man_pages;
+pub use serving::{ListenError, async_runtime, listen};
+pub use signals::{Signals, listen_to_signals, stop_on_panic};

@@ -1,0 +1,352 @@
+//! The share of each connection in the limits, and the end of connections whose client does not read.
+//!
+//! A client that does not read its responses keeps their memory and their slots. Each piece of a response notes the
+//! period in which the server passed it on, until it is in the socket:
+//!
+//! ```text
+//!   period          7                8                9
+//!   response 1      ·· piece ·· piece ··· piece ·····  fine
+//!   response 2      ·· piece ·························┤ the connection ends
+//! ```
+//!
+//! The whole connection ends, because HTTP/2 offers a server no other way to take back what waits in its buffers.
+//!
+//! Connections themselves are shared by the addresses of the clients.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use security::Peer;
+use tokio::sync::Semaphore;
+use tokio::time::{Sleep, sleep};
+use tonic::body::Body;
+use tonic::codegen::http;
+use tower::util::MapRequestLayer;
+
+use super::turns::{Debt, FREE};
+use super::{DIVIDED_MIN, Limiter, Pool, RESOURCES, Resource};
+
+/// A connection ends if a piece of a response makes no progress during one whole period. So it ends after one to two
+/// periods.
+const PERIOD: Duration = Duration::from_secs(15);
+
+/// A client with a slow connection takes at least this much in a period. Its responses are sent in turns, so a piece may
+/// then wait for a few periods more.
+const WRITTEN_MIN: usize = 64 << 10;
+
+/// For how many periods a piece may wait while the client takes others.
+const LATE_MAX: u32 = 4;
+
+/// After so many bytes of a client, other tasks run before its connection is read again. So the calls take what has
+/// arrived, and count it, and little waits in the transport.
+const READ_BYTES: usize = 64 << 10;
+
+/// How many scans of one connection are executed at the same time. A scan can take as much time as a thousand gets, so
+/// further scans wait, and the calls of other connections do not wait for all of them.
+const SCANS_MAX: usize = 8;
+
+/// How many query plans of one connection are executed or wait for a processor. Further ones wait for those. This is a
+/// quarter of what a store lets wait.
+const PLANS_MAX: usize = 64;
+
+/// What one connection has taken of the limits.
+#[derive(Debug)]
+pub struct Share {
+    pub(super) scans: Semaphore,
+    pub(super) plans: Semaphore,
+    pub(super) debt: Debt,
+    /// In the order of [`Resource`].
+    taken: [AtomicUsize; RESOURCES],
+    /// The number of the current period.
+    period: AtomicUsize,
+    /// The number of pieces of responses by the period in which they were passed on: the current one and the two before
+    /// it.
+    unread: [AtomicUsize; 3],
+    /// Whether the client has made a call since the period began.
+    is_used: AtomicBool,
+}
+
+impl Default for Share {
+    fn default() -> Self {
+        Share {
+            scans: Semaphore::new(SCANS_MAX),
+            plans: Semaphore::new(PLANS_MAX),
+            debt: Debt::default(),
+            taken: Default::default(),
+            period: AtomicUsize::new(0),
+            unread: Default::default(),
+            is_used: AtomicBool::new(false),
+        }
+    }
+}
+
+impl Share {
+    pub(super) fn of(&self, resource: Resource) -> &AtomicUsize {
+        &self.taken[resource as usize]
+    }
+
+    /// Notes that a piece of a response waits for the client. Returns the period.
+    pub(super) fn wait(&self) -> usize {
+        let period = self.period.load(Ordering::Relaxed);
+        self.unread[period % 3].fetch_add(1, Ordering::Relaxed);
+        period
+    }
+
+    /// Notes that the piece no longer waits.
+    pub(super) fn end_wait(&self, period: usize) {
+        self.unread[period % 3].fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Does some work for the connection, and adds its time to the debt.
+    pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        let mut free = FREE;
+        self.debt.during(&mut free, work)
+    }
+
+    /// Completes when it is the turn of the connection. Raft messages of other stores never wait.
+    pub(crate) fn poll_turn(&self, context: &mut Context<'_>) -> Poll<()> {
+        if self.of(Resource::StoreStreams).load(Ordering::Relaxed) > 0 {
+            return Poll::Ready(());
+        }
+        self.debt.poll_paid(context)
+    }
+
+    pub(super) fn set_used(&self) {
+        if !self.is_used.load(Ordering::Relaxed) {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Begins the next period. Returns whether a piece has waited during the whole last one.
+    fn begin_period(&self) -> bool {
+        let next = self.period.fetch_add(1, Ordering::Relaxed) + 1;
+        self.unread[(next + 1) % 3].load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns whether the client has made no call since the last question, and has none in progress.
+    fn is_idle(&self) -> bool {
+        let was_used = self.is_used.swap(false, Ordering::Relaxed);
+        let in_progress = [Resource::Opened, Resource::Streams, Resource::StoreStreams];
+        !was_used && in_progress.iter().all(|one| self.of(*one).load(Ordering::Relaxed) == 0)
+    }
+}
+
+/// Describes a connection to the services: each request has it in its extensions.
+#[derive(Clone, Debug)]
+pub struct Origin {
+    pub(crate) peer: Peer,
+    pub(crate) share: Arc<Share>,
+}
+
+type Request = http::Request<Body>;
+
+/// Returns a layer that puts the [`Peer`] of a request into its extensions, where a [`Guard`](security::Guard) finds it.
+/// The transport only puts the [`Origin`] there. So this layer stands before the guard.
+pub fn introduction() -> MapRequestLayer<fn(Request) -> Request> {
+    MapRequestLayer::new(|mut request| {
+        let origin = request.extensions().get::<Origin>();
+        if let Some(peer) = origin.map(|origin| origin.peer.clone()) {
+            request.extensions_mut().insert(peer);
+        }
+        request
+    })
+}
+
+/// The places for connections, and what each address has taken of them.
+#[derive(Debug)]
+pub(super) struct Places {
+    pub(super) pool: Pool,
+    addresses: Mutex<BTreeMap<IpAddr, AtomicUsize>>,
+    /// Whether idle connections stay, however many there are.
+    keeps_idle: bool,
+}
+
+impl Places {
+    pub(super) fn new(max: usize) -> Self {
+        let pool = Pool::new(max, (max >= DIVIDED_MIN).then_some(0));
+        Places { pool, addresses: Mutex::default(), keeps_idle: false }
+    }
+
+    pub(super) fn keeping_idle(self) -> Self {
+        Places { keeps_idle: true, ..self }
+    }
+
+    fn addresses(&self) -> MutexGuard<'_, BTreeMap<IpAddr, AtomicUsize>> {
+        self.addresses.lock()
+    }
+
+    pub(super) fn take(&self, address: IpAddr) -> bool {
+        let mut addresses = self.addresses();
+        let own = addresses.entry(address).or_default();
+        let has_place = self.pool.take(1, Some(own), 0);
+        if *own.get_mut() == 0 {
+            addresses.remove(&address);
+        }
+        has_place
+    }
+
+    fn release(&self, address: IpAddr) {
+        let mut addresses = self.addresses();
+        let Some(own) = addresses.get_mut(&address) else { return };
+        self.pool.release(1, Some(own));
+        if *own.get_mut() == 0 {
+            addresses.remove(&address);
+        }
+    }
+
+    /// Returns whether new connections will soon be refused.
+    fn is_crowded(&self) -> bool {
+        !self.keeps_idle && self.pool.taken() > self.pool.max() / 2
+    }
+}
+
+/// The place of a connection, until it is dropped.
+#[derive(Debug)]
+pub struct Place {
+    pub(super) limiter: Arc<Limiter>,
+    pub(super) address: IpAddr,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.limiter.places.release(self.address);
+    }
+}
+
+/// The place of a connection, and the reasons to end it.
+pub(crate) struct Lifeline {
+    pub(crate) share: Arc<Share>,
+    place: Place,
+    period: Duration,
+    timer: Pin<Box<Sleep>>,
+    /// How much was read since other tasks have run.
+    read: usize,
+    /// How much the client has taken in this period.
+    written: usize,
+    /// For how many periods in a row a piece has waited.
+    late: u32,
+}
+
+impl Lifeline {
+    /// Takes a place for a connection from this address. Returns `None` if there are too many connections.
+    pub(crate) fn new(limiter: &Arc<Limiter>, address: IpAddr) -> Option<Self> {
+        Self::with(limiter, address, PERIOD)
+    }
+
+    fn with(limiter: &Arc<Limiter>, address: IpAddr, period: Duration) -> Option<Self> {
+        limiter.place(address).map(|place| Lifeline {
+            share: Arc::default(),
+            place,
+            period,
+            timer: Box::pin(sleep(period)),
+            read: 0,
+            written: 0,
+            late: 0,
+        })
+    }
+
+    /// Returns whether the connection may be read now. Otherwise it is polled again after other tasks and other
+    /// connections.
+    pub(crate) fn may_read(&mut self, context: &mut Context<'_>) -> bool {
+        if self.read < READ_BYTES {
+            return self.share.poll_turn(context).is_ready();
+        }
+        self.read = 0;
+        // The first poll of this future is never ready.
+        pin!(tokio::task::yield_now()).poll(context).is_ready()
+    }
+
+    pub(crate) fn note_read(&mut self, bytes: usize) {
+        self.read += bytes;
+    }
+
+    pub(crate) fn note_written(&mut self, written: &Poll<io::Result<usize>>) {
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.written += bytes;
+        }
+    }
+
+    /// Returns whether the client takes nothing, or has let a piece wait for very long.
+    fn is_stalled(&mut self) -> bool {
+        let is_slow = std::mem::take(&mut self.written) < WRITTEN_MIN;
+        self.late = if self.share.begin_period() { self.late + 1 } else { 0 };
+        self.late > 0 && (is_slow || self.late > LATE_MAX)
+    }
+
+    /// Returns an error if the connection must end. It is called whenever the connection waits for the client.
+    pub(crate) fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        self.read = 0;
+        while self.timer.as_mut().poll(context).is_ready() {
+            self.timer = Box::pin(sleep(self.period));
+            let (is_idle, is_stalled) = (self.share.is_idle(), self.is_stalled());
+            let places = &self.place.limiter.places;
+            // Idle connections make room for new ones. Their clients connect again with the next call.
+            if is_stalled || (is_idle && places.is_crowded()) {
+                places.pool.count_refusal();
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn a_piece_that_waits_for_a_whole_period_is_stalled() {
+        let share = Share::default();
+        let (_slow, done) = (share.wait(), share.wait());
+        share.end_wait(done);
+        assert!(!share.begin_period(), "less than a period may have passed");
+        assert!(share.begin_period());
+        let share = Share::default();
+        for _ in 0..10 {
+            let period = share.wait();
+            assert!(!share.begin_period());
+            share.end_wait(period);
+        }
+    }
+
+    #[test]
+    fn no_address_gets_all_connections() {
+        let (places, address) = (Places::new(90), |last| IpAddr::from([10, 0, 0, last]));
+        let taken = [1, 2].map(|last| (0..90).filter(|_| places.take(address(last))).count());
+        assert_eq!(taken, [60, 20]);
+        assert!(places.is_crowded() && places.take(address(3)));
+        for _ in 0..60 {
+            places.release(address(1));
+        }
+        assert_eq!((places.pool.taken(), places.addresses().len()), (21, 2));
+    }
+
+    #[tokio::test]
+    async fn a_connection_ends_if_its_client_does_not_read_a_response() {
+        let limiter = Limiter::new(1, 1);
+        let period = Duration::from_millis(5);
+        let open = || Lifeline::with(&limiter, Ipv4Addr::LOCALHOST.into(), period);
+        let (mut stalled, mut idle) = (open().expect("a place"), open().expect("a place"));
+        stalled.share.wait();
+        stalled.note_written(&Poll::Ready(Ok(WRITTEN_MIN)));
+        let ended =
+            poll_fn(|context| stalled.check(context).map_or_else(Poll::Ready, |()| Poll::Pending));
+        assert_eq!(ended.await.kind(), io::ErrorKind::TimedOut);
+        drop(stalled);
+        let silent =
+            poll_fn(|context| idle.check(context).map_or_else(Poll::Ready, |()| Poll::Pending));
+        let silent = tokio::time::timeout(10 * period, silent).await;
+        assert!(silent.is_err(), "an idle connection stays while there is room for others");
+        assert_eq!((limiter.places.pool.taken(), limiter.places.pool.refused()), (1, 1));
+    }
+}

@@ -1,0 +1,82 @@
+//! The metrics of the limits.
+
+use util::metrics::{Counter, Gauge, Labelled, Metrics, Unit};
+
+use super::{Limiter, Pool, Resource};
+
+/// The metrics of all limits, with the name of the limit as a label.
+pub struct LimitMeters {
+    used: Labelled<Gauge>,
+    max: Labelled<Gauge>,
+    refused: Labelled<Counter>,
+}
+
+impl LimitMeters {
+    /// Registers the metrics.
+    pub fn new(metrics: &Metrics) -> Self {
+        let gauge = |name, help| metrics.gauge_by(name, Unit::Count, help, "limit");
+        let refused = "Requests refused because of a limit; connections ended because of one";
+        LimitMeters {
+            used: gauge("limit_used", "What clients use of each limit, in bytes for memory"),
+            max: gauge("limit_max", "Each limit, in bytes for memory"),
+            refused: metrics.counter_by("limit_refused", Unit::Count, refused, "limit"),
+        }
+    }
+
+    /// Updates the metrics.
+    pub fn measure(&self, limiter: &Limiter) {
+        self.set("connections", &limiter.places.pool);
+        for (name, resource) in [
+            ("opened_calls", Resource::Opened),
+            ("calls", Resource::Calls),
+            ("streams", Resource::Streams),
+            ("watchers", Resource::Watchers),
+            ("memory", Resource::Memory),
+            ("store_streams", Resource::StoreStreams),
+            ("store_memory", Resource::StoreMemory),
+        ] {
+            self.set(name, limiter.pool(resource));
+        }
+    }
+
+    fn set(&self, name: &'static str, pool: &Pool) {
+        // Only a scheduler has watchers.
+        if pool.max() == 0 {
+            return;
+        }
+        self.set_usage(name, pool.taken(), pool.max());
+        let refused = self.refused.of(name);
+        refused.inc_by(pool.refused().saturating_sub(refused.get()));
+    }
+
+    /// Updates the metrics of a limit that the limiter does not know.
+    pub fn set_usage(&self, name: &'static str, used: usize, max: usize) {
+        let number = |amount: usize| i64::try_from(amount).unwrap_or(i64::MAX);
+        self.used.of(name).set(number(used));
+        self.max.of(name).set(number(max));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_limit_has_its_metrics() {
+        let (metrics, limiter) = (Metrics::new("tinykv"), Limiter::new(1, 10));
+        let meters = LimitMeters::new(&metrics);
+        let stream = limiter.acquire_stream(None).expect("there is a place");
+        let call = stream.acquire_call().expect("there is a place");
+        assert!(call.acquire_bytes(7) && stream.acquire_call().is_none());
+        meters.measure(&limiter);
+        meters.measure(&limiter);
+        let text = metrics.text();
+        for line in [
+            "tinykv_limit_used{limit=\"memory\"} 7\n",
+            "tinykv_limit_max{limit=\"memory\"} 10\n",
+            "tinykv_limit_refused_total{limit=\"calls\"} 1\n",
+        ] {
+            assert!(text.contains(line), "{text}");
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! The settings of a running process, and the calls with which administrators read and change them.
+//!
+//! A part of a server that can take up a new value registers a function for it. All other settings need a restart. A
+//! change lasts until the process ends.
+
+use std::fmt;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use proto::tinykvext::settings_server::{Settings as Calls, SettingsServer};
+use proto::tinykvext::{
+    ChangeSettingRequest, ChangeSettingResponse, ListSettingsRequest, ListSettingsResponse,
+};
+use slog::{Logger, info};
+use tonic::{Request, Response, Status};
+use util::settings::{Origin, Settings};
+
+use crate::arguments::{ArgumentsError, Config, validated};
+
+/// Maximum length of a name or value in a request. An error contains both.
+const TEXT_MAX: usize = 1000;
+
+/// Applies changed settings.
+type Apply = Box<dyn Fn(&Settings) + Send>;
+
+/// The settings of a running process. Clones share them.
+#[derive(Clone, Default)]
+pub struct LiveSettings(Arc<Mutex<Live>>);
+
+struct Live {
+    settings: Settings,
+    /// Returns an error if the settings are invalid.
+    check: fn(&Settings) -> Result<(), ArgumentsError>,
+    /// The functions, each with the beginning of the names for which it is called.
+    appliers: Vec<(&'static str, Apply)>,
+}
+
+impl Default for Live {
+    fn default() -> Self {
+        Live { settings: Settings::default(), check: |_| Ok(()), appliers: Vec::new() }
+    }
+}
+
+/// Why a setting was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// The setting is unknown, or its value is invalid.
+    #[error(transparent)]
+    Invalid(#[from] ArgumentsError),
+    /// The program reads the setting only when it starts.
+    #[error(
+        "{0} can only change when the program starts: change it in the configuration file or in the flags, and restart \
+         the program"
+    )]
+    Fixed(String),
+}
+
+impl LiveSettings {
+    pub(crate) fn new<C: Config>(settings: Settings) -> Self {
+        let check = |settings: &Settings| validated::<C>(settings).map(drop);
+        LiveSettings(Arc::new(Mutex::new(Live { settings, check, appliers: Vec::new() })))
+    }
+
+    /// Calls a function after each change of a setting whose name begins with `names`. The function must not use these
+    /// settings.
+    pub fn on_change<C: Config + 'static>(
+        &self,
+        names: &'static str,
+        apply: impl Fn(&C) + Send + 'static,
+    ) {
+        let apply = move |settings: &Settings| {
+            apply(&settings.read().expect("the settings were validated"));
+        };
+        self.live().appliers.push((names, Box::new(apply)));
+    }
+
+    /// Changes a setting until the process ends.
+    pub fn change(&self, name: &str, value: &str) -> Result<(), ChangeError> {
+        let mut live = self.live();
+        let mut settings = live.settings.clone();
+        settings.set(name, value, Origin::Change).map_err(ArgumentsError::from)?;
+        let appliers = live.appliers.iter().filter(|(names, _)| name.starts_with(names));
+        let appliers: Vec<_> = appliers.map(|(_, apply)| apply).collect();
+        if appliers.is_empty() {
+            return Err(ChangeError::Fixed(name.to_owned()));
+        }
+        (live.check)(&settings)?;
+        for apply in appliers {
+            apply(&settings);
+        }
+        live.settings = settings;
+        Ok(())
+    }
+
+    /// Returns the settings as a configuration file, with the origin of each value.
+    pub fn describe(&self) -> String {
+        self.live().settings.describe()
+    }
+
+    /// Returns the gRPC service, which logs each change.
+    pub fn into_server(self, logger: Logger) -> SettingsServer<impl Calls> {
+        SettingsServer::new(Service { settings: self, logger })
+    }
+
+    fn live(&self) -> MutexGuard<'_, Live> {
+        // A change replaces the settings at once, so they are consistent even after a panic.
+        self.0.lock()
+    }
+}
+
+impl fmt::Debug for LiveSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe())
+    }
+}
+
+#[derive(Clone)]
+struct Service {
+    settings: LiveSettings,
+    logger: Logger,
+}
+
+#[tonic::async_trait]
+impl Calls for Service {
+    async fn list_settings(
+        &self,
+        _: Request<ListSettingsRequest>,
+    ) -> Result<Response<ListSettingsResponse>, Status> {
+        Ok(Response::new(ListSettingsResponse { settings: self.settings.describe() }))
+    }
+
+    async fn change_setting(
+        &self,
+        request: Request<ChangeSettingRequest>,
+    ) -> Result<Response<ChangeSettingResponse>, Status> {
+        let ChangeSettingRequest { name, value } = request.into_inner();
+        if name.len().max(value.len()) > TEXT_MAX {
+            return Err(Status::invalid_argument("the name or the value is too long"));
+        }
+        // The change may be that of the log level.
+        info!(self.logger, "changing a setting"; "name" => &name, "value" => &value);
+        self.settings.change(&name, &value).map_err(|error| match error {
+            ChangeError::Invalid(_) => Status::invalid_argument(error.to_string()),
+            ChangeError::Fixed(_) => Status::failed_precondition(error.to_string()),
+        })?;
+        Ok(Response::new(ChangeSettingResponse {}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+    use crate::arguments::{FlagValue, Flags};
+
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Limits {
+        calls: u32,
+        name: String,
+    }
+
+    #[derive(Debug, clap::Args)]
+    struct NoFlags {}
+
+    impl Flags for NoFlags {
+        fn values(&self) -> Vec<FlagValue> {
+            Vec::new()
+        }
+    }
+
+    impl Default for Limits {
+        fn default() -> Self {
+            Limits { calls: 5, name: "old".to_owned() }
+        }
+    }
+
+    impl Config for Limits {
+        const PROGRAM: &'static str = "limits";
+        const ABOUT: &'static str = "A test.";
+        const VARIABLES: &'static str = "LIMITS_";
+        type Flags = NoFlags;
+
+        fn validate(&self) -> Vec<String> {
+            let problem = (self.calls == 0).then(|| "calls must not be zero".to_owned());
+            problem.into_iter().collect()
+        }
+
+        fn log(&self) -> &util::log::Config {
+            unreachable!("the test has no log")
+        }
+    }
+
+    #[test]
+    fn a_valid_change_is_applied_and_shown() {
+        let settings = LiveSettings::new::<Limits>(Settings::defaults(&Limits::default()));
+        let applied = Arc::<AtomicU32>::default();
+        let calls = Arc::clone(&applied);
+        settings.on_change("calls", move |limits: &Limits| {
+            calls.store(limits.calls, Ordering::Relaxed);
+        });
+        settings.change("calls", "7").expect("it can change");
+        assert_eq!(applied.load(Ordering::Relaxed), 7);
+        let shown = settings.describe();
+        assert!(shown.contains("calls = 7  # set at runtime"), "{shown}");
+        for (name, value, problem) in [
+            ("calls", "0", "calls must not be zero"),
+            ("calls", "many", "write a whole number"),
+            ("cals", "8", "did you mean calls?"),
+            ("name", "new", "name can only change when the program starts"),
+        ] {
+            let error = settings.change(name, value).expect_err(problem).to_string();
+            assert!(error.contains(problem), "{error}");
+        }
+        assert_eq!((applied.load(Ordering::Relaxed), settings.describe()), (7, shown));
+    }
+}

@@ -1,0 +1,75 @@
+//! Metrics of the process: memory, file descriptors, threads, CPU time.
+
+use util::metrics::{FloatGauge, Gauge, Metrics, Unit};
+
+/// The metrics. They are updated when a client reads them.
+#[derive(Clone, Debug)]
+pub(crate) struct Process {
+    resident: Gauge,
+    descriptors: Gauge,
+    threads: Gauge,
+    seconds: FloatGauge,
+}
+
+impl Process {
+    /// Registers the metrics.
+    pub(crate) fn new(metrics: &Metrics) -> Self {
+        let metrics = metrics.within("process");
+        Process {
+            resident: metrics.gauge("resident", Unit::Bytes, "Memory that is in use"),
+            descriptors: metrics.gauge("descriptors", Unit::Count, "Files and connections open"),
+            threads: metrics.gauge("threads", Unit::Count, "Threads"),
+            seconds: metrics.float_gauge("cpu", Unit::Seconds, "Processor time since the start"),
+        }
+    }
+
+    /// Updates the metrics. If the system does not provide a value, the old one remains.
+    pub(crate) fn measure(&self) {
+        if let Ok(status) = std::fs::read_to_string("/proc/self/status") {
+            let number = |name: &str| {
+                let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+                line.split_whitespace().next()?.parse::<i64>().ok()
+            };
+            number("VmRSS:").map(|kib| self.resident.set(kib << 10));
+            number("Threads:").map(|threads| self.threads.set(threads));
+        }
+        if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
+            // One of the descriptors belongs to this directory itself.
+            let count = open.count().saturating_sub(1);
+            self.descriptors.set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+        if let Ok(stat) = std::fs::read_to_string("/proc/self/stat")
+            && let Some(seconds) = core_seconds(&stat)
+        {
+            self.seconds.set(seconds);
+        }
+    }
+}
+
+/// Returns the CPU time in user and kernel mode, from a line in the format of `/proc/self/stat`. Its unit is
+/// 10 milliseconds.
+fn core_seconds(stat: &str) -> Option<f64> {
+    // The name of the program is in parentheses, and may itself contain parentheses and spaces.
+    let (_, rest) = stat.rsplit_once(") ")?;
+    let mut fields = rest.split(' ').skip(11);
+    let mut ticks = || fields.next()?.parse::<u32>().ok();
+    Some((f64::from(ticks()?) + f64::from(ticks()?)) / 100.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_metrics_have_the_values_of_the_system() {
+        let metrics = Metrics::new("tinykv");
+        let process = Process::new(&metrics);
+        assert!(metrics.text().contains("tinykv_process_threads 0\n"));
+        process.measure();
+        assert!(process.threads.get() >= 1 && process.descriptors.get() >= 3);
+        assert!(process.resident.get() > 1 << 20);
+        let stat = "7 (a) b) S 1 1 1 0 -1 4194304 90 0 0 0 150 50 0 0 20 0 9 0 1";
+        assert_eq!(core_seconds(stat), Some(2.0));
+        assert_eq!(core_seconds("7"), None);
+    }
+}

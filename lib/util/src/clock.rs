@@ -1,0 +1,208 @@
+//! The time, as a value that the caller passes in.
+//!
+//! Code that needs the time takes a [`Clock`]. In production it is the [`SystemClock`]. In tests
+//! and in the simulator it is a [`ManualClock`], which only the test advances. No other file reads
+//! a clock, so no behaviour depends on how long a test takes.
+//!
+//! A clock has two times:
+//!
+//! - [`now`](Clock::now) measures durations. It never goes back, and it also advances while the
+//!   machine is suspended: otherwise a deposed leader could answer reads with an old lease after a
+//!   suspend. Only differences have a meaning, and only on the same machine.
+//! - [`wall`](Clock::wall) is the wall-clock time. It may jump in both directions when an
+//!   administrator sets it. Timestamps and log lines use it; safety does not depend on it.
+
+use std::fmt;
+use std::ops::Add;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use parking_lot::{Mutex, MutexGuard};
+use rustix::time::{ClockId, Timespec, clock_gettime};
+
+/// The source of the time.
+///
+/// A log uses a clock also after a panic in another thread. The last bound says that this is safe:
+/// a panic leaves no clock in an inconsistent state.
+pub trait Clock: Send + Sync + RefUnwindSafe + 'static {
+    /// Returns a time that never goes back, and that also advances while the machine is suspended.
+    fn now(&self) -> Instant;
+
+    /// Returns the time since the beginning of 1970 according to the machine. It may jump in both
+    /// directions.
+    fn wall(&self) -> Duration;
+
+    /// Returns a seed that is different for each process and each start. It consists of the time and the process id.
+    fn seed(&self) -> u64 {
+        let nanos = u64::try_from(self.wall().as_nanos() & u128::from(u64::MAX));
+        nanos.expect("only 64 bits are left") ^ u64::from(std::process::id()).rotate_left(40)
+    }
+}
+
+/// A point in time on the monotonic clock of one machine, for measuring durations.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Instant(Duration);
+
+impl Instant {
+    /// Creates the point `distance` after the start of the scale. For clocks and tests.
+    pub const fn from_start(distance: Duration) -> Self {
+        Instant(distance)
+    }
+
+    /// Returns the time from `earlier` to this point, or zero if `earlier` is later.
+    pub fn since(self, earlier: Instant) -> Duration {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+impl Add<Duration> for Instant {
+    type Output = Instant;
+
+    /// Returns the point `distance` later, or the end of the scale.
+    fn add(self, distance: Duration) -> Instant {
+        Instant(self.0.saturating_add(distance))
+    }
+}
+
+impl fmt::Debug for Instant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "+{:?}", self.0)
+    }
+}
+
+/// The clocks of this machine.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SystemClock;
+
+impl SystemClock {
+    /// The only clock of Linux that is monotonic and advances during a suspend. Other systems use
+    /// their monotonic clock: on macOS it advances, and on others leases age too slowly during a
+    /// suspend.
+    #[cfg(target_os = "linux")]
+    const STEADY: ClockId = ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    const STEADY: ClockId = ClockId::Monotonic;
+}
+
+impl Clock for SystemClock {
+    fn now(&self) -> Instant {
+        let Timespec { tv_sec, tv_nsec } = clock_gettime(Self::STEADY);
+        let seconds = u64::try_from(tv_sec).expect("the machine started in the past");
+        let nanos = u32::try_from(tv_nsec).expect("a part of a second");
+        Instant(Duration::new(seconds, nanos))
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "this is the place that reads the wall clock")]
+    fn wall(&self) -> Duration {
+        // If the clock of the machine is before 1970, zero is returned, which is never in the
+        // future.
+        SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+    }
+}
+
+/// Returns the processor time that this thread has taken. It does not advance while the thread is
+/// interrupted. Reading it is a call of the kernel.
+pub fn thread_time() -> Duration {
+    let Timespec { tv_sec, tv_nsec } = clock_gettime(ClockId::ThreadCPUTime);
+    let seconds = u64::try_from(tv_sec).expect("a thread has not run for less than nothing");
+    Duration::new(seconds, u32::try_from(tv_nsec).expect("a part of a second"))
+}
+
+/// A clock that only the test advances.
+///
+/// Clones share the same time, so a test can keep one and pass on the other.
+#[derive(Clone, Debug)]
+pub struct ManualClock(Arc<Mutex<Hands>>);
+
+#[derive(Debug)]
+struct Hands {
+    now: Instant,
+    wall: Duration,
+}
+
+impl ManualClock {
+    /// Creates a clock whose wall-clock time is a billion seconds after the beginning of 1970.
+    pub fn new() -> Self {
+        let wall = Duration::from_secs(1_000_000_000);
+        ManualClock(Arc::new(Mutex::new(Hands { now: Instant::default(), wall })))
+    }
+
+    /// Advances both times.
+    pub fn advance(&self, distance: Duration) {
+        let mut hands = self.hands();
+        hands.now = hands.now + distance;
+        hands.wall += distance;
+    }
+
+    /// Advances only the monotonic time, as if the wall clock were slow.
+    pub fn advance_steady(&self, distance: Duration) {
+        let mut hands = self.hands();
+        hands.now = hands.now + distance;
+    }
+
+    /// Sets the wall-clock time, like an administrator. The monotonic time does not change.
+    pub fn set_wall(&self, since_1970: Duration) {
+        self.hands().wall = since_1970;
+    }
+
+    fn hands(&self) -> MutexGuard<'_, Hands> {
+        // Each change is a single assignment, so the state is consistent even after a panic in
+        // another thread.
+        self.0.lock()
+    }
+}
+
+impl Default for ManualClock {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Clock for ManualClock {
+    fn now(&self) -> Instant {
+        self.hands().now
+    }
+
+    fn wall(&self) -> Duration {
+        self.hands().wall
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn the_system_clock_goes_forward_and_knows_the_century() {
+        let clock = SystemClock;
+        let readings = [clock.now(), clock.now(), clock.now()];
+        assert!(readings.is_sorted(), "{readings:?}");
+        assert!(clock.wall() > Duration::from_secs(1_700_000_000), "{:?}", clock.wall());
+    }
+
+    #[test]
+    fn a_manual_clock_moves_only_when_moved_and_each_scale_alone() {
+        let clock = ManualClock::new();
+        let seen: Box<dyn Clock> = Box::new(clock.clone());
+        let (now, wall) = (seen.now(), seen.wall());
+        assert_eq!((seen.now(), seen.wall()), (now, wall));
+
+        clock.advance(SECOND);
+        assert_eq!((seen.now(), seen.wall()), (now + SECOND, wall + SECOND));
+        clock.advance_steady(SECOND);
+        assert_eq!((seen.now(), seen.wall()), (now + 2 * SECOND, wall + SECOND));
+        clock.set_wall(SECOND);
+        assert_eq!((seen.now(), seen.wall()), (now + 2 * SECOND, SECOND));
+    }
+
+    #[test]
+    fn distances_never_are_negative_and_never_overflow() {
+        let start = Instant::default();
+        assert_eq!((start + SECOND).since(start), SECOND);
+        assert_eq!(start.since(start + SECOND), Duration::ZERO);
+        assert_eq!((start + Duration::MAX) + SECOND, start + Duration::MAX);
+    }
+}

@@ -1,0 +1,39 @@
+//! The interfaces between our code and the machine, and their replacements for tests.
+//!
+//! A distributed system fails because of the order of events, and this order comes from outside:
+//! from the clock, from the scheduler of threads, from random numbers. Code that uses these
+//! directly cannot be tested reliably. Therefore this crate provides each of them as a value that
+//! the caller passes in. Each has a replacement that a test or the simulator controls by hand. So a
+//! whole store runs in one thread, from one seed, and repeats exactly.
+//!
+//! | source | in production | in tests and simulation |
+//! |---|---|---|
+//! | time | [`SystemClock`](clock::SystemClock) | [`ManualClock`](clock::ManualClock), which the test advances |
+//! | random numbers | [`Rng`] with a random seed | [`Rng`] with a known seed |
+//! | threads | [`Worker`](worker::Worker) | [`Inline`](worker::Inline), which runs when the test asks for a step |
+//! | responses | [`Answer`](reply::Answer), awaited | the same, polled with [`try_take`](reply::Answer::try_take) |
+//! | periodic work | [`Ticker`](ticker::Ticker) derives ticks from the clock | the test passes ticks to [`Duties`](ticker::Duties) |
+//! | log | [`Log`](log::Log) writes lines | [`Capture`](log::Capture) keeps messages |
+//!
+//! The following need no replacement, because no decision depends on them: [`metrics`],
+//! [`settings`], [`units`], [marks](mod@mark), [planted bugs](Mutant) and the
+//! [`Stop`](shutdown::Stop) of a process.
+//!
+//! There are no globals. A type that needs one of these takes it in its constructor.
+
+pub mod busy;
+pub mod clock;
+pub mod flags;
+pub mod log;
+pub mod metrics;
+pub mod reply;
+pub mod settings;
+pub mod shutdown;
+pub mod ticker;
+pub mod units;
+pub mod worker;
+
+pub use util_core::{Mutant, Rng, mark};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,368 @@
+//! The attacks. Each one continues until it is dropped, which also closes its connections.
+
+use std::future::{pending, poll_fn};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use prost::Message;
+use proto::coprocessor::{KeyRange, Request};
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::lease_client::LeaseClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, WatchCreateRequest, WatchRequest};
+use proto::kvrpcpb::{Mutation, Op, PrewriteRequest, RawGetRequest, RawScanRequest};
+use proto::tinykvext::batched_request::Request as AnyRequest;
+use proto::tinykvext::{BatchRequest, BatchedRequest};
+use proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::tokio_stream::{self, StreamExt};
+use tonic::codegen::{Service as _, http};
+use tonic::transport::{Channel, Endpoint};
+
+use super::{ROW_BYTES, Target, connect};
+
+/// The number of keys that the attack with locks uses, and the length of their primary key.
+const LOCKS: usize = 900;
+const PRIMARY_BYTES: usize = 8000;
+
+/// An attack.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Attack {
+    /// Thousands of calls begin, and their requests never arrive.
+    UnsentRequests,
+    /// Thousands of requests stop arriving in the middle.
+    HalfRequests,
+    /// Requests with millions of empty parts, which are small on the wire and large in memory.
+    EmptyParts,
+    /// Hundreds of clients read the whole region at the same time.
+    Scans,
+    /// Clients ask for the whole region, and do not read the responses.
+    UnreadAnswers,
+    /// Thousands of responses that are a little too large for the windows of their clients.
+    SmallWindows,
+    /// Clients send as many requests as possible on streams of batches, and do not read the responses.
+    UnreadBatches,
+    /// Small prewrites are refused because of large locks.
+    Locks,
+    /// Statistics about millions of columns.
+    Columns,
+    /// Ten thousand connections without calls.
+    Connections,
+    /// As many leases as possible, which last for ever.
+    Leases,
+    /// Watchers of all keys that do not read, while the keys change.
+    Watchers,
+}
+
+impl Attack {
+    pub(crate) const ALL: [Attack; 12] = [
+        Attack::UnsentRequests,
+        Attack::HalfRequests,
+        Attack::EmptyParts,
+        Attack::Scans,
+        Attack::UnreadAnswers,
+        Attack::SmallWindows,
+        Attack::UnreadBatches,
+        Attack::Locks,
+        Attack::Columns,
+        Attack::Connections,
+        Attack::Leases,
+        Attack::Watchers,
+    ];
+
+    /// Returns how many times slower the service of others may become. Attacks that make the store work also take the
+    /// processor, as any busy client does.
+    pub(crate) fn slowdown(self) -> f64 {
+        match self {
+            Attack::UnsentRequests | Attack::UnreadAnswers | Attack::Connections => 2.0,
+            Attack::HalfRequests
+            | Attack::SmallWindows
+            | Attack::UnreadBatches
+            | Attack::EmptyParts
+            | Attack::Scans
+            | Attack::Locks
+            | Attack::Columns
+            | Attack::Leases
+            | Attack::Watchers => 3.0,
+        }
+    }
+
+    pub(crate) async fn run(self, target: &Target) {
+        match self {
+            Attack::UnsentRequests => unfinished(target, Bytes::new()).await,
+            Attack::HalfRequests => {
+                // The header announces a message of 1 MiB.
+                let part = [&[0, 0, 16, 0, 0][..], &vec![1; 40_000]].concat();
+                unfinished(target, part.into()).await;
+            }
+            Attack::EmptyParts => empty_parts(target).await,
+            Attack::Scans => scans(target).await,
+            Attack::UnreadAnswers => unread(target).await,
+            Attack::SmallWindows => small_windows(target).await,
+            Attack::UnreadBatches => unread_batches(target).await,
+            Attack::Locks => locks(target).await,
+            Attack::Columns => columns(target).await,
+            Attack::Connections => connections(target).await,
+            Attack::Leases => leases(target).await,
+            Attack::Watchers => watchers(target).await,
+        }
+        pending::<()>().await;
+    }
+}
+
+/// Makes a call whose request begins with these bytes and never ends.
+async fn call(mut channel: Channel, path: &str, start: Bytes) -> Option<http::Response<Body>> {
+    poll_fn(|context| channel.poll_ready(context)).await.ok()?;
+    let start = tokio_stream::once(Ok::<_, Status>(Frame::data(start)));
+    let body = Body::new(StreamBody::new(start.chain(tokio_stream::pending())));
+    let request = http::Request::post(path).header("content-type", "application/grpc").body(body);
+    channel.call(request.unwrap()).await.ok()
+}
+
+/// Returns a message in the form of gRPC.
+fn framed(message: &impl Message) -> Bytes {
+    let mut bytes = BytesMut::new();
+    bytes.put_u8(0);
+    bytes.put_u32(u32::try_from(message.encoded_len()).unwrap());
+    message.encode(&mut bytes).unwrap();
+    bytes.freeze()
+}
+
+async fn unfinished(target: &Target, start: Bytes) {
+    let mut calls = JoinSet::new();
+    for _ in 0..12 {
+        let Some(channel) = connect(&target.store).await else { continue };
+        for _ in 0..1000 {
+            calls.spawn(call(channel.clone(), "/tinykvpb.TinyKv/KvGet", start.clone()));
+        }
+    }
+    while calls.join_next().await.is_some() {}
+}
+
+fn whole_region(target: &Target) -> RawScanRequest {
+    let context = Some(target.context);
+    RawScanRequest { context, limit: u32::MAX, ..RawScanRequest::default() }
+}
+
+async fn scans(target: &Target) {
+    let channel = connect(&target.store).await.unwrap();
+    loop {
+        let mut scans = JoinSet::new();
+        for _ in 0..300 {
+            let (mut stub, request) = (TinyKvClient::new(channel.clone()), whole_region(target));
+            scans.spawn(async move { stub.raw_scan(request).await.is_ok() });
+        }
+        scans.join_all().await;
+    }
+}
+
+/// Sends a complete request, which does not need to be valid.
+async fn send(
+    mut channel: Channel,
+    path: &'static str,
+    message: Bytes,
+) -> Option<http::Response<Body>> {
+    poll_fn(|context| channel.poll_ready(context)).await.ok()?;
+    let whole = Body::new(http_body_util::Full::new(message));
+    let request = http::Request::post(path).header("content-type", "application/grpc").body(whole);
+    channel.call(request.unwrap()).await.ok()
+}
+
+async fn empty_parts(target: &Target) {
+    const PARTS: usize = 4 << 20;
+    let mut message = BytesMut::from(&[0][..]);
+    message.put_u32(u32::try_from(2 * PARTS).unwrap());
+    // The second field of a prewrite contains its mutations.
+    message.extend([0x12, 0].repeat(PARTS));
+    let (message, channel) = (message.freeze(), connect(&target.store).await.unwrap());
+    loop {
+        let mut calls = JoinSet::new();
+        for _ in 0..16 {
+            calls.spawn(send(channel.clone(), "/tinykvpb.TinyKv/KvPrewrite", message.clone()));
+        }
+        calls.join_all().await;
+    }
+}
+
+async fn unread(target: &Target) {
+    let (mut calls, mut responses) = (JoinSet::new(), Vec::new());
+    for _ in 0..20 {
+        let Some(channel) = connect(&target.store).await else { continue };
+        for _ in 0..30 {
+            let scan = framed(&whole_region(target));
+            calls.spawn(send(channel.clone(), "/tinykvpb.TinyKv/RawScan", scan));
+        }
+    }
+    while let Some(response) = calls.join_next().await {
+        responses.push(response);
+    }
+    pending::<()>().await;
+}
+
+fn get_row(target: &Target) -> RawGetRequest {
+    let (context, key) = (Some(target.context), Bytes::from_static(b"row0"));
+    RawGetRequest { context, key, cf: String::new() }
+}
+
+async fn small_windows(target: &Target) {
+    let (mut calls, mut responses) = (JoinSet::new(), Vec::new());
+    for _ in 0..20 {
+        let endpoint = Endpoint::try_from(format!("http://{}", target.store)).unwrap();
+        // All but the last bytes of the row fit.
+        let window = u32::try_from(ROW_BYTES - 100).unwrap();
+        let endpoint = endpoint.initial_stream_window_size(window);
+        let endpoint = endpoint.initial_connection_window_size(1 << 30);
+        let Ok(channel) = endpoint.connect().await else { continue };
+        for _ in 0..1000 {
+            let get = framed(&get_row(target));
+            calls.spawn(send(channel.clone(), "/tinykvpb.TinyKv/RawGet", get));
+        }
+    }
+    while let Some(response) = calls.join_next().await {
+        responses.push(response);
+    }
+    pending::<()>().await;
+}
+
+async fn unread_batches(target: &Target) {
+    let request = |id| BatchedRequest {
+        id,
+        timeout_ms: 0,
+        request: Some(AnyRequest::RawGet(Box::new(get_row(target)))),
+    };
+    let batch = framed(&BatchRequest { requests: (0..500).map(request).collect() });
+    let (mut calls, mut streams) = (JoinSet::new(), Vec::new());
+    for _ in 0..20 {
+        let Some(channel) = connect(&target.store).await else { continue };
+        for _ in 0..20 {
+            let requests = batch.repeat(3).into();
+            calls.spawn(call(channel.clone(), "/tinykvext.TinyKvExt/Batch", requests));
+        }
+    }
+    while let Some(stream) = calls.join_next().await {
+        streams.push(stream);
+    }
+    pending::<()>().await;
+}
+
+fn prewrite(target: &Target, primary: Bytes, start_version: u64) -> PrewriteRequest {
+    let key = |number| Bytes::from(format!("lock{number}"));
+    let lock = |number| Mutation { op: Op::Lock.into(), key: key(number), value: Bytes::new() };
+    PrewriteRequest {
+        context: Some(target.context),
+        mutations: (0..LOCKS).map(lock).collect(),
+        primary_lock: primary,
+        start_version,
+        lock_ttl: 3_600_000,
+    }
+}
+
+async fn locks(target: &Target) {
+    let channel = connect(&target.store).await.unwrap();
+    let mut stub = TinyKvClient::new(channel.clone());
+    let _ = stub.kv_prewrite(prewrite(target, vec![b'p'; PRIMARY_BYTES].into(), 1 << 60)).await;
+    loop {
+        let mut calls = JoinSet::new();
+        for number in 1..300 {
+            let request = prewrite(target, Bytes::from_static(b"lock0"), (1 << 60) + number);
+            let mut stub = stub.clone();
+            calls.spawn(async move { stub.kv_prewrite(request).await.is_ok() });
+        }
+        calls.join_all().await;
+    }
+}
+
+async fn columns(target: &Target) {
+    const COLUMNS: usize = 4 << 20;
+    // The sizes of the statistics, and then empty columns.
+    let mut columns = vec![0x08, 1, 0x10, 1, 0x18, 1];
+    columns.extend([0x22, 0].repeat(COLUMNS));
+    // The type, the flags, the time zone, and the length of the columns.
+    let mut data = BytesMut::from(&[0x08, 1, 0x18, 0, 0x20, 0, 0x32][..]);
+    prost::encoding::encode_varint(columns.len() as u64, &mut data);
+    data.extend_from_slice(&columns);
+    let range = KeyRange { start: Bytes::from_static(b"t"), end: Bytes::from_static(b"u") };
+    let request = Request {
+        context: Some(target.context),
+        tp: coprocessor::ANALYZE,
+        data: data.freeze(),
+        start_ts: 1 << 60,
+        ranges: vec![range],
+    };
+    let stub = TinyKvClient::new(connect(&target.store).await.unwrap());
+    loop {
+        let mut calls = JoinSet::new();
+        for _ in 0..16 {
+            let (mut stub, request) = (stub.clone(), request.clone());
+            calls.spawn(async move { stub.coprocessor(request).await.is_ok() });
+        }
+        calls.join_all().await;
+    }
+}
+
+async fn connections(target: &Target) {
+    let mut open = Vec::new();
+    let opening = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &[0, 0, 0, 4, 0, 0, 0, 0, 0]].concat();
+    // The usual limit on descriptors is far below what the system permits.
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+    for _ in 0..5000 {
+        for address in [&target.store, &target.scheduler] {
+            // The system may permit fewer.
+            let Ok(mut stream) = TcpStream::connect(address).await else { continue };
+            if stream.write_all(&opening).await.is_ok() {
+                open.push(stream);
+            }
+        }
+    }
+    pending::<()>().await;
+}
+
+async fn leases(target: &Target) {
+    let channel = connect(&target.scheduler).await.unwrap();
+    let mut clients = JoinSet::new();
+    for _ in 0..500 {
+        let mut stub = LeaseClient::new(channel.clone());
+        clients.spawn(async move {
+            loop {
+                let forever = LeaseGrantRequest { ttl: 9_000_000_000, id: 0 };
+                let _ = stub.lease_grant(forever).await;
+            }
+        });
+    }
+    clients.join_all().await;
+}
+
+async fn watchers(target: &Target) {
+    let everything = || Bytes::from_static(b"\0");
+    let create = WatchCreateRequest {
+        key: everything(),
+        range_end: everything(),
+        start_revision: 1,
+        ..WatchCreateRequest::default()
+    };
+    let request =
+        framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let (mut calls, mut streams) = (JoinSet::new(), Vec::new());
+    for _ in 0..5 {
+        let Some(channel) = connect(&target.scheduler).await else { continue };
+        for _ in 0..10 {
+            let requests = request.repeat(100).into();
+            calls.spawn(call(channel.clone(), "/etcdserverpb.Watch/Watch", requests));
+        }
+    }
+    while let Some(stream) = calls.join_next().await {
+        streams.push(stream);
+    }
+    let mut stub = KvClient::new(connect(&target.scheduler).await.unwrap());
+    loop {
+        let (key, value) = (Bytes::from_static(b"watched"), vec![b'v'; 10 << 10].into());
+        let _ = stub.put(PutRequest { key, value, ..PutRequest::default() }).await;
+    }
+}

@@ -1,0 +1,107 @@
+//! Well-behaved clients, which expect to be served.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::etcdserverpb::PutRequest;
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::kvrpcpb::{Context, RawGetRequest, RawPutRequest};
+use proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{Target, connect};
+
+/// The number of clients of the store.
+const CLIENTS: usize = 8;
+
+/// The longest time that a client waits for a response other than *busy*.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The pause after a response that says *busy*.
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// Some clients that send one request after the other.
+pub(crate) struct Tame {
+    clients: JoinSet<()>,
+    answered: Arc<AtomicU64>,
+    is_over: Arc<AtomicBool>,
+}
+
+impl Tame {
+    pub(crate) async fn start(target: &Target) -> Self {
+        let (answered, is_over) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let mut clients = JoinSet::new();
+        for number in 0..CLIENTS {
+            let stub = TinyKvClient::new(connect(&target.store).await.unwrap());
+            let (answered, is_over) = (Arc::clone(&answered), Arc::clone(&is_over));
+            let context = target.context;
+            clients.spawn(async move {
+                while !is_over.load(Relaxed) {
+                    let served = timeout(PATIENCE, exchange(stub.clone(), &context, number));
+                    served.await.expect("a well-behaved client is served");
+                    answered.fetch_add(2, Relaxed);
+                }
+            });
+        }
+        let mut stub = KvClient::new(connect(&target.scheduler).await.unwrap());
+        let has_ended = Arc::clone(&is_over);
+        clients.spawn(async move {
+            while !has_ended.load(Relaxed) {
+                let key = Bytes::from_static(b"tame");
+                let put = stub.put(PutRequest { key, ..PutRequest::default() });
+                let answer = timeout(PATIENCE, put).await.expect("the scheduler answers");
+                // A refusal is an answer, too: then the client tries again.
+                if answer.is_err() {
+                    sleep(PAUSE).await;
+                }
+            }
+        });
+        Tame { clients, answered, is_over }
+    }
+
+    /// Returns the number of responses a second, measured for this time.
+    #[expect(clippy::cast_precision_loss, reason = "counts are small")]
+    pub(crate) async fn rate(&self, length: Duration) -> f64 {
+        let before = self.answered.load(Relaxed);
+        sleep(length).await;
+        (self.answered.load(Relaxed) - before) as f64 / length.as_secs_f64()
+    }
+
+    /// Stops the clients. Panics if one of them was not served.
+    pub(crate) async fn stop(self) {
+        self.is_over.store(true, Relaxed);
+        self.clients.join_all().await;
+    }
+}
+
+/// Writes a key and reads it. A busy store is asked again.
+async fn exchange(mut stub: TinyKvClient, context: &Context, number: usize) {
+    let key = Bytes::from(format!("tame{number}"));
+    loop {
+        let request = RawPutRequest {
+            context: Some(*context),
+            key: key.clone(),
+            value: Bytes::from_static(b"value"),
+            cf: String::new(),
+        };
+        let put = stub.raw_put(request).await;
+        if put.is_ok_and(|answer| answer.into_inner().region_error.is_none()) {
+            break;
+        }
+        sleep(PAUSE).await;
+    }
+    loop {
+        let (context, key, cf) = (Some(*context), key.clone(), String::new());
+        if let Ok(answer) = stub.raw_get(RawGetRequest { context, key, cf }).await
+            && let answer = answer.into_inner()
+            && answer.region_error.is_none()
+        {
+            assert_eq!(answer.value, "value");
+            return;
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,190 @@
+//! The console of a large cluster: the scheduler is real, and a program reports 50 stores and 100,000 regions to it that do
+//! not exist.
+
+use std::time::Duration;
+
+use proto::metapb::{Peer, Region, RegionEpoch, Store};
+use proto::schedulerpb::{RegionHeartbeatRequest, StoreStats};
+use test_cluster::eventually;
+use test_cluster::{Cluster, Settings};
+use test_cluster::{Process, program};
+use tinykv_client::scheduler::heartbeats::RegionHeartbeats;
+use tinykv_client::{Config, SchedulerClient};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::interval;
+use util::Rng;
+
+use super::driver::Browser;
+
+const STORES: u64 = 50;
+const REGIONS: u64 = 100_000;
+
+/// No other id is as large.
+const FIRST_REGION: u64 = 1_000_000;
+
+/// How long the browser may take to show anything, in milliseconds.
+const FIRST_PAINT_MAX: f64 = 1000.0;
+
+/// The number of pictures per second while somebody scrolls.
+const FRAMES_MIN: f64 = 10.0;
+
+/// A cluster of which only the scheduler exists.
+struct MadeUp {
+    cluster: Cluster,
+    /// The stream ends with this value.
+    _reports: RegionHeartbeats,
+    /// End with this value.
+    _tasks: JoinSet<()>,
+}
+
+impl MadeUp {
+    async fn start() -> Self {
+        // The scheduler would move regions, and nobody would execute that.
+        let scheduler = vec![
+            "schedule.leader-schedule-limit=0",
+            "schedule.region-schedule-limit=0",
+            "schedule.replica-schedule-limit=0",
+        ];
+        let cluster = Cluster::start(0, &Settings { scheduler, ..Settings::default() });
+        let addresses = [cluster.address()];
+        let client = SchedulerClient::connect(&addresses, Config::default(), Rng::new(1));
+        let client = client.await.unwrap();
+        let mut tasks = JoinSet::new();
+        let mut stores = Vec::new();
+        for _ in 0..STORES {
+            let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = port.local_addr().unwrap().to_string();
+            let store = Store { id: client.alloc_id().await.unwrap(), address, ..Store::default() };
+            if stores.is_empty() {
+                client.bootstrap(&store).await.unwrap();
+            }
+            client.put_store(&store).await.unwrap();
+            stores.push(store.id);
+            tasks.spawn(answer(port, cluster.address().to_owned()));
+        }
+        let reports = client.region_heartbeats(drop);
+        for number in 0..REGIONS {
+            report(&reports, &region(number, &stores)).await;
+        }
+        tasks.spawn(report_stores(client, stores));
+        MadeUp { cluster, _reports: reports, _tasks: tasks }
+    }
+}
+
+/// Passes everything on to the scheduler. It refuses the calls of a store, so the console sees that somebody responds.
+async fn answer(port: TcpListener, scheduler: String) {
+    let mut connections = JoinSet::new();
+    while let Ok((mut caller, _)) = port.accept().await {
+        let scheduler = scheduler.clone();
+        connections.spawn(async move {
+            let mut server = TcpStream::connect(scheduler).await?;
+            copy_bidirectional(&mut caller, &mut server).await
+        });
+    }
+}
+
+async fn report_stores(client: SchedulerClient, stores: Vec<u64>) {
+    let mut period = interval(Duration::from_secs(5));
+    loop {
+        period.tick().await;
+        for &store_id in &stores {
+            let (capacity, available) = (1 << 40, 1 << 39);
+            let stats = StoreStats { store_id, capacity, available, ..StoreStats::default() };
+            client.store_heartbeat(&stats).await.unwrap();
+        }
+    }
+}
+
+/// Returns a region with its three stores. The first one leads.
+fn region(number: u64, stores: &[u64]) -> Region {
+    let key = |number: u64| {
+        let mut key = Vec::new();
+        let is_inner = number > 0 && number < REGIONS;
+        if is_inner {
+            codec::bytes::encode(&mut key, format!("user{number:08}").as_bytes());
+        }
+        key.into()
+    };
+    let peer = |replica: u64| {
+        let place = usize::try_from((number + replica * (1 + number % 16)) % STORES).unwrap();
+        Peer { id: 2 * FIRST_REGION + 3 * number + replica, store_id: stores[place] }
+    };
+    Region {
+        id: FIRST_REGION + number,
+        start_key: key(number),
+        end_key: key(number + 1),
+        region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
+        peers: (0..3).map(peer).collect(),
+    }
+}
+
+async fn report(reports: &RegionHeartbeats, region: &Region) {
+    eventually("room in the queue", async || {
+        let (region, leader) = (Some(region.clone()), region.peers.first().copied());
+        let report = RegionHeartbeatRequest { region, leader, ..RegionHeartbeatRequest::default() };
+        reports.report(report).ok()
+    })
+    .await;
+}
+
+/// Scrolls up and down for two seconds, and returns the number of pictures per second.
+fn frames(browser: &Browser) -> f64 {
+    let script = "return new Promise((done) => {
+        const start = performance.now();
+        let frames = 0;
+        const draw = (now) => {
+            frames += 1;
+            scrollTo(0, document.documentElement.scrollHeight * (frames % 20) / 20);
+            if (now - start < 2000) requestAnimationFrame(draw);
+            else done(1000 * frames / (now - start));
+        };
+        requestAnimationFrame(draw);
+    })";
+    browser.run(script).as_f64().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hundred_thousand_regions_are_no_burden() {
+    let made_up = MadeUp::start().await;
+    let mut gateway = std::process::Command::new(program("tinykv-gateway"));
+    let gateway = gateway.args(["-addr=127.0.0.1:0", "-scheduler", made_up.cluster.address()]);
+    let mut gateway = Process::start(gateway);
+    let address = gateway.wait_until_serving();
+    let browser = Browser::start();
+    let shown = async |text: &str| {
+        eventually(text, async || {
+            let page = browser.run("return document.querySelector('main').innerText");
+            page.as_str().is_some_and(|page| page.contains(text)).then_some(())
+        })
+        .await;
+    };
+    // Other programs only make it slower, so the best of three results counts.
+    let mut painted = f64::MAX;
+    for _ in 0..3 {
+        browser.open(&format!("http://{address}"));
+        shown("50 stores, 100,000 regions with 3 replicas each").await;
+        shown("Healthy.").await;
+        let first = "return performance.getEntriesByName('first-contentful-paint')[0].startTime";
+        painted = painted.min(browser.run(first).as_f64().unwrap());
+    }
+    assert!(painted < FIRST_PAINT_MAX, "the first picture came after {painted} ms");
+    let columns = "return document.querySelectorAll('.key-columns > a').length";
+    assert_eq!(browser.run(columns), 256);
+    let frames = (0..3).map(|_| frames(&browser)).fold(0.0, f64::max);
+    assert!(frames >= FRAMES_MIN, "{frames} pictures per second");
+
+    browser.run("document.querySelectorAll('.key-columns > a')[100].click()");
+    shown("user00039100 to user00039491: 391 regions").await;
+    eventually("single regions", async || {
+        let first = browser.run("return document.querySelector('.key-columns > a').pathname");
+        first.as_str().is_some_and(|path| path.starts_with("/regions/")).then_some(())
+    })
+    .await;
+    let find = "const input = document.querySelector('.finder input');
+        input.value = 'user00000007x';
+        input.form.requestSubmit()";
+    browser.run(find);
+    shown("Region 1000007 user00000007 to user00000008").await;
+}

@@ -1,0 +1,5 @@
+//! Backups in S3.
+
+mod backup;
+mod bucket;
+mod server;

@@ -1,0 +1,304 @@
+//! Backups and restores on clusters of real processes.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+use backup::{
+    Content, DataFile, Error, Manifest, Options, Place, Restored, mark, restore, resume, save,
+};
+use bytes::Bytes;
+use test_cluster::eventually;
+use test_cluster::{Cluster, Settings};
+use tinykv_client::{Client, Timestamp};
+use tokio::task::JoinSet;
+
+type Pairs = Vec<(Bytes, Bytes)>;
+
+async fn start() -> (Cluster, Client) {
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    (cluster, client)
+}
+
+/// Writes keys with values of different sizes, and returns them. The last ones are in a region of their own.
+async fn fill(client: &Client) -> Pairs {
+    let mut txn = client.begin().await.unwrap();
+    for number in 0..3000_usize {
+        txn.put(format!("k{number:04}"), vec![b'v'; number % 2000]).unwrap();
+    }
+    txn.commit().await.unwrap().settled().await;
+    let mut boundary = Vec::new();
+    codec::bytes::encode(&mut boundary, b"k2500");
+    client.admin().split(boundary).await.unwrap();
+    eventually("the scheduler to know both regions", async || {
+        let regions = client.scheduler().scan_regions(b"", b"", 10).await.unwrap();
+        (regions.len() == 2).then_some(())
+    })
+    .await;
+    read(client).await
+}
+
+async fn read(client: &Client) -> Pairs {
+    client.begin().await.unwrap().scan("", "", usize::MAX).await.unwrap()
+}
+
+/// Lets stores refuse all reads at timestamps before the present.
+async fn raise_safe_point(client: &Client) {
+    let safe_point = client.scheduler().timestamp().await.unwrap();
+    client.scheduler().update_gc_safe_point(safe_point).await.unwrap();
+    for store in client.scheduler().stores(false).await.unwrap() {
+        client.admin().raise_safe_point(store.id, safe_point).await.unwrap();
+    }
+}
+
+async fn save_to(client: &Client, path: &Path) -> backup::Result<Manifest> {
+    save(client, &Place::local(path), Content::Present, None, &mut |_| ()).await
+}
+
+async fn restore_from(client: &Client, path: &Path, options: Options) -> backup::Result<Restored> {
+    restore(client, &Place::local(path), options, &mut |_| ()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_a_snapshot_and_is_restored_into_a_new_cluster() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("backup");
+    let (mut old, client) = start().await;
+    let pairs = fill(&client).await;
+
+    // The scheduler is down when the backup begins.
+    old.kill_scheduler();
+    let (manifest, ()) = tokio::join!(save_to(&client, &path), async { old.start_scheduler() });
+    let manifest = manifest.unwrap();
+    assert_eq!(manifest.pairs(), 3000);
+    drop(old);
+
+    let (_new, client) = start().await;
+    let restored = restore_from(&client, &path, Options::default()).await.unwrap();
+    assert_eq!(restored, Restored { manifest, backups: 1, missing: Vec::new() });
+    assert!(read(&client).await == pairs, "all keys and values, and no mark");
+
+    let refused = restore_from(&client, &path, Options::default()).await.unwrap_err();
+    assert!(refused.to_string().contains("the cluster contains data"), "{refused}");
+    let mut txn = client.begin().await.unwrap();
+    txn.put("k0007", "changed").unwrap();
+    txn.put("other", "stays").unwrap();
+    txn.commit().await.unwrap();
+    let over = Options { into_existing: true, ..Options::default() };
+    restore_from(&client, &path, over).await.unwrap();
+    let (other, rest) =
+        read(&client).await.split_last().map(|(a, b)| (a.clone(), b.to_vec())).unwrap();
+    assert!(rest == pairs && other == ("other".into(), "stays".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_restore_continues_and_blocks_all_others() {
+    let home = tempfile::tempdir().unwrap();
+    let [path, other] = ["backup", "other"].map(|name| home.path().join(name));
+    let (_old, client) = start().await;
+    let pairs = fill(&client).await;
+    let manifest = save_to(&client, &path).await.unwrap();
+    save_to(&client, &other).await.unwrap();
+
+    // A damaged second file interrupts the restore after the first one.
+    let second = path.join(manifest.files[1].name());
+    let intact = std::fs::read(&second).unwrap();
+    let mut damaged = intact.clone();
+    damaged[1000] ^= 1;
+    std::fs::write(&second, &damaged).unwrap();
+    let (_new, client) = start().await;
+    let error = restore_from(&client, &path, Options::default()).await.unwrap_err();
+    assert!(matches!(&error, Error::Damaged(damaged) if damaged.file == manifest.files[1]));
+    assert!(client.begin().await.unwrap().get(mark::KEY).await.unwrap().is_some());
+
+    let refused = restore_from(&client, &other, Options::default()).await.unwrap_err();
+    assert!(refused.to_string().contains("unfinished restore of another backup"), "{refused}");
+    let refused = save_to(&client, &home.path().join("half")).await.unwrap_err();
+    assert!(refused.to_string().contains("a restore is unfinished"), "{refused}");
+
+    std::fs::write(&second, &intact).unwrap();
+    restore_from(&client, &path, Options::default()).await.unwrap();
+    assert!(read(&client).await == pairs);
+
+    // Another new cluster gets the rest without the damaged file.
+    std::fs::write(&second, &damaged).unwrap();
+    let (_new, client) = start().await;
+    let skip = Options { skip_damaged: true, ..Options::default() };
+    let restored = restore_from(&client, &path, skip).await.unwrap();
+    let missing: Vec<&DataFile> = restored.missing.iter().map(|damaged| &damaged.file).collect();
+    assert_eq!(missing, [&manifest.files[1]]);
+    assert!(read(&client).await == pairs[..2500]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_two_restores_at_the_same_time_only_the_newer_continues() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("backup");
+    let (_old, client) = start().await;
+    let pairs = fill(&client).await;
+    save_to(&client, &path).await.unwrap();
+    let (_new, client) = start().await;
+    let (first, second) = tokio::join!(
+        restore_from(&client, &path, Options::default()),
+        restore_from(&client, &path, Options::default()),
+    );
+    let words = ["another restore has begun", "the cluster contains data"];
+    let refused: Vec<String> = [first, second]
+        .into_iter()
+        .filter_map(Result::err)
+        .map(|error| error.to_string())
+        .collect();
+    assert_eq!(refused.len(), 1, "{refused:?}");
+    assert!(words.iter().any(|words| refused[0].contains(words)), "{refused:?}");
+    assert!(read(&client).await == pairs);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raw_keys_are_found_and_restored() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("backup");
+    let (_old, client) = start().await;
+    let raw = client.raw();
+    for number in 0..100 {
+        raw.put(format!("r{number:02}"), vec![b'v'; number]).await.unwrap();
+    }
+    client.admin().split("r50").await.unwrap();
+    let pairs = raw.scan("", "", 1000).await.unwrap();
+    let manifest = save_to(&client, &path).await.unwrap();
+    assert_eq!((manifest.kind, manifest.pairs()), (backup::Kind::Raw, 100));
+    let next = home.path().join("next");
+    let refused = save(&client, &Place::local(next), Content::Since(&path), None, &mut |_| ())
+        .await
+        .unwrap_err();
+    assert!(refused.to_string().contains("only a full backup contains them"), "{refused}");
+
+    let (_new, client) = start().await;
+    restore_from(&client, &path, Options::default()).await.unwrap();
+    assert!(client.raw().scan("", "", 1000).await.unwrap() == pairs);
+
+    let (_transactional, client) = start().await;
+    fill(&client).await;
+    let over = Options { into_existing: true, ..Options::default() };
+    let refused = restore_from(&client, &path, over).await.unwrap_err();
+    assert!(refused.to_string().contains("a cluster holds one kind"), "{refused}");
+
+    client.raw().put("hello", "by mistake").await.unwrap();
+    let refused = save_to(&client, &home.path().join("both")).await.unwrap_err();
+    assert!(refused.to_string().contains("raw keys and transactional keys"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_earlier_state_is_saved_until_the_garbage_collection_removes_it() {
+    let home = tempfile::tempdir().unwrap();
+    let [path, late] = ["backup", "late"].map(|name| home.path().join(name));
+    let (_cluster, client) = start().await;
+    let pairs = fill(&client).await;
+    let before = client.scheduler().timestamp().await.unwrap();
+    let mut txn = client.begin().await.unwrap();
+    for (key, _) in &pairs {
+        txn.delete(key.clone()).unwrap();
+    }
+    txn.commit().await.unwrap();
+    let manifest =
+        save(&client, &Place::local(&path), Content::At(before), None, &mut |_| ()).await.unwrap();
+    assert_eq!((manifest.pairs(), manifest.timestamp), (3000, before.get()));
+
+    raise_safe_point(&client).await;
+    let refused = save(&client, &Place::local(&late), Content::At(before), None, &mut |_| ())
+        .await
+        .unwrap_err();
+    assert!(refused.to_string().contains("garbage collection has removed"), "{refused}");
+    let refused =
+        save(&client, &Place::local(&late), Content::At(Timestamp::MAX), None, &mut |_| ())
+            .await
+            .unwrap_err();
+    assert!(refused.to_string().contains("is in the future"), "{refused}");
+
+    // All keys are deleted, so the cluster is empty.
+    restore_from(&client, &path, Options::default()).await.unwrap();
+    assert!(read(&client).await == pairs);
+}
+
+/// Reports its first write, and then waits until the other end of `resumed` is dropped.
+struct Paused {
+    reached: SyncSender<()>,
+    resumed: Receiver<()>,
+}
+
+impl Write for Paused {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        if self.reached.try_send(()).is_ok() {
+            let _ = tokio::task::block_in_place(|| self.resumed.recv());
+        }
+        Ok(lines.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_shows_one_moment_or_fails() {
+    let (_cluster, client) = start().await;
+    fill(&client).await;
+    for is_collected in [false, true] {
+        let ((reached, first_write), (resume, resumed)) = (sync_channel(1), sync_channel(1));
+        let mut out = Paused { reached, resumed };
+        let exporter = client.clone();
+        let mut running = JoinSet::new();
+        running.spawn(async move {
+            let all = (Bytes::new(), Bytes::new());
+            backup::export(&exporter, backup::Kind::Transactional, all, &mut out, &mut |_| ()).await
+        });
+        tokio::task::block_in_place(|| first_write.recv()).unwrap();
+        let mut txn = client.begin().await.unwrap();
+        txn.put(format!("new{is_collected}"), "written meanwhile").unwrap();
+        txn.commit().await.unwrap().settled().await;
+        if is_collected {
+            raise_safe_point(&client).await;
+        }
+        drop(resume);
+        match running.join_next().await.unwrap().unwrap() {
+            Ok(keys) => assert_eq!((keys, is_collected), (3000, false)),
+            Err(error) => {
+                assert!(is_collected, "{error}");
+                assert!(error.to_string().contains("versions that the export needs"), "{error}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_backup_continues_at_its_own_time() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("backup");
+    let place = Place::local(&path);
+    let (_cluster, client) = start().await;
+    let pairs = fill(&client).await;
+    // At this rate, the smaller region takes a second, and the other one some more.
+    let mut ignored = |_| ();
+    let slow = save(&client, &place, Content::Present, Some(500_000), &mut ignored);
+    let a_file = eventually("the first complete region", async || {
+        let record = std::fs::read_to_string(path.join("manifest.incomplete")).ok()?;
+        record.contains("checksum").then_some(())
+    });
+    tokio::select! {
+        saved = slow => panic!("it was too fast to be interrupted: {saved:?}"),
+        () = a_file => {}
+    }
+    let mut txn = client.begin().await.unwrap();
+    txn.put("k0000", "written later").unwrap();
+    txn.commit().await.unwrap();
+
+    let mut told = Vec::new();
+    let manifest = resume(&client, &place, None, &mut |line| told.push(line)).await.unwrap();
+    assert_eq!(told[0], "continuing after 1 files, 0 MiB");
+    assert_eq!((manifest.pairs(), manifest.files.len()), (3000, 2));
+    let again = resume(&client, &place, None, &mut |_| ()).await.unwrap_err().to_string();
+    assert!(again.contains("contains a complete backup"), "{again}");
+    let (_new, client) = start().await;
+    restore_from(&client, &path, Options::default()).await.unwrap();
+    assert_eq!(read(&client).await, pairs);
+}

@@ -1,0 +1,233 @@
+//! Incremental backups of clusters of real processes.
+
+use std::fs;
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use backup::{Content, Error, Manifest, Options, Place, restore, save, save_and_keep};
+use bytes::Bytes;
+use test_cluster::eventually;
+use test_cluster::{Cluster, Settings};
+use tinykv_client::{Client, Timestamp};
+use tokio::task::JoinSet;
+
+type Pairs = Vec<(Bytes, Bytes)>;
+
+async fn start(stores: usize) -> (Cluster, Client) {
+    let cluster = Cluster::start(stores, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    (cluster, client)
+}
+
+async fn read(client: &Client, at: Timestamp) -> Pairs {
+    client.snapshot(at).scan("", "", usize::MAX).await.unwrap()
+}
+
+/// Writes some keys, and deletes others. From round to round, keys are changed, deleted, and written again.
+async fn change(client: &Client, round: usize) {
+    let mut txn = client.begin().await.unwrap();
+    for number in 0..1000_usize {
+        let key = format!("k{number:04}");
+        match (number + round * number / 7 + round) % 5 {
+            0 => txn.put(key, vec![b'a' + u8::try_from(round).unwrap(); number * 5]).unwrap(),
+            1 => txn.delete(key).unwrap(),
+            _ if round == 0 => txn.put(key, "first").unwrap(),
+            _ => {}
+        }
+    }
+    txn.put(format!("deleted at once {round}"), "").unwrap();
+    txn.commit().await.unwrap().settled().await;
+    let mut txn = client.begin().await.unwrap();
+    txn.delete(format!("deleted at once {round}")).unwrap();
+    txn.commit().await.unwrap().settled().await;
+}
+
+/// Splits a region, and moves the leadership of the right part to another store.
+async fn rearrange(client: &Client, round: usize) {
+    let mut boundary = Vec::new();
+    codec::bytes::encode(&mut boundary, format!("k{:04}", 200 * round + 100).as_bytes());
+    client.admin().split(boundary.clone()).await.unwrap();
+    eventually("another leader", async || {
+        let found = client.scheduler().region(&boundary).await.unwrap()?;
+        let leader = found.leader?;
+        let other = found.region.peers.iter().find(|peer| peer.id != leader.id)?;
+        client.admin().transfer_leader(&found.region, *other).await.ok()
+    })
+    .await;
+}
+
+/// Collects as much garbage as the holds allow, and returns the safe point.
+async fn collect_garbage(client: &Client) -> Timestamp {
+    let (admin, scheduler) = (client.admin(), client.scheduler());
+    let now = scheduler.timestamp().await.unwrap();
+    let safe_point = scheduler.update_gc_safe_point(now).await.unwrap();
+    for store in scheduler.stores(false).await.unwrap() {
+        admin.raise_safe_point(store.id, safe_point).await.unwrap();
+    }
+    let mut start = Bytes::new();
+    loop {
+        start = admin.resolve_locks(&start, safe_point).await.unwrap().next;
+        if start.is_empty() {
+            break;
+        }
+    }
+    loop {
+        start = admin.collect_garbage(&start, safe_point).await.unwrap().next;
+        if start.is_empty() {
+            return safe_point;
+        }
+    }
+}
+
+/// Saves the cluster while a program changes keys.
+async fn save_busy(client: &Client, path: &Path, content: Content<'_>) -> Manifest {
+    let (writer, mut running) = (client.clone(), JoinSet::new());
+    let is_saved = Arc::new(AtomicBool::new(false));
+    let is_over = Arc::clone(&is_saved);
+    running.spawn(async move {
+        for number in (0_u64..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+            let write = async |txn: &mut tinykv_client::Transaction| {
+                txn.put(format!("busy{}", number % 20), number.to_string())?;
+                txn.delete(format!("busy{}", number * 7 % 20))
+            };
+            writer.transact(write).await.unwrap();
+        }
+    });
+    let manifest = save(client, &Place::local(path), content, None, &mut |_| ()).await.unwrap();
+    is_saved.store(true, Ordering::Relaxed);
+    running.join_all().await;
+    manifest
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_chain_restores_the_state_at_its_last_timestamp() {
+    let home = tempfile::tempdir().unwrap();
+    let path = |round: usize| home.path().join(format!("backup{round}"));
+    let (mut old, client) = start(3).await;
+    let mut saved = Vec::new();
+    for round in 0..4 {
+        change(&client, round).await;
+        rearrange(&client, round).await;
+        let before = path(round.max(1) - 1);
+        let content = if round == 0 { Content::Present } else { Content::Since(&before) };
+        let manifest = save_busy(&client, &path(round), content).await;
+        let at = Timestamp::new(manifest.timestamp);
+        saved.push((read(&client, at).await, manifest));
+        if round == 2 {
+            old.kill_scheduler();
+            old.start_scheduler();
+        }
+        if round > 0 {
+            // The records of deletes since this backup remain, and older ones are deleted.
+            assert_eq!(collect_garbage(&client).await, at);
+        }
+    }
+    for (pairs, manifest) in &saved[1..] {
+        assert!(manifest.deleted() > 100, "{}", manifest.deleted());
+        assert!(manifest.pairs() < pairs.len() as u64, "only changes");
+    }
+
+    // Without the hold, nobody knows any more what was deleted.
+    let last = &saved[3].1;
+    let scheduler = client.scheduler();
+    scheduler.hold_safe_point(Timestamp::new(last.timestamp), Duration::ZERO).await.unwrap();
+    collect_garbage(&client).await;
+    let refused =
+        save(&client, &Place::local(path(4)), Content::Since(&path(3)), None, &mut |_| ()).await;
+    let refused = refused.unwrap_err().to_string();
+    assert!(refused.contains("make a full backup"), "{refused}");
+    assert!(!path(4).exists());
+
+    // A damaged file in the middle interrupts the restore, and the next attempt continues it.
+    let file = path(1).join(saved[1].1.files[0].name());
+    let intact = fs::read(&file).unwrap();
+    fs::write(&file, &intact[1..]).unwrap();
+    let (_new, client) = start(1).await;
+    let attempt = async |round| {
+        restore(&client, &Place::local(path(round)), Options::default(), &mut |_| ()).await
+    };
+    let error = attempt(3).await.unwrap_err();
+    assert!(matches!(&error, Error::Damaged(damaged) if damaged.backup == "backup1"), "{error}");
+    fs::write(&file, intact).unwrap();
+    let restored = attempt(3).await.unwrap();
+    assert_eq!((restored.backups, &restored.manifest), (4, last));
+    let now = client.scheduler().timestamp().await.unwrap();
+    assert!(read(&client, now).await == saved[3].0);
+
+    let (_new, client) = start(1).await;
+    restore(&client, &Place::local(path(2)), Options::default(), &mut |_| ()).await.unwrap();
+    let now = client.scheduler().timestamp().await.unwrap();
+    assert!(read(&client, now).await == saved[2].0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_series_begins_again_with_a_full_backup() {
+    let home = tempfile::tempdir().unwrap();
+    let (_cluster, client) = start(1).await;
+    let (mut told, mut folders) = (Vec::new(), Vec::new());
+    let mut save = async |told: &mut Vec<String>| {
+        change(&client, folders.len()).await;
+        let keep = NonZeroUsize::new(3).unwrap();
+        let progress = &mut |line| told.push(line);
+        let saved = save_and_keep(&client, &Place::local(home.path()), keep, true, None, progress)
+            .await
+            .unwrap();
+        folders.push(saved.path);
+        (saved.manifest.since.is_some(), saved.deleted)
+    };
+    assert_eq!(save(&mut told).await, (false, 0));
+    let first = collect_garbage(&client).await;
+    assert_eq!(save(&mut told).await, (true, 0));
+    assert_eq!(save(&mut told).await, (true, 0));
+    assert_eq!(save(&mut told).await, (false, 0), "the kept ones need the first one");
+    assert_eq!(save(&mut told).await, (true, 0));
+    assert_eq!(save(&mut told).await, (true, 3), "nothing needs the first three any more");
+    assert!(!told.iter().any(|line| line.contains("is full")), "{told:?}");
+
+    assert_eq!(save(&mut told).await, (false, 0));
+
+    // The hold ends, and another program collects garbage.
+    let held = collect_garbage(&client).await;
+    assert!(held > first);
+    client.scheduler().hold_safe_point(held, Duration::ZERO).await.unwrap();
+    collect_garbage(&client).await;
+    told.clear();
+    assert!(!save(&mut told).await.0);
+    let words = "this backup is full: the garbage collection has removed";
+    assert!(told.iter().any(|line| line.starts_with(words)), "{told:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_with_data_survive_the_loss_of_all_keys_and_a_damaged_one() {
+    let home = tempfile::tempdir().unwrap();
+    let (_cluster, client) = start(1).await;
+    let save = async || {
+        let keep = NonZeroUsize::new(2).unwrap();
+        save_and_keep(&client, &Place::local(home.path()), keep, true, None, &mut |_| ())
+            .await
+            .unwrap()
+    };
+    change(&client, 0).await;
+    let first = save().await;
+    assert!(save().await.manifest.since.is_some());
+    let mut txn = client.begin().await.unwrap();
+    for (key, _) in txn.scan("", "", usize::MAX).await.unwrap() {
+        txn.delete(key).unwrap();
+    }
+    txn.commit().await.unwrap().settled().await;
+    assert_eq!(save().await.deleted, 0, "a full one");
+    let empty = save().await;
+    assert_eq!((empty.deleted, empty.manifest.pairs()), (0, 0), "an incremental one");
+
+    change(&client, 1).await;
+    let full = save().await;
+    assert!(full.manifest.since.is_none() && full.deleted > 0 && !first.path.exists());
+    change(&client, 2).await;
+    let file = full.path.join(full.manifest.files[0].name());
+    let intact = fs::read(&file).unwrap();
+    fs::write(&file, &intact[1..]).unwrap();
+    assert!(save().await.manifest.since.is_none(), "the last one lacks a byte");
+}

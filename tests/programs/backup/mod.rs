@@ -1,0 +1,4 @@
+//! The library `backup`, on real clusters.
+
+mod cluster;
+mod incremental;

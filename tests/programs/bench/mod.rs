@@ -1,0 +1,4 @@
+//! `tinykv-bench`.
+
+mod cluster;
+mod tool;

@@ -1,0 +1,4 @@
+//! `tinykv-ctl`.
+
+mod backup;
+mod cluster;

@@ -1,0 +1,58 @@
+//! Runs the program `tinykv-gateway` on clusters of real processes.
+
+mod documents;
+mod encryption;
+mod http;
+mod keys;
+mod raw;
+mod session;
+mod txn;
+
+use std::process::Command;
+
+use test_cluster::Process;
+use test_cluster::{Cluster, Settings};
+
+/// A gateway with a cluster of one store.
+struct World {
+    /// The address of the gateway.
+    address: String,
+    gateway: Process,
+    cluster: Cluster,
+}
+
+impl World {
+    fn start(flags: &[&str]) -> Self {
+        let cluster = Cluster::start(1, &Settings::default());
+        let mut gateway = Process::start(command(cluster.address()).args(flags));
+        let address = gateway.wait_until_serving();
+        World { address, gateway, cluster }
+    }
+}
+
+fn command(scheduler: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-gateway"));
+    command.args(["-addr=127.0.0.1:0", "-scheduler", scheduler]);
+    command
+}
+
+#[test]
+fn a_gateway_without_encryption_serves_only_its_machine() {
+    let mut command = command("127.0.0.1:1");
+    let (status, log) = Process::start(command.arg("--set=addr=0.0.0.0:0")).finish();
+    assert_eq!(status.code(), Some(1));
+    assert!(log.concat().contains("--insecure"), "{log:?}");
+}
+
+#[test]
+fn a_signal_stops_a_gateway() {
+    let world = World::start(&[]);
+    world.gateway.terminate();
+    let (status, log) = world.gateway.finish();
+    assert!(status.success(), "{log:?}");
+
+    let mut waiting = Process::start(&mut command("127.0.0.1:1"));
+    waiting.wait_for("trying again");
+    waiting.terminate();
+    assert!(waiting.finish().0.success(), "it also stops while it waits for the scheduler");
+}

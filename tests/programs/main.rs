@@ -1,0 +1,11 @@
+//! Tests each program from outside, as a process.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
+
+mod backup;
+mod bench;
+mod ctl;
+mod gateway;
+mod playground;
+mod scheduler;
+mod server;

@@ -1,0 +1,5 @@
+//! `tinykv-playground`.
+
+mod console;
+mod script;
+mod terminal;

@@ -1,0 +1,146 @@
+//! Runs the playground at a terminal: completion, history, ctrl-c, ctrl-d, and notices while the user types.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::{Child, Command};
+
+use rustix::process::{Pid, Signal, kill_process};
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::termios::{LocalModes, tcgetattr};
+
+const PROMPT: &str = "tinykv> ";
+
+/// A terminal on which a playground runs.
+struct Terminal {
+    playground: Child,
+    /// The side of the user: the keys that are typed, and the text that is shown.
+    user: File,
+    /// The text that no call of `wait_for` has returned yet.
+    shown: String,
+}
+
+impl Terminal {
+    /// Starts a playground, and waits for its prompt. `home` is the user's data directory.
+    fn start(home: &Path, stores: &str) -> Self {
+        let user = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+        grantpt(&user).unwrap();
+        unlockpt(&user).unwrap();
+        let name = ptsname(&user, Vec::new()).unwrap();
+        let path = Path::new(OsStr::from_bytes(name.as_bytes()));
+        let program = File::options().read(true).write(true).open(path).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
+        command.args([
+            "--scheduler-port",
+            "0",
+            "--store-port",
+            "0",
+            "--console-port",
+            "0",
+            "--stores",
+            stores,
+        ]);
+        command.env("XDG_DATA_HOME", home).env("TERM", "xterm");
+        command.stdin(program.try_clone().unwrap()).stdout(program.try_clone().unwrap());
+        let playground = command.stderr(program).spawn().expect("the program is built");
+        let mut terminal = Terminal { playground, user: user.into(), shown: String::new() };
+        terminal.wait_for(PROMPT);
+        terminal
+    }
+
+    fn type_keys(&mut self, keys: &str) {
+        self.user.write_all(keys.as_bytes()).unwrap();
+    }
+
+    /// Waits until the terminal shows a text, and returns everything before it.
+    fn wait_for(&mut self, text: &str) -> String {
+        loop {
+            if let Some((before, after)) = self.shown.split_once(text) {
+                let (before, after) = (before.to_owned(), after.to_owned());
+                self.shown = after;
+                return before;
+            }
+            let mut bytes = [0; 4096];
+            let read = self.user.read(&mut bytes);
+            let read = read.unwrap_or_else(|error| panic!("{error}: {:?}", self.shown));
+            self.shown.push_str(&String::from_utf8_lossy(&bytes[..read]));
+        }
+    }
+
+    /// Types a command, and waits for its output and the next prompt.
+    fn run(&mut self, keys: &str, output: &str) {
+        self.type_keys(&format!("{keys}\r"));
+        self.wait_for(output);
+        self.wait_for(PROMPT);
+    }
+}
+
+/// Returns the process of a store: the child of the playground that has this data directory.
+fn store_process(playground: &Child, data: &str) -> Pid {
+    let ids = std::fs::read_dir("/proc").unwrap().filter_map(|entry| {
+        let path = entry.ok()?.path();
+        let stat = std::fs::read_to_string(path.join("stat")).ok()?;
+        // The parent is the second field after the name.
+        let parent: u32 = stat.rsplit(") ").next()?.split(' ').nth(1)?.parse().ok()?;
+        let line = std::fs::read_to_string(path.join("cmdline")).ok()?;
+        let is_store = parent == playground.id() && line.contains(data);
+        is_store.then(|| stat.split(' ').next()?.parse().ok())?
+    });
+    let ids: Vec<i32> = ids.collect();
+    assert_eq!(ids.len(), 1, "one process has the data of {data}");
+    Pid::from_raw(ids[0]).expect("a process id")
+}
+
+#[test]
+fn a_user_types_commands_at_a_terminal() {
+    let home = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::start(home.path(), "3");
+    // There is one region, so Tab completes its id. It also completes the command `split`.
+    terminal.run("region \t", "peers:");
+    terminal.run("sp\tm", "region  start  end");
+    // Ctrl-c clears the line.
+    terminal.type_keys("nonsense\x03");
+    terminal.wait_for(PROMPT);
+    terminal.run("stores", "disk_used");
+    // Pasted lines run one after another.
+    terminal.run("put a 1\rget a", "value  1");
+
+    // A notice does not destroy the line that the user is typing.
+    terminal.type_keys("sto");
+    terminal.wait_for("sto");
+    let store = store_process(&terminal.playground, "/store1");
+    kill_process(store, Signal::KILL).unwrap();
+    terminal.wait_for("store 1 ended");
+    terminal.run("res", "disk_used");
+    terminal.run("restart 1", "store 1 serves again");
+
+    // Ctrl-d stops the cluster.
+    terminal.type_keys("\x04");
+    terminal.wait_for("stopped.");
+    assert!(terminal.playground.wait().unwrap().success());
+
+    let history = home.path().join("tinykv/playground-history");
+    let lines = std::fs::read_to_string(&history).unwrap();
+    assert!(lines.contains("\nsplit m\n") && lines.contains("\nstores\n"), "{lines}");
+    let mode = std::fs::metadata(&history).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600, "other users cannot read the history");
+}
+
+#[test]
+fn the_terminal_gets_its_settings_back_after_a_signal() {
+    let home = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::start(home.path(), "1");
+    let is_raw = |terminal: &Terminal| {
+        !tcgetattr(&terminal.user).unwrap().local_modes.contains(LocalModes::ICANON)
+    };
+    assert!(is_raw(&terminal), "the editor is active");
+    terminal.type_keys("unfinished");
+    terminal.wait_for("unfinished");
+    kill_process(Pid::from_child(&terminal.playground), Signal::TERM).unwrap();
+    terminal.wait_for("stopped.");
+    assert!(terminal.playground.wait().unwrap().success());
+    assert!(!is_raw(&terminal));
+}

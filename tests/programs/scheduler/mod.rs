@@ -1,0 +1,11 @@
+//! `tinyscheduler-server`.
+
+mod failover;
+mod load;
+mod program;
+
+use tonic::transport::{Channel, Endpoint};
+
+async fn channel(url: &str) -> Channel {
+    Endpoint::try_from(url.to_owned()).unwrap().connect().await.expect("it serves")
+}

@@ -1,0 +1,6 @@
+//! `tinykv-server`.
+
+mod cluster;
+mod coprocessor;
+mod ops;
+mod standalone;

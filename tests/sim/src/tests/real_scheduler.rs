@@ -1,0 +1,28 @@
+//! Whole stores with the real scheduler.
+
+use std::sync::Mutex;
+
+use crate::store::{Kind, LINES, SchedulerCounts, run_in};
+use crate::swarm::each_seed;
+
+/// Enough seeds for every trial, and few enough for a short test.
+const SEEDS: u64 = 20;
+
+#[test]
+fn the_real_scheduler_repairs_twenty_clusters_and_never_endangers_data() {
+    let all = Mutex::new(SchedulerCounts::default());
+    let kind = Kind { has_real_scheduler: true, ..Kind::default() };
+    let run = |seed: u64| match run_in(kind, seed, LINES) {
+        Ok(run) => run,
+        Err(failure) => panic!("\n{failure}\n"),
+    };
+    each_seed(SEEDS, |seed| {
+        let first = run(seed);
+        if seed == SEEDS {
+            assert_eq!(first, run(seed), "seed {seed} has two different runs");
+        }
+        *all.lock().unwrap() += first.1;
+    });
+    let all = all.into_inner().unwrap();
+    assert_eq!(all.missing(), Vec::<&str>::new(), "the run proves too little: {all}");
+}

@@ -1,0 +1,182 @@
+//! A cluster of real processes: a scheduler and stores, with their data in a temporary directory.
+//!
+//! ```text
+//! let mut cluster = Cluster::start(3, &Settings::default());
+//! cluster.kill_store(0);
+//! cluster.start_store(0);                    // the same data, and the same address
+//! ```
+//!
+//! The tests number the stores from 0 on. The scheduler gives other ids to the stores; the address of a store connects
+//! both. All functions that start a server wait until it serves.
+
+use std::path::PathBuf;
+
+use launcher::Server;
+use tempfile::TempDir;
+
+use crate::process::{Process, at_default_level, wait_for};
+
+/// Settings that differ from the defaults, in the form of `--set`.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// For the scheduler.
+    pub scheduler: Vec<&'static str>,
+    /// For every store.
+    pub store: Vec<&'static str>,
+    /// Variables in the environment of all programs.
+    pub environment: Vec<(&'static str, PathBuf)>,
+    /// The folder with the programs, unless they are those of this build.
+    pub programs: Option<PathBuf>,
+}
+
+/// A scheduler and its stores. All processes are killed when this value is dropped.
+pub struct Cluster {
+    settings: Settings,
+    scheduler: Server,
+    stores: Vec<Server>,
+    home: TempDir,
+}
+
+impl Cluster {
+    /// Starts a scheduler and this number of stores.
+    pub fn start(stores: usize, settings: &Settings) -> Self {
+        let home = TempDir::new().expect("a directory for the data");
+        let scheduler = Server::scheduler(home.path(), &settings.scheduler);
+        let scheduler = scheduler.expect("Cargo has built the programs");
+        let settings = settings.clone();
+        let mut cluster = Cluster { settings, scheduler, stores: Vec::new(), home };
+        cluster.start_scheduler();
+        for _ in 0..stores {
+            cluster.add_store();
+        }
+        cluster
+    }
+
+    /// Returns the scheduler's address, such as `127.0.0.1:1234`.
+    pub fn address(&self) -> &str {
+        &self.scheduler.address
+    }
+
+    /// Replaces the variables for all programs that are started from now on.
+    pub fn set_environment(&mut self, environment: Vec<(&'static str, PathBuf)>) {
+        self.settings.environment = environment;
+    }
+
+    /// Starts the programs in this folder from now on.
+    pub fn use_programs_in(&mut self, folder: PathBuf) {
+        self.settings.programs = Some(folder);
+    }
+
+    /// Starts the scheduler, with the address that it had before.
+    pub fn start_scheduler(&mut self) {
+        start(&mut self.scheduler, &self.settings);
+    }
+
+    /// Kills the scheduler.
+    pub fn kill_scheduler(&mut self) {
+        take(&mut self.scheduler).kill();
+    }
+
+    /// Stops the scheduler, and waits until it has ended.
+    pub fn stop_scheduler(&mut self) {
+        stop(take(&mut self.scheduler));
+    }
+
+    /// Starts another store, and returns its index.
+    pub fn add_store(&mut self) -> usize {
+        self.add_store_in(format!("store{}", self.stores.len()).into())
+    }
+
+    /// Starts another store with its data in this directory, and returns its index.
+    pub fn add_store_in(&mut self, dir: PathBuf) -> usize {
+        let store = Server::store(self.home.path(), dir, self.address(), &self.settings.store);
+        self.stores.push(store.expect("Cargo has built the programs"));
+        let index = self.stores.len() - 1;
+        self.start_store(index);
+        index
+    }
+
+    /// Starts a store that was killed or stopped, with its data and its address.
+    pub fn start_store(&mut self, index: usize) {
+        start(&mut self.stores[index], &self.settings);
+    }
+
+    /// Starts a store that was removed from the cluster, and waits until it has ended. Returns its log. It ends without an
+    /// error, so that no supervisor starts it again.
+    pub fn start_removed_store(&mut self, index: usize) -> String {
+        let store = &mut self.stores[index];
+        let started = store.start(at_default_level(&mut store.command()));
+        started.expect("the program can be started");
+        let (status, log) = take(store).finish();
+        assert!(status.success(), "{status}:\n{}", log.join("\n"));
+        log.join("\n")
+    }
+
+    /// Returns the data directory of a store.
+    pub fn data_of(&self, index: usize) -> PathBuf {
+        self.home.path().join(&self.stores[index].name)
+    }
+
+    /// Replaces the machine of a stopped store: the new one has the same address and no data.
+    pub fn replace_machine(&mut self, index: usize) {
+        std::fs::remove_dir_all(self.data_of(index)).expect("the store has stopped");
+    }
+
+    /// Kills a store.
+    pub fn kill_store(&mut self, index: usize) {
+        self.take_store(index).kill();
+    }
+
+    /// Stops a store, and waits until it has ended.
+    pub fn stop_store(&mut self, index: usize) {
+        stop(self.take_store(index));
+    }
+
+    /// Returns the process of the running scheduler.
+    pub fn scheduler(&mut self) -> &mut launcher::Process {
+        self.scheduler.process.as_mut().expect("the server runs")
+    }
+
+    /// Returns the process of a running store.
+    pub fn store(&mut self, index: usize) -> &mut launcher::Process {
+        self.stores[index].process.as_mut().expect("the server runs")
+    }
+
+    /// Takes the process of a running store out of the cluster.
+    pub fn take_store(&mut self, index: usize) -> Process {
+        take(&mut self.stores[index])
+    }
+
+    /// Returns the address of a store, such as `127.0.0.1:1234`.
+    pub fn store_address(&self, index: usize) -> &str {
+        &self.stores[index].address
+    }
+
+    /// Returns the index of the store with this address.
+    pub fn place_of(&self, address: &str) -> usize {
+        let index = self.stores.iter().position(|store| store.address == address);
+        index.expect("a store of this cluster")
+    }
+}
+
+fn start(server: &mut Server, settings: &Settings) {
+    assert!(server.process.is_none(), "the server runs");
+    if let Some(folder) = &settings.programs {
+        server.use_program_in(folder);
+    }
+    let environment = settings.environment.iter().cloned();
+    let started = server.start(at_default_level(&mut server.command()).envs(environment));
+    started.expect("the program can be started");
+    wait_for(server.process.as_mut().expect("the server was started"), 0, "serving");
+    assert!(server.is_serving(), "the line names the address");
+}
+
+fn take(server: &mut Server) -> Process {
+    server.process.take().expect("the server runs").into()
+}
+
+fn stop(process: Process) {
+    process.terminate();
+    let (status, log) = process.finish();
+    assert!(status.success(), "{status}:\n{}", log.join("\n"));
+}

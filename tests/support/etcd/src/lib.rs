@@ -1,0 +1,124 @@
+//! A real etcd for tests and benchmarks.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{RangeRequest, StatusRequest};
+use tempfile::TempDir;
+use tonic::transport::Endpoint;
+
+/// Returns the path of `etcd` or `etcdctl`. On Debian, the first call downloads them into the target directory. Other
+/// systems must have them on the `PATH`.
+pub fn program(name: &str) -> PathBuf {
+    let own = std::env::current_exe().unwrap();
+    let folder = own.ancestors().nth(3).expect("a test is in TARGET/PROFILE/deps").join("debian");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../scripts/debian-programs");
+    let packages = ["etcd-server", "etcd-client"];
+    let download = Command::new(script).arg(&folder).arg("etcd").args(packages).output().unwrap();
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = [folder.join("usr/bin")].into_iter().chain(std::env::split_paths(&path));
+    folders.map(|folder| folder.join(name)).find(|program| program.exists()).unwrap_or_else(|| {
+        let reason = String::from_utf8_lossy(&download.stdout);
+        panic!("{reason}This test needs {name}. Install etcd, and put {name} on the PATH.")
+    })
+}
+
+/// Returns a port that is free now.
+pub fn free_port() -> u16 {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+/// An etcd cluster.
+pub struct Etcd {
+    /// The address of the first member.
+    pub url: String,
+    /// The addresses of all members.
+    pub urls: Vec<String>,
+    processes: Vec<Child>,
+    _home: TempDir,
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // The process may have ended already.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
+    }
+}
+
+impl Etcd {
+    /// Starts a cluster with one member.
+    pub async fn start() -> Self {
+        Self::start_members(1).await
+    }
+
+    /// Starts a cluster, and waits until all members serve.
+    pub async fn start_members(count: usize) -> Self {
+        // The tests do not need a durable etcd. In memory, its syncs cost nothing.
+        let memory = std::path::Path::new("/dev/shm");
+        let home = if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() };
+        let (program, home) = (program("etcd"), home.unwrap());
+        let url = |_| format!("http://127.0.0.1:{}", free_port());
+        let (urls, peers): (Vec<_>, Vec<_>) = (0..count).map(|n| (url(n), url(n))).unzip();
+        let cluster: Vec<String> =
+            peers.iter().enumerate().map(|(number, peer)| format!("m{number}={peer}")).collect();
+        let start = |number: usize| {
+            let (url, peer) = (&urls[number], &peers[number]);
+            let mut command = Command::new(&program);
+            command
+                .arg(format!("--name=m{number}"))
+                .arg(format!("--data-dir={}/m{number}", home.path().display()))
+                .arg(format!("--listen-client-urls={url}"))
+                .arg(format!("--advertise-client-urls={url}"))
+                .arg(format!("--listen-peer-urls={peer}"))
+                .arg(format!("--initial-advertise-peer-urls={peer}"))
+                .arg(format!("--initial-cluster={}", cluster.join(",")))
+                // etcd would block if no process read its log.
+                .stdout(Stdio::null())
+                .stderr(Stdio::null());
+            command.spawn().expect("it can be started")
+        };
+        let processes: Vec<Child> = (0..count).map(start).collect();
+        let etcd = Etcd { url: urls[0].clone(), urls, processes, _home: home };
+        for url in &etcd.urls {
+            wait_until_serving(url).await;
+        }
+        etcd
+    }
+
+    /// Kills the leader of the etcd cluster.
+    pub async fn kill_leader(&mut self) {
+        for (index, url) in self.urls.iter().enumerate() {
+            let channel = Endpoint::try_from(url.clone()).unwrap().connect_lazy();
+            let status = MaintenanceClient::new(channel).status(StatusRequest {}).await;
+            let status = status.expect("it serves").into_inner();
+            if status.header.is_some_and(|header| header.member_id == status.leader) {
+                self.processes[index].kill().expect("it is ours");
+                self.processes[index].wait().expect("it is ours");
+                return;
+            }
+        }
+        panic!("none of them leads");
+    }
+}
+
+async fn wait_until_serving(url: &str) {
+    let channel = Endpoint::try_from(url.to_owned()).unwrap().connect_lazy();
+    let mut kv = KvClient::new(channel);
+    for _ in 0..600 {
+        let request = RangeRequest { key: b"k"[..].into(), ..RangeRequest::default() };
+        if kv.range(request).await.is_ok() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("etcd does not serve at {url}");
+}

@@ -1,0 +1,162 @@
+//! Tests regions that split, and leaders that move. Each error must contain what TinySQL needs to continue.
+
+use bytes::Bytes;
+use proto::errorpb;
+use proto::kvrpcpb::{Context, GetRequest, ScanRequest};
+use proto::metapb::Peer;
+use proto::schedulerpb::GetStoreRequest;
+use test_cluster::eventually;
+use test_cluster::{Cluster, Settings};
+
+use crate::quick;
+use crate::tinysql::{CachedRegion, TinySql, put};
+
+fn name(number: u32) -> String {
+    format!("t{number:04}")
+}
+
+/// Writes rows until their region splits.
+async fn split(cluster_settings: Settings) -> (Cluster, TinySql, CachedRegion, u64) {
+    let mut settings = cluster_settings;
+    settings
+        .store
+        .extend(["raftstore.region-size-max=128KiB", "raftstore.region-size-split=64KiB"]);
+    let cluster = Cluster::start(1, &settings);
+    let mut sql = TinySql::connect(cluster.address()).await;
+    let before = sql.locate(b"t").await;
+    let value = Bytes::from(vec![b'v'; 1 << 10]);
+    let mut at = 0;
+    for part in 0..4 {
+        let rows: Vec<_> =
+            (part * 75..(part + 1) * 75).map(|number| put(name(number), value.clone())).collect();
+        at = sql.commit(&rows).await.unwrap();
+    }
+    eventually("a split", async || {
+        sql.forget_regions();
+        (!sql.locate(b"t").await.end.is_empty()).then_some(())
+    })
+    .await;
+    (cluster, sql, before, at)
+}
+
+/// Sends one request with an old state of the region.
+async fn send_once(
+    sql: &mut TinySql,
+    known: &CachedRegion,
+    key: &[u8],
+    version: u64,
+) -> errorpb::Error {
+    let key = Bytes::copy_from_slice(key);
+    let request = GetRequest { context: Some(known.context()), key, version };
+    let mut stub = sql.stub(known.peer().store_id).await.unwrap();
+    *stub.kv_get(request).await.unwrap().into_inner().region_error.expect("the region has changed")
+}
+
+/// The region of a growing table splits, between two rows and during a transaction.
+#[tokio::test]
+async fn after_a_split_the_error_contains_both_regions() {
+    let (_cluster, mut sql, before, at) = split(quick()).await;
+    let first = sql.locate(b"t").await;
+    let refused = send_once(&mut sql, &before, b"t0001", at).await;
+    let regions = refused.epoch_not_match.clone().expect("its epoch is old").current_regions;
+    assert!(regions.len() > 1, "TinySQL needs both regions: {regions:?}");
+    sql.forget_regions();
+    sql.handle_error(&before, &refused);
+    for key in [name(0), name(299)] {
+        assert_eq!(sql.get(key.as_bytes(), at).await.len(), 1 << 10);
+    }
+
+    // A page of a scan ends at the end of its region.
+    let request =
+        ScanRequest { start_key: first.start.clone(), limit: 256, version: at, context: None };
+    let (page, known) = sql.ask(b"t", request).await;
+    assert!(!page.pairs.is_empty() && page.pairs.len() < 256);
+    assert!(page.pairs.iter().all(|pair| pair.key < known.end), "{known:?}");
+    let all = sql.scan(b"t", at).await;
+    assert_eq!(all.len(), 300);
+    assert!(all.is_sorted());
+
+    // Write to both sides of the boundary in one transaction.
+    let (low, high) = (name(0), name(299));
+    assert_ne!(
+        sql.locate(low.as_bytes()).await.region.id,
+        sql.locate(high.as_bytes()).await.region.id
+    );
+    let written = sql.commit(&[put(low.clone(), "new"), put(high.clone(), "new")]).await.unwrap();
+    for key in [&low, &high] {
+        assert_eq!(sql.get(key.as_bytes(), written).await, "new");
+        assert_eq!(sql.get(key.as_bytes(), at).await.len(), 1 << 10);
+    }
+}
+
+/// TinySQL repeats such a request without a pause, so stores must rarely return this error.
+#[tokio::test]
+async fn a_request_to_the_wrong_store_or_region_gets_a_specific_error() {
+    let (_cluster, mut sql) = crate::one_store().await;
+    let known = sql.locate(b"t").await;
+    let now = sql.timestamp().await;
+    let mut wrong = known.clone();
+    wrong.region.peers[0].store_id += 1;
+    let request =
+        GetRequest { context: Some(wrong.context()), key: Bytes::from_static(b"t"), version: now };
+    let mut stub = sql.stub(known.peer().store_id).await.unwrap();
+    let refused = stub.kv_get(request).await.unwrap().into_inner().region_error.unwrap();
+    let store = refused.store_not_match.expect("the store has another id");
+    let stores = (wrong.peer().store_id, known.peer().store_id);
+    assert_eq!((store.request_store_id, store.actual_store_id), stores);
+
+    let mut unknown = known.clone();
+    unknown.region.id += 1000;
+    let refused = send_once(&mut sql, &unknown, b"t", now).await;
+    assert_eq!(refused.region_not_found.unwrap().region_id, unknown.region.id);
+}
+
+/// Sends a request to all three peers. One must serve it, and the others must name it as the leader.
+async fn leader_of(three: &CachedRegion, sql: &mut TinySql, version: u64) -> Option<Peer> {
+    let (mut leaders, mut named) = (Vec::new(), Vec::new());
+    for peer in &three.region.peers {
+        let mut stub = sql.stub(peer.store_id).await?;
+        let context = Some(Context { peer: Some(*peer), ..three.context() });
+        let request = GetRequest { context, key: Bytes::from_static(b"t1"), version };
+        match stub.kv_get(request).await.ok()?.into_inner().region_error {
+            None => leaders.push(*peer),
+            Some(error) => named.push(error.not_leader?.leader?),
+        }
+    }
+    let leader = *leaders.first()?;
+    assert_eq!(leaders.len(), 1, "two leaders: {leaders:?}");
+    (named == [leader, leader]).then_some(leader)
+}
+
+/// A store dies. The other stores and the scheduler name the new leader.
+#[tokio::test]
+async fn after_a_leader_crash_stores_and_scheduler_name_the_new_leader() {
+    let mut cluster = Cluster::start(3, &quick());
+    let mut sql = TinySql::connect(cluster.address()).await;
+    let at = sql.commit(&[put("t1", "v")]).await.unwrap();
+    let three = eventually("three replicas", async || {
+        sql.forget_regions();
+        let known = sql.locate(b"t1").await;
+        (known.region.peers.len() == 3).then_some(known)
+    })
+    .await;
+    let leader = eventually("a leader that both other peers know", async || {
+        leader_of(&three, &mut sql, at).await
+    })
+    .await;
+    let request = GetStoreRequest { header: sql.header, store_id: leader.store_id };
+    let store = sql.scheduler().get_store(request).await.unwrap().into_inner().store.unwrap();
+    cluster.kill_store(cluster.place_of(&store.address));
+
+    let key = Bytes::from_static(b"t1");
+    let request = GetRequest { key, version: at, ..GetRequest::default() };
+    let (_, next) = sql.ask(b"t1", request).await;
+    assert_ne!(next.peer(), leader);
+    let written = sql.commit(&[put("t1", "w")]).await.unwrap();
+    assert_eq!(sql.get(b"t1", written).await, "w");
+    eventually("the scheduler to know the new leader", async || {
+        sql.forget_regions();
+        (sql.locate(b"t1").await.peer() != leader).then_some(())
+    })
+    .await;
+}

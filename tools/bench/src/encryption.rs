@@ -1,0 +1,41 @@
+//! Certificates for a cluster with encrypted connections.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use security::authority::{Authority, Made};
+use security::{Config, Role, Security, Unusable};
+use slog::{Discard, Logger, o};
+use util::clock::{Clock as _, SystemClock};
+
+/// How the servers of a cluster encrypt, and how clients do. By default, nobody does.
+#[derive(Clone, Default)]
+pub(crate) struct Encryption {
+    /// Settings of the servers, as names and values.
+    pub(crate) settings: Vec<String>,
+    pub(crate) client: Security,
+}
+
+impl Encryption {
+    /// Makes certificates in a folder.
+    pub(crate) fn new(folder: &Path) -> Result<Self, Unusable> {
+        let now = SystemClock.wall();
+        let authority = Authority::create(folder, "bench", now)?;
+        let ca = folder.join("ca.pem");
+        let Made { certificate, key } = authority.store(&[], now)?;
+        let files = [("ca", &ca), ("certificate", &certificate), ("key", &key)];
+        let files = files.map(|(name, path)| format!("security.{name}={}", path.display()));
+        // This program reads the metrics without encryption.
+        let settings = files.into_iter().chain(["security.accept-plain=true".to_owned()]).collect();
+        let Made { certificate, key } = authority.client("bench", Role::Client, now)?;
+        let files = Config { ca, certificate, key, ..Config::default() };
+        let log = Logger::root(Discard, o!());
+        let client = Security::of_client(&files, Arc::new(SystemClock), log)?;
+        Ok(Encryption { settings, client })
+    }
+
+    /// Returns the settings of a server, together with others.
+    pub(crate) fn with<'a>(&'a self, others: &[&'a str]) -> Vec<&'a str> {
+        others.iter().copied().chain(self.settings.iter().map(String::as_str)).collect()
+    }
+}

@@ -1,0 +1,149 @@
+//! `tinykv-bench` measures the throughput and the latency of a TinyKV cluster, compared with other systems.
+//!
+//! ```text
+//! tinykv-bench --playground 3 --peer etcd,bare --workload put,get --clients 1,256 --json a.json
+//! tinykv-bench --system mine=10.0.0.1:2379 --workload ycsb-a --rate 5000 --html page.html
+//! tinykv-bench compare a.json b.json
+//! tinykv-bench trial leader-kill memory
+//! ```
+//!
+//! # Guarantees
+//!
+//! - **All systems have the same load**: the same keys, values and clients, from the same thread. Only the messages
+//!   differ.
+//! - **A stall counts for every operation that it delays**, if operations start at a fixed rate: [`pace`].
+//! - **The results contain the tail** of the latencies: p99.99 and the maximum ([`latency`]).
+//! - **All responses are checked.** A value contains its key, and a wrong value stops the benchmark: [`keys`]. After
+//!   each run of the workload `bank`, the tool checks the total money.
+//! - **The results show the tool's own CPU time.** On a small machine, the tool competes with the systems that it
+//!   measures. So the results list CPU time for each operation, for the tool and for the servers.
+//! - **A difference counts only if the rounds do not overlap**: [`compare`].
+//!
+//! # Structure
+//!
+//! ```text
+//!   arguments ─► bench ─► cluster, process   start the systems     results ─► text, CSV, JSON
+//!           │      │  ├─► fill               writes the keys          ├─► compare
+//!           │      │  └─► drive ───────────────────────────────────►  └─► page, for a browser
+//!           │      │        │ clients: pace (when), workload (what), keys (which)
+//!           │      └────► system             a client for each system
+//!           └─► trial                        events in a cluster, measured and compared with targets
+//! ```
+//!
+//! Imports have one direction: `trial` uses `bench`, and `bench` uses the others.
+//!
+//! # Left out
+//!
+//! More than one thread, and therefore more than about a hundred thousand operations per second. Run the tool twice at
+//! the same time for a higher load.
+
+mod arguments;
+mod bench;
+mod cluster;
+mod compare;
+mod drive;
+mod encryption;
+mod fill;
+mod keys;
+mod latency;
+mod metrics;
+mod number;
+mod output;
+mod pace;
+mod page;
+mod process;
+mod record;
+mod results;
+mod system;
+mod trial;
+mod usage;
+mod wait;
+mod workload;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use clap::{CommandFactory as _, Parser as _};
+use server_common::Signals;
+use util::clock::{Clock, SystemClock};
+
+use crate::arguments::{Command, CommandLine, Options};
+use crate::keys::Values;
+use crate::output::{print, report};
+use crate::results::Results;
+
+/// Runs the program with the arguments of this process.
+pub fn main() -> ExitCode {
+    if let Some(status) = server_common::write_man_pages(CommandLine::command()) {
+        return status;
+    }
+    let line = CommandLine::parse();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let result = match runtime {
+        Ok(runtime) => runtime.block_on(run(line)),
+        Err(error) => Err(error.to_string()),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            report(&format!("tinykv-bench: {error}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(line: CommandLine) -> Result<(), String> {
+    match line.command {
+        None => measure(&line.options).await,
+        Some(Command::Trial(trials)) => {
+            let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+            unless_interrupted(Box::pin(trial::run(&trials, &clock))).await
+        }
+        Some(Command::Compare { before, after }) => {
+            print(&compare::compare(&read(&before)?, &read(&after)?));
+            Ok(())
+        }
+        Some(Command::Bare { address, value_bytes }) => {
+            system::bare::serve(address, Values::new(value_bytes)).await
+        }
+    }
+}
+
+/// Runs a benchmark, prints the results, and writes them to the requested files.
+async fn measure(options: &Options) -> Result<(), String> {
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+    let results = unless_interrupted(bench::bench(options, &clock)).await?;
+    print(&results.text());
+    let json = serde_json::to_string_pretty(&results).map_err(|error| error.to_string())?;
+    let files = [
+        (&options.json, json + "\n"),
+        (&options.csv, results.csv()),
+        (&options.html, page::page(&results)),
+    ];
+    for (path, text) in files {
+        if let Some(path) = path {
+            let written = std::fs::write(path, text);
+            written.map_err(|error| format!("{}: {error}", path.display()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs `work` until it ends or a signal arrives. A signal drops `work`, which also stops the started systems.
+async fn unless_interrupted<T, E: std::fmt::Display>(
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, String> {
+    let mut signals = Signals::listen().map_err(|error| error.to_string())?;
+    tokio::select! {
+        result = work => result.map_err(|error| error.to_string()),
+        _ = signals.next() => Err("interrupted; all started systems were stopped".to_owned()),
+    }
+}
+
+/// Reads a file that `--json` has written.
+fn read(path: &Path) -> Result<Results, String> {
+    let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
+    let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
+    serde_json::from_str(&text).map_err(|error| failed(&error))
+}

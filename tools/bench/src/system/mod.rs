@@ -1,0 +1,135 @@
+//! The systems that the benchmark measures.
+//!
+//! | system | what it is | operations |
+//! |---|---|---|
+//! | [`tinykv`] | a TinyKV cluster, used through the crate `client` | all |
+//! | [`etcd`] | etcd with three members | get, put, scan |
+//! | [`bare`] | a server that answers etcd's messages and stores nothing: the cost of the transport | get, put |
+//! | [`http`] | a TinyKV cluster with raw keys, used through a gateway | get, put |
+//! | [`redis`] | one Redis process without replication, for scale | get, put |
+//!
+//! All systems get the same keys and values, from the same clients in the same thread.
+
+mod address;
+pub(crate) mod bare;
+pub(crate) mod etcd;
+pub(crate) mod http;
+mod outcome;
+pub(crate) mod redis;
+pub(crate) mod tinykv;
+
+use std::sync::Arc;
+
+use security::Security;
+use util::Rng;
+
+use self::address::Address;
+pub(crate) use self::outcome::{ConnectError, Done, Failure};
+use crate::keys::Values;
+use crate::workload::{Kind, Operation, Workload};
+
+/// One client of a system.
+pub(crate) trait Perform: Send + 'static {
+    /// Runs an operation, and waits until it has finished.
+    fn perform(
+        &mut self,
+        operation: Operation,
+        rng: &mut Rng,
+    ) -> impl Future<Output = Result<Done, Failure>> + Send;
+}
+
+/// A connection to a system.
+#[derive(Clone)]
+pub(crate) enum System {
+    TinyKv(tinykv::TinyKv),
+    Etcd(etcd::Etcd),
+    Http(Address),
+    Redis(Address),
+}
+
+impl System {
+    /// Connects to an address: `etcd://` with one or more members, `redis://`, `http://` of a gateway, or else the address of a TinyKV
+    /// scheduler. The TinyKV client sends each request as a separate call.
+    pub(crate) async fn connect(
+        address: &str,
+        security: &Security,
+        values: &Arc<Values>,
+        transactions: bool,
+    ) -> Result<Self, ConnectError> {
+        Ok(match address.split_once("://") {
+            Some(("etcd", hosts)) => System::Etcd(etcd::Etcd::connect(hosts, values).await?),
+            Some(("http", host)) => System::Http(Address::new(host, values)),
+            Some(("redis", host)) => System::Redis(Address::new(host, values)),
+            Some(_) | None => {
+                let connected =
+                    tinykv::TinyKv::connect(address, security, values, transactions, false);
+                System::TinyKv(connected.await?)
+            }
+        })
+    }
+
+    /// Connects to the same TinyKV cluster again, with a client that sends requests in batches. Returns `None` for
+    /// other systems.
+    pub(crate) async fn batched(
+        &self,
+        address: &str,
+        security: &Security,
+        values: &Arc<Values>,
+        transactions: bool,
+    ) -> Result<Option<Self>, ConnectError> {
+        let System::TinyKv(_) = self else { return Ok(None) };
+        let connected =
+            tinykv::TinyKv::connect(address, security, values, transactions, true).await?;
+        Ok(Some(System::TinyKv(connected)))
+    }
+
+    /// Returns why the system cannot run a workload, or `None` if it can.
+    pub(crate) fn unsupported(
+        &self,
+        workload: Workload,
+        transactions: bool,
+    ) -> Option<&'static str> {
+        let only = |kinds: &[Kind]| workload.kinds().all(|kind| kinds.contains(&kind));
+        let simple = [Kind::Get, Kind::Put, Kind::Insert];
+        let scans = [Kind::Get, Kind::Put, Kind::Insert, Kind::Scan, Kind::ShortScan];
+        match self {
+            System::TinyKv(_) => None,
+            System::Etcd(_) if transactions => Some("its transactions are not comparable"),
+            System::Etcd(_) => (!only(&scans)).then_some("it supports gets, puts and scans only"),
+            System::Http(_) if transactions => Some("the benchmark has no transactions over HTTP"),
+            System::Redis(_) if transactions => Some("it has no transactions that can conflict"),
+            System::Http(_) | System::Redis(_) => {
+                (!only(&simple)).then_some("it supports gets and puts only")
+            }
+        }
+    }
+
+    /// Creates a client of the system.
+    pub(crate) async fn session(&self) -> Result<Session, ConnectError> {
+        Ok(match self {
+            System::TinyKv(tinykv) => Session::TinyKv(tinykv.clone()),
+            System::Etcd(etcd) => Session::Etcd(etcd.clone()),
+            System::Http(address) => Session::Http(http::Http::connect(address).await?),
+            System::Redis(address) => Session::Redis(redis::Redis::connect(address).await?),
+        })
+    }
+}
+
+/// One client of one system.
+pub(crate) enum Session {
+    TinyKv(tinykv::TinyKv),
+    Etcd(etcd::Etcd),
+    Http(http::Http),
+    Redis(redis::Redis),
+}
+
+impl Perform for Session {
+    async fn perform(&mut self, operation: Operation, rng: &mut Rng) -> Result<Done, Failure> {
+        match self {
+            Session::TinyKv(tinykv) => tinykv.perform(operation, rng).await,
+            Session::Etcd(etcd) => etcd.perform(operation, rng).await,
+            Session::Http(http) => http.perform(operation, rng).await,
+            Session::Redis(redis) => redis.perform(operation, rng).await,
+        }
+    }
+}

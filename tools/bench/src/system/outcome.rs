@@ -1,0 +1,76 @@
+//! How an operation ends, and the check of the values that a system returns.
+
+use crate::keys::Values;
+
+/// The result of a successful operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Done {
+    /// Rows that were read.
+    pub(crate) rows: u64,
+    /// Number of retries after a conflict.
+    pub(crate) retries: u64,
+}
+
+impl Done {
+    pub(crate) fn rows(rows: usize) -> Self {
+        Done { rows: rows as u64, retries: 0 }
+    }
+}
+
+/// Why an operation failed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Failure {
+    /// It certainly had no effect.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// It may have had an effect.
+    #[error("unknown: {0}")]
+    Unknown(String),
+    /// The response was wrong, which ends the run.
+    #[error("wrong response: {0}")]
+    Wrong(String),
+}
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot connect to {0}")]
+pub(crate) struct ConnectError(pub(crate) String);
+
+/// Checks the value that a get has returned. A key that existed from the beginning must have a value. A key that
+/// another client is inserting may have none.
+pub(super) fn check(
+    values: &Values,
+    key: u64,
+    filled: u64,
+    found: Option<&[u8]>,
+) -> Result<Done, Failure> {
+    match found {
+        Some(value) if values.fits(key, value) => Ok(Done::rows(1)),
+        None if key >= filled => Ok(Done::rows(0)),
+        Some(value) => {
+            Err(Failure::Wrong(format!("{} bytes that do not belong to key {key}", value.len())))
+        }
+        None => Err(Failure::Wrong(format!("key {key} does not exist"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use util::Rng;
+
+    use super::*;
+
+    #[test]
+    fn a_value_must_fit_its_key_and_only_a_new_key_may_have_none() {
+        let values = Values::new(20);
+        let value = values.of(3, &mut Rng::new(1));
+        assert_eq!(check(&values, 3, 10, Some(&value)), Ok(Done::rows(1)));
+        assert_eq!(check(&values, 10, 10, None), Ok(Done::rows(0)));
+        let wrong = |text: &str| Err(Failure::Wrong(text.to_owned()));
+        assert_eq!(check(&values, 3, 10, None), wrong("key 3 does not exist"));
+        assert_eq!(
+            check(&values, 4, 10, Some(&value)),
+            wrong("20 bytes that do not belong to key 4")
+        );
+    }
+}

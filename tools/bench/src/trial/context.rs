@@ -1,0 +1,103 @@
+//! What all trials share: their settings, their errors, and the start of clusters and loads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use util::clock::Clock;
+
+use crate::arguments::Trials;
+use crate::bench::BenchError;
+use crate::cluster::{Cluster, ClusterError, Settings};
+use crate::drive::{self, DriveError, Shape};
+use crate::fill::FillError;
+use crate::process::StartError;
+use crate::record::Measurement;
+use crate::system::{ConnectError, Perform, Session};
+use crate::wait::{Timeout, wait_for};
+use crate::workload::{Generator, Workload};
+
+/// The size of the values that the loads write, in bytes.
+pub(super) const VALUE_BYTES: usize = 100;
+
+/// The number of stores in a cluster.
+const STORES: usize = 3;
+
+/// Why a trial failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TrialError {
+    /// An expected state was not reached in time.
+    #[error(transparent)]
+    Timeout(#[from] Timeout),
+    /// TinyKV's cluster failed.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// Another system could not be started.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// There is no connection to a system.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// The keys could not be written.
+    #[error(transparent)]
+    Fill(#[from] FillError),
+    /// A load failed.
+    #[error(transparent)]
+    Drive(#[from] DriveError),
+    /// The comparison of systems failed.
+    #[error(transparent)]
+    Bench(#[from] BenchError),
+    /// A request failed.
+    #[error(transparent)]
+    Client(#[from] tinykv_client::Error),
+    /// Some of the trials failed.
+    #[error("failed trials: {0}")]
+    Failed(usize),
+}
+
+pub(super) type Result<T> = std::result::Result<T, TrialError>;
+
+/// The settings and the clock of all trials.
+pub(super) struct Context<'a> {
+    pub(super) trials: &'a Trials,
+    pub(super) clock: Arc<dyn Clock>,
+}
+
+impl Context<'_> {
+    /// Starts a cluster of three stores.
+    pub(super) async fn start_cluster<'a>(&self, settings: Settings<'a>) -> Result<Cluster<'a>> {
+        Ok(Cluster::start(&self.clock, STORES, settings).await?)
+    }
+
+    /// Creates the clients of a load. Each sends its requests as separate calls.
+    pub(super) async fn clients(&self, cluster: &Cluster<'_>) -> Result<Vec<Session>> {
+        let system = cluster.system(VALUE_BYTES, false).await?;
+        let mut sessions = Vec::new();
+        for _ in 0..self.trials.clients {
+            sessions.push(system.session().await?);
+        }
+        Ok(sessions)
+    }
+
+    /// Runs puts of random keys for some time, in a closed loop. `title` is shown with the progress.
+    pub(super) async fn put<S: Perform>(
+        &self,
+        clients: Vec<S>,
+        keys: u64,
+        length: Duration,
+        title: &str,
+    ) -> Result<Measurement> {
+        let generator = Arc::new(Generator::new(Workload::Put, None, keys, 1));
+        let shape = Shape { rate: None, warm_up: Duration::ZERO, length, seed: 1 };
+        Ok(drive::run(clients, generator, &shape, Arc::clone(&self.clock), title).await?)
+    }
+
+    /// Calls `check` repeatedly until it returns a value.
+    pub(super) async fn wait_for<T>(
+        &self,
+        interval: Duration,
+        what: &str,
+        check: impl AsyncFnMut() -> Option<T>,
+    ) -> Result<T> {
+        Ok(wait_for(self.clock.as_ref(), interval, what, check).await?)
+    }
+}

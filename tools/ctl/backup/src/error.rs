@@ -1,0 +1,60 @@
+//! Errors, distinguished by what the caller has to do.
+
+use crate::DataFile;
+
+/// The result of most functions of this crate.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Why a backup or a restore failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The cluster did not execute a request.
+    #[error(transparent)]
+    Cluster(#[from] tinykv_client::Error),
+    /// The cluster did not take some lines of an import. Those before them are written.
+    #[error("the lines from {first} to {last} are not written, or only some of them: {error}")]
+    Lines {
+        /// The number of the first line.
+        first: u64,
+        /// The number of the last line.
+        last: u64,
+        /// Why the cluster did not take them.
+        error: tinykv_client::Error,
+    },
+    /// A data file is damaged. The others can still be restored.
+    #[error(transparent)]
+    Damaged(#[from] Box<Damaged>),
+    /// The operation is not possible in this folder or in this cluster.
+    #[error("{what}; {advice}")]
+    Refused {
+        /// What happened, and the reason.
+        what: String,
+        /// What the user can do.
+        advice: String,
+    },
+}
+
+/// A damaged data file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the file {} is damaged: {reason}", self.name())]
+pub struct Damaged {
+    /// The name of the backup's folder.
+    pub backup: String,
+    /// The file, with the range of its keys.
+    pub file: DataFile,
+    /// What is wrong with it.
+    pub reason: String,
+}
+
+impl Damaged {
+    /// Returns the name of the file, with the folder.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.backup, self.file.name())
+    }
+}
+
+impl Error {
+    pub(crate) fn refused(what: impl Into<String>, advice: impl Into<String>) -> Self {
+        Error::Refused { what: what.into(), advice: advice.into() }
+    }
+}

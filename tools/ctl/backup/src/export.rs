@@ -1,0 +1,72 @@
+//! Writes the keys of a range as lines of JSON.
+//!
+//! The export reads one page after the other, so it needs the memory of one page. All pages are read at one timestamp.
+//! If the safe point passes this timestamp, stores refuse the reads, and the export fails.
+
+use std::io::{self, ErrorKind, Write};
+
+use bytes::Bytes;
+use tinykv_client::Client;
+
+use crate::cluster::Source;
+use crate::pages::{PAGE_BYTES, Pages, explain};
+use crate::{Error, Kind, Progress, Result, line, mark};
+
+/// After how many pages there is a line about the progress.
+const PROGRESS_EVERY: u64 = 16;
+
+/// Writes all keys from the first one of `range` up to, but not including, the second one. Returns their number.
+///
+/// Raw keys have no versions: each one is written as it was at some moment during the export.
+pub async fn export(
+    client: &Client,
+    kind: Kind,
+    range: (Bytes, Bytes),
+    out: &mut (dyn Write + Send),
+    progress: Progress<'_>,
+) -> Result<u64> {
+    kind.check(client).await?;
+    let timestamp = client.scheduler().timestamp().await?;
+    let source = Source::new(client, kind, timestamp);
+    let write = async {
+        mark::check_none(&source).await?;
+        let keys =
+            write_lines(Pages::new(source.clone(), range, PAGE_BYTES), out, progress).await?;
+        // A restore may have begun in the meantime. Only a snapshot does not show its writes.
+        mark::check_none(&source).await?;
+        Ok(keys)
+    };
+    match write.await {
+        Ok(keys) => Ok(keys),
+        Err(error) => Err(explain(client, timestamp, error, "export").await),
+    }
+}
+
+async fn write_lines(
+    mut pages: Pages,
+    out: &mut (dyn Write + Send),
+    progress: Progress<'_>,
+) -> Result<u64> {
+    let (mut keys, mut count, mut lines) = (0, 0, Vec::new());
+    while let Some(page) = pages.next().await? {
+        lines.clear();
+        for pair in &page.pairs {
+            line::write(&mut lines, pair);
+        }
+        match out.write_all(&lines).and_then(|()| out.flush()) {
+            // The reader has seen enough, as `head` has.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(keys),
+            written => written.map_err(|error| refused(&error))?,
+        }
+        (keys, count) = (keys + page.pairs.len() as u64, count + 1);
+        if count % PROGRESS_EVERY == 0 {
+            progress(format!("{keys} keys"));
+        }
+    }
+    Ok(keys)
+}
+
+fn refused(error: &io::Error) -> Error {
+    let what = format!("cannot write the export: {error}");
+    Error::refused(what, "check the space and the permissions there, and run the export again")
+}

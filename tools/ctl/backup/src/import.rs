@@ -1,0 +1,189 @@
+//! Writes the keys of an export into a cluster.
+//!
+//! Lines are written in batches, one after the other. If a line is malformed, all lines before it are written:
+//!
+//! ```text
+//!   lines 1 to 900 ── transaction      lines 901 to 950 ── transaction      line 951: malformed
+//! ```
+//!
+//! An import can be repeated, because writing the same value again changes nothing. If a key occurs several times, its
+//! last line counts.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, Read as _};
+
+use bytes::Bytes;
+use tinykv_client::Client;
+
+use crate::cluster::Source;
+use crate::target::Target;
+use crate::{Error, Kind, Progress, Result, line, mark};
+
+/// The size at which a batch ends. The last line may exceed it.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Maximum length of a line. The largest value has 6 MiB, and JSON may need six characters for a byte.
+const LINE_BYTES_MAX: u64 = 64 << 20;
+
+/// After how many batches there is a line about the progress.
+const PROGRESS_EVERY: u64 = 16;
+
+/// Writes the keys of all lines. Returns the number of lines.
+pub async fn import(
+    client: &Client,
+    kind: Kind,
+    input: &mut (dyn BufRead + Send),
+    progress: Progress<'_>,
+) -> Result<u64> {
+    kind.check(client).await?;
+    let now = client.scheduler().timestamp().await?;
+    mark::check_none(&Source::new(client, kind, now)).await?;
+    let target = Target { client: client.clone(), kind, mark: None };
+    let (mut lines, mut written, mut batches) = (Lines { input, number: 0 }, 0, 0);
+    loop {
+        let first = lines.number + 1;
+        let (batch, end) = lines.next_batch();
+        written += batch.lines;
+        target.write(batch.pairs.into_iter().collect()).await.map_err(|error| match error {
+            Error::Cluster(error) => Error::Lines { first, last: lines.number, error },
+            Error::Lines { .. } | Error::Damaged(_) | Error::Refused { .. } => error,
+        })?;
+        batches += 1;
+        if batches % PROGRESS_EVERY == 0 {
+            progress(format!("{written} lines"));
+        }
+        match end {
+            End::Full => {}
+            End::Input => return Ok(written),
+            End::Malformed(reason) => {
+                let what = format!("line {}: {reason}", lines.number);
+                let advice =
+                    "all lines before it are written: correct this line, and run the import again";
+                return Err(Error::refused(what, advice));
+            }
+        }
+    }
+}
+
+/// The lines that are written together.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Batch {
+    pairs: BTreeMap<Bytes, Bytes>,
+    /// The number of lines, of which several may have the same key.
+    lines: u64,
+}
+
+/// Why a batch ends.
+#[derive(Debug, PartialEq, Eq)]
+enum End {
+    /// It has its size.
+    Full,
+    /// There are no more lines.
+    Input,
+    /// The next line is malformed, for this reason.
+    Malformed(String),
+}
+
+struct Lines<'a> {
+    input: &'a mut (dyn BufRead + Send),
+    /// The number of the last line that was read.
+    number: u64,
+}
+
+impl Lines<'_> {
+    fn next_batch(&mut self) -> (Batch, End) {
+        let (mut batch, mut bytes) = (Batch::default(), 0);
+        while bytes < BATCH_BYTES {
+            let pair = match self.next_line() {
+                Ok(None) => return (batch, End::Input),
+                Ok(Some(line)) if line.trim_ascii().is_empty() => continue,
+                Ok(Some(line)) => line::read(&line),
+                Err(reason) => Err(reason),
+            };
+            match pair {
+                Ok((key, value)) => {
+                    bytes += key.len() + value.len();
+                    batch.pairs.insert(key, value);
+                    batch.lines += 1;
+                }
+                Err(reason) => return (batch, End::Malformed(reason)),
+            }
+        }
+        (batch, End::Full)
+    }
+
+    /// Returns the next line, or `None` after the last one.
+    fn next_line(&mut self) -> Result<Option<Vec<u8>>, String> {
+        let mut line = Vec::new();
+        self.number += 1;
+        let read = (&mut *self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        match read {
+            Err(error) => Err(format!("it cannot be read: {error}")),
+            Ok(0) => {
+                self.number -= 1;
+                Ok(None)
+            }
+            Ok(length) if length as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") => {
+                Err(format!("it is longer than {} MiB", LINE_BYTES_MAX >> 20))
+            }
+            Ok(_) => Ok(Some(line)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn batches(mut text: &[u8]) -> Vec<(Batch, End, u64)> {
+        let mut lines = Lines { input: &mut text, number: 0 };
+        let mut all = Vec::new();
+        loop {
+            let (batch, end) = lines.next_batch();
+            let is_last = end != End::Full;
+            all.push((batch, end, lines.number));
+            if is_last {
+                return all;
+            }
+        }
+    }
+
+    #[test]
+    fn lines_before_a_malformed_one_are_a_batch() {
+        let text = [
+            r#"{"key":"b","value":"1"}"#,
+            "",
+            "{\"key\":\"a\",\"value\":\"\"}\r",
+            r#"{"key":"b","value":"2"}"#,
+            "oops",
+        ];
+        let pairs = BTreeMap::from([("a".into(), "".into()), ("b".into(), "2".into())]);
+        let end = End::Malformed("expected value at column 1".to_owned());
+        assert_eq!(batches(text.join("\n").as_bytes()), [(Batch { pairs, lines: 3 }, end, 5)]);
+    }
+
+    #[test]
+    fn batches_have_a_limited_size() {
+        let value = "x".repeat(BATCH_BYTES / 2);
+        let line = |key: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
+        let text = [line("a"), line("b"), line("c")].concat();
+        let found = batches(text.trim_end().as_bytes());
+        let sizes: Vec<_> =
+            found.iter().map(|(batch, end, number)| (batch.lines, end, *number)).collect();
+        assert_eq!(sizes, [(2, &End::Full, 2), (1, &End::Input, 3)]);
+    }
+
+    #[test]
+    fn a_line_without_an_end_does_not_fill_the_memory() {
+        struct Endless;
+        impl std::io::Read for Endless {
+            fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+                buffer.fill(b' ');
+                Ok(buffer.len())
+            }
+        }
+        let mut input = std::io::BufReader::new(Endless);
+        let (_, end) = Lines { input: &mut input, number: 0 }.next_batch();
+        assert_eq!(end, End::Malformed("it is longer than 64 MiB".to_owned()));
+    }
+}

@@ -1,0 +1,73 @@
+//! Copies all data of a cluster into a folder, and back.
+//!
+//! ```text
+//!   cluster ──► save ──────────► folder: data files, then the manifest ──────────► restore ──► cluster
+//!               region by region         data file: blocks of pairs                file by file
+//! ```
+//!
+//! [`save()`] reads all regions at one timestamp, so a backup of transactional data is a snapshot. Raw keys have no
+//! versions: a backup of raw data contains each key as it was at some moment during the backup.
+//!
+//! A backup is full, or *incremental*: then it contains only what has changed since another one ([`Content::Since`]), and
+//! a restore also reads the ones before it.
+//!
+//! [`export()`] writes the keys of a range as lines of JSON, for people and other programs. [`import()`] reads them.
+//!
+//! # Guarantees
+//!
+//! - A backup with a manifest is complete and on disk. `save` writes the manifest last.
+//! - [`restore()`] writes nothing of a file before it has verified the whole file. Any damaged byte is found.
+//! - An interrupted restore can be repeated. Two restores of transactional data never mix. See [`mark`].
+//! - [`save_and_keep()`] deletes old backups, but never before a new one is complete and verified. See [`series`].
+//! - Neither needs more memory than a few files take ([`data_file::FILE_BYTES`]).
+//!
+//! # Modules
+//!
+//! [`place`] is the folder of a backup: on a disk of this machine (`disk`), or where another crate has it, such as S3.
+//! `folder`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that an
+//! incremental one continues. `plan` determines what a backup reads, and keeps the garbage collection away from it.
+//! `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes them. [`series`] names
+//! backups by their time, and deletes the oldest ones.
+//!
+//! # Left out
+//!
+//! Compression, encryption of the files, and incremental backups of raw keys, which do not show when they have changed.
+
+mod chain;
+mod cluster;
+pub mod data_file;
+mod disk;
+mod error;
+mod export;
+mod folder;
+mod import;
+mod line;
+pub mod manifest;
+pub mod mark;
+mod pace;
+mod pages;
+pub mod place;
+mod plan;
+mod restore;
+#[cfg(feature = "s3")]
+pub mod s3;
+mod save;
+pub mod series;
+mod target;
+#[cfg(test)]
+mod tests;
+
+pub use chain::{Restored, check};
+pub use cluster::Kind;
+pub use error::{Damaged, Error, Result};
+pub use export::export;
+pub use import::import;
+pub use manifest::{Base, DataFile, Manifest};
+pub use place::Place;
+pub use plan::Content;
+pub use restore::{Options, restore};
+pub use save::{resume, save};
+pub use series::{Saved, save_and_keep};
+
+/// Receives lines about the progress of a long operation.
+pub type Progress<'a> = &'a mut (dyn FnMut(String) + Send);

@@ -1,0 +1,126 @@
+//! A key and its value as a line of JSON.
+//!
+//! Keys and values have the form of [`codec::text`], as in the HTTP interface:
+//!
+//! ```text
+//!   {"key":"apple","value":"red"}
+//!   {"key_base64":"_w==","value":"red"}
+//! ```
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use codec::text::{self, Text};
+use serde::{Deserialize, Serialize};
+
+use crate::data_file::Pair;
+
+/// The fields of a line. A key has one of its two forms, and so has a value.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Fields<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+/// Returns the two forms of bytes, of which one is `None`.
+fn forms(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
+    match text::encode(bytes) {
+        Text::Plain(text) => (Some(text.into()), None),
+        Text::Base64(base64) => (None, Some(base64)),
+    }
+}
+
+/// Adds a line with a key and its value.
+pub(crate) fn write(out: &mut Vec<u8>, (key, value): &Pair) {
+    let ((key, key_base64), (value, value_base64)) = (forms(key), forms(value));
+    let fields = Fields { key, key_base64, value, value_base64 };
+    serde_json::to_writer(&mut *out, &fields).expect("text has a JSON form, and memory takes it");
+    out.push(b'\n');
+}
+
+/// Reads a line. The error is the reason.
+pub(crate) fn read(line: &[u8]) -> Result<Pair, String> {
+    let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| {
+        // The parser sees only this line, and always calls it the first one.
+        error.to_string().replace(" at line 1 column ", " at column ")
+    })?;
+    let key = bytes("key", fields.key, fields.key_base64)?;
+    let value = bytes("value", fields.value, fields.value_base64)?;
+    tinykv_client::check_pair(&key, &value).map_err(|cause| cause.to_string())?;
+    Ok((key, value))
+}
+
+/// Returns the bytes of a field that has one of its two forms.
+fn bytes(name: &str, plain: Option<Cow<'_, str>>, base64: Option<String>) -> Result<Bytes, String> {
+    match (plain, base64) {
+        (Some(plain), None) => Ok(plain.into_owned().into()),
+        (None, Some(base64)) => {
+            text::decode_base64(&format!("{name}_base64"), base64).map(Bytes::from)
+        }
+        (Some(_), Some(_)) => Err(format!("it has both {name} and {name}_base64")),
+        (None, None) => Err(format!("it has neither {name} nor {name}_base64")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn written(key: &[u8], value: &[u8]) -> String {
+        let mut line = Vec::new();
+        write(&mut line, &(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        String::from_utf8(line).unwrap()
+    }
+
+    #[test]
+    fn text_is_readable_and_other_bytes_are_base64() {
+        assert_eq!(written(b"apple", b"red"), "{\"key\":\"apple\",\"value\":\"red\"}\n");
+        assert_eq!(written(b"a\n\"", b""), "{\"key\":\"a\\n\\\"\",\"value\":\"\"}\n");
+        assert_eq!(
+            written(b"\xff", b"\xfe"),
+            "{\"key_base64\":\"_w==\",\"value_base64\":\"_g==\"}\n"
+        );
+    }
+
+    #[test]
+    fn malformed_lines_are_explained() {
+        let cases = [
+            ("apple", "expected value at column 1"),
+            ("{\"key\":\"a\"", "EOF while parsing"),
+            ("{\"key\":\"a\",\"value\":7}", "expected a string at column 20"),
+            ("{\"key\":\"a\",\"values\":\"\"}", "unknown field `values`"),
+            ("{\"key\":\"a\"}", "neither value nor value_base64"),
+            ("{\"value\":\"a\"}", "neither key nor key_base64"),
+            ("{\"key\":\"\",\"value\":\"a\"}", "the key is empty"),
+            ("{\"key\":\"a\",\"key_base64\":\"YQ\",\"value\":\"\"}", "both key and key_base64"),
+            ("{\"key\":\"a\",\"value_base64\":\"+\"}", "value_base64 is not URL-safe"),
+        ];
+        for (line, reason) in cases {
+            let error = read(line.as_bytes()).unwrap_err();
+            assert!(error.contains(reason), "{line}: {error}");
+        }
+        let error = read(written(&[b'k'; 9000], b"").as_bytes()).unwrap_err();
+        assert!(error.contains("the key has 9000 bytes"), "{error}");
+    }
+
+    proptest! {
+        #[test]
+        fn every_pair_is_read_as_it_was_written(
+            key in prop::collection::vec(any::<u8>(), 1..8),
+            value in prop::collection::vec(any::<u8>(), 0..8),
+        ) {
+            let line = written(&key, &value);
+            prop_assert_eq!(line.matches('\n').count(), 1);
+            prop_assert_eq!(read(line.as_bytes()), Ok((key.into(), value.into())));
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The mark of a restore: a key in the cluster, from the beginning of the restore until its end.
+//!
+//! The value names the backup and the *session*, which is one run of `restore`, and says how many files are complete.
+//!
+//! ```text
+//!   session 1   mark: 1, 0 files ── file, file ── mark: 1, 2 files ── crash
+//!   session 2                                                          mark: 2, 2 files ── other files ── no mark
+//! ```
+//!
+//! - A restore into a cluster with data is refused, unless the data is an unfinished restore of the same backup.
+//! - A session first takes the mark over. Every transaction of a session reads the mark, and stops if another session
+//!   has it. If the other session took the mark over after this read, both write the same keys, and the older
+//!   transaction gets a conflict. So nothing of an old session appears after a newer one.
+//! - Raw keys have no transactions. There, nothing prevents two sessions at the same time from mixing their data.
+//! - A backup is refused while there is a mark, because it would contain half of the data.
+
+use bytes::Bytes;
+use tinykv_client::Client;
+
+use crate::cluster::Source;
+use crate::{Error, Kind, Manifest, Result};
+
+/// The key of the mark.
+pub const KEY: &[u8] = b"\xfftinykv-restore";
+
+/// How often the mark is written if the outcome is unknown.
+const ATTEMPTS: usize = 10;
+
+/// The mark of a running restore.
+#[derive(Clone)]
+pub(crate) struct Mark {
+    client: Client,
+    kind: Kind,
+    /// The backup and the session.
+    owner: String,
+}
+
+/// Fails if a restore is unfinished.
+pub(crate) async fn check_none(source: &Source) -> Result<()> {
+    if source.get(KEY).await?.is_none() {
+        return Ok(());
+    }
+    let advice = "run the restore again until it succeeds, and then this command";
+    Err(Error::refused(
+        "the cluster contains only a part of its data: a restore is unfinished",
+        advice,
+    ))
+}
+
+impl Mark {
+    /// Takes the mark. Returns it, and the number of files that an earlier session has restored.
+    pub(crate) async fn take(
+        client: &Client,
+        manifest: &Manifest,
+        into_existing: bool,
+    ) -> Result<(Self, usize)> {
+        let session = client.scheduler().timestamp().await?;
+        let backup = manifest.id();
+        let owner = format!("{backup} {session}");
+        let mark = Mark { client: client.clone(), kind: manifest.kind, owner };
+        let decide = |found: Option<Bytes>, has_data: bool| {
+            decide(found.as_deref(), has_data, &backup, into_existing)
+        };
+        let done = match mark.kind {
+            Kind::Transactional => {
+                let take = async |txn: &mut tinykv_client::Transaction| {
+                    let found = txn.get(KEY).await?;
+                    let has_data = !txn.scan("", "", 1).await?.is_empty();
+                    let done = decide(found, has_data);
+                    if let Ok(done) = done {
+                        txn.put(KEY, mark.value(done))?;
+                    }
+                    Ok(done)
+                };
+                client.transact(take).await??
+            }
+            Kind::Raw => {
+                let raw = client.raw();
+                let has_data = !raw.scan("", "", 1).await?.is_empty();
+                let done = decide(raw.get(KEY).await?, has_data)?;
+                raw.put(KEY, mark.value(done)).await?;
+                done
+            }
+        };
+        Ok((mark, done))
+    }
+
+    fn value(&self, done: usize) -> String {
+        format!("{} {done}", self.owner)
+    }
+
+    /// Fails if another session has the mark. `found` is the value of its key.
+    pub(crate) fn check(&self, found: Option<&Bytes>) -> Result<()> {
+        let owner = found.and_then(|value| str::from_utf8(value).ok()?.rsplit_once(' '));
+        if owner.is_some_and(|(owner, _)| owner == self.owner) {
+            return Ok(());
+        }
+        let advice = "wait for the other one; if it fails, run this restore again";
+        Err(Error::refused("another restore has begun, so this one has stopped", advice))
+    }
+
+    /// Records how many files are restored.
+    pub(crate) async fn advance(&self, done: usize) -> Result<()> {
+        self.replace(Some(self.value(done))).await
+    }
+
+    /// Removes the mark. The restore is complete.
+    pub(crate) async fn remove(self) -> Result<()> {
+        self.replace(None).await
+    }
+
+    /// Replaces the mark. If the outcome is unknown, the next attempt finds it out.
+    async fn replace(&self, value: Option<String>) -> Result<()> {
+        let mut attempts = 1;
+        loop {
+            match self.try_replace(value.clone()).await {
+                Err(Error::Cluster(error)) if error.is_undetermined() && attempts < ATTEMPTS => {
+                    attempts += 1;
+                }
+                done => return done,
+            }
+            if value.is_none() && self.read().await?.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn read(&self) -> Result<Option<Bytes>> {
+        let value = match self.kind {
+            Kind::Transactional => self.client.begin().await?.get(KEY).await,
+            Kind::Raw => self.client.raw().get(KEY).await,
+        };
+        Ok(value?)
+    }
+
+    async fn try_replace(&self, value: Option<String>) -> Result<()> {
+        match self.kind {
+            Kind::Transactional => {
+                let replace = async |txn: &mut tinykv_client::Transaction| {
+                    let checked = self.check(txn.get(KEY).await?.as_ref());
+                    if checked.is_ok() {
+                        match value.clone() {
+                            Some(value) => txn.put(KEY, value)?,
+                            None => txn.delete(KEY)?,
+                        }
+                    }
+                    Ok(checked)
+                };
+                self.client.transact(replace).await?
+            }
+            Kind::Raw => {
+                let raw = self.client.raw();
+                self.check(raw.get(KEY).await?.as_ref())?;
+                match value {
+                    Some(value) => raw.put(KEY, value).await?,
+                    None => raw.delete(KEY).await?,
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Decides whether a restore may begin. Returns the number of files that are restored already.
+fn decide(
+    found: Option<&[u8]>,
+    has_data: bool,
+    backup: &str,
+    into_existing: bool,
+) -> Result<usize> {
+    let found = found.map(String::from_utf8_lossy);
+    let words: Option<Vec<&str>> = found.as_ref().map(|value| value.split(' ').collect());
+    match words.as_deref() {
+        Some([name, _, done]) if *name == backup => Ok(done.parse().unwrap_or_default()),
+        Some(_) if !into_existing => Err(Error::refused(
+            "the cluster contains an unfinished restore of another backup",
+            "finish that restore, or overwrite its data with --into-existing",
+        )),
+        None if has_data && !into_existing => Err(Error::refused(
+            "the cluster contains data",
+            "restore into a new cluster, or overwrite keys with --into-existing",
+        )),
+        Some(_) | None => Ok(0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_begins_in_an_empty_cluster_or_continues() {
+        let decide = |found: Option<&str>, has_data, into_existing| {
+            decide(found.map(str::as_bytes), has_data, "1-7", into_existing)
+        };
+        assert_eq!(decide(None, false, false).unwrap(), 0);
+        assert_eq!(decide(Some("1-7 99 3"), true, false).unwrap(), 3);
+        assert_eq!(decide(None, true, true).unwrap(), 0);
+        assert_eq!(decide(Some("1-8 99 3"), true, true).unwrap(), 0);
+        for (found, words) in [(None, "contains data"), (Some("1-8 99 3"), "another backup")] {
+            let refused = decide(found, true, false).unwrap_err().to_string();
+            assert!(refused.contains(words), "{refused}");
+        }
+    }
+}

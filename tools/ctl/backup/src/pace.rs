@@ -1,0 +1,71 @@
+//! The rate at which a backup reads.
+//!
+//! A backup reads as fast as it can, unless it has a limit. With a limit it also asks for less at a time: a store answers
+//! one request after the other, and those of other clients wait behind a large one.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use crate::pages::PAGE_BYTES;
+
+/// The smallest page.
+const PAGE_MIN: usize = 64 << 10;
+
+/// How much is read at the same time, and how fast.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    /// Bytes per second over all readers, or `None` without a limit.
+    limit: Option<u64>,
+    /// When the bytes that were read so far are paid for.
+    free: Mutex<Instant>,
+}
+
+impl Pace {
+    pub(crate) fn new(limit: Option<u64>) -> Self {
+        Pace { limit: limit.filter(|limit| *limit > 0), free: Mutex::new(Instant::now()) }
+    }
+
+    pub(crate) fn is_limited(&self) -> bool {
+        self.limit.is_some()
+    }
+
+    /// Returns the number of regions that are read at the same time.
+    pub(crate) fn readers(&self) -> usize {
+        if self.is_limited() { 2 } else { 8 }
+    }
+
+    /// Returns the size of a page that a reader aims at.
+    pub(crate) fn page_bytes(&self) -> usize {
+        let Some(limit) = self.limit else { return PAGE_BYTES };
+        usize::try_from(limit / 100).unwrap_or(PAGE_BYTES).clamp(PAGE_MIN, PAGE_BYTES)
+    }
+
+    /// Waits until some bytes have taken as long as they may.
+    pub(crate) async fn pay(&self, bytes: usize) {
+        let Some(limit) = self.limit else { return };
+        let price = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / limit);
+        let until = {
+            let mut free = self.free.lock();
+            *free = (*free).max(Instant::now()) + price;
+            *free
+        };
+        sleep_until(until).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn all_readers_together_keep_the_rate() {
+        let (pace, start) = (Pace::new(Some(1000)), Instant::now());
+        tokio::join!(pace.pay(50), pace.pay(100), pace.pay(50));
+        assert!(start.elapsed() >= Duration::from_millis(200), "{:?}", start.elapsed());
+        for unlimited in [None, Some(0)] {
+            Pace::new(unlimited).pay(usize::MAX).await;
+        }
+    }
+}

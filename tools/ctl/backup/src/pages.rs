@@ -1,0 +1,136 @@
+//! Reads a range of keys page by page.
+//!
+//! All pages have about the same size in bytes, whatever the size of the values. So a reader needs little memory.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tinykv_client::{Client, Timestamp};
+use tokio::time::Instant;
+
+use crate::cluster::{Page, Source};
+use crate::data_file::Pair;
+use crate::{Error, Result, mark};
+
+/// The usual size of a page.
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
+
+/// The number of pairs in the first page. They may be large.
+const PAGE_FIRST: u32 = 16;
+
+/// How many times as many pairs a page may have as the one before.
+const GROWTH: u32 = 16;
+
+/// Maximum number of pairs in a page.
+const PAGE_MAX: usize = 16_384;
+
+/// How long a page may be unavailable before the read fails. A region may have no leader for a while, and a client
+/// that died in the middle of a commit leaves locks for some minutes.
+const UNAVAILABLE_MAX: Duration = Duration::from_mins(5);
+
+/// The pages of a range.
+pub(crate) struct Pages {
+    source: Source,
+    /// The start of the next page, or `None` at the end.
+    next: Option<Bytes>,
+    end: Bytes,
+    /// The number of pairs in the next page.
+    limit: u32,
+    /// The size that the pages have.
+    bytes: usize,
+}
+
+impl Pages {
+    /// Returns the pages of a range. Each has about this size in bytes.
+    pub(crate) fn new(source: Source, (start, end): (Bytes, Bytes), bytes: usize) -> Self {
+        let limit = if bytes < PAGE_BYTES { 1 } else { PAGE_FIRST };
+        Pages { source, next: Some(start), end, limit, bytes }
+    }
+
+    /// Returns the next page, without the mark of a restore, or `None` at the end. A page may be empty.
+    pub(crate) async fn next(&mut self) -> Result<Option<Page>> {
+        let Some(start) = self.next.clone() else { return Ok(None) };
+        let mut page = self.read(start).await?;
+        page.pairs.retain(|(key, _)| key != mark::KEY);
+        page.deleted.retain(|(key, _)| key != mark::KEY);
+        self.next.clone_from(&page.next);
+        // The next values may be larger.
+        let most = self.limit.saturating_mul(GROWTH);
+        self.limit = next_limit(&page.pairs, self.bytes).unwrap_or(self.limit).min(most);
+        Ok(Some(page))
+    }
+
+    /// Reads a page, and tries for a while if it is unavailable.
+    async fn read(&self, start: Bytes) -> Result<Page> {
+        let (begin, mut limit) = (Instant::now(), self.limit);
+        loop {
+            match self.source.page(start.clone(), self.end.clone(), limit).await {
+                Err(Error::Cluster(error))
+                    if error.is_retryable() && begin.elapsed() < UNAVAILABLE_MAX =>
+                {
+                    // The connection may be too slow for this size.
+                    limit = (limit / 4).max(1);
+                }
+                done => return done,
+            }
+        }
+    }
+}
+
+/// Returns the size of keys and values together.
+pub(crate) fn size_of(pairs: &[Pair]) -> usize {
+    pairs.iter().map(|(key, value)| key.len() + value.len()).sum()
+}
+
+/// Returns how many pairs the next page should have for this size, if they are as large as the previous ones.
+fn next_limit(pairs: &[Pair], wanted: usize) -> Option<u32> {
+    let limit = pairs.len().saturating_mul(wanted).checked_div(size_of(pairs))?;
+    u32::try_from(limit.clamp(1, PAGE_MAX)).ok()
+}
+
+/// Returns a clearer error if the garbage collection is the reason for a failed read. `what` reads, such as "backup".
+pub(crate) async fn explain(
+    client: &Client,
+    timestamp: Timestamp,
+    error: Error,
+    what: &str,
+) -> Error {
+    if let Error::Cluster(_) = error
+        && let Ok(safe_point) = client.scheduler().gc_safe_point().await
+        && safe_point > timestamp
+    {
+        return collected(timestamp, safe_point, what);
+    }
+    error
+}
+
+/// Returns the error for a timestamp that is before the safe point.
+pub(crate) fn collected(timestamp: Timestamp, safe_point: Timestamp, what: &str) -> Error {
+    Error::refused(
+        format!(
+            "the garbage collection has removed versions that the {what} needs: the timestamp {timestamp} of the \
+             {what} is before the safe point {safe_point}"
+        ),
+        format!(
+            "delete what it has written, run `gc` with a --keep that is longer than the {what} takes, and run the \
+             {what} again"
+        ),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_have_about_the_same_size() {
+        let pairs = |count: usize, bytes: usize| {
+            vec![(Bytes::from_static(b"k"), Bytes::from(vec![0; bytes - 1])); count]
+        };
+        let next_limit = |pairs: Vec<Pair>| next_limit(&pairs, 4 << 20);
+        assert_eq!(next_limit(vec![]), None);
+        assert_eq!(next_limit(pairs(9, 1 << 10)), Some(4096));
+        assert_eq!(next_limit(pairs(9, 1)), Some(16_384));
+        assert_eq!(next_limit(pairs(2, 6 << 20)), Some(1));
+    }
+}

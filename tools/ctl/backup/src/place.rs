@@ -1,0 +1,208 @@
+//! Where a backup is: in a folder of this machine, or in another place that can stand for one.
+//!
+//! ```text
+//!   folder, chain, series ──► Place ──► Files ──► Disk                    this machine
+//!                                           └───► Bucket                  S3
+//! ```
+//!
+//! The calls block, as those of a file system do. Their errors are errors of a file system too, so that the format needs
+//! no second kind.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::Error;
+use crate::disk::Disk;
+
+/// What a backup needs of a file system. Whatever a call has written survives a power failure.
+pub trait Files: fmt::Debug + Send + Sync {
+    /// Returns the path without links and dots. It must exist.
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf>;
+
+    /// Creates a folder that only its owner may read. The parent must exist.
+    fn create_folder(&self, folder: &Path) -> io::Result<()>;
+
+    /// Returns what is in a folder, in any order.
+    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>>;
+
+    /// Returns the length of a file.
+    fn length(&self, file: &Path) -> io::Result<u64>;
+
+    /// Reads a whole file.
+    fn read(&self, file: &Path) -> io::Result<Bytes>;
+
+    /// Creates a file that only its owner may read. It must be new.
+    fn create(&self, file: &Path) -> io::Result<Box<dyn NewFile>>;
+
+    /// Renames a small file within its folder. At every moment, it has at least one of the names.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Deletes a file.
+    fn remove(&self, file: &Path) -> io::Result<()>;
+
+    /// Deletes an empty folder.
+    fn remove_folder(&self, folder: &Path) -> io::Result<()>;
+
+    /// Locks a file until the result is dropped. The error [`ErrorKind::WouldBlock`] means that another process has
+    /// locked it.
+    fn lock(&self, file: &Path) -> io::Result<Box<dyn Lock>>;
+
+    /// Returns whether a file is damaged if reading it fails with an error of this kind. Otherwise it is only out of reach,
+    /// for example because the network is down.
+    fn is_damage(&self, error: ErrorKind) -> bool;
+
+    /// Returns what the user can do after an error of this kind.
+    fn advice(&self, error: ErrorKind) -> &'static str;
+}
+
+/// A file that is being written.
+pub trait NewFile: Write + Send {
+    /// Ends the file. A file that is dropped before may be missing or incomplete.
+    fn finish(self: Box<Self>) -> io::Result<()>;
+}
+
+/// A locked file.
+pub trait Lock: Send + Sync {
+    /// Fails if another process has taken the lock over.
+    fn check(&self) -> io::Result<()>;
+}
+
+/// A file or a folder in another folder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The name, without the path.
+    pub name: OsString,
+    /// Whether it is a folder. A link to a folder is none.
+    pub is_folder: bool,
+}
+
+/// A folder, with the files that it is part of.
+#[derive(Clone, Debug)]
+pub struct Place {
+    files: Arc<dyn Files>,
+    path: PathBuf,
+}
+
+impl Place {
+    /// Returns the folder at a path of these files.
+    pub fn new(files: Arc<dyn Files>, path: impl Into<PathBuf>) -> Self {
+        Place { files, path: path.into() }
+    }
+
+    /// Returns the folder that a user has named: `s3://BUCKET/FOLDER`, or a folder of this machine.
+    pub fn open(path: &Path) -> crate::Result<Self> {
+        if !path.as_os_str().as_encoded_bytes().starts_with(b"s3://") {
+            return Ok(Place::local(path));
+        }
+        #[cfg(feature = "s3")]
+        return crate::s3::open(path);
+        #[cfg(not(feature = "s3"))]
+        Err(Error::refused(
+            "this program was built without S3",
+            "`make s3` builds it with S3, as the packages contain it",
+        ))
+    }
+
+    /// Returns a folder of this machine.
+    pub fn local(path: impl Into<PathBuf>) -> Self {
+        Place::new(Arc::new(Disk), path)
+    }
+
+    /// Returns the path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the files that the folder is part of.
+    pub fn files(&self) -> &dyn Files {
+        self.files.as_ref()
+    }
+
+    /// Returns the last part of the path.
+    pub(crate) fn name(&self) -> String {
+        self.path.file_name().unwrap_or(self.path.as_os_str()).to_string_lossy().into_owned()
+    }
+
+    /// Returns another folder of the same files.
+    pub(crate) fn at(&self, path: impl Into<PathBuf>) -> Place {
+        Place::new(Arc::clone(&self.files), path)
+    }
+
+    /// Returns what has this name in the folder.
+    pub(crate) fn join(&self, name: impl AsRef<Path>) -> Place {
+        self.at(self.path.join(name))
+    }
+
+    pub(crate) fn parent(&self) -> Place {
+        self.at(match self.path.parent() {
+            Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+            Some(parent) => parent,
+            None => &self.path,
+        })
+    }
+
+    /// Returns the same folder with a path without links and dots.
+    pub(crate) fn real(&self) -> io::Result<Place> {
+        Ok(self.at(self.files.real_path(&self.path)?))
+    }
+
+    pub(crate) fn create_folder(&self) -> io::Result<()> {
+        self.files.create_folder(&self.path)
+    }
+
+    pub(crate) fn remove_folder(&self) -> io::Result<()> {
+        self.files.remove_folder(&self.path)
+    }
+
+    pub(crate) fn list(&self) -> io::Result<Vec<Entry>> {
+        self.files.list(&self.path)
+    }
+
+    pub(crate) fn length(&self, name: &str) -> io::Result<u64> {
+        self.files.length(&self.path.join(name))
+    }
+
+    pub(crate) fn read(&self, name: &str) -> io::Result<Bytes> {
+        self.files.read(&self.path.join(name))
+    }
+
+    pub(crate) fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>> {
+        self.files.create(&self.path.join(name))
+    }
+
+    pub(crate) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.files.rename(&self.path.join(from), &self.path.join(to))
+    }
+
+    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+        self.files.remove(&self.path.join(name))
+    }
+
+    pub(crate) fn lock(&self, name: &str) -> io::Result<Box<dyn Lock>> {
+        self.files.lock(&self.path.join(name))
+    }
+
+    pub(crate) fn is_damage(&self, error: ErrorKind) -> bool {
+        self.files.is_damage(error)
+    }
+
+    /// Returns the error for a failed call. `action` is a verb, such as "write".
+    pub(crate) fn error(&self, action: &str, error: &io::Error) -> Error {
+        Error::refused(format!("cannot {action} {self}: {error}"), self.advice(error.kind()))
+    }
+
+    pub(crate) fn advice(&self, error: ErrorKind) -> &'static str {
+        self.files.advice(error)
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.display().fmt(f)
+    }
+}

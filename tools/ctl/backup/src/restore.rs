@@ -1,0 +1,145 @@
+//! Writes the data of a backup into a cluster.
+//!
+//! Several tasks each restore one file at a time: they read it, verify it, and write its blocks. Each block is a
+//! transaction. The files of an incremental backup follow when all files of the backup before are written.
+
+use std::collections::BTreeSet;
+
+use tinykv_client::Client;
+use tokio::task::{JoinSet, spawn_blocking};
+
+use crate::chain::{self, Link, Restored};
+use crate::mark::Mark;
+use crate::place::Place;
+use crate::save::finished;
+use crate::target::Target;
+use crate::{Damaged, DataFile, Error, Kind, Progress, Result, folder};
+
+/// The number of files that are restored at the same time. Each of them is in memory.
+const WRITERS: usize = 4;
+
+/// The number of blocks of a file that are written at the same time.
+const BLOCKS: usize = 4;
+
+/// After how many files there is a line about the progress.
+const PROGRESS_EVERY: usize = 16;
+
+/// The settings of a restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Restore the other files if some are damaged.
+    pub skip_damaged: bool,
+    /// Write into a cluster that contains data. Keys that the backup does not contain remain.
+    pub into_existing: bool,
+}
+
+/// Writes the data of a backup into a cluster, after the data of those that it continues. An interrupted restore
+/// continues if it is called again.
+pub async fn restore(
+    client: &Client,
+    place: &Place,
+    options: Options,
+    progress: Progress<'_>,
+) -> Result<Restored> {
+    let links = chain::open(place)?;
+    let manifest = &links.last().expect("a chain has a full backup").manifest;
+    if let Some(kind) = Kind::find(client).await?
+        && kind != manifest.kind
+    {
+        let (there, here) = (kind.name(), manifest.kind.name());
+        let what = format!("the cluster contains {there} data, and the backup {here} data");
+        return Err(Error::refused(what, "a cluster holds one kind: restore into a new cluster"));
+    }
+    let (mark, restored) = Mark::take(client, manifest, options.into_existing).await?;
+    let target = Target { client: client.clone(), kind: manifest.kind, mark: Some(mark.clone()) };
+    let total = links.iter().map(|link| link.manifest.files.len()).sum();
+    let (ahead, missing) = (BTreeSet::new(), Vec::new());
+    let mut files = Files { target, options, total, restored, ahead, missing };
+    let mut first = 0;
+    for link in &links {
+        // The next backup overwrites keys of this one.
+        files.restore(link, first, progress).await?;
+        first += link.manifest.files.len();
+    }
+    mark.remove().await?;
+    Ok(Restored::new(links, files.missing))
+}
+
+/// The files of all backups of a chain, in order, and how far the restore is.
+struct Files {
+    target: Target,
+    options: Options,
+    total: usize,
+    /// The number of files before the first one that is not restored. A later restore continues there.
+    restored: usize,
+    /// The restored files after that one.
+    ahead: BTreeSet<usize>,
+    missing: Vec<Damaged>,
+}
+
+impl Files {
+    /// Restores one backup. `first` is the number of files before its own.
+    async fn restore(&mut self, link: &Link, first: usize, progress: Progress<'_>) -> Result<()> {
+        let files = link.manifest.files.iter().cloned().enumerate();
+        let mut files = files.skip(self.restored.saturating_sub(first));
+        let (mut running, mut missing) = (JoinSet::new(), Vec::new());
+        loop {
+            while running.len() < WRITERS
+                && let Some((index, file)) = files.next()
+            {
+                let (target, place) = (self.target.clone(), link.place.clone());
+                running.spawn(async move { (index, restore_file(target, place, file).await) });
+            }
+            let Some(done) = running.join_next().await else { break };
+            match finished(done) {
+                (index, Ok(())) => drop(self.ahead.insert(first + index)),
+                (_, Err(Error::Damaged(damaged))) if self.options.skip_damaged => {
+                    missing.push(*damaged);
+                }
+                (_, Err(error)) => return Err(error),
+            }
+            self.advance(missing.len(), progress).await?;
+        }
+        missing.sort_by(|left, right| left.file.first.cmp(&right.file.first));
+        self.missing.append(&mut missing);
+        Ok(())
+    }
+
+    /// Records the progress in the cluster, and reports it. `missing` is the number of damaged files in this backup.
+    async fn advance(&mut self, missing: usize, progress: Progress<'_>) -> Result<()> {
+        let before = self.restored;
+        while self.ahead.remove(&self.restored) {
+            self.restored += 1;
+        }
+        if self.restored > before
+            && let Some(mark) = &self.target.mark
+        {
+            mark.advance(self.restored).await?;
+        }
+        let done = self.restored + self.ahead.len() + self.missing.len() + missing;
+        if done == self.total || done.is_multiple_of(PROGRESS_EVERY) {
+            progress(format!("{done} of {} files", self.total));
+        }
+        Ok(())
+    }
+}
+
+/// Restores a file, after it has been verified.
+async fn restore_file(target: Target, place: Place, file: DataFile) -> Result<()> {
+    let is_deleted = file.is_deleted;
+    let read = spawn_blocking(move || folder::read(&place, &file));
+    let blocks = finished(read.await)?;
+    let (mut blocks, mut running) = (blocks.into_iter(), JoinSet::new());
+    loop {
+        while running.len() < BLOCKS
+            && let Some(block) = blocks.next()
+        {
+            let target = target.clone();
+            running.spawn(async move {
+                if is_deleted { target.delete(&block).await } else { target.write(block).await }
+            });
+        }
+        let Some(written) = running.join_next().await else { return Ok(()) };
+        finished(written)?;
+    }
+}

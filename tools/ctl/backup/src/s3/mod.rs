@@ -1,0 +1,266 @@
+//! A bucket in the place of a file system.
+//!
+//! ```text
+//!   s3://backups/tinykv/monday/000001.data
+//!        bucket  key of the object
+//! ```
+//!
+//! S3 has no folders: a folder exists while the key of some object begins with its name. Nor does S3 rename objects, so
+//! [`Bucket::rename`] copies the object, and then deletes the old one.
+//!
+//! S3 confirms a write when the object is durable, and all later reads return it. An object appears completely or not at
+//! all.
+
+mod lock;
+mod upload;
+
+use std::error::Error as _;
+use std::io::{self, ErrorKind};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use crate::place::{Entry, Files, NewFile};
+use crate::{Error, Place};
+use bytes::Bytes;
+use object_store::Error::{AlreadyExists, NotFound, PermissionDenied};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::path::Path as Key;
+use object_store::{ClientConfigKey, ObjectStore as _, ObjectStoreExt as _};
+use tokio::runtime::{Builder, Runtime};
+
+use self::lock::Lock;
+use self::upload::Upload;
+
+/// How long a request may take. Data files have about 64 MiB.
+const REQUEST_MAX: &str = "10m";
+
+/// How often a request is sent that the library does not repeat itself.
+pub(crate) const ATTEMPTS: usize = 3;
+
+/// Where a machine of AWS asks for a key if the environment contains none.
+const METADATA: &str = "//169.254.169.254/";
+
+/// Opens a folder in S3. The environment contains the key, the region and the address.
+pub(crate) fn open(path: &Path) -> crate::Result<Place> {
+    let opened = parse(path).and_then(|(name, _)| Bucket::new(AmazonS3Builder::from_env(), &name));
+    match opened {
+        Ok(bucket) => Ok(Place::new(Arc::new(bucket), path)),
+        Err(error) => Err(Error::Refused {
+            what: format!("cannot use {}: {error}", path.display()),
+            advice: advice(error.kind()).to_owned(),
+        }),
+    }
+}
+
+/// A bucket.
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    name: String,
+    store: AmazonS3,
+    /// It exists until the process ends, because the last user of the bucket may be inside another runtime.
+    runtime: &'static Runtime,
+}
+
+impl Bucket {
+    /// Creates a client for the bucket with this name.
+    pub fn new(builder: AmazonS3Builder, name: &str) -> io::Result<Self> {
+        security::provide_cryptography();
+        let store = builder
+            .with_bucket_name(name)
+            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_MAX)
+            // Not all servers delete several objects with one request.
+            .with_disable_bulk_delete(true)
+            .build();
+        let store = store.map_err(|error| explain(&error))?;
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        Ok(Bucket { name: name.to_owned(), store, runtime: Box::leak(Box::new(runtime)) })
+    }
+
+    pub(crate) fn store(&self) -> &AmazonS3 {
+        &self.store
+    }
+
+    pub(crate) fn runtime(&self) -> &'static Runtime {
+        self.runtime
+    }
+
+    /// Waits for a request. The caller may be inside another runtime, whose tasks continue meanwhile.
+    pub(crate) fn wait<T>(
+        &self,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> io::Result<T> {
+        let done = tokio::task::block_in_place(|| self.runtime.block_on(request));
+        done.map_err(|error| explain(&error))
+    }
+
+    /// Deletes an object. The library does not repeat this request after a broken connection.
+    pub(crate) async fn delete(&self, key: &Key) -> object_store::Result<()> {
+        let mut attempts = 1;
+        loop {
+            match self.store.delete(key).await {
+                Err(error) if attempts < ATTEMPTS && !matches!(error, NotFound { .. }) => {
+                    attempts += 1;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// Returns the key of the object that a path names.
+    fn key(&self, path: &Path) -> io::Result<Key> {
+        let (name, key) = parse(path)?;
+        if name == self.name {
+            return Ok(key);
+        }
+        let reason = format!("it is not in the bucket {}", self.name);
+        Err(io::Error::new(ErrorKind::InvalidInput, reason))
+    }
+}
+
+impl Files for Bucket {
+    fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
+        let key = self.key(path)?;
+        Ok(Path::new("s3://").join(&self.name).join(key.as_ref()))
+    }
+
+    /// Only checks that no object is there. The first object creates the folder.
+    fn create_folder(&self, folder: &Path) -> io::Result<()> {
+        if self.list(folder)?.is_empty() { Ok(()) } else { Err(ErrorKind::AlreadyExists.into()) }
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>> {
+        let key = self.key(folder)?;
+        let found = self.wait(self.store.list_with_delimiter(Some(&key)))?;
+        let entry = |key: &Key, is_folder| {
+            Some(Entry { name: key.filename()?.to_owned().into(), is_folder })
+        };
+        // Some programs create an object with the name of the folder.
+        let files = found.objects.iter().filter(|object| object.location != key);
+        let files = files.filter_map(|object| entry(&object.location, false));
+        let folders = found.common_prefixes.iter().filter_map(|key| entry(key, true));
+        Ok(files.chain(folders).collect())
+    }
+
+    fn length(&self, file: &Path) -> io::Result<u64> {
+        let key = self.key(file)?;
+        Ok(self.wait(self.store.head(&key))?.size)
+    }
+
+    fn read(&self, file: &Path) -> io::Result<Bytes> {
+        let key = self.key(file)?;
+        self.wait(async { self.store.get(&key).await?.bytes().await })
+    }
+
+    fn create(&self, file: &Path) -> io::Result<Box<dyn NewFile>> {
+        Ok(Box::new(Upload::new(self.clone(), self.key(file)?)))
+    }
+
+    /// Reads and writes the object: the answer to a copy may say "done", and contain an error.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (from, to) = (self.key(from)?, self.key(to)?);
+        self.wait(async {
+            let content = self.store.get(&from).await?.bytes().await?;
+            self.store.put(&to, content.into()).await?;
+            self.delete(&from).await
+        })
+    }
+
+    fn remove(&self, file: &Path) -> io::Result<()> {
+        let key = self.key(file)?;
+        self.wait(self.delete(&key))
+    }
+
+    /// Does nothing: the folder has disappeared with its last object.
+    fn remove_folder(&self, _folder: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn lock(&self, file: &Path) -> io::Result<Box<dyn crate::place::Lock>> {
+        Ok(Box::new(Lock::take(self.clone(), self.key(file)?)?))
+    }
+
+    fn is_damage(&self, error: ErrorKind) -> bool {
+        error == ErrorKind::NotFound
+    }
+
+    fn advice(&self, error: ErrorKind) -> &'static str {
+        advice(error)
+    }
+}
+
+/// Returns the bucket that a path names, and the key of the object in it.
+fn parse(path: &Path) -> io::Result<(String, Key)> {
+    let part = |part: Component<'_>| match part {
+        Component::Normal(part) => part.to_str().map(str::to_owned),
+        Component::Prefix(_) | Component::RootDir | Component::CurDir | Component::ParentDir => {
+            None
+        }
+    };
+    let parts: Option<Vec<String>> = path.components().map(part).collect();
+    if let Some([scheme, bucket, key @ ..]) = parts.as_deref()
+        && scheme == "s3:"
+        && let Ok(key) = Key::parse(key.join("/"))
+    {
+        return Ok((bucket.clone(), key));
+    }
+    Err(io::Error::new(ErrorKind::InvalidInput, "it has not the form s3://BUCKET/FOLDER"))
+}
+
+fn advice(error: ErrorKind) -> &'static str {
+    if error == ErrorKind::PermissionDenied {
+        "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and what this key may do in the bucket"
+    } else if [ErrorKind::NotFound, ErrorKind::InvalidInput].contains(&error) {
+        "check the names of the bucket and of the folder, and AWS_ENDPOINT_URL"
+    } else if error == ErrorKind::AlreadyExists {
+        "choose a new folder"
+    } else if error == ErrorKind::WouldBlock {
+        "wait until it has ended; if it was killed, run the command again after half an hour"
+    } else {
+        "check AWS_ENDPOINT_URL, AWS_ALLOW_HTTP, AWS_REGION and the network"
+    }
+}
+
+/// Returns the error that a file system would return, with the reason that the server gives.
+pub fn explain(error: &object_store::Error) -> io::Error {
+    let text = error.to_string();
+    if text.contains(METADATA) {
+        let reason = "AWS_ACCESS_KEY_ID is not set, and this machine has no role in AWS";
+        return io::Error::new(ErrorKind::PermissionDenied, reason);
+    }
+    let field = |name: &str| {
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once(&format!("</{name}>"))?.0.to_owned())
+    };
+    let code = field("Code");
+    let kind = match code.as_deref() {
+        // A missing object is not an error for all callers.
+        Some("NoSuchBucket") => ErrorKind::InvalidInput,
+        Some(
+            "AccessDenied"
+            | "ExpiredToken"
+            | "InvalidAccessKeyId"
+            | "InvalidToken"
+            | "SignatureDoesNotMatch",
+        ) => ErrorKind::PermissionDenied,
+        // The answer to some requests has no text.
+        _ if matches!(error, PermissionDenied { .. }) => ErrorKind::PermissionDenied,
+        _ if matches!(error, NotFound { .. }) => ErrorKind::NotFound,
+        _ if matches!(error, AlreadyExists { .. }) => ErrorKind::AlreadyExists,
+        _ => ErrorKind::Other,
+    };
+    let reason = match (code, field("Message")) {
+        (Some(code), Some(message)) => format!("{code}: {message}"),
+        (Some(code), None) => code,
+        (None, _) => innermost(error),
+    };
+    io::Error::new(kind, reason)
+}
+
+/// Returns the text of the error that has caused all others.
+fn innermost(error: &object_store::Error) -> String {
+    let (mut text, mut source) = (error.to_string(), error.source());
+    while let Some(error) = source {
+        (text, source) = (error.to_string(), error.source());
+    }
+    text
+}

@@ -1,0 +1,483 @@
+//! A folder of backups, of which only the newest are kept.
+//!
+//! Each backup is in a folder that is named by its time in UTC, so the names sort by age. With two backups to keep:
+//!
+//! ```text
+//!   tinykv/
+//!     .lock                        one backup at a time
+//!     2026-12-21T02-00-07.512Z/    deleted when the new backup is verified
+//!     2026-12-22T02-00-03.118Z/
+//!     2026-12-23T02-00-05.904Z/    the new backup
+//!     photos/                      never touched
+//! ```
+//!
+//! On demand, most backups are incremental: each contains the changes since the one before. Every seventh is full, so
+//! that a damaged file concerns few backups, and old ones can be deleted.
+//!
+//! # Guarantees
+//!
+//! - A backup counts as complete only after it has been read back and verified. Older ones are deleted later.
+//! - No backup is deleted that another one continues, whatever the name of that one is.
+//! - Only a folder with such a name is deleted, and only if it contains nothing but a backup of the same cluster. Links
+//!   are not followed.
+//! - The rest of an interrupted backup is deleted by the next one, because nothing can be restored from it. The rest of
+//!   an interrupted deletion is deleted in the same way.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
+
+use tinykv_client::{Client, Timestamp};
+
+use crate::chain::Link;
+use crate::folder::{self, State};
+use crate::place::{Entry, Lock, Place};
+use crate::plan::{Plan, release};
+use crate::save::write_verified;
+use crate::{Content, Damaged, Error, Manifest, Progress, Result, chain};
+
+/// Every backup with this number is full, also if the others are incremental.
+const FULL_EVERY: usize = 7;
+
+/// The file that is locked while a backup runs.
+const LOCK: &str = ".lock";
+
+/// The result of a backup into a series.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Saved {
+    /// The manifest of the new backup.
+    pub manifest: Manifest,
+    /// The folder of the new backup.
+    pub path: PathBuf,
+    /// The number of old backups that were deleted.
+    pub deleted: usize,
+}
+
+/// Makes a backup in a new folder inside `place`, and verifies it. Then deletes the oldest backups beyond `keep`, except
+/// those that others continue.
+///
+/// With `is_incremental`, the backup contains only the changes since the last one, if this is possible. `rate` limits the
+/// bytes per second.
+pub async fn save_and_keep(
+    client: &Client,
+    place: &Place,
+    keep: NonZeroUsize,
+    is_incremental: bool,
+    rate: Option<u64>,
+    progress: Progress<'_>,
+) -> Result<Saved> {
+    let series = Series::open(place)?;
+    series.delete_incomplete(progress)?;
+    let last = series.last(client.scheduler().cluster_id())?;
+    let base = last.as_ref().filter(|last| is_incremental && may_continue(last, keep));
+    let (name, manifest) = series.save_next(client, base, is_incremental, rate, progress).await?;
+    if let Some(last) = last
+        && manifest.since.is_none()
+    {
+        // Nothing is going to continue the last one.
+        release(client, manifest.kind, Timestamp::new(last.manifest.timestamp)).await;
+    }
+    let deleted = if manifest.pairs() == 0 && is_empty(client, &manifest).await? {
+        // The cluster may be new, after the loss of the one with the data.
+        progress("the cluster has no keys, so no older backup is deleted".to_owned());
+        0
+    } else {
+        series.delete_old(&name, manifest.cluster, keep, progress)?
+    };
+    Ok(Saved { manifest, path: place.path().join(name), deleted })
+}
+
+/// Returns whether the next backup may be incremental. Files that are missing or too short are found here, and other
+/// damage before the next deletion.
+fn may_continue(last: &Link, keep: NonZeroUsize) -> bool {
+    let Ok(links) = chain::open(&last.place) else { return false };
+    links.len() < keep.get().min(FULL_EVERY)
+        && links.iter().all(|link| folder::check_lengths(&link.place, &link.manifest).is_ok())
+}
+
+/// Returns whether a cluster has no keys. A backup without keys may also mean that nothing has changed.
+async fn is_empty(client: &Client, manifest: &Manifest) -> Result<bool> {
+    if manifest.since.is_none() {
+        return Ok(true);
+    }
+    let now = client.scheduler().timestamp().await?;
+    Ok(client.snapshot(now).scan("", "", 1).await?.is_empty())
+}
+
+/// Returns the name of a backup that begins at this time.
+fn name_of(timestamp: Timestamp) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(timestamp.physical_ms());
+    // Other systems do not allow colons in names.
+    humantime::format_rfc3339_millis(time).to_string().replace(':', "-")
+}
+
+/// Returns whether a folder has the name of a backup.
+pub(crate) fn is_name(name: &str) -> bool {
+    let Some((date, time)) = name.split_once('T') else { return false };
+    let form = "00-00-00.000Z";
+    time.len() == form.len()
+        && humantime::parse_rfc3339(&format!("{date}T{}", time.replace('-', ":"))).is_ok()
+}
+
+/// A folder of backups. No other process makes or deletes one of them at the same time.
+struct Series {
+    place: Place,
+    lock: Box<dyn Lock>,
+}
+
+impl Series {
+    fn open(place: &Place) -> Result<Self> {
+        match place.lock(LOCK) {
+            Ok(lock) => Ok(Series { place: place.clone(), lock }),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                let what = format!("another backup into {place} is running");
+                Err(Error::refused(what, place.advice(error.kind())))
+            }
+            Err(error) => Err(place.join(LOCK).error("lock", &error)),
+        }
+    }
+
+    fn list(&self) -> Result<Vec<Entry>> {
+        self.place.list().map_err(|error| self.place.error("read", &error))
+    }
+
+    /// Returns the names of the folders that are named like a backup, oldest first.
+    fn names(&self) -> Result<Vec<String>> {
+        let entries = self.list()?.into_iter().filter(|entry| entry.is_folder);
+        let names = entries.filter_map(|entry| entry.name.into_string().ok());
+        let mut names: Vec<String> = names.filter(|name| is_name(name)).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Deletes what interrupted backups have left. A failure does not prevent the new backup.
+    fn delete_incomplete(&self, progress: Progress<'_>) -> Result<()> {
+        for name in self.names()? {
+            let place = self.place.join(&name);
+            let is_incomplete = folder::state(&place).is_ok_and(|state| state == State::Incomplete);
+            if is_incomplete {
+                progress(match folder::delete(&place) {
+                    Ok(()) => format!("deleted the incomplete backup {name}"),
+                    Err(error) => format!("cannot delete the incomplete backup {name}: {error}"),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the next backup: one that continues `base`, or a full one if this is impossible. Returns its name.
+    async fn save_next(
+        &self,
+        client: &Client,
+        mut base: Option<&Link>,
+        is_continued: bool,
+        rate: Option<u64>,
+        progress: Progress<'_>,
+    ) -> Result<(String, Manifest)> {
+        loop {
+            let name = name_of(client.scheduler().timestamp().await?);
+            let new = self.place.join(&name);
+            let content = base.map_or(Content::Present, |base| Content::Since(base.place.path()));
+            let saved = match Plan::new(client, &self.place, content).await {
+                Ok(plan) => {
+                    let saved = write_verified(&plan, &new, rate, progress).await;
+                    plan.end(saved.is_ok(), is_continued, progress).await;
+                    saved
+                }
+                Err(error) => Err(error),
+            };
+            match saved {
+                Ok(manifest) => return Ok((name, manifest)),
+                Err(error) if base.is_some() => {
+                    progress(format!("this backup is full: {error}"));
+                    self.delete_incomplete(progress)?;
+                    base = None;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns the newest backup of a cluster.
+    fn last(&self, cluster: u64) -> Result<Option<Link>> {
+        let is_backup = |name: &&String| self.why_left_alone(name, cluster).is_none();
+        let Some(name) = self.names()?.iter().rfind(is_backup).cloned() else { return Ok(None) };
+        let place = self.place.join(name);
+        let manifest = folder::open(&place)?;
+        Ok(Some(Link { place, manifest }))
+    }
+
+    /// Returns those of the `old` backups that no other backup continues, newest first.
+    fn unneeded(&self, old: &[String]) -> Result<Vec<String>> {
+        let places = self.list()?.into_iter().map(|entry| self.place.join(entry.name));
+        let places: Vec<Place> = places.collect();
+        // Each manifest is read once: it must not be readable in one step, and unreadable in another.
+        let readable = |place: &Place| Some((place.name(), folder::open(place).ok()?));
+        let readable: BTreeMap<String, Manifest> = places.iter().filter_map(readable).collect();
+        let interrupted = places.iter().filter_map(folder::base_of_incomplete);
+        let mut needed: BTreeSet<String> = interrupted.map(|base| base.id).collect();
+        let mut unneeded = Vec::new();
+        for pair in self.names()?.windows(2) {
+            // A backup that cannot be read now may continue the one before it.
+            if let (Some(before), None) = (readable.get(&pair[0]), readable.get(&pair[1])) {
+                needed.insert(before.id());
+            }
+        }
+        let mut all: Vec<(String, Manifest)> = readable.into_iter().collect();
+        all.sort_by_key(|(_, manifest)| Reverse(manifest.timestamp));
+        for (name, manifest) in all {
+            if old.contains(&name) && !needed.contains(&manifest.id()) {
+                unneeded.push(name);
+            } else if let Some(base) = manifest.since {
+                needed.insert(base.id);
+            }
+        }
+        Ok(unneeded)
+    }
+
+    /// Verifies the backups that the new one continues. The new one has just been verified.
+    fn damage_before(&self, new: &str) -> Result<Option<Damaged>> {
+        let links = chain::open(&self.place.join(new))?;
+        for link in links.iter().take(links.len() - 1) {
+            if let Some(damaged) = folder::damaged(&link.place, &link.manifest)?.pop() {
+                return Ok(Some(damaged));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Deletes the oldest complete backups of a cluster, so that `keep` are left with the new one, and those that they
+    /// continue. Returns how many.
+    fn delete_old(
+        &self,
+        new: &str,
+        cluster: u64,
+        keep: NonZeroUsize,
+        progress: Progress<'_>,
+    ) -> Result<usize> {
+        self.lock.check().map_err(|error| {
+            let what =
+                format!("the new backup {new} is complete, but no older one is deleted: {error}");
+            Error::refused(what, "the next backup deletes them")
+        })?;
+        let mut old = Vec::new();
+        for name in self.names()?.into_iter().filter(|name| name != new) {
+            match self.why_left_alone(&name, cluster) {
+                None => old.push(name),
+                Some(reason) => progress(format!("left {name} alone: {reason}")),
+            }
+        }
+        old.truncate(old.len().saturating_sub(keep.get() - 1));
+        let unneeded = self.unneeded(&old)?;
+        if !unneeded.is_empty()
+            && let Some(damaged) = self.damage_before(new)?
+        {
+            progress(format!(
+                "no older backup is deleted, because the new one needs a damaged one: {damaged}"
+            ));
+            return Ok(0);
+        }
+        for name in &unneeded {
+            folder::delete(&self.place.join(name)).map_err(|error| {
+                let what = format!(
+                    "the new backup {new} is complete, but {name} cannot be deleted: {error}"
+                );
+                Error::refused(what, "check the permissions, or delete the folder yourself")
+            })?;
+            progress(format!("deleted the old backup {name}"));
+        }
+        Ok(unneeded.len())
+    }
+
+    /// Returns why a folder neither counts as a backup of a cluster nor may be deleted, or `None` if it is one.
+    fn why_left_alone(&self, name: &str, cluster: u64) -> Option<String> {
+        let place = self.place.join(name);
+        match folder::state(&place) {
+            Ok(State::Complete) => match folder::open(&place) {
+                Ok(manifest) if manifest.cluster == cluster => None,
+                Ok(manifest) => Some(format!("it is of the cluster {}", manifest.cluster)),
+                Err(error) => Some(error.to_string()),
+            },
+            Ok(State::Incomplete) => Some("it is incomplete".to_owned()),
+            Ok(State::Foreign) => Some("it contains other files than those of a backup".to_owned()),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+    use std::path::Path;
+
+    use super::*;
+    use crate::Kind;
+    use crate::folder::NewFolder;
+    use crate::manifest::Begun;
+
+    const NAMES: [&str; 4] = [
+        "2026-12-20T02-00-00.000Z",
+        "2026-12-21T02-00-00.000Z",
+        "2026-12-22T02-00-00.000Z",
+        "2026-12-23T02-00-00.000Z",
+    ];
+
+    fn at(path: impl AsRef<Path>) -> Place {
+        Place::local(path.as_ref())
+    }
+
+    /// Writes a data file. Returns the folder, and the manifest of a full backup.
+    fn begin(path: &Path, cluster: u64) -> (NewFolder, Manifest) {
+        let folder = NewFolder::create(&at(path)).unwrap();
+        let mut writer = folder.data_file().unwrap();
+        writer.add(&[("a".into(), "1".into())]).unwrap();
+        let files = vec![writer.finish().unwrap()];
+        (folder, Manifest { kind: Kind::Raw, cluster, timestamp: 7, since: None, files })
+    }
+
+    fn write(path: &Path, cluster: u64) {
+        let (folder, manifest) = begin(path, cluster);
+        folder.complete(&manifest).unwrap();
+    }
+
+    /// Writes a chain of backups of cluster 1.
+    fn write_chain(home: &Path, names: &[&str]) {
+        let mut since = None;
+        for (name, timestamp) in names.iter().zip(7..) {
+            let (folder, manifest) = begin(&home.join(name), 1);
+            let manifest = Manifest { timestamp, since, ..manifest };
+            folder.complete(&manifest).unwrap();
+            since = Some(Link { place: at(home.join(name)), manifest }.as_base());
+        }
+    }
+
+    fn keep(count: usize) -> NonZeroUsize {
+        NonZeroUsize::new(count).unwrap()
+    }
+
+    /// Deletes old backups of cluster 1. Returns the names in the folder afterwards.
+    fn left_after(path: &Path, new: &str, count: usize) -> Vec<String> {
+        let series = Series::open(&at(path)).unwrap();
+        series.delete_old(new, 1, keep(count), &mut |_| ()).unwrap();
+        series.names().unwrap()
+    }
+
+    #[test]
+    fn a_name_is_a_time_and_sorts_by_age() {
+        let timestamp = |ms| Timestamp::compose(ms, 0).unwrap();
+        let names = [1_766_454_000_007, 1_766_454_000_120, 1_798_000_000_000]
+            .map(|ms| name_of(timestamp(ms)));
+        assert_eq!(names[0], "2025-12-23T01-40-00.007Z");
+        assert!(names.is_sorted() && names.iter().all(|name| is_name(name)));
+        for other in
+            ["monday", "2026-12-23", "2026-12-23T02-00-00Z", "2026-13-23T02-00-00.000Z", "T"]
+        {
+            assert!(!is_name(other), "{other}");
+        }
+    }
+
+    #[test]
+    fn the_oldest_backups_beyond_the_number_are_deleted() {
+        let home = tempfile::tempdir().unwrap();
+        for name in NAMES {
+            write(&home.path().join(name), 1);
+        }
+        assert_eq!(left_after(home.path(), NAMES[3], 9), NAMES);
+        assert_eq!(left_after(home.path(), NAMES[3], 2), NAMES[2..]);
+        // The new one stays, even if the clock was wrong.
+        assert_eq!(left_after(home.path(), NAMES[2], 1), NAMES[2..3]);
+    }
+
+    #[test]
+    fn only_backups_of_the_same_cluster_count_and_are_deleted() {
+        let home = tempfile::tempdir().unwrap();
+        let path = |name: &str| home.path().join(name);
+        write(&path("monday"), 1);
+        write(&path(NAMES[0]), 2);
+        write(&path(NAMES[1]), 1);
+        fs::write(path(NAMES[1]).join("notes.txt"), "why this one matters").unwrap();
+        symlink(path("monday"), path(NAMES[2])).unwrap();
+        write(&path(NAMES[3]), 1);
+        let new = "2026-12-24T02-00-00.000Z";
+        write(&path(new), 1);
+        assert_eq!(left_after(home.path(), new, 1), [NAMES[0], NAMES[1], new]);
+        assert!(path("monday/manifest").exists() && path(NAMES[2]).is_symlink());
+        assert!(path(NAMES[1]).join("manifest").exists());
+    }
+
+    #[test]
+    fn the_rest_of_an_interrupted_backup_is_deleted() {
+        let home = tempfile::tempdir().unwrap();
+        let path = |name: &str| home.path().join(name);
+        for name in ["monday", NAMES[0]] {
+            NewFolder::create(&at(path(name))).unwrap().data_file().unwrap();
+        }
+        write(&path(NAMES[1]), 1);
+        // A copy of another program that is still running: its manifest comes last.
+        fs::create_dir(path(NAMES[2])).unwrap();
+        fs::write(path(NAMES[2]).join("000001.data"), "half").unwrap();
+        let series = Series::open(&at(home.path())).unwrap();
+        let mut told = Vec::new();
+        series.delete_incomplete(&mut |line| told.push(line)).unwrap();
+        assert_eq!(told, [format!("deleted the incomplete backup {}", NAMES[0])]);
+        assert_eq!(series.names().unwrap(), NAMES[1..3]);
+        assert!(path("monday/manifest.incomplete").exists());
+    }
+
+    #[test]
+    fn a_backup_is_kept_while_another_one_continues_it() {
+        let home = tempfile::tempdir().unwrap();
+        let path = |name: &str| home.path().join(name);
+        let new = "2026-12-24T02-00-00.000Z";
+        write_chain(home.path(), &NAMES);
+        write(&path(new), 1);
+        // The third one is kept, and needs the first two.
+        assert_eq!(left_after(home.path(), new, 3), [&NAMES[..], &[new]].concat());
+        // A damaged manifest does not show what the backup continues.
+        let manifest = path(NAMES[3]).join("manifest");
+        let intact = fs::read(&manifest).unwrap();
+        fs::write(&manifest, "damaged").unwrap();
+        assert_eq!(left_after(home.path(), new, 1), [&NAMES[..], &[new]].concat());
+        fs::write(&manifest, intact).unwrap();
+        // An interrupted backup may still be continued.
+        let (folder, interrupted) = begin(&path("photos"), 1);
+        let since = folder::open(&at(path(NAMES[3]))).unwrap().since;
+        let manifest = Manifest { kind: Kind::Transactional, since, ..interrupted };
+        folder.record(&Begun { manifest, done: Vec::new(), resumed: 0 }).unwrap();
+        assert_eq!(left_after(home.path(), new, 1), [&NAMES[..3], &[new]].concat());
+        fs::remove_dir_all(path("photos")).unwrap();
+        // Nor does a new name hide it.
+        fs::rename(path(NAMES[1]), path("for good")).unwrap();
+        assert_eq!(left_after(home.path(), new, 1), [NAMES[0], new]);
+        assert_eq!(chain::open(&at(path("for good"))).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_backup_that_cannot_be_read_back_does_not_count() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join(NAMES[0]);
+        let (folder, manifest) = begin(&path, 1);
+        folder.verify(&manifest).unwrap();
+        fs::write(path.join("000001.data"), "damaged").unwrap();
+        let error = folder.verify(&manifest).unwrap_err().to_string();
+        assert!(error.contains("no older backup was deleted"), "{error}");
+        assert_eq!(folder::state(&at(&path)).unwrap(), State::Incomplete);
+    }
+
+    #[test]
+    fn two_backups_at_the_same_time_are_refused() {
+        let home = tempfile::tempdir().unwrap();
+        let first = Series::open(&at(home.path())).unwrap();
+        let refused = Series::open(&at(home.path())).map(drop).unwrap_err().to_string();
+        assert!(refused.contains("another backup into"), "{refused}");
+        drop(first);
+        Series::open(&at(home.path())).map(drop).unwrap();
+        let missing =
+            Series::open(&at(home.path().join("away"))).map(drop).unwrap_err().to_string();
+        assert!(missing.contains("its disk is mounted"), "{missing}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Writes pairs into a cluster.
+
+use std::sync::Arc;
+
+use tinykv_client::Client;
+use tokio::task::JoinSet;
+
+use crate::data_file::Pair;
+use crate::mark::{self, Mark};
+use crate::save::finished;
+use crate::{Kind, Result};
+
+/// The number of raw keys that are written at the same time.
+const LANES: usize = 32;
+
+/// How often a write is repeated whose outcome is unknown, or that other writes have disturbed.
+const ATTEMPTS: usize = 10;
+
+/// The cluster that gets the data.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) client: Client,
+    pub(crate) kind: Kind,
+    /// The mark that must be there during a restore.
+    pub(crate) mark: Option<Mark>,
+}
+
+impl Target {
+    /// Writes pairs with different keys. Transactional ones are written in one transaction.
+    pub(crate) async fn write(&self, pairs: Vec<Pair>) -> Result<()> {
+        match self.kind {
+            Kind::Transactional => self.write_transaction(&pairs, false).await,
+            Kind::Raw => self.write_raw(pairs).await,
+        }
+    }
+
+    /// Deletes transactional keys, in one transaction.
+    pub(crate) async fn delete(&self, keys: &[Pair]) -> Result<()> {
+        self.write_transaction(keys, true).await
+    }
+
+    async fn write_transaction(&self, pairs: &[Pair], is_deleted: bool) -> Result<()> {
+        let mut attempts = 0;
+        loop {
+            let mut txn = self.client.begin().await?;
+            if let Some(mark) = &self.mark {
+                mark.check(txn.get(mark::KEY).await?.as_ref())?;
+            }
+            for (key, value) in pairs {
+                if is_deleted {
+                    txn.delete(key.clone())?;
+                } else {
+                    txn.put(key.clone(), value.clone())?;
+                }
+            }
+            attempts += 1;
+            match txn.commit().await {
+                Ok(committed) => {
+                    committed.settled().await;
+                    return Ok(());
+                }
+                Err(error) if attempts < ATTEMPTS && may_repeat(&error) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    async fn write_raw(&self, pairs: Vec<Pair>) -> Result<()> {
+        let raw = self.client.raw();
+        if let Some(mark) = &self.mark {
+            mark.check(raw.get(mark::KEY).await?.as_ref())?;
+        }
+        let (pairs, mut running) = (Arc::new(pairs), JoinSet::new());
+        for lane in 0..LANES.min(pairs.len()) {
+            let (raw, pairs) = (raw.clone(), Arc::clone(&pairs));
+            running.spawn(async move {
+                for (key, value) in pairs.iter().skip(lane).step_by(LANES) {
+                    let mut attempts = 1;
+                    while let Err(error) = raw.put(key.clone(), value.clone()).await {
+                        if attempts == ATTEMPTS || !may_repeat(&error) {
+                            return Err(error);
+                        }
+                        attempts += 1;
+                    }
+                }
+                Ok(())
+            });
+        }
+        while let Some(written) = running.join_next().await {
+            finished(written)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether to repeat a write. The same value again changes nothing, so an unknown outcome does not matter.
+fn may_repeat(error: &tinykv_client::Error) -> bool {
+    error.is_retryable() || error.is_undetermined()
+}

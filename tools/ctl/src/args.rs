@@ -1,0 +1,494 @@
+//! The command line.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use clap::{Args, Parser, Subcommand};
+use clap_complete::Shell;
+use security::{Security, Unusable};
+use slog::Logger;
+use tinykv_client::Timestamp;
+use util::clock::SystemClock;
+use util::units::Period;
+
+use crate::backup::{Backup, Restore};
+use crate::certificates::Cert;
+use crate::export::{Export, Import};
+use crate::form::Form;
+use crate::output::Style;
+use crate::proxy::Proxy;
+use crate::rolling_restart::RollingRestart;
+use crate::settings::ConfigCommand;
+use crate::store::StoreCommand;
+use crate::token::TokenCommand;
+
+/// Inspect and manage a TinyKV cluster: keys, regions, stores, and garbage collection.
+///
+/// Keys and values are text. Write \n, \r, \t, \\ and \x0a for bytes that cannot be typed. The output has the same
+/// notation.
+#[derive(Clone, Debug, Parser)]
+#[command(
+    name = "tinykv-ctl",
+    version,
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 outcome unknown, 4 not found."
+)]
+pub struct CommandLine {
+    /// The options of all commands.
+    #[command(flatten)]
+    pub options: Options,
+    /// The command.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The options of all commands.
+#[derive(Clone, Debug, Args)]
+pub struct Options {
+    /// Address of the scheduler; several addresses with commas between them.
+    #[arg(
+        long,
+        global = true,
+        env = "TINYKV_SCHEDULER",
+        default_value = "127.0.0.1:2379",
+        value_name = "ADDR"
+    )]
+    pub scheduler: String,
+    /// Output format.
+    #[arg(long, short, global = true, value_enum, default_value_t, value_name = "STYLE")]
+    pub output: Style,
+    /// Notation of keys and values, in arguments and in the output.
+    #[arg(long, global = true, value_enum, default_value_t, value_name = "FORM")]
+    pub form: Form,
+    /// Time limit of each request to the cluster, including retries, such as 500ms or 1m 30s.
+    #[arg(long, global = true, default_value = "20s", value_name = "PERIOD")]
+    pub timeout: Period,
+    /// The certificates for a cluster that requires encryption.
+    #[command(flatten)]
+    pub security: Files,
+}
+
+/// The files for encrypted connections. Servers read the same variables. Two flags have an id that differs from their
+/// name, because commands have arguments of the same name.
+#[derive(Clone, Debug, Default, Args)]
+pub struct Files {
+    /// PEM file with the certificates of the trusted authorities; needs --certificate and --key, or --token.
+    #[arg(long, global = true, env = "TINYKV_SECURITY_CA", value_name = "FILE")]
+    pub ca: Option<PathBuf>,
+    /// PEM file with your certificate.
+    #[arg(
+        id = "own_certificate",
+        long = "certificate",
+        global = true,
+        env = "TINYKV_SECURITY_CERTIFICATE",
+        value_name = "FILE"
+    )]
+    pub certificate: Option<PathBuf>,
+    /// PEM file with the private key of your certificate.
+    #[arg(
+        id = "own_key",
+        long = "key",
+        global = true,
+        env = "TINYKV_SECURITY_KEY",
+        value_name = "FILE"
+    )]
+    pub key: Option<PathBuf>,
+    /// File with your token, which takes the place of a certificate.
+    #[arg(
+        id = "own_token",
+        long = "token",
+        global = true,
+        env = "TINYKV_SECURITY_TOKEN",
+        value_name = "FILE",
+        conflicts_with_all = ["own_certificate", "own_key"]
+    )]
+    pub token: Option<PathBuf>,
+}
+
+impl Files {
+    /// Opens the files.
+    pub(crate) fn open(&self, log: Logger) -> Result<Security, Unusable> {
+        let Files { ca, certificate, key, token } = self.clone();
+        let [ca, certificate, key] = [ca, certificate, key].map(Option::unwrap_or_default);
+        let clock = Arc::new(SystemClock);
+        if let Some(token) = token {
+            return Security::of_token(&ca, &token, clock, log);
+        }
+        let config = security::Config { ca, certificate, key, ..security::Config::default() };
+        Security::of_client(&config, clock, log)
+    }
+}
+
+/// A command.
+#[derive(Clone, Debug, PartialEq, Subcommand)]
+pub enum Command {
+    /// Read and write raw keys, without transactions; only in a cluster that holds no transactional keys.
+    #[command(subcommand)]
+    Raw(Data),
+    /// Read and write transactional keys. Each command is a transaction.
+    #[command(subcommand)]
+    Txn(Data),
+    /// List regions in key order.
+    Regions(Regions),
+    /// Show one region: its key range, its peers, and their Raft state.
+    Region(Region),
+    /// List the stores.
+    Stores {
+        /// Also list removed stores.
+        #[arg(long)]
+        all: bool,
+    },
+    /// Remove a store, or stop it for maintenance.
+    #[command(subcommand)]
+    Store(StoreCommand),
+    /// Restart all stores, one after the other, while the cluster serves.
+    ///
+    /// Example: `tinykv-ctl rolling-restart 'ssh $STORE_HOST sudo systemctl restart tinykv-server'`
+    RollingRestart(RollingRestart),
+    /// Show and change the settings of running servers.
+    #[command(subcommand)]
+    Config(ConfigCommand),
+    /// Say in a sentence how the cluster is, and what to do.
+    Status,
+    /// List the schedulers.
+    Members,
+    /// Show the scheduler's current or latest operator for each region.
+    Operators {
+        /// Id of a region; without it, all regions.
+        region: Option<u64>,
+    },
+    /// Split a region at a key.
+    Split {
+        /// First key of the right region.
+        key: String,
+        /// KEY is a raw key.
+        #[arg(long)]
+        raw: bool,
+    },
+    /// Transfer the leadership of a region to its peer on a store, and wait until that peer leads.
+    TransferLeader(PeerLocation),
+    /// Add a peer of a region on a store.
+    AddPeer(PeerLocation),
+    /// Remove the peer of a region from a store.
+    RemovePeer(PeerLocation),
+    /// Move the peer of a region from one store to another, and wait until the new one has all data.
+    ///
+    /// The command can be interrupted: the scheduler continues.
+    MovePeer(Move),
+    /// Compare the replicas of every region at the same log entry, and report differences.
+    Check,
+    /// Delete old versions of keys in all regions (garbage collection).
+    ///
+    /// This raises the safe point, resolves the locks of older transactions, and deletes the versions that no
+    /// transaction can read any more.
+    Gc(Gc),
+    /// Copy all data into a new folder, and with --keep also delete old copies.
+    Backup(Backup),
+    /// Write the data of a backup into an empty cluster.
+    Restore(Restore),
+    /// Write keys and values as lines of JSON, as they are at one moment.
+    ///
+    /// A key or value that is not text is URL-safe base64, in the field `key_base64` or `value_base64`. `import` reads
+    /// the lines.
+    Export(Export),
+    /// Write the keys of an export into the cluster. Other keys remain.
+    ///
+    /// The lines are written in batches. The import can be repeated.
+    Import(Import),
+    /// Show the regions in the data directory of a stopped store.
+    Offline {
+        /// Data directory of the store (its setting `path`).
+        dir: PathBuf,
+        /// Id of a region to show in detail; without it, all regions are listed.
+        region: Option<u64>,
+    },
+    /// Repair the regions that have lost their majority, after most of their stores were lost for good.
+    ///
+    /// Stop all stores first. For each such region, the surviving replica with the longest log becomes the only member,
+    /// and the scheduler adds new replicas after the start. Without --yes, this command changes nothing, and shows what
+    /// may be lost.
+    Recover {
+        /// Data directories of all surviving stores, or copies of them.
+        #[arg(required = true, value_name = "DIR")]
+        dirs: Vec<PathBuf>,
+        /// Change the directories.
+        #[arg(long, requires = "lost")]
+        yes: bool,
+        /// Ids of the stores that are gone for good, separated by commas.
+        #[arg(long, value_name = "IDS", value_delimiter = ',')]
+        lost: Vec<u64>,
+    },
+    /// Make certificates for encrypted connections.
+    Cert(Cert),
+    /// Manage tokens, with which people and programs without a certificate use a cluster.
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Let programs without TLS, such as TinySQL and etcdctl, use an encrypted cluster from this machine.
+    ///
+    /// The proxy runs until ctrl-c. Every program of this machine, also of other users, gets the rights of your
+    /// certificate. So take a certificate with the role `client`, not yours as an administrator.
+    Proxy(Proxy),
+    /// Print a script that completes commands in a shell: `source <(tinykv-ctl completion bash)`.
+    Completion {
+        /// Shell for which the script is printed.
+        shell: Shell,
+    },
+}
+
+/// A command on keys.
+#[derive(Clone, Debug, PartialEq, Subcommand)]
+pub enum Data {
+    /// Print the value of a key.
+    Get {
+        /// Key to read.
+        key: String,
+        /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
+        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
+        at: Option<u64>,
+    },
+    /// Write a key.
+    Put {
+        /// Key to write.
+        key: String,
+        /// Value; it may be empty.
+        value: String,
+    },
+    /// Delete a key.
+    Delete {
+        /// Key to delete.
+        key: String,
+    },
+    /// List keys and values in key order.
+    Scan {
+        /// First key; empty means the beginning of the key space.
+        #[arg(default_value = "")]
+        start: String,
+        /// Key before which the list ends; empty means the end of the key space.
+        #[arg(default_value = "")]
+        end: String,
+        /// Maximum number of pairs.
+        #[arg(long, default_value_t = 100, value_name = "NUMBER")]
+        limit: usize,
+        /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
+        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
+        at: Option<u64>,
+    },
+}
+
+/// The arguments of `regions`.
+#[derive(Clone, Debug, PartialEq, Args)]
+pub struct Regions {
+    /// Key whose region is listed first; empty means the beginning of the key space.
+    #[arg(default_value = "")]
+    pub start: String,
+    /// START is a raw key.
+    #[arg(long)]
+    pub raw: bool,
+    /// Maximum number of regions.
+    #[arg(long, default_value_t = 1000, value_name = "NUMBER")]
+    pub limit: u32,
+}
+
+/// The arguments of `region`.
+#[derive(Clone, Debug, PartialEq, Args)]
+pub struct Region {
+    /// Id of the region, or a key in it.
+    #[arg(value_name = "ID|KEY")]
+    pub which: String,
+    /// Take ID|KEY for a key, even if it is a number.
+    #[arg(long)]
+    pub by_key: bool,
+    /// Take ID|KEY for a raw key.
+    #[arg(long)]
+    pub raw: bool,
+}
+
+/// A region, and one of its stores.
+#[derive(Clone, Copy, Debug, PartialEq, Args)]
+pub struct PeerLocation {
+    /// Id of the region.
+    pub region: u64,
+    /// Id of the store.
+    pub store: u64,
+}
+
+/// The arguments of `move-peer`.
+#[derive(Clone, Copy, Debug, PartialEq, Args)]
+pub struct Move {
+    /// Id of the region.
+    pub region: u64,
+    /// Id of the store that gives up its peer.
+    pub from: u64,
+    /// Id of the store that gets a peer.
+    pub to: u64,
+}
+
+/// The arguments of `gc`.
+#[derive(Clone, Debug, PartialEq, Args)]
+pub struct Gc {
+    /// Keep old versions for this long. Transactions that run longer fail.
+    #[arg(long, default_value = "10m", value_name = "PERIOD")]
+    pub keep: Period,
+    /// Delete old versions up to this timestamp, in place of --keep.
+    #[arg(long, value_name = "TIMESTAMP", conflicts_with = "keep")]
+    pub safe_point: Option<u64>,
+}
+
+/// Parses a timestamp of the scheduler, or a time in UTC.
+pub(crate) fn parse_moment(text: &str) -> Result<u64, String> {
+    if let Ok(timestamp) = text.parse() {
+        return Ok(timestamp);
+    }
+    let time = humantime::parse_rfc3339_weak(text).ok();
+    let elapsed = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let timestamp =
+        elapsed.and_then(|elapsed| Timestamp::compose(i64::try_from(elapsed.as_millis()).ok()?, 0));
+    timestamp.map(Timestamp::get).ok_or_else(|| {
+        "write a timestamp, or a time in UTC such as 2026-01-31T14:00:00Z".to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroUsize;
+
+    use clap::CommandFactory as _;
+
+    use super::*;
+    use crate::certificates::{CertCommand, ClientRole};
+
+    fn parse(line: &str) -> Result<Command, clap::error::ErrorKind> {
+        let words = std::iter::once("tinykv-ctl").chain(line.split_whitespace());
+        CommandLine::try_parse_from(words).map(|line| line.command).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn every_command_is_parsed() {
+        CommandLine::command().debug_assert();
+        let text = str::to_owned;
+        let location = PeerLocation { region: 2, store: 3 };
+        let gc = |keep: u64, safe_point| {
+            Command::Gc(Gc { keep: Period::from(std::time::Duration::from_secs(keep)), safe_point })
+        };
+        let cert = |folder: &str, command| Command::Cert(Cert { folder: folder.into(), command });
+        let cases = [
+            ("raw get k", Command::Raw(Data::Get { key: text("k"), at: None })),
+            ("txn put k v", Command::Txn(Data::Put { key: text("k"), value: text("v") })),
+            ("txn delete k", Command::Txn(Data::Delete { key: text("k") })),
+            ("txn get k --at 7", Command::Txn(Data::Get { key: text("k"), at: Some(7) })),
+            (
+                "txn get k --at 1970-01-01T00:00:02Z",
+                Command::Txn(Data::Get { key: text("k"), at: Some(2000 << 18) }),
+            ),
+            (
+                "raw scan a b --limit 3",
+                Command::Raw(Data::Scan { start: text("a"), end: text("b"), limit: 3, at: None }),
+            ),
+            (
+                "regions -o json",
+                Command::Regions(Regions { start: text(""), raw: false, limit: 1000 }),
+            ),
+            ("region 2", Command::Region(Region { which: text("2"), by_key: false, raw: false })),
+            ("stores --all", Command::Stores { all: true }),
+            (
+                "token create ada --expires 1h",
+                Command::Token(TokenCommand::Create {
+                    name: text("ada"),
+                    role: ClientRole::Client,
+                    expires: Period::secs(3600),
+                }),
+            ),
+            ("store drain 3", Command::Store(StoreCommand::Drain { id: 3 })),
+            ("status", Command::Status),
+            (
+                "rolling-restart reboot",
+                Command::RollingRestart(RollingRestart { command: text("reboot") }),
+            ),
+            ("--scheduler a:1 members", Command::Members),
+            ("operators", Command::Operators { region: None }),
+            ("split m --raw", Command::Split { key: text("m"), raw: true }),
+            ("transfer-leader 2 3", Command::TransferLeader(location)),
+            ("add-peer 2 3", Command::AddPeer(location)),
+            ("remove-peer 2 3 --timeout 1m", Command::RemovePeer(location)),
+            ("move-peer 2 3 4", Command::MovePeer(Move { region: 2, from: 3, to: 4 })),
+            ("gc", gc(600, None)),
+            ("gc --keep 1h", gc(3600, None)),
+            ("gc --safe-point 9", gc(600, Some(9))),
+            ("offline data 2", Command::Offline { dir: "data".into(), region: Some(2) }),
+            (
+                "recover a b --yes --lost 4,5",
+                Command::Recover {
+                    dirs: vec!["a".into(), "b".into()],
+                    yes: true,
+                    lost: vec![4, 5],
+                },
+            ),
+            ("cert store a", cert("certificates", CertCommand::Store { hosts: vec![text("a")] })),
+            ("cert init shop --folder f", cert("f", CertCommand::Init { cluster: text("shop") })),
+            (
+                "proxy --listen 127.0.0.1:1",
+                Command::Proxy(Proxy { listen: "127.0.0.1:1".parse().unwrap() }),
+            ),
+            ("completion zsh", Command::Completion { shell: Shell::Zsh }),
+        ];
+        for (line, expected) in cases {
+            assert_eq!(parse(line), Ok(expected), "{line}");
+        }
+    }
+
+    #[test]
+    fn commands_on_all_data_are_parsed() {
+        let backup = |keep, since: Option<&str>| {
+            let since = since.map(PathBuf::from);
+            Command::Backup(Backup { dir: "b".into(), keep, since, ..Backup::default() })
+        };
+        let restore = |check, skip_damaged| {
+            Command::Restore(Restore { dir: "b".into(), check, skip_damaged, into_existing: false })
+        };
+        let export = |prefix: Option<&str>, file: Option<&str>| {
+            let (file, prefix) = (file.map(PathBuf::from), prefix.map(str::to_owned));
+            Command::Export(Export { file, prefix, ..Export::default() })
+        };
+        let cases = [
+            ("check", Command::Check),
+            ("backup b", backup(None, None)),
+            ("backup b --since a", backup(None, Some("a"))),
+            ("backup b --keep 3", backup(NonZeroUsize::new(3), None)),
+            ("backup b --keep 3 --since last", backup(NonZeroUsize::new(3), Some("last"))),
+            ("restore b --check", restore(true, false)),
+            ("restore b --skip-damaged", restore(false, true)),
+            ("export --prefix a", export(Some("a"), None)),
+            ("export f", export(None, Some("f"))),
+            ("import --raw", Command::Import(Import { file: None, raw: true })),
+        ];
+        for (line, expected) in cases {
+            assert_eq!(parse(line), Ok(expected), "{line}");
+        }
+    }
+
+    #[test]
+    fn invalid_arguments_are_refused() {
+        use clap::error::ErrorKind;
+        let cases = [
+            ("", ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand),
+            ("dance", ErrorKind::InvalidSubcommand),
+            ("txn get", ErrorKind::MissingRequiredArgument),
+            ("txn put k", ErrorKind::MissingRequiredArgument),
+            ("recover --yes", ErrorKind::MissingRequiredArgument),
+            ("transfer-leader two 3", ErrorKind::ValueValidation),
+            ("stores -o xml", ErrorKind::InvalidValue),
+            ("gc --keep soon", ErrorKind::ValueValidation),
+            ("proxy --listen 0.0.0.0:2379", ErrorKind::ValueValidation),
+            ("txn get k --at noon", ErrorKind::ValueValidation),
+            ("gc --keep 1h --safe-point 1", ErrorKind::ArgumentConflict),
+            ("backup b --keep 0", ErrorKind::ValueValidation),
+            ("backup b --keep 3 --at 7", ErrorKind::ArgumentConflict),
+            ("backup b --since a --at 7", ErrorKind::ArgumentConflict),
+            ("export --prefix a --end b", ErrorKind::ArgumentConflict),
+            ("restore b --check --into-existing", ErrorKind::ArgumentConflict),
+        ];
+        for (line, kind) in cases {
+            assert_eq!(parse(line), Err(kind), "{line}");
+        }
+    }
+}

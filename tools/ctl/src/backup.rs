@@ -1,0 +1,189 @@
+//! Copies all data into a folder, and back.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+
+use backup::{Content, Damaged, Error, Manifest, Options, Place, Restored};
+use clap::Args;
+use tinykv_client::Timestamp;
+use util::units::ByteSize;
+
+use crate::args::parse_moment;
+use crate::error::CtlError;
+use crate::output::{Cell, Output, Table};
+use crate::{Form, Result, Session};
+
+/// The arguments of `backup`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub struct Backup {
+    /// New folder for the backup, also in S3: `s3://BUCKET/FOLDER`. Its parent must exist. With --keep: existing folder
+    /// that contains all backups.
+    pub dir: PathBuf,
+    /// Make the backup in a new folder inside DIR, named by the time in UTC, and verify it. Then delete the oldest
+    /// complete backups of this cluster in DIR, so that this number is left.
+    #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
+    pub keep: Option<NonZeroUsize>,
+    /// Save only what has changed since this backup, a folder beside DIR. With --keep, write `last` for the newest backup
+    /// in DIR; every seventh backup is full nevertheless. Only for transactional keys.
+    #[arg(long, value_name = "BACKUP", conflicts_with = "at")]
+    pub since: Option<PathBuf>,
+    /// Save the state at this timestamp, or at a time such as 2026-01-31T14:00:00Z; without it, the present state. Only
+    /// for transactional keys.
+    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
+    pub at: Option<u64>,
+    /// Read at most so much per second, such as 30MiB, to leave time for other clients.
+    #[arg(long, value_name = "SIZE")]
+    pub rate: Option<ByteSize>,
+    /// Continue the backup in DIR that was interrupted.
+    #[arg(long, conflicts_with_all = ["keep", "since", "at"])]
+    pub resume: bool,
+}
+
+/// The arguments of `restore`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct Restore {
+    /// Folder of the backup, also in S3: `s3://BUCKET/FOLDER`.
+    pub dir: PathBuf,
+    /// Only verify the backup. This needs no cluster.
+    #[arg(long, conflicts_with_all = ["skip_damaged", "into_existing"])]
+    pub check: bool,
+    /// Restore the other files if some are damaged, and list what is missing.
+    #[arg(long)]
+    pub skip_damaged: bool,
+    /// Write into a cluster that contains data. The backup overwrites its keys; all other keys remain.
+    #[arg(long)]
+    pub into_existing: bool,
+}
+
+/// The lowest rate of a backup. A lower one is a mistake in the unit.
+const RATE_MIN: u64 = 64 << 10;
+
+const IF_DAMAGED: &str =
+    "use another copy of the backup, or restore all other files with --skip-damaged";
+
+impl From<Error> for CtlError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Cluster(error) => error.into(),
+            Error::Refused { what, advice } => CtlError::failed(what).hint(advice),
+            Error::Lines { first, last, error } => {
+                let error = CtlError::from(error);
+                let hint = "the lines before them are written; run the import again, which may repeat lines";
+                CtlError { what: format!("lines {first} to {last}: {}", error.what), ..error }
+                    .hint(hint)
+            }
+            Error::Damaged(damaged) => CtlError::failed(damaged.to_string()).hint(IF_DAMAGED),
+        }
+    }
+}
+
+/// Copies all data into a new folder.
+pub(crate) async fn save(
+    session: &Session,
+    args: &Backup,
+    progress: &mut (dyn FnMut(String) + Send),
+) -> Result<Output> {
+    let place = Place::open(&args.dir)?;
+    let rate = args.rate.map(ByteSize::get);
+    if rate.is_some_and(|rate| rate < RATE_MIN) {
+        return Err(CtlError::usage(
+            "--rate is in bytes, and at least 64KiB; write 30MiB for example",
+        ));
+    }
+    if args.resume {
+        let manifest = backup::resume(&session.client, &place, rate, progress).await?;
+        return Ok(Output::Record(summary(&manifest)));
+    }
+    if let Some(keep) = args.keep {
+        let is_incremental = match &args.since {
+            None => false,
+            Some(since) if since.as_os_str() == "last" => true,
+            Some(_) => return Err(CtlError::usage("with --keep, write `--since last`")),
+        };
+        let client = &session.client;
+        let saved =
+            backup::save_and_keep(client, &place, keep, is_incremental, rate, progress).await?;
+        let mut fields = vec![("folder", Cell::Text(saved.path.display().to_string()))];
+        fields.extend(summary(&saved.manifest));
+        fields.push(("deleted", Cell::Number(saved.deleted as u64)));
+        return Ok(Output::Record(fields));
+    }
+    let content = match (&args.since, args.at) {
+        (Some(since), _) => Content::Since(since),
+        (None, Some(at)) => Content::At(Timestamp::new(at)),
+        (None, None) => Content::Present,
+    };
+    let manifest = backup::save(&session.client, &place, content, rate, progress).await?;
+    Ok(Output::Record(summary(&manifest)))
+}
+
+/// Writes the data of a backup into the cluster.
+pub(crate) async fn restore(
+    session: &Session,
+    args: &Restore,
+    progress: &mut (dyn FnMut(String) + Send),
+) -> Result<Output> {
+    let options = Options { skip_damaged: args.skip_damaged, into_existing: args.into_existing };
+    let place = Place::open(&args.dir)?;
+    let restored = backup::restore(&session.client, &place, options, progress).await?;
+    let mut fields = chain_summary(&restored);
+    if !restored.missing.is_empty() {
+        fields.push(("missing", Cell::Table(list(&restored.missing, session.form))));
+    }
+    Ok(Output::Record(fields))
+}
+
+/// Verifies a backup without a cluster.
+pub(crate) fn check(args: &Restore, form: Form) -> Result<Output> {
+    let checked = backup::check(&Place::open(&args.dir)?)?;
+    if checked.missing.is_empty() {
+        return Ok(Output::Record(chain_summary(&checked)));
+    }
+    let line = |damaged: &Damaged| {
+        let keys = [&damaged.file.first, &damaged.file.last].map(|key| form.write(&key.0));
+        format!("{damaged}; it contains the keys from {} to {}", keys[0], keys[1])
+    };
+    let lines: Vec<String> = checked.missing.iter().map(line).collect();
+    Err(CtlError::failed(lines.join("\n")).hint(IF_DAMAGED))
+}
+
+/// Describes a backup. Only an incremental one has the fields `since` and `deletes`.
+fn summary(manifest: &Manifest) -> Vec<(&'static str, Cell)> {
+    let mut fields = vec![
+        ("kind", Cell::Text(manifest.kind.name().to_owned())),
+        ("cluster", Cell::Number(manifest.cluster)),
+        ("timestamp", Cell::Number(manifest.timestamp)),
+        ("files", Cell::Number(manifest.files.len() as u64)),
+        ("keys", Cell::Number(manifest.pairs())),
+        ("bytes", Cell::Number(manifest.bytes())),
+    ];
+    if let Some(base) = &manifest.since {
+        fields.push(("since", Cell::Text(base.folder.clone())));
+        fields.push(("deletes", Cell::Number(manifest.deleted())));
+    }
+    fields
+}
+
+/// Describes a backup, and says how many belong to it.
+fn chain_summary(restored: &Restored) -> Vec<(&'static str, Cell)> {
+    let mut fields = summary(&restored.manifest);
+    if restored.backups > 1 {
+        fields.push(("backups", Cell::Number(restored.backups as u64)));
+    }
+    fields
+}
+
+fn list(missing: &[Damaged], form: Form) -> Table {
+    let row = |damaged: &Damaged| {
+        let Damaged { file, reason, .. } = damaged;
+        vec![
+            Cell::Text(damaged.name()),
+            Cell::Key(form.write(&file.first.0)),
+            Cell::Key(form.write(&file.last.0)),
+            Cell::Number(file.pairs),
+            Cell::Text(reason.clone()),
+        ]
+    };
+    let columns = &["file", "first", "last", "keys", "reason"];
+    Table { columns, rows: missing.iter().map(row).collect() }
+}

@@ -1,0 +1,164 @@
+//! Makes the certificates of a cluster. The folder of the authority is the only thing that these commands need.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand, ValueEnum};
+use security::authority::{Authority, Made};
+use security::{Role, Unusable};
+use util::clock::{Clock as _, SystemClock};
+
+use crate::Result;
+use crate::error::CtlError;
+use crate::output::{Cell, Output};
+
+/// The arguments of `cert`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+pub struct Cert {
+    /// Folder of the authority. New certificates are written into it.
+    #[arg(long, global = true, default_value = "certificates", value_name = "DIR")]
+    pub folder: PathBuf,
+    /// The command.
+    #[command(subcommand)]
+    pub command: CertCommand,
+}
+
+/// A command on the authority of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
+pub enum CertCommand {
+    /// Make an authority for a new cluster. Every process of the cluster needs its file ca.pem.
+    Init {
+        /// Name of the cluster. Processes refuse certificates of clusters with other names.
+        cluster: String,
+    },
+    /// Make a certificate for a store or a scheduler.
+    Store {
+        /// Names and IP addresses under which others reach the server; `localhost` is always included.
+        hosts: Vec<String>,
+    },
+    /// Make a certificate for a gateway, which reads and writes data for others.
+    Gateway {
+        /// Names and IP addresses under which others reach the gateway; `localhost` is always included.
+        hosts: Vec<String>,
+    },
+    /// Make a certificate for a person or a program.
+    Client {
+        /// Name of the person or the program, which the servers write into their logs.
+        name: String,
+        /// What the owner of the certificate may do.
+        #[arg(long, value_enum, default_value_t)]
+        role: ClientRole,
+    },
+    /// Replace the authority. Its file ca.pem then contains the new and the previous one.
+    Rotate {
+        /// Remove the previous authority from ca.pem, once all certificates are new.
+        #[arg(long)]
+        finish: bool,
+    },
+    /// Revoke a certificate. Every server needs the written list as its setting `security.revoked`.
+    Revoke {
+        /// PEM file with the certificate.
+        certificate: PathBuf,
+    },
+}
+
+/// A role of a person or a program.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum ClientRole {
+    /// Also change regions, members and the safe point.
+    Admin,
+    /// Read and write data.
+    #[default]
+    Client,
+    /// Read the state of the cluster, and no data.
+    Viewer,
+}
+
+impl From<ClientRole> for Role {
+    fn from(role: ClientRole) -> Role {
+        match role {
+            ClientRole::Admin => Role::Admin,
+            ClientRole::Client => Role::Client,
+            ClientRole::Viewer => Role::Viewer,
+        }
+    }
+}
+
+impl From<Unusable> for CtlError {
+    fn from(error: Unusable) -> Self {
+        // The message says what to do.
+        CtlError::failed(error.to_string())
+    }
+}
+
+/// Runs a command.
+pub(crate) fn run(args: &Cert) -> Result<Output> {
+    let (folder, now) = (&args.folder, SystemClock.wall());
+    let file = |name, path: &Path| (name, Cell::Text(path.display().to_string()));
+    let written = |made: &Made| {
+        vec![
+            file("ca", &folder.join("ca.pem")),
+            file("certificate", &made.certificate),
+            file("key", &made.key),
+        ]
+    };
+    let fields = match &args.command {
+        CertCommand::Init { cluster } => {
+            Authority::create(folder, cluster, now)?;
+            vec![file("ca", &folder.join("ca.pem")), file("key", &folder.join("ca-key.pem"))]
+        }
+        CertCommand::Store { hosts } => written(&Authority::open(folder)?.store(hosts, now)?),
+        CertCommand::Gateway { hosts } => written(&Authority::open(folder)?.gateway(hosts, now)?),
+        CertCommand::Client { name, role } => {
+            written(&Authority::open(folder)?.client(name, (*role).into(), now)?)
+        }
+        CertCommand::Rotate { finish } => {
+            let authority = Authority::open(folder)?;
+            if *finish {
+                authority.retire_previous()?;
+            } else {
+                authority.rotate(now)?;
+            }
+            vec![file("ca", &folder.join("ca.pem"))]
+        }
+        CertCommand::Revoke { certificate } => {
+            vec![file("revoked", &Authority::open(folder)?.revoke(certificate, now)?)]
+        }
+    };
+    Ok(Output::Record(fields))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_authority_makes_replaces_and_revokes_certificates() {
+        let home = tempfile::tempdir().unwrap();
+        let folder = home.path().join("certificates");
+        let run = |command| run(&Cert { folder: folder.clone(), command });
+        let store = || CertCommand::Store { hosts: vec!["10.0.0.1".to_owned()] };
+        let refused = run(store()).unwrap_err();
+        assert!(refused.what.contains("ca.pem"), "{refused}");
+        run(CertCommand::Init { cluster: "shop".to_owned() }).unwrap();
+        let Output::Record(fields) = run(store()).unwrap() else { panic!("it lists files") };
+        for (name, cell) in &fields {
+            let Cell::Text(path) = cell else { panic!("{name} is a path") };
+            assert!(Path::new(path).is_file(), "{name}: {path}");
+        }
+        run(CertCommand::Gateway { hosts: Vec::new() }).unwrap();
+        assert!(folder.join("client-localhost.pem").is_file());
+        let (name, role) = ("ada".to_owned(), ClientRole::Admin);
+        run(CertCommand::Client { name, role }).unwrap();
+        let certificate = folder.join("admin-ada.pem");
+        run(CertCommand::Revoke { certificate }).unwrap();
+        assert!(folder.join("revoked.pem").is_file());
+        let authorities = || {
+            let text = std::fs::read_to_string(folder.join("ca.pem")).unwrap();
+            text.matches("BEGIN CERTIFICATE").count()
+        };
+        for (finish, expected) in [(false, 2), (true, 1)] {
+            run(CertCommand::Rotate { finish }).unwrap();
+            assert_eq!(authorities(), expected);
+        }
+    }
+}

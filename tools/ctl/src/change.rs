@@ -1,0 +1,147 @@
+//! Commands that change regions.
+//!
+//! The scheduler also changes regions. It removes extra peers, replaces missing peers, and balances leaders and peers
+//! over the stores. So it may undo a manual change.
+
+use std::time::Duration;
+
+use proto::metapb::{Peer, Region};
+use proto::schedulerpb::OperatorStatus;
+use tinykv_client::scheduler::RegionAndLeader;
+use tokio::time::sleep;
+
+use crate::args::{Move, PeerLocation};
+use crate::error::CtlError;
+use crate::form::{region_key, user_key};
+use crate::output::{Cell, Output};
+use crate::show::{region_row, table_of_regions};
+use crate::{Result, Session};
+
+/// Maximum number of keys of which [`halve`] finds the middle one. A larger region is split before its middle.
+const KEYS_MAX: usize = 10_000;
+
+/// The pause between two looks at a peer that moves.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Splits a region in two.
+pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<Output> {
+    let key = session.form.read(key)?;
+    if key.is_empty() {
+        return Err(CtlError::usage("a region cannot be split at the empty key"));
+    }
+    let parts = session.client.admin().split(region_key(&key, is_raw)).await?;
+    let parts = parts.into_iter().map(|region| RegionAndLeader { region, leader: None });
+    let rows = parts.map(|part| region_row(session.form, &part)).collect();
+    Ok(Output::Table(table_of_regions(rows)))
+}
+
+/// Splits a region at the key in its middle.
+pub(crate) async fn halve(session: &Session, id: u64, is_raw: bool) -> Result<()> {
+    let region = find(session, id).await?;
+    let [start, end] = [&region.start_key, &region.end_key]
+        .map(|boundary| if is_raw { boundary.to_vec() } else { user_key(boundary) });
+    let client = &session.client;
+    let pairs = if is_raw {
+        client.raw().scan(start, end, KEYS_MAX).await?
+    } else {
+        let now = client.scheduler().timestamp().await?;
+        client.snapshot(now).scan(start, end, KEYS_MAX).await?
+    };
+    // The first key may be the beginning of the region, where it cannot be split.
+    let Some((key, _)) = pairs.get(pairs.len() / 2).filter(|_| pairs.len() > 1) else {
+        let what = format!("region {id} has fewer than two keys, and cannot be split");
+        return Err(CtlError::failed(what).hint("write some keys first"));
+    };
+    client.admin().split(region_key(key, is_raw)).await?;
+    Ok(())
+}
+
+/// Transfers the leadership of a region.
+pub(crate) async fn transfer_leader(session: &Session, location: PeerLocation) -> Result<Output> {
+    let region = find(session, location.region).await?;
+    let to = peer_on(&region, location.store)?;
+    session.client.admin().transfer_leader(&region, to).await?;
+    Ok(Output::Record(vec![
+        ("region", Cell::Number(region.id)),
+        ("leader", Cell::Number(to.store_id)),
+    ]))
+}
+
+/// Adds a peer to a region.
+pub(crate) async fn add_peer(session: &Session, location: PeerLocation) -> Result<Output> {
+    let region = find(session, location.region).await?;
+    if peer_on(&region, location.store).is_ok() {
+        let what = format!("region {} already has a peer on store {}", region.id, location.store);
+        return Err(CtlError::failed(what));
+    }
+    let scheduler = session.client.scheduler();
+    if scheduler.store(location.store).await?.is_none() {
+        let what = format!("there is no store {}", location.store);
+        return Err(CtlError::not_found(what).hint("`stores` lists them"));
+    }
+    let peer = Peer { id: scheduler.alloc_id().await?, store_id: location.store };
+    let region = session.client.admin().add_peer(&region, peer).await?;
+    Ok(table_of(session, region))
+}
+
+/// Removes a peer from a region.
+pub(crate) async fn remove_peer(session: &Session, location: PeerLocation) -> Result<Output> {
+    let region = find(session, location.region).await?;
+    let peer = peer_on(&region, location.store)?;
+    if region.peers.len() == 1 {
+        let what = format!("region {} has no other peer; its data would be lost", region.id);
+        return Err(CtlError::failed(what).hint("add another peer first, with `add-peer`"));
+    }
+    let mut left = 0;
+    for other in region.peers.iter().filter(|other| other.id != peer.id) {
+        let responds = session.client.admin().raft_state(other.store_id, region.id).await.is_ok();
+        left += usize::from(responds);
+    }
+    if left <= (region.peers.len() - 1) / 2 {
+        let what = format!("region {} would lose its majority", region.id);
+        return Err(CtlError::failed(what).hint("start the stores of its other peers first"));
+    }
+    let region = session.client.admin().remove_peer(&region, peer).await?;
+    Ok(table_of(session, region))
+}
+
+/// Moves a peer to another store.
+pub(crate) async fn move_peer(session: &Session, args: Move) -> Result<Output> {
+    let Move { region: id, from, to } = args;
+    let scheduler = session.client.scheduler();
+    scheduler.move_peer(id, from, to).await?;
+    loop {
+        let operator = scheduler.operator(id).await?;
+        let region = find(session, id).await?;
+        if peer_on(&region, to).is_ok() && peer_on(&region, from).is_err() {
+            return Ok(table_of(session, region));
+        }
+        if operator.is_none_or(|operator| operator.status() != OperatorStatus::Running) {
+            let what = format!("the scheduler has given up moving the peer of region {id}");
+            return Err(CtlError::failed(what).hint("`status` shows whether stores are missing"));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn find(session: &Session, id: u64) -> Result<Region> {
+    let found = session.client.scheduler().region_by_id(id).await?;
+    let not_found =
+        || CtlError::not_found(format!("there is no region {id}")).hint("`regions` lists them");
+    Ok(found.ok_or_else(not_found)?.region)
+}
+
+fn peer_on(region: &Region, store: u64) -> Result<Peer> {
+    let peer = region.peers.iter().find(|peer| peer.store_id == store);
+    peer.copied().ok_or_else(|| {
+        let what = format!("region {} has no peer on store {store}", region.id);
+        let stores: Vec<String> =
+            region.peers.iter().map(|peer| peer.store_id.to_string()).collect();
+        CtlError::not_found(what).hint(format!("its peers are on stores {}", stores.join(", ")))
+    })
+}
+
+fn table_of(session: &Session, region: Region) -> Output {
+    let row = region_row(session.form, &RegionAndLeader { region, leader: None });
+    Output::Table(table_of_regions(vec![row]))
+}

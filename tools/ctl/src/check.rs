@@ -1,0 +1,112 @@
+//! Compares the replicas of all regions.
+
+use tinykv_client::admin::Hashed;
+
+use crate::error::{CtlError, Exit};
+use crate::output::{Cell, Output};
+use crate::{PROGRESS_EVERY, Result, Session};
+
+/// Lets all replicas of each region compute a hash at the same log entry, and compares the hashes. Succeeds only if all
+/// replicas respond with the same hash.
+pub(crate) async fn replicas(
+    session: &Session,
+    progress: &mut (dyn FnMut(String) + Send),
+) -> Result<Output> {
+    let admin = session.client.admin();
+    let (mut regions, mut replicas) = (0, 0);
+    let (mut different, mut incomplete) = (Vec::new(), Vec::new());
+    let (mut start, mut silent) = (bytes::Bytes::new(), std::collections::BTreeSet::new());
+    loop {
+        let hashed = admin.hash_replicas(&start, &mut silent).await?;
+        regions += 1;
+        replicas += hashed.replicas.len() as u64;
+        match compare(&hashed) {
+            Verdict::Same => {}
+            Verdict::Different(what) => different.push(what),
+            Verdict::Incomplete(what) => incomplete.push(what),
+        }
+        start = hashed.region.end_key;
+        if start.is_empty() || regions % PROGRESS_EVERY == 0 {
+            let found = different.len();
+            progress(format!("{regions} regions: {found} with replicas that differ"));
+        }
+        if start.is_empty() {
+            break;
+        }
+    }
+    if !different.is_empty() {
+        let hint = "start all stores, and repeat this command; then use `remove-peer` for a replica that differs from two \
+                    equal ones: the scheduler replaces it";
+        return Err(CtlError::failed(different.join("\n")).hint(hint));
+    }
+    if !incomplete.is_empty() {
+        let error = CtlError { exit: Exit::Unknown, ..CtlError::failed(incomplete.join("\n")) };
+        return Err(error.hint("all other replicas are equal; try again when all stores are up"));
+    }
+    Ok(Output::Record(vec![
+        ("regions", Cell::Number(regions)),
+        ("replicas", Cell::Number(replicas)),
+        ("different", Cell::Number(0)),
+    ]))
+}
+
+#[derive(Debug, PartialEq)]
+enum Verdict {
+    Same,
+    Different(String),
+    /// The replicas that have responded are equal.
+    Incomplete(String),
+}
+
+fn compare(hashed: &Hashed) -> Verdict {
+    let Hashed { region, index, replicas } = hashed;
+    let known: Vec<u64> = replicas.iter().filter_map(|(_, hash)| *hash).collect();
+    if known.windows(2).any(|pair| pair[0] != pair[1]) || known.contains(&0) {
+        let found: Vec<String> = replicas
+            .iter()
+            .map(|(peer, hash)| match hash {
+                Some(0) => format!("store {} cannot read its data", peer.store_id),
+                Some(hash) => format!("store {} has {hash:016x}", peer.store_id),
+                None => format!("store {} has not responded", peer.store_id),
+            })
+            .collect();
+        let found = found.join(", ");
+        return Verdict::Different(format!(
+            "region {} differs at entry {index}: {found}",
+            region.id
+        ));
+    }
+    let mut missing =
+        replicas.iter().filter(|(_, hash)| hash.is_none()).map(|(peer, _)| peer.store_id);
+    match missing.next() {
+        None => Verdict::Same,
+        Some(store) => {
+            Verdict::Incomplete(format!("region {} was not compared on store {store}", region.id))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::metapb::{Peer, Region};
+
+    use super::*;
+
+    #[test]
+    fn replicas_are_equal_only_if_all_respond_with_the_same_hash() {
+        let verdict = |hashes: [Option<u64>; 3]| {
+            let region = Region { id: 7, ..Region::default() };
+            let peer = |store_id| Peer { id: store_id, store_id };
+            let replicas = (1..).map(peer).zip(hashes).collect();
+            compare(&Hashed { region, index: 9, replicas })
+        };
+        assert_eq!(verdict([Some(5), Some(5), Some(5)]), Verdict::Same);
+        let text = "region 7 was not compared on store 2".to_owned();
+        assert_eq!(verdict([Some(5), None, Some(5)]), Verdict::Incomplete(text));
+        let text = "region 7 differs at entry 9: store 1 cannot read its data";
+        let Verdict::Different(found) = verdict([Some(0), Some(0), Some(0)]) else { panic!() };
+        assert!(found.starts_with(text), "{found}");
+        let text = "region 7 differs at entry 9: store 1 has 0000000000000005, store 2 has not responded, store 3 has 0000000000000006";
+        assert_eq!(verdict([Some(5), None, Some(6)]), Verdict::Different(text.to_owned()));
+    }
+}

@@ -1,0 +1,247 @@
+//! Replaces the addresses in the scheduler's answers.
+//!
+//! Only the answers in [`rewriter`] are decoded. A test compares this table with all messages in `proto`.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::io;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use http::Response;
+use http::header::CONTENT_LENGTH;
+use http_body_util::{BodyExt as _, Full, Limited};
+use prost::Message;
+use proto::etcdserverpb::MemberListResponse;
+use proto::metapb::Store;
+use proto::schedulerpb::{GetAllStoresResponse, GetMembersResponse, GetStoreResponse};
+use proto::tinykvext::ListStoresResponse;
+use tonic::body::Body;
+
+use super::tunnels::Tunnels;
+
+/// The limit of gRPC for an answer, unless a program sets another one.
+const ANSWER_BYTES_MAX: usize = 4 << 20;
+
+/// What precedes a message: whether it is compressed, and its length.
+const HEAD_BYTES: usize = 5;
+
+/// Where programs reach the servers of the cluster.
+pub(crate) struct Places {
+    /// All schedulers.
+    pub(crate) scheduler: SocketAddr,
+    /// The stores.
+    pub(crate) tunnels: Tunnels,
+}
+
+impl Places {
+    fn urls(&self) -> Vec<String> {
+        vec![format!("http://{}", self.scheduler)]
+    }
+
+    fn replace<'a>(&self, stores: impl IntoIterator<Item = &'a mut Store>) -> io::Result<()> {
+        for store in stores.into_iter().filter(|store| !store.address.is_empty()) {
+            store.address = self.tunnels.local(&store.address)?.to_string();
+        }
+        Ok(())
+    }
+}
+
+/// Replaces the addresses in an encoded answer.
+pub(crate) type Rewriter = fn(&[u8], &Places) -> io::Result<Vec<u8>>;
+
+/// Returns the rewriter for the answers to a call. Returns `None` if they contain no addresses.
+pub(crate) fn rewriter(path: &str) -> Option<Rewriter> {
+    let rewriter: Rewriter = match path {
+        "/schedulerpb.Scheduler/GetMembers" => |answer, places| {
+            change(answer, |GetMembersResponse { members, leader, etcd_leader, .. }| {
+                for member in members.iter_mut().chain(leader).chain(etcd_leader) {
+                    member.client_urls = places.urls();
+                }
+                Ok(())
+            })
+        },
+        "/etcdserverpb.Cluster/MemberList" => |answer, places| {
+            change(answer, |MemberListResponse { members, .. }| {
+                for member in members {
+                    member.client_urls = places.urls();
+                }
+                Ok(())
+            })
+        },
+        "/schedulerpb.Scheduler/GetStore" => {
+            |answer, places| change(answer, |GetStoreResponse { store, .. }| places.replace(store))
+        }
+        "/schedulerpb.Scheduler/GetAllStores" => |answer, places| {
+            change(answer, |GetAllStoresResponse { stores, .. }| places.replace(stores))
+        },
+        "/tinykvext.SchedulerExt/ListStores" => |answer, places| {
+            change(answer, |ListStoresResponse { stores, .. }| {
+                places.replace(stores.iter_mut().filter_map(|status| status.store.as_mut()))
+            })
+        },
+        _ => return None,
+    };
+    Some(rewriter)
+}
+
+fn change<M: Message + Default>(
+    answer: &[u8],
+    change: impl FnOnce(&mut M) -> io::Result<()>,
+) -> io::Result<Vec<u8>> {
+    let mut answer = M::decode(answer)?;
+    change(&mut answer)?;
+    Ok(answer.encode_to_vec())
+}
+
+/// Returns a message with its head.
+pub(crate) fn framed(message: &[u8]) -> Bytes {
+    let length = u32::try_from(message.len()).expect("no message is this long").to_be_bytes();
+    Bytes::from([&[0], &length[..], message].concat())
+}
+
+/// Replaces the addresses in a response. An error passes through unchanged.
+pub(crate) async fn rewrite(
+    response: Response<Body>,
+    rewriter: Rewriter,
+    places: &Places,
+) -> io::Result<Response<Body>> {
+    if response.headers().contains_key("grpc-status") {
+        return Ok(response);
+    }
+    let (mut head, body) = response.into_parts();
+    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?;
+    let trailers = body.trailers().cloned().map(Ok::<_, Infallible>);
+    let mut bytes = body.to_bytes();
+    if let Some(answer) = bytes.get(HEAD_BYTES..) {
+        bytes = framed(&rewriter(answer, places)?);
+    }
+    head.headers.remove(CONTENT_LENGTH);
+    let body = Full::new(bytes).with_trailers(ready(trailers));
+    Ok(Response::from_parts(head, Body::new(body)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::net::{IpAddr, Ipv4Addr};
+
+    use prost_types::{FieldDescriptorProto, FileDescriptorSet};
+    use security::Security;
+    use slog::{Discard, Logger, o};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    /// The messages with an address of their own.
+    const ADDRESSES: [&str; 3] = [".metapb.Store", ".schedulerpb.Member", ".etcdserverpb.Member"];
+
+    /// Our schedulers refuse these calls.
+    const REFUSED: [&str; 4] = ["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"];
+
+    #[test]
+    fn every_answer_with_an_address_has_a_rewriter() {
+        let described = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET).unwrap();
+        let mut parts = BTreeMap::new();
+        for file in &described.file {
+            for message in &file.message_type {
+                let name = format!(".{}.{}", file.package(), message.name());
+                let types = message.field.iter().map(FieldDescriptorProto::type_name);
+                parts.insert(name, types.filter(|name| !name.is_empty()).collect::<Vec<_>>());
+            }
+        }
+        let has_address = |answer: &str| {
+            let mut names = vec![answer];
+            let mut next = 0;
+            while let Some(name) = names.get(next) {
+                let inner = parts.get(*name).into_iter().flatten();
+                let new: Vec<_> = inner.filter(|name| !names.contains(name)).copied().collect();
+                names.extend(new);
+                next += 1;
+            }
+            names.iter().any(|name| ADDRESSES.contains(name))
+        };
+        let mut found = 0;
+        for file in &described.file {
+            for service in &file.service {
+                for method in &service.method {
+                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
+                    let needed =
+                        has_address(method.output_type()) && !REFUSED.contains(&method.name());
+                    assert_eq!(rewriter(&path).is_some(), needed, "{path}");
+                    found += usize::from(needed);
+                }
+            }
+        }
+        assert_eq!(found, 5);
+    }
+
+    fn places() -> Places {
+        let (ip, log) = (IpAddr::V4(Ipv4Addr::LOCALHOST), Logger::root(Discard, o!()));
+        let tunnels = Tunnels::new(ip, Security::default().connector(), log);
+        Places { scheduler: SocketAddr::new(ip, 2379), tunnels }
+    }
+
+    /// Sends an answer through the rewriter of a call.
+    async fn rewritten<M: Message + Default>(path: &str, answer: &M, places: &Places) -> M {
+        let mut trailers = http::HeaderMap::new();
+        trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
+        let body = Full::new(framed(&answer.encode_to_vec())).with_trailers(ready(Some(Ok::<
+            _,
+            Infallible,
+        >(
+            trailers.clone(),
+        ))));
+        let response = Response::new(Body::new(body));
+        let response = rewrite(response, rewriter(path).unwrap(), places).await.unwrap();
+        let body = response.into_body().collect().await.unwrap();
+        assert_eq!(body.trailers(), Some(&trailers));
+        M::decode(&body.to_bytes()[HEAD_BYTES..]).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_store_is_reached_at_the_address_in_the_answer() {
+        let store = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = store.local_addr().unwrap().to_string();
+        let places = places();
+        let answer = GetStoreResponse {
+            store: Some(Store { id: 4, address: address.clone(), ..Store::default() }),
+            ..GetStoreResponse::default()
+        };
+        let path = "/schedulerpb.Scheduler/GetStore";
+        let local = rewritten(path, &answer, &places).await.store.unwrap();
+        assert_eq!(rewritten(path, &answer, &places).await.store.as_ref(), Some(&local));
+        assert!(local.id == 4 && local.address != address, "{local:?}");
+
+        let mut program = TcpStream::connect(&local.address).await.unwrap();
+        // As long as the preface of HTTP/2, without which a connection is closed.
+        program.write_all(&[7; 24]).await.unwrap();
+        let (mut accepted, _) = store.accept().await.unwrap();
+        let mut received = [0; 24];
+        accepted.read_exact(&mut received).await.unwrap();
+        assert_eq!(received, [7; 24]);
+        accepted.write_all(b"answer").await.unwrap();
+        drop(accepted);
+        let mut answer = Vec::new();
+        program.read_to_end(&mut answer).await.unwrap();
+        assert_eq!(answer, b"answer");
+    }
+
+    #[tokio::test]
+    async fn all_schedulers_are_at_the_address_of_the_proxy() {
+        let member = |url: &str| proto::schedulerpb::Member {
+            client_urls: vec![url.to_owned()],
+            ..proto::schedulerpb::Member::default()
+        };
+        let answer = GetMembersResponse {
+            members: vec![member("https://a:1"), member("https://b:2")],
+            leader: Some(member("https://b:2")),
+            ..GetMembersResponse::default()
+        };
+        let answer = rewritten("/schedulerpb.Scheduler/GetMembers", &answer, &places()).await;
+        assert_eq!(answer.members, vec![member("http://127.0.0.1:2379"); 2]);
+        assert_eq!(answer.leader, Some(member("http://127.0.0.1:2379")));
+        assert_eq!(answer.etcd_leader, None);
+    }
+}

@@ -1,0 +1,92 @@
+//! Lets the programs of one machine use an encrypted cluster without TLS.
+//!
+//! TinySQL, for example, supports neither TLS nor certificates. It learns the addresses of schedulers and stores from
+//! the scheduler's answers. So the proxy replaces the addresses in these answers by its own:
+//!
+//! ```text
+//!   program ── plain, port 2379 ───► calls, one by one ──── TLS ──► the leader of the schedulers
+//!      ▲                                    │
+//!      └── "store 4 is at 127.0.0.1:41234" ─┘ [answers]
+//!      └── plain, port 41234 ──────► bytes ─────────────── TLS ──► store 4                       [tunnels]
+//! ```
+//!
+//! - All schedulers are behind one port. The proxy finds their leader, so a program never needs another address, also
+//!   after a restart of the proxy.
+//! - Calls and streams pass through as they are: their metadata, deadlines, trailers, cancellation and flow control.
+//! - New connections use new certificates.
+//!
+//! # What is left out
+//!
+//! The proxy accepts connections also while a store is down, and then closes them. So a program cannot always see that
+//! its request was not sent: a raw write then has an unknown outcome.
+
+mod answers;
+mod command;
+#[cfg(test)]
+mod tests;
+mod tunnels;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use http::header::HeaderName;
+use http::{Request, Response};
+use security::Security;
+use server_common::incoming::Incoming;
+use server_common::limiter::Limiter;
+use slog::Logger;
+use tinykv_client::SchedulerClient;
+use tokio::net::TcpListener;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::{Error, Server};
+
+use answers::{Places, rewriter};
+pub use command::Proxy;
+pub(crate) use command::run;
+use tunnels::Tunnels;
+
+/// With this header a program permits compressed answers.
+const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
+
+/// Serves a cluster to the programs that reach `listener`, which must have a loopback address. Every such program gets
+/// the rights of the certificate in `security`. Serves until the future is dropped.
+async fn serve(
+    listener: TcpListener,
+    scheduler: SchedulerClient,
+    security: &Security,
+    log: &Logger,
+) -> Result<(), Error> {
+    let address = listener.local_addr().expect("it listens");
+    assert!(
+        address.ip().is_loopback(),
+        "other machines must not get the rights of the certificate"
+    );
+    let tunnels = Tunnels::new(address.ip(), security.connector(), log.clone());
+    let places = Arc::new(Places { scheduler: address, tunnels });
+    let serve = tower::service_fn(move |call| {
+        let (scheduler, places) = (scheduler.clone(), Arc::clone(&places));
+        async move { Ok::<_, Infallible>(forward(call, &scheduler, &places).await) }
+    });
+    let incoming = Incoming::new(
+        listener,
+        Security::default().acceptor(log.clone()),
+        &Limiter::of_connections(usize::MAX),
+    );
+    Server::builder().serve_with_incoming(serve, incoming.for_etcdctl()).await
+}
+
+/// Forwards a call to the scheduler, and replaces the addresses in its answer.
+async fn forward(
+    mut call: Request<Body>,
+    scheduler: &SchedulerClient,
+    places: &Places,
+) -> Response<Body> {
+    let Some(rewriter) = rewriter(call.uri().path()) else {
+        return scheduler.forward(call).await;
+    };
+    call.headers_mut().remove(ACCEPT_ENCODING);
+    let response = scheduler.forward(call).await;
+    let rewritten = answers::rewrite(response, rewriter, places).await;
+    rewritten.unwrap_or_else(|error| Status::unavailable(format!("proxy: {error}")).into_http())
+}

@@ -1,0 +1,96 @@
+//! Local ports for stores. Everything that arrives at a port goes to its store, and back, as bytes.
+//!
+//! A port belongs to one address for as long as the proxy runs. A store that moves to another address gets another
+//! port, which programs learn as they learn the address itself. So there are as many ports as the stores had addresses.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use http::Uri;
+use http::uri::Authority;
+use parking_lot::Mutex;
+use security::{Connector, Security};
+use server_common::incoming::{Connection, Incoming};
+use server_common::limiter::Limiter;
+use slog::{Logger, warn};
+use tokio::io::copy_bidirectional_with_sizes;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::codegen::tokio_stream::StreamExt as _;
+
+/// How long a connection to a store may take.
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+
+/// How many bytes of a connection the proxy holds in each direction.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// The ports, by the address of the store.
+pub(crate) struct Tunnels {
+    ip: IpAddr,
+    connector: Connector,
+    log: Logger,
+    open: Mutex<Open>,
+}
+
+#[derive(Default)]
+struct Open {
+    ports: BTreeMap<String, SocketAddr>,
+    tasks: JoinSet<()>,
+}
+
+impl Tunnels {
+    /// Returns tunnels without a port. `ip` is the local address of the ports.
+    pub(crate) fn new(ip: IpAddr, connector: Connector, log: Logger) -> Self {
+        Tunnels { ip, connector, log, open: Mutex::default() }
+    }
+
+    /// Returns the local address of a store, and opens its port if necessary.
+    pub(crate) fn local(&self, store: &str) -> io::Result<SocketAddr> {
+        let mut open = self.open.lock();
+        if let Some(port) = open.ports.get(store) {
+            return Ok(*port);
+        }
+        let url = format!("http://{store}").parse().map_err(io::Error::other)?;
+        let listener = std::net::TcpListener::bind((self.ip, 0))?;
+        listener.set_nonblocking(true)?;
+        let port = listener.local_addr()?;
+        let listener = TcpListener::from_std(listener)?;
+        open.tasks.spawn(serve(listener, url, self.connector.clone(), self.log.clone()));
+        open.ports.insert(store.to_owned(), port);
+        Ok(port)
+    }
+}
+
+/// Accepts connections for a store.
+async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Logger) {
+    let mut incoming = Incoming::new(
+        listener,
+        Security::default().acceptor(log.clone()),
+        &Limiter::of_connections(usize::MAX),
+    );
+    let mut connections = JoinSet::new();
+    while let Some(accepted) = incoming.next().await {
+        while connections.try_join_next().is_some() {}
+        let Ok(program) = accepted else { continue };
+        let (store, connector, log) = (store.clone(), connector.clone(), log.clone());
+        connections.spawn(async move {
+            if let Err(error) = carry(program, &store, &connector).await {
+                let address = store.authority().map(Authority::as_str);
+                warn!(log, "store cannot be reached"; "address" => address, "error" => %error);
+            }
+        });
+    }
+}
+
+/// Connects to a store, and carries bytes until both ends have closed. Returns an error if there is no connection.
+async fn carry(mut program: Connection, store: &Uri, connector: &Connector) -> io::Result<()> {
+    let connecting = timeout(CONNECT_MAX, connector.connect(store));
+    let mut store = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+    // A connection that breaks is an event for the program, which then connects again.
+    let _ =
+        copy_bidirectional_with_sizes(&mut program, &mut store, BUFFER_BYTES, BUFFER_BYTES).await;
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! A connection to a cluster, and the commands that run over it.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use clap::CommandFactory as _;
+use clap_complete::Shell;
+use slog::{Discard, Logger, o};
+use tinykv_client::{Client, Config};
+
+use crate::args::{Command, CommandLine, Files, Options};
+use crate::error::CtlError;
+use crate::form::Form;
+use crate::output::Output;
+use crate::{
+    Result, backup, certificates, change, check, data, export, garbage, offline, proxy, recover,
+    rolling_restart, settings, show, store, token,
+};
+
+/// The time limit for the connection to a scheduler. A running scheduler responds at once.
+const SCHEDULER_MAX: Duration = Duration::from_secs(10);
+
+/// The future of a request to the cluster.
+///
+/// It is boxed, so the compiler translates the code behind it in this crate, and not again in each program.
+pub type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
+
+/// A connection to a cluster.
+#[derive(Clone)]
+pub struct Session {
+    pub(crate) client: Client,
+    pub(crate) form: Form,
+    pub(crate) files: Files,
+}
+
+impl Session {
+    /// Connects to a cluster. The caller must be inside an async runtime, because the client starts tasks there.
+    pub fn connect(options: &Options) -> BoxedFuture<'_, Self> {
+        Box::pin(Self::connect_to(options))
+    }
+
+    async fn connect_to(options: &Options) -> Result<Self> {
+        let total = options.timeout.get();
+        let defaults = Config::default();
+        let config = Config {
+            scheduler_attempt: defaults.scheduler_attempt.min(total),
+            scheduler_total: SCHEDULER_MAX.min(total),
+            operation_total: total,
+            commit_total: total.max(defaults.commit_total),
+            ..defaults
+        };
+        let files = options.security.clone();
+        let config = Config { security: files.open(Logger::root(Discard, o!()))?, ..config };
+        let connected = Client::connect_with(&options.scheduler, config).await;
+        let client = connected.map_err(|error| {
+            CtlError::from(error).hint(format!(
+                "check that a scheduler runs at {}, or name another one with --scheduler",
+                options.scheduler
+            ))
+        })?;
+        Ok(Session { client, form: options.form, files })
+    }
+
+    /// Runs a command. `progress` gets lines about the progress of long commands.
+    pub fn run<'a>(
+        &'a self,
+        command: &'a Command,
+        progress: &'a mut (dyn FnMut(String) + Send),
+    ) -> BoxedFuture<'a, Output> {
+        Box::pin(self.execute(command, progress))
+    }
+
+    async fn execute(
+        &self,
+        command: &Command,
+        progress: &mut (dyn FnMut(String) + Send),
+    ) -> Result<Output> {
+        match command {
+            Command::Raw(args) => data::raw(self, args).await,
+            Command::Txn(args) => data::txn(self, args).await,
+            Command::Regions(regions) => show::regions(self, regions).await,
+            Command::Region(region) => show::region(self, region).await,
+            Command::Stores { all } => show::stores(self, *all).await,
+            Command::Store(command) => store::run(self, *command, progress).await,
+            Command::Token(command) => token::run(self, command).await,
+            Command::RollingRestart(args) => rolling_restart::run(self, args, progress).await,
+            Command::Config(command) => settings::run(self, command).await,
+            Command::Status => show::status(self).await,
+            Command::Members => show::members(self).await,
+            Command::Operators { region } => show::operators(self, *region).await,
+            Command::Split { key, raw } => change::split(self, key, *raw).await,
+            Command::TransferLeader(location) => change::transfer_leader(self, *location).await,
+            Command::AddPeer(location) => change::add_peer(self, *location).await,
+            Command::RemovePeer(location) => change::remove_peer(self, *location).await,
+            Command::MovePeer(args) => change::move_peer(self, *args).await,
+            Command::Check => check::replicas(self, progress).await,
+            Command::Gc(args) => garbage::collect(self, args, progress).await,
+            Command::Backup(args) => backup::save(self, args, progress).await,
+            Command::Restore(args) if !args.check => backup::restore(self, args, progress).await,
+            Command::Export(args) => export::write(self, args, progress).await,
+            Command::Import(args) => export::read(self, args, progress).await,
+            Command::Proxy(args) => proxy::run(self, *args, progress).await,
+            Command::Restore(_)
+            | Command::Offline { .. }
+            | Command::Recover { .. }
+            | Command::Cert(_)
+            | Command::Completion { .. } => {
+                unreachable!("`run_locally` runs it")
+            }
+        }
+    }
+
+    /// Returns the client of the cluster.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns the id and the address of each store.
+    pub fn store_addresses(&self) -> BoxedFuture<'_, Vec<(u64, String)>> {
+        Box::pin(async {
+            let stores = self.client.scheduler().stores(false).await?;
+            Ok(stores.into_iter().map(|store| (store.id, store.address)).collect())
+        })
+    }
+
+    /// Returns the ids of all regions, in key order.
+    pub fn region_ids(&self) -> BoxedFuture<'_, Vec<u64>> {
+        Box::pin(async {
+            let regions = show::scan(self, b"", u32::MAX).await?;
+            Ok(regions.into_iter().map(|found| found.region.id).collect())
+        })
+    }
+
+    /// Returns the smallest number of replicas that a region has.
+    pub fn fewest_replicas(&self) -> BoxedFuture<'_, usize> {
+        Box::pin(async {
+            let regions = self.client.scheduler().scan_regions(b"", b"", 0).await?;
+            Ok(regions.iter().map(|found| found.region.peers.len()).min().unwrap_or_default())
+        })
+    }
+
+    /// Splits a region in the middle. `is_raw` means that the cluster holds raw keys.
+    pub fn halve(&self, region: u64, is_raw: bool) -> BoxedFuture<'_, ()> {
+        Box::pin(change::halve(self, region, is_raw))
+    }
+
+    /// Runs a command that needs no cluster. Returns `None` for all other commands.
+    pub(crate) fn run_locally(command: &Command, form: Form) -> Option<Result<Output>> {
+        match command {
+            Command::Offline { dir, region: None } => Some(offline::regions(dir, form)),
+            Command::Offline { dir, region: Some(id) } => Some(offline::region(dir, *id, form)),
+            Command::Recover { dirs, yes, lost } => {
+                Some(recover::run(dirs, yes.then_some(lost.as_slice()), form))
+            }
+            Command::Cert(args) => Some(certificates::run(args)),
+            Command::Restore(args) if args.check => Some(backup::check(args, form)),
+            Command::Completion { shell } => Some(Ok(Output::Text(completion(*shell)))),
+            Command::Raw(_)
+            | Command::Txn(_)
+            | Command::Regions(_)
+            | Command::Region(_)
+            | Command::Stores { .. }
+            | Command::Store(_)
+            | Command::Token(_)
+            | Command::RollingRestart(_)
+            | Command::Config(_)
+            | Command::Status
+            | Command::Members
+            | Command::Operators { .. }
+            | Command::Split { .. }
+            | Command::TransferLeader(_)
+            | Command::AddPeer(_)
+            | Command::RemovePeer(_)
+            | Command::MovePeer(_)
+            | Command::Check
+            | Command::Gc(_)
+            | Command::Backup(_)
+            | Command::Restore(_)
+            | Command::Export(_)
+            | Command::Import(_)
+            | Command::Proxy(_) => None,
+        }
+    }
+}
+
+/// Returns a script that completes commands in a shell.
+fn completion(shell: Shell) -> String {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut CommandLine::command(), "tinykv-ctl", &mut script);
+    let script = String::from_utf8(script).expect("commands and help texts are text");
+    // This avoids clap's issue 6421: in bash, a program with a hyphen in its name has two names for each subcommand.
+    script.replace("tinykv__subcmd__ctl", "tinykv__ctl")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::process::{Command, Stdio};
+
+    use super::{Shell, completion};
+
+    #[test]
+    fn bash_completes_commands() {
+        // The script names its function when it registers it.
+        let ask = r#"COMP_WORDS=(tinykv-ctl txn ""); COMP_CWORD=2
+            found=$(complete -p tinykv-ctl); found=${found#*-F }
+            ${found%% *} tinykv-ctl "" txn; echo "${COMPREPLY[@]}""#;
+        let script = format!("{}\n{ask}", completion(Shell::Bash));
+        // The script is too long for an argument.
+        let mut bash = Command::new("bash");
+        let bash = bash.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut bash = bash.expect("there is a bash");
+        bash.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
+        let words = String::from_utf8(bash.wait_with_output().unwrap().stdout).unwrap();
+        assert!(words.contains("get put delete scan"), "{words}");
+    }
+}

@@ -1,0 +1,274 @@
+//! The life of a store: removal, maintenance, and the loss of its machine.
+//!
+//! The scheduler decides what is safe, and remembers the change. These commands only ask for it and wait for its end,
+//! so a command can be interrupted and repeated at any time.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+use proto::metapb::StoreState;
+use proto::tinykvext::{Role, StoreChange, StoreStatus};
+use tinykv_client::scheduler::RegionAndLeader;
+use tokio::time::sleep;
+use util::units::Period;
+
+use crate::error::CtlError;
+use crate::output::{Cell, Output};
+use crate::{Result, Session, show};
+
+/// The pause between two looks at the progress.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A command for one store.
+#[derive(Clone, Copy, Debug, PartialEq, Subcommand)]
+pub enum StoreCommand {
+    /// Move all replicas of a store to other stores, and then remove the store from the cluster for good.
+    ///
+    /// The command waits until the store is removed. It can be interrupted and repeated: the scheduler continues.
+    Remove {
+        /// Id of the store.
+        id: u64,
+    },
+    /// Remove a store whose machine is gone for good. The store must be down.
+    ///
+    /// The scheduler then replaces its replicas at once. The store can never come back, but a new store may use its
+    /// address.
+    Forget {
+        /// Id of the store.
+        id: u64,
+    },
+    /// Move the leaders away from a store and keep them away, so that the store can be stopped for maintenance.
+    ///
+    /// The command waits until the store may be stopped without an interruption of the service.
+    Drain {
+        /// Id of the store.
+        id: u64,
+    },
+    /// Undo `remove` or `drain`: the store gets replicas and leaders again.
+    Resume {
+        /// Id of the store.
+        id: u64,
+    },
+    /// Wait until a store runs and has all data again, for example after a restart.
+    Wait {
+        /// Id of the store.
+        id: u64,
+    },
+}
+
+/// Runs a command for one store.
+pub(crate) async fn run(
+    session: &Session,
+    command: StoreCommand,
+    report: &mut (dyn FnMut(String) + Send),
+) -> Result<Output> {
+    let mut progress = Progress { last: String::new(), report };
+    let scheduler = session.client.scheduler();
+    match command {
+        StoreCommand::Remove { id } => {
+            scheduler.change_store(id, StoreChange::Remove).await?;
+            remove(session, id, &mut progress).await
+        }
+        StoreCommand::Forget { id } => {
+            scheduler.change_store(id, StoreChange::Forget).await?;
+            Ok(output(&status(session, id).await?))
+        }
+        StoreCommand::Drain { id } => {
+            scheduler.change_store(id, StoreChange::Drain).await?;
+            drain(session, id, &mut progress).await
+        }
+        StoreCommand::Resume { id } => {
+            scheduler.change_store(id, StoreChange::Resume).await?;
+            Ok(output(&status(session, id).await?))
+        }
+        StoreCommand::Wait { id } => wait(session, id, &mut progress).await,
+    }
+}
+
+/// Reports progress, but each line only once in a row.
+struct Progress<'a> {
+    last: String,
+    report: &'a mut (dyn FnMut(String) + Send),
+}
+
+impl Progress<'_> {
+    fn tell(&mut self, line: String) {
+        if line != self.last {
+            (self.report)(line.clone());
+            self.last = line;
+        }
+    }
+}
+
+/// Waits until a store is removed.
+async fn remove(session: &Session, id: u64, progress: &mut Progress<'_>) -> Result<Output> {
+    loop {
+        let status = status(session, id).await?;
+        match state(&status) {
+            StoreState::Tombstone => return Ok(output(&status)),
+            StoreState::Up => return Err(interfered(id)),
+            StoreState::Offline => {}
+        }
+        let obstacle = if status.obstacle.is_empty() { "" } else { "; " };
+        let left = status.regions;
+        progress.tell(format!("store {id}: replicas left: {left}{obstacle}{}", status.obstacle));
+        sleep(PAUSE).await;
+    }
+}
+
+/// Waits until a store leads no region, and can stop without a loss of a majority.
+async fn drain(session: &Session, id: u64, progress: &mut Progress<'_>) -> Result<Output> {
+    loop {
+        let status = status(session, id).await?;
+        if !status.store.as_ref().is_some_and(|store| store.is_drained) {
+            return Err(interfered(id));
+        }
+        if status.leaders == 0 && status.obstacle.is_empty() {
+            return Ok(output(&status));
+        }
+        if status.leaders > 0 {
+            progress.tell(format!("store {id}: leaders left: {}", status.leaders));
+        } else {
+            progress.tell(format!("store {id} must not be stopped yet: {}", status.obstacle));
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Waits until a store runs, and has every entry that was committed in its regions when this function began.
+async fn wait(session: &Session, id: u64, progress: &mut Progress<'_>) -> Result<Output> {
+    let mut behind = None;
+    loop {
+        let status = status(session, id).await?;
+        if state(&status) == StoreState::Tombstone {
+            return Err(CtlError::failed(format!("store {id} has been removed")));
+        }
+        let candidates = match behind.take() {
+            Some(candidates) => Some(candidates),
+            None => regions_on(session, id).await?,
+        };
+        if let Some(candidates) = candidates {
+            let mut left = Vec::new();
+            for region in candidates {
+                if !has_caught_up(session, id, region).await? {
+                    left.push(region);
+                }
+            }
+            if left.is_empty() && status.silent_seconds == 0 {
+                return Ok(output(&status));
+            }
+            progress.tell(match left.len() {
+                0 => format!("store {id} sends no heartbeats"),
+                count => format!("store {id}: replicas that are not up to date: {count}"),
+            });
+            behind = Some(left);
+        } else {
+            progress.tell("the scheduler does not know all regions yet".to_owned());
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Returns the regions with a peer on a store, or `None` while the scheduler does not know all regions.
+async fn regions_on(session: &Session, id: u64) -> Result<Option<Vec<u64>>> {
+    let all = show::scan(session, b"", u32::MAX).await?;
+    let begins = all.first().is_some_and(|first| first.region.start_key.is_empty());
+    let ends = all.last().is_some_and(|last| last.region.end_key.is_empty());
+    let is_joined = |pair: &[RegionAndLeader]| pair[0].region.end_key == pair[1].region.start_key;
+    if !begins || !ends || !all.windows(2).all(is_joined) {
+        return Ok(None);
+    }
+    let is_on_store =
+        |found: &&RegionAndLeader| found.region.peers.iter().any(|peer| peer.store_id == id);
+    Ok(Some(all.iter().filter(is_on_store).map(|found| found.region.id).collect()))
+}
+
+/// Returns whether the peer on a store runs, and has confirmed all entries that its leader has committed. A region
+/// without a peer on the store has nothing to catch up. The scheduler may forget a region for a moment, after a split or
+/// after its own restart.
+async fn has_caught_up(session: &Session, store: u64, region: u64) -> Result<bool> {
+    let found = session.client.scheduler().region_by_id(region).await?;
+    let Some(RegionAndLeader { region, leader }) = found else { return Ok(false) };
+    let Some(peer) = region.peers.iter().find(|peer| peer.store_id == store) else {
+        return Ok(true);
+    };
+    let Some(leader) = leader else { return Ok(false) };
+    let admin = session.client.admin();
+    let Ok(own) = admin.raft_state(store, region.id).await else { return Ok(false) };
+    if own.role() == Role::Leader {
+        return Ok(true);
+    }
+    let Ok(leading) = admin.raft_state(leader.store_id, region.id).await else { return Ok(false) };
+    let committed = leading.hard_state.unwrap_or_default().commit;
+    let confirmed = leading.progress.iter().find(|progress| progress.peer_id == peer.id);
+    Ok(leading.role() == Role::Leader
+        && confirmed.is_some_and(|progress| progress.match_index >= committed))
+}
+
+pub(crate) async fn status(session: &Session, id: u64) -> Result<StoreStatus> {
+    let found = session.client.scheduler().store_status(id).await?;
+    let not_found = || CtlError::not_found(format!("there is no store {id}"));
+    found.ok_or_else(|| not_found().hint("`stores` lists them"))
+}
+
+fn interfered(id: u64) -> CtlError {
+    CtlError::failed(format!("another administrator has resumed store {id}"))
+}
+
+fn state(status: &StoreStatus) -> StoreState {
+    status.store.as_ref().map_or(StoreState::Up, proto::metapb::Store::state)
+}
+
+/// Describes the state of a store, such as `up` or `being emptied, down for 3m`.
+pub(crate) fn describe(status: &StoreStatus) -> String {
+    let is_drained = status.store.as_ref().is_some_and(|store| store.is_drained);
+    let state = match state(status) {
+        StoreState::Tombstone => return "removed".to_owned(),
+        StoreState::Offline => "being emptied",
+        StoreState::Up if is_drained => "drained",
+        StoreState::Up => "up",
+    };
+    let seconds = status.silent_seconds;
+    if seconds == 0 {
+        return state.to_owned();
+    }
+    let unit = if seconds < 60 { 1 } else { 60 };
+    let down = format!("down for {}", Period::secs(seconds - seconds % unit));
+    if state == "up" { down } else { format!("{state}, {down}") }
+}
+
+fn output(status: &StoreStatus) -> Output {
+    let store = status.store.clone().unwrap_or_default();
+    Output::Record(vec![
+        ("store", Cell::Number(store.id)),
+        ("address", Cell::Text(store.address)),
+        ("state", Cell::Text(describe(status))),
+        ("replicas", Cell::Number(status.regions)),
+        ("leaders", Cell::Number(status.leaders)),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::metapb::Store;
+
+    use super::*;
+
+    #[test]
+    fn a_state_says_whether_the_store_belongs_to_the_cluster_and_whether_it_runs() {
+        let cases = [
+            (StoreState::Up, false, 0, "up"),
+            (StoreState::Up, false, 25, "down for 25s"),
+            (StoreState::Up, true, 0, "drained"),
+            (StoreState::Up, true, 185, "drained, down for 3m"),
+            (StoreState::Offline, false, 0, "being emptied"),
+            (StoreState::Offline, false, 7260, "being emptied, down for 2h 1m"),
+            (StoreState::Tombstone, false, 7260, "removed"),
+        ];
+        for (state, is_drained, silent_seconds, expected) in cases {
+            let store = Some(Store { state: state.into(), is_drained, ..Store::default() });
+            let status = StoreStatus { store, silent_seconds, ..StoreStatus::default() };
+            assert_eq!(describe(&status), expected);
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The certificates of an encrypted playground. They stay in its directory, with the authority that made them.
+
+use std::path::Path;
+
+use ctl::args::Files;
+use security::authority::{Authority, Made};
+use security::{Role, Unusable};
+use util::clock::{Clock as _, SystemClock};
+
+/// The certificates of the servers, and of the user of the playground.
+#[derive(Default)]
+pub(crate) struct Certificates {
+    pub(crate) servers: Files,
+    pub(crate) user: Files,
+}
+
+impl Certificates {
+    /// Makes new certificates. The authority may exist from an earlier start.
+    pub(crate) fn make(dir: &Path) -> Result<Self, Unusable> {
+        let (folder, now) = (dir.join("certificates"), SystemClock.wall());
+        let authority = if folder.join("ca.pem").exists() {
+            Authority::open(&folder)?
+        } else {
+            Authority::create(&folder, "playground", now)?
+        };
+        let files = |made: Made| Files {
+            ca: Some(folder.join("ca.pem")),
+            certificate: Some(made.certificate),
+            key: Some(made.key),
+            token: None,
+        };
+        Ok(Certificates {
+            servers: files(authority.store(&[], now)?),
+            user: files(authority.client("playground", Role::Admin, now)?),
+        })
+    }
+
+    /// Returns the settings of the servers.
+    pub(crate) fn settings(&self) -> Vec<String> {
+        let Files { ca, certificate, key, .. } = &self.servers;
+        let named = [("ca", ca), ("certificate", certificate), ("key", key)];
+        let setting = |(name, path): (&str, &Option<std::path::PathBuf>)| {
+            path.as_ref().map(|path| format!("security.{name}={}", path.display()))
+        };
+        named.into_iter().filter_map(setting).collect()
+    }
+}

@@ -1,0 +1,388 @@
+//! Starts, watches and stops the scheduler and the stores.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ctl::Session;
+use ctl::args::{Files, Options};
+use ctl::output::Style;
+use gateway::Fault;
+use launcher::{Process, REPORTS, Server};
+use server_common::listener::{Listener, by};
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+use util::units::Period;
+
+use crate::arguments::{CommandLine, STORES_MAX};
+use crate::certificates::Certificates;
+use crate::faults::Faults;
+use crate::output::print;
+
+/// The pause between two checks of a server.
+pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
+
+/// The time limit for the start of a server.
+const START_MAX: Duration = Duration::from_mins(1);
+
+/// The time limit for the end of a server. Then the playground kills it.
+const STOP_MAX: Duration = Duration::from_secs(20);
+
+/// The time limit of a command, including elections.
+const COMMAND_MAX: Duration = Duration::from_secs(20);
+
+/// How long a slow store pauses at a time. Then it runs for a quarter of this time.
+const SLOW_PAUSE: Duration = Duration::from_millis(40);
+
+/// Why the cluster does not run, or why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PlaygroundError {
+    /// A port is in use.
+    #[error("port {port} is in use{}; stop that program, or use free ports:\n  bin/tinykv-playground --scheduler-port 0 --store-port 0", by(.listener.as_ref()))]
+    PortInUse {
+        /// The port.
+        port: u16,
+        /// The process that listens on it.
+        listener: Option<Listener>,
+    },
+    /// A server did not start.
+    #[error("{name} did not start: {why}; its log is {}", log.display())]
+    NotStarted {
+        /// The name of the server.
+        name: String,
+        /// The reason.
+        why: String,
+        /// The file with its log.
+        log: PathBuf,
+    },
+    /// A server ended by itself.
+    #[error(transparent)]
+    Ended(#[from] Ended),
+    /// The store does not exist, or the command does not fit its state.
+    #[error("{0}")]
+    Store(String),
+    /// A command on the cluster failed.
+    #[error("{}{}", .0.what, .0.hint.as_ref().map(|hint| format!("\n  {hint}")).unwrap_or_default())]
+    Ctl(#[from] ctl::CtlError),
+    /// The user pressed ctrl-c during a command.
+    #[error("cancelled; the command may have taken effect")]
+    Cancelled,
+    /// Commands of a script failed.
+    #[error("commands that failed: {failed}")]
+    Commands {
+        /// The number of failed commands.
+        failed: u32,
+    },
+    /// The certificates cannot be made.
+    #[error(transparent)]
+    Certificates(#[from] security::Unusable),
+    /// The operating system reported an error.
+    #[error(transparent)]
+    System(#[from] std::io::Error),
+}
+
+/// A server that ended by itself.
+#[derive(Debug, thiserror::Error)]
+#[error("{name} ended ({status}); its log is {}", log.display())]
+pub(crate) struct Ended {
+    name: String,
+    status: String,
+    log: PathBuf,
+    /// The id, if the server is a store.
+    pub(crate) store: Option<u64>,
+}
+
+/// A store, whether or not its process runs.
+struct Store {
+    /// The id that the scheduler has given to the store; zero until it is known.
+    id: u64,
+    server: Server,
+}
+
+/// A scheduler and its stores.
+pub(crate) struct Cluster {
+    line: CommandLine,
+    dir: PathBuf,
+    /// The same directory, if it is to be deleted at the end.
+    temporary: Option<TempDir>,
+    certificates: Certificates,
+    scheduler: Option<Server>,
+    stores: Vec<Store>,
+    faults: Faults,
+}
+
+impl Cluster {
+    /// Creates the directory. No server runs yet.
+    pub(crate) fn new(line: &CommandLine) -> Result<Self, PlaygroundError> {
+        let (dir, temporary) = if let Some(dir) = &line.dir {
+            (dir.clone(), None)
+        } else {
+            let temporary = tempfile::Builder::new().prefix("tinykv-playground-").tempdir()?;
+            (temporary.path().to_owned(), Some(temporary))
+        };
+        let certificates = Certificates::default();
+        let (line, stores, faults) = (line.clone(), Vec::new(), Faults::default());
+        Ok(Cluster { line, dir, temporary, certificates, scheduler: None, stores, faults })
+    }
+
+    /// Starts the scheduler, and then the stores, one after another.
+    pub(crate) async fn start(&mut self) -> Result<(), PlaygroundError> {
+        for port in self.line.ports() {
+            check_is_free(port)?;
+        }
+        if self.line.tls {
+            self.certificates = Certificates::make(&self.dir)?;
+        }
+        let encryption = self.certificates.settings();
+        let encryption: Vec<&str> = encryption.iter().map(String::as_str).collect();
+        print("starting the scheduler ...");
+        let mut scheduler = Server::scheduler(&self.dir, &encryption)?;
+        scheduler.address = format!("127.0.0.1:{}", self.line.scheduler_port);
+        start(&mut scheduler).await?;
+        self.scheduler = Some(scheduler);
+        for number in 1..=self.line.stores {
+            print(&format!("starting store {number} ..."));
+            self.start_store(number).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts a store, by its number from 1 on.
+    async fn start_store(&mut self, number: u16) -> Result<(), PlaygroundError> {
+        let data = format!("store{number}");
+        let encryption = self.certificates.settings();
+        let settings = REPORTS.into_iter().chain(encryption.iter().map(String::as_str));
+        let settings: Vec<&str> = settings.collect();
+        let mut server = Server::store(&self.dir, data, self.scheduler_address(), &settings)?;
+        server.address = format!("127.0.0.1:{}", self.line.port_of_store(number));
+        start(&mut server).await?;
+        self.stores.push(Store { id: 0, server });
+        Ok(())
+    }
+
+    /// Starts one more store. Returns its id.
+    pub(crate) async fn add_store(&mut self, session: &Session) -> Result<u64, PlaygroundError> {
+        let number = u16::try_from(self.stores.len() + 1).unwrap_or(u16::MAX);
+        if number > STORES_MAX {
+            let text = format!("a playground has at most {STORES_MAX} stores");
+            return Err(PlaygroundError::Store(text));
+        }
+        check_is_free(self.line.port_of_store(number))?;
+        self.start_store(number).await?;
+        self.name_stores(session).await?;
+        Ok(self.stores.last().map_or(0, |store| store.id))
+    }
+
+    /// Returns the options of a connection to this cluster.
+    pub(crate) fn options(&self) -> Options {
+        let scheduler = self.scheduler_address().to_owned();
+        let timeout = Period::from(COMMAND_MAX);
+        let security = self.certificates.user.clone();
+        Options { scheduler, output: Style::Table, form: ctl::Form::Text, timeout, security }
+    }
+
+    /// Names each store after the id that the scheduler has given to it.
+    pub(crate) async fn name_stores(&mut self, session: &Session) -> Result<(), PlaygroundError> {
+        for (id, address) in session.store_addresses().await? {
+            let mut stores = self.stores.iter_mut();
+            if let Some(store) = stores.find(|store| store.server.address == address) {
+                store.id = id;
+                store.server.name = format!("store {id}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns which stores are slow or cut off.
+    pub(crate) fn faults(&self) -> Faults {
+        self.faults.clone()
+    }
+
+    /// Kills the process of a store.
+    pub(crate) fn kill(&mut self, id: u64) -> Result<(), PlaygroundError> {
+        if self.store(id)?.server.process.take().is_none() {
+            return Err(not_running(id));
+        }
+        self.faults.end(id);
+        Ok(())
+    }
+
+    /// Pauses the process of a store, so that the store does not respond.
+    pub(crate) fn pause(&mut self, id: u64) -> Result<(), PlaygroundError> {
+        self.speed_up(id);
+        self.process(id).map(Process::pause)
+    }
+
+    /// Makes a store slow. Returns whether it was not: then the caller has to [hinder](Self::hinder) it.
+    pub(crate) fn slow_down(&mut self, id: u64) -> Result<bool, PlaygroundError> {
+        self.process(id)?;
+        let is_new = !self.faults.has(id, Fault::Slow);
+        self.faults.begin(id, Fault::Slow);
+        Ok(is_new)
+    }
+
+    /// Lets a slow store run all the time again.
+    pub(crate) fn speed_up(&mut self, id: u64) {
+        if self.faults.has(id, Fault::Slow) {
+            self.faults.end(id);
+        }
+    }
+
+    /// Pauses a slow store for a moment. Returns how long it may run then, or `None` if it is not slow any more.
+    pub(crate) async fn hinder(&mut self, id: u64) -> Option<Duration> {
+        if !self.faults.has(id, Fault::Slow) {
+            return None;
+        }
+        let process = self.process(id).ok()?;
+        process.pause();
+        sleep(SLOW_PAUSE).await;
+        process.resume();
+        Some(SLOW_PAUSE / 4)
+    }
+
+    /// Returns the address of a store that runs.
+    pub(crate) fn address_of(&mut self, id: u64) -> Result<String, PlaygroundError> {
+        self.process(id)?;
+        Ok(self.store(id)?.server.address.clone())
+    }
+
+    /// Lets a paused store continue.
+    pub(crate) fn resume(&mut self, id: u64) -> Result<(), PlaygroundError> {
+        self.speed_up(id);
+        self.process(id).map(Process::resume)
+    }
+
+    fn process(&mut self, id: u64) -> Result<&Process, PlaygroundError> {
+        let process = self.store(id)?.server.process.as_ref();
+        process.ok_or_else(|| not_running(id))
+    }
+
+    /// Restarts a store that was killed, with its data and its address.
+    pub(crate) async fn restart(&mut self, id: u64) -> Result<(), PlaygroundError> {
+        let server = &mut self.store(id)?.server;
+        if server.process.is_some() {
+            return Err(PlaygroundError::Store(format!("store {id} runs; `kill {id}` stops it")));
+        }
+        // It may have ended by itself.
+        self.faults.end(id);
+        start(&mut self.store(id)?.server).await
+    }
+
+    /// Fails if there is no such store.
+    pub(crate) fn check_exists(&mut self, id: u64) -> Result<(), PlaygroundError> {
+        self.store(id).map(drop)
+    }
+
+    fn store(&mut self, id: u64) -> Result<&mut Store, PlaygroundError> {
+        let known: Vec<String> = self.stores.iter().map(|store| store.id.to_string()).collect();
+        let found = self.stores.iter_mut().find(|store| store.id == id);
+        found.ok_or_else(|| {
+            let known = known.join(", ");
+            PlaygroundError::Store(format!("there is no store {id}; there are {known}"))
+        })
+    }
+
+    /// Returns all servers, the scheduler first.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.scheduler.iter().chain(self.stores.iter().map(|store| &store.server))
+    }
+
+    /// Returns the address of the scheduler.
+    pub(crate) fn scheduler_address(&self) -> &str {
+        self.scheduler.as_ref().map_or("", |scheduler| &scheduler.address)
+    }
+
+    /// Returns the files with which the user connects to an encrypted cluster.
+    pub(crate) fn files(&self) -> &Files {
+        &self.certificates.user
+    }
+
+    /// Returns the directory with the data and the logs.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns a server that has ended by itself. `restart` can start it again.
+    pub(crate) fn ended(&mut self) -> Option<Ended> {
+        let stores = self.stores.iter_mut().map(|store| (Some(store.id), &mut store.server));
+        let scheduler = self.scheduler.iter_mut().map(|scheduler| (None, scheduler));
+        scheduler.chain(stores).find_map(|(store, server)| {
+            let status = server.exit_status()?.to_string();
+            server.process = None;
+            Some(Ended { name: server.name.clone(), status, log: server.log.clone(), store })
+        })
+    }
+
+    /// Keeps the directory after the end, so that the user can read the logs.
+    pub(crate) fn keep_dir(&mut self) {
+        if let Some(temporary) = &mut self.temporary {
+            temporary.disable_cleanup(true);
+        }
+    }
+
+    /// Stops all servers. The stores are first, because they still send messages to the scheduler.
+    pub(crate) async fn stop(&mut self) {
+        for store in self.stores.drain(..).rev() {
+            stop(store.server).await;
+        }
+        if let Some(scheduler) = self.scheduler.take() {
+            stop(scheduler).await;
+        }
+    }
+}
+
+fn not_running(id: u64) -> PlaygroundError {
+    PlaygroundError::Store(format!("store {id} does not run; `restart {id}` starts it"))
+}
+
+/// Starts a server, and waits until it serves. A server that does not is killed.
+async fn start(server: &mut Server) -> Result<(), PlaygroundError> {
+    let result = timeout(START_MAX, serve(server)).await;
+    let late = |_| Err(format!("it does not serve after {START_MAX:?}"));
+    result.unwrap_or_else(late).map_err(|why| {
+        server.process = None;
+        PlaygroundError::NotStarted { name: server.name.clone(), why, log: server.log.clone() }
+    })
+}
+
+/// Starts a server, and waits without a time limit. The error is the reason why the server does not serve.
+async fn serve(server: &mut Server) -> Result<(), String> {
+    // The terminal sends ctrl-c to a process group. The servers have their own, because the playground stops them.
+    let started = server.start(server.command().process_group(0));
+    started.map_err(|error| error.to_string())?;
+    while !server.is_serving() {
+        if let Some(status) = server.exit_status() {
+            return Err(format!("it ended ({status})"));
+        }
+        sleep(INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Stops a server, and kills it after a time limit.
+async fn stop(mut server: Server) {
+    let Some(process) = &mut server.process else { return };
+    if process.exit_status().is_none() {
+        // A paused process would not notice that it has to end.
+        process.resume();
+        process.terminate();
+        let ended = async {
+            while process.exit_status().is_none() {
+                sleep(INTERVAL).await;
+            }
+        };
+        // A server that still runs then is killed when it is dropped.
+        let _ = timeout(STOP_MAX, ended).await;
+    }
+}
+
+/// Fails if a port is in use. Otherwise the user would find the reason only in the log of a server.
+fn check_is_free(port: u16) -> Result<(), PlaygroundError> {
+    match std::net::TcpListener::bind(("127.0.0.1", port)) {
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            Err(PlaygroundError::PortInUse { port, listener: Listener::on(port) })
+        }
+        // The server that needs the port reports all other errors.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}

@@ -1,0 +1,223 @@
+//! The console: pages for the browser, and their buttons.
+
+use std::collections::BTreeMap;
+use std::io::{Error, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ctl::args::{Move, PeerLocation};
+use ctl::{Command, Session};
+use gateway::{Action, Actions, Config, Done, Fault, Keys};
+use server_common::listener::{Listener, by};
+use tokio::net::TcpListener;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::Cluster;
+use crate::faults::Faults;
+use crate::load::Load;
+use crate::output::print_error;
+
+/// The time limit for the change of a region. It includes an election.
+const CHANGE_MAX: Duration = Duration::from_secs(10);
+
+/// The time limit for a store to respond at all.
+const RESPONSE_MAX: Duration = Duration::from_secs(1);
+
+/// An open port, which serves nothing yet.
+pub(crate) struct Console {
+    listener: TcpListener,
+    address: SocketAddr,
+}
+
+impl Console {
+    /// Opens the port. The cluster is usable without its console, so an error is only a warning.
+    pub(crate) async fn open(port: u16) -> Option<Self> {
+        let listen = async {
+            let listener = TcpListener::bind(("127.0.0.1", port)).await?;
+            let address = listener.local_addr()?;
+            Ok(Console { listener, address })
+        };
+        listen.await.inspect_err(|error: &Error| print_error(&warning(port, error))).ok()
+    }
+
+    /// Returns the URL of the first page.
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+}
+
+fn warning(port: u16, error: &Error) -> String {
+    let what = if error.kind() == ErrorKind::AddrInUse {
+        format!("port {port} is in use{}", by(Listener::on(port).as_ref()))
+    } else {
+        format!("port {port} cannot be opened: {error}")
+    };
+    format!("{what}; the cluster runs without its console; --console-port 0 uses a free port")
+}
+
+/// Serves the console until the future is dropped or an error occurs. Without a console, waits for ever.
+pub(crate) async fn serve(
+    console: Option<Console>,
+    session: &Session,
+    cluster: &Arc<Mutex<Cluster>>,
+    is_raw: bool,
+) -> Error {
+    let Some(Console { listener, .. }) = console else { return std::future::pending().await };
+    let faults = cluster.lock().await.faults();
+    let buttons = Arc::new(Buttons {
+        faults,
+        cluster: Arc::clone(cluster),
+        session: session.clone(),
+        is_raw,
+        load: Load::default(),
+        changing: Mutex::default(),
+        slowing: Mutex::default(),
+    });
+    let keys = if is_raw { Keys::Raw } else { Keys::Transactional };
+    let config = Config { keys, ..Config::default() };
+    match gateway::serve_playground(listener, session.client().clone(), &config, buttons).await {
+        Ok(()) => Error::other("the console ended"),
+        Err(error) => Error::other(error),
+    }
+}
+
+/// Pauses a slow store again and again.
+async fn hinder(cluster: Arc<Mutex<Cluster>>, store: u64) {
+    loop {
+        let Some(run) = cluster.lock().await.hinder(store).await else { return };
+        sleep(run).await;
+    }
+}
+
+/// The buttons of the pages.
+struct Buttons {
+    cluster: Arc<Mutex<Cluster>>,
+    faults: Faults,
+    session: Session,
+    is_raw: bool,
+    load: Load,
+    /// Held during a change of a region.
+    changing: Mutex<()>,
+    /// The tasks that make stores slow.
+    slowing: Mutex<JoinSet<()>>,
+}
+
+impl Buttons {
+    /// Changes a region, unless another change is in progress.
+    async fn change<T>(
+        &self,
+        region: u64,
+        change: impl Future<Output = ctl::Result<T>>,
+    ) -> Result<(), String> {
+        let Ok(_changing) = self.changing.try_lock() else {
+            return Err("another region is being changed; try again in a moment".to_owned());
+        };
+        match timeout(CHANGE_MAX, change).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) => {
+                Err(error.hint.into_iter().fold(error.what, |what, hint| format!("{what}; {hint}")))
+            }
+            Err(_) => {
+                Err(format!("region {region} did not respond in time; most of its stores must run"))
+            }
+        }
+    }
+
+    /// Cuts a store off from the scheduler and from the other stores, or connects it again.
+    async fn cut_off(&self, store: u64, address: &str, is_cut_off: bool) -> Result<(), String> {
+        let admin = self.session.client().admin();
+        let changed = admin.change_setting(address, "cut-off", &is_cut_off.to_string()).await;
+        changed.map_err(|error| error.to_string())?;
+        if is_cut_off {
+            self.faults.begin(store, Fault::CutOff);
+        } else {
+            self.faults.end(store);
+        }
+        Ok(())
+    }
+
+    async fn lead(&self, region: u64, store: u64) -> Result<(), String> {
+        let exists = self.cluster.lock().await.check_exists(store);
+        exists.map_err(|error| error.to_string())?;
+        let responds = timeout(RESPONSE_MAX, self.session.client().admin().responds(store)).await;
+        if responds != Ok(true) {
+            return Err(format!("store {store} does not respond, and cannot lead"));
+        }
+        let command = Command::TransferLeader(PeerLocation { region, store });
+        self.change(region, self.session.run(&command, &mut |_| ())).await
+    }
+}
+
+impl Actions for Buttons {
+    fn run(&self, store: u64, action: Action) -> Done<'_> {
+        Box::pin(async move {
+            let mut cluster = self.cluster.lock().await;
+            let result = match action {
+                Action::Kill => cluster.kill(store),
+                Action::Pause => cluster.pause(store),
+                Action::Resume => cluster.resume(store),
+                Action::Restart => cluster.restart(store).await,
+                Action::SlowDown => match cluster.slow_down(store) {
+                    Ok(true) => {
+                        let slowing = hinder(Arc::clone(&self.cluster), store);
+                        self.slowing.lock().await.spawn(slowing);
+                        Ok(())
+                    }
+                    done => done.map(drop),
+                },
+                Action::SpeedUp => {
+                    cluster.speed_up(store);
+                    Ok(())
+                }
+                Action::CutOff | Action::Connect => {
+                    let address = cluster.address_of(store).map_err(|error| error.to_string())?;
+                    // The store may not respond, and the other buttons must not wait for it.
+                    drop(cluster);
+                    return self.cut_off(store, &address, action == Action::CutOff).await;
+                }
+            };
+            result.map_err(|error| error.to_string())
+        })
+    }
+
+    fn faults(&self) -> BTreeMap<u64, Fault> {
+        self.faults.all()
+    }
+
+    fn add_store(&self) -> Done<'_> {
+        Box::pin(async move {
+            let added = self.cluster.lock().await.add_store(&self.session).await;
+            added.map(drop).map_err(|error| error.to_string())
+        })
+    }
+
+    fn split(&self, region: u64) -> Done<'_> {
+        Box::pin(self.change(region, self.session.halve(region, self.is_raw)))
+    }
+
+    fn transfer_leader(&self, region: u64, store: u64) -> Done<'_> {
+        Box::pin(self.lead(region, store))
+    }
+
+    fn move_replica(&self, region: u64, from: u64, to: u64) -> Done<'_> {
+        Box::pin(async move {
+            let command = Command::MovePeer(Move { region, from, to });
+            self.change(region, self.session.run(&command, &mut |_| ())).await
+        })
+    }
+
+    fn change_load(&self, load: gateway::Load) -> Done<'_> {
+        match load {
+            gateway::Load::Start => self.load.start(self.session.client(), self.is_raw),
+            gateway::Load::Stop => self.load.stop(),
+        }
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn has_load(&self) -> bool {
+        self.load.is_running()
+    }
+}

@@ -1,0 +1,239 @@
+//! `tinykv-playground` starts a cluster on this machine: a scheduler and some stores. It runs commands from a prompt or
+//! a script, and stops the cluster at the end.
+//!
+//! Each server is the real program in a process of its own. Its data and its log are in the playground's directory.
+//!
+//! ```text
+//!   main ──► banner ──► cluster    the servers
+//!      ├───► console ─────┘       pages for the browser, and their buttons
+//!      │        └──► load          clients that write and read keys
+//!      └───► prompt ──► command    lines, and what they mean
+//! ```
+
+mod arguments;
+mod banner;
+mod certificates;
+mod cluster;
+mod command;
+mod console;
+mod faults;
+mod load;
+mod output;
+mod prompt;
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{CommandFactory as _, Parser as _};
+use ctl::Session;
+use server_common::Signals;
+use tokio::signal::unix::SignalKind;
+use tokio::sync::Mutex;
+use util::clock::{Clock, SystemClock};
+use util::flags::with_two_dashes;
+
+use crate::arguments::CommandLine;
+use crate::banner::print_banner;
+use crate::cluster::{Cluster, Ended, INTERVAL, PlaygroundError};
+use crate::command::{HELP, Input};
+use crate::console::Console;
+use crate::output::{print, print_error};
+use crate::prompt::Lines;
+
+/// The number of replicas that the scheduler gives to a region, if there are enough stores.
+const REPLICAS: usize = 3;
+
+/// How long the playground waits for these replicas.
+const REPLICATED_MAX: Duration = Duration::from_secs(10);
+
+/// Runs the program with the arguments of this process.
+pub fn main() -> ExitCode {
+    if let Some(status) = server_common::write_man_pages(CommandLine::command()) {
+        return status;
+    }
+    let line = match CommandLine::try_parse_from(with_two_dashes(std::env::args_os())) {
+        Ok(line) => line,
+        Err(error) => error.exit(),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let result =
+        runtime.map_err(PlaygroundError::from).and_then(|runtime| runtime.block_on(run(&line)));
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_error(&error.to_string());
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Starts a cluster, runs the user's commands, and stops the cluster.
+async fn run(line: &CommandLine) -> Result<(), PlaygroundError> {
+    let mut signals = Signals::listen()?;
+    // The prompt and the console both kill and restart stores.
+    let cluster = Arc::new(Mutex::new(Cluster::new(line)?));
+    let started = tokio::select! {
+        session = start(&cluster, line) => session.map(Some),
+        _ = signals.next() => Ok(None),
+    };
+    let result = match started {
+        Ok(Some(session)) => use_cluster(&cluster, &session, line, &mut signals).await,
+        Ok(None) => Ok(()),
+        Err(error) => Err(error),
+    };
+    if let Err(PlaygroundError::NotStarted { .. } | PlaygroundError::Ended(_)) = &result {
+        cluster.lock().await.keep_dir();
+    }
+    print("stopping ...");
+    cluster.lock().await.stop().await;
+    print("stopped.");
+    result
+}
+
+async fn start(cluster: &Mutex<Cluster>, line: &CommandLine) -> Result<Session, PlaygroundError> {
+    let mut cluster = cluster.lock().await;
+    cluster.start().await?;
+    let session = Session::connect(&cluster.options()).await?;
+    cluster.name_stores(&session).await?;
+    wait_for_replicas(&session, usize::from(line.stores)).await?;
+    Ok(session)
+}
+
+/// Waits until every region has its replicas, so that the user may kill a store at once. In an older directory, from
+/// which a store is missing, a region may never have them. The cluster is usable without them.
+async fn wait_for_replicas(session: &Session, stores: usize) -> Result<(), PlaygroundError> {
+    let clock = SystemClock;
+    let start = clock.now();
+    let replicas = stores.min(REPLICAS);
+    while session.fewest_replicas().await? < replicas && clock.now().since(start) < REPLICATED_MAX {
+        tokio::time::sleep(INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn use_cluster(
+    cluster: &Arc<Mutex<Cluster>>,
+    session: &Session,
+    line: &CommandLine,
+    signals: &mut Signals,
+) -> Result<(), PlaygroundError> {
+    let console = Console::open(line.console_port).await;
+    let mut lines = Lines::open(session)?;
+    let url = console.as_ref().map(Console::url);
+    print_banner(&*cluster.lock().await, line, url, lines.is_terminal());
+    let result = tokio::select! {
+        result = run_commands(cluster, session, line.raw, &mut lines, signals) => result,
+        error = console::serve(console, session, cluster, line.raw) => Err(error.into()),
+    };
+    lines.close().await;
+    result
+}
+
+enum Event {
+    /// The next line, or the end of the input.
+    Line(Option<String>),
+    /// A server ended by itself.
+    Ended(Ended),
+    /// SIGINT or SIGTERM.
+    Signal(SignalKind),
+}
+
+/// Runs commands until the user or a signal stops the playground.
+///
+/// At a terminal, ctrl-c clears the line or cancels the command, and a store that ends by itself is only reported. A
+/// script ends in both cases.
+async fn run_commands(
+    cluster: &Mutex<Cluster>,
+    session: &Session,
+    is_raw: bool,
+    lines: &mut Lines,
+    signals: &mut Signals,
+) -> Result<(), PlaygroundError> {
+    let is_terminal = lines.is_terminal();
+    let is_ctrl_c = |signal| is_terminal && signal == SignalKind::interrupt();
+    let mut failed = 0;
+    loop {
+        let event = tokio::select! {
+            line = lines.next() => Event::Line(line),
+            ended = wait(cluster) => Event::Ended(ended),
+            signal = signals.next() => Event::Signal(signal),
+        };
+        let line = match event {
+            Event::Line(Some(line)) => line,
+            Event::Signal(signal) if is_ctrl_c(signal) => continue,
+            Event::Line(None) | Event::Signal(_) => break,
+            Event::Ended(ended) => match ended.store.filter(|_| is_terminal) {
+                Some(id) => {
+                    lines.notify(&format!("{ended}\n`restart {id}` starts it again"));
+                    continue;
+                }
+                None => return Err(ended.into()),
+            },
+        };
+        let input = match command::parse(&line, is_raw) {
+            Ok(Input::Quit) => break,
+            Ok(input) => input,
+            Err(error) => {
+                print_error(&error);
+                failed += 1;
+                continue;
+            }
+        };
+        let result = tokio::select! {
+            result = execute(cluster, session, input) => result,
+            signal = signals.next() => {
+                if !is_ctrl_c(signal) {
+                    break;
+                }
+                Err(PlaygroundError::Cancelled)
+            }
+        };
+        if let Err(error) = result {
+            print_error(&error.to_string());
+            failed += 1;
+        }
+    }
+    // At a terminal, the user has seen the errors.
+    if failed > 0 && !is_terminal {
+        return Err(PlaygroundError::Commands { failed });
+    }
+    Ok(())
+}
+
+/// Waits until a server ends by itself.
+async fn wait(cluster: &Mutex<Cluster>) -> Ended {
+    loop {
+        if let Some(ended) = cluster.lock().await.ended() {
+            return ended;
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn execute(
+    cluster: &Mutex<Cluster>,
+    session: &Session,
+    input: Input,
+) -> Result<(), PlaygroundError> {
+    let text = match input {
+        Input::Ctl(command) => command::run(session, &command).await?,
+        Input::Leaders => command::leaders(session).await?,
+        Input::Kill(store) => {
+            cluster.lock().await.kill(store)?;
+            format!("killed store {store}")
+        }
+        Input::Restart(store) => {
+            cluster.lock().await.restart(store).await?;
+            format!("store {store} serves again")
+        }
+        Input::AddStore => {
+            let store = cluster.lock().await.add_store(session).await?;
+            format!("store {store} joined; the scheduler gives it replicas")
+        }
+        Input::Help => HELP.to_owned(),
+        Input::Quit | Input::Nothing => return Ok(()),
+    };
+    print(text.trim_end());
+    Ok(())
+}

@@ -1,0 +1,251 @@
+//! Reads the user's lines: with an editor at a terminal, and without one from a file or a pipe.
+//!
+//! ```text
+//!   main task    next() ── request ──►  thread: shows the prompt, and reads one line
+//!                next() ◄─── line ────
+//! ```
+//!
+//! The thread reads a line only on request, so the next prompt appears after the output of the last command. The
+//! editor is `rustyline`. While it is active, the terminal is in raw mode: ctrl-c is then a key and not a signal, and
+//! other output would destroy the line. So notices go through the editor ([`Lines::notify`]), and [`Lines::close`]
+//! restores the terminal before the playground ends.
+
+use std::fs::DirBuilder;
+use std::io::{BufRead as _, IsTerminal as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use ctl::Session;
+use rustix::process::{Signal, getpid, kill_process};
+use rustyline::completion::Completer;
+use rustyline::error::ReadlineError;
+use rustyline::highlight::Highlighter;
+use rustyline::hint::Hinter;
+use rustyline::history::FileHistory;
+use rustyline::validate::Validator;
+use rustyline::{CompletionType, Config, Context, Editor, ExternalPrinter, Helper};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::time::timeout;
+use util::worker::{Alarm, Thread};
+
+use crate::cluster::INTERVAL;
+use crate::command::{Completion, completion};
+use crate::output::print;
+
+const PROMPT: &str = "tinykv> ";
+
+/// The number of lines that the history keeps.
+const HISTORY_MAX: usize = 1000;
+
+/// The time limit for the ids of regions or stores that complete a word.
+const COMPLETION_MAX: Duration = Duration::from_secs(1);
+
+/// The time limit for the editor to restore the terminal.
+const CLOSE_MAX: Duration = Duration::from_secs(1);
+
+/// The lines of the standard input.
+pub(crate) struct Lines {
+    requests: Sender<()>,
+    responses: Receiver<Option<String>>,
+    /// Whether a line was requested that has not arrived yet.
+    is_requested: bool,
+    /// Whether at least one line has arrived.
+    has_started: bool,
+    is_terminal: bool,
+    /// Tells the editor that ctrl-c now ends it.
+    is_closing: Arc<AtomicBool>,
+    printer: Option<Box<dyn ExternalPrinter + Send>>,
+}
+
+impl Lines {
+    /// Starts the thread that reads the standard input. The thread cannot be stopped, and ends with the process.
+    pub(crate) fn open(session: &Session) -> std::io::Result<Self> {
+        let is_terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+        let is_closing = Arc::new(AtomicBool::new(false));
+        let (requests, mut requested) = channel(1);
+        let (sender, responses) = channel(1);
+        let mut printer: Option<Box<dyn ExternalPrinter + Send>> = None;
+        let mut read: Box<dyn FnMut() -> Option<String> + Send> = Box::new(read_line);
+        if is_terminal {
+            let mut editor = editor(session).map_err(std::io::Error::other)?;
+            // A terminal without cursor movement has no printer, and needs none.
+            if let Ok(external) = editor.create_external_printer() {
+                printer = Some(Box::new(external));
+            }
+            let (history, is_closing) = (open_history(&mut editor), Arc::clone(&is_closing));
+            read = Box::new(move || edit_line(&mut editor, history.as_ref(), &is_closing));
+        }
+        let serve = move || {
+            while requested.blocking_recv().is_some() && sender.blocking_send(read()).is_ok() {}
+        };
+        drop(Thread::spawn("prompt", &Alarm::ignored(), serve)?);
+        let (is_requested, has_started) = (false, false);
+        Ok(Lines {
+            requests,
+            responses,
+            is_requested,
+            has_started,
+            is_terminal,
+            is_closing,
+            printer,
+        })
+    }
+
+    /// Returns whether a user types the lines.
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.is_terminal
+    }
+
+    /// Returns the next line, or `None` at the end of the input. If the input has no line at all, as `/dev/null`, this
+    /// function never returns, and the cluster runs until a signal. The caller may drop the future and call again.
+    pub(crate) async fn next(&mut self) -> Option<String> {
+        if !self.is_requested {
+            // An error means that the thread has ended. Then there is no line either.
+            let _ = self.requests.try_send(());
+            self.is_requested = true;
+        }
+        let line = self.responses.recv().await.flatten();
+        self.is_requested = false;
+        if line.is_none() && !self.has_started && !self.is_terminal {
+            return std::future::pending().await;
+        }
+        self.has_started = true;
+        line
+    }
+
+    /// Prints a notice while the user may be typing. The editor then shows the unfinished line again.
+    pub(crate) fn notify(&mut self, text: &str) {
+        let printed = self.printer.as_mut().map(|printer| printer.print(format!("{text}\n")));
+        if !matches!(printed, Some(Ok(()))) {
+            print(text);
+        }
+    }
+
+    /// Ends the editor if it is active, so that the terminal gets its settings back.
+    pub(crate) async fn close(&mut self) {
+        if !self.is_terminal || !self.is_requested {
+            return;
+        }
+        self.is_closing.store(true, Relaxed);
+        let interrupt = async {
+            loop {
+                // The editor handles this signal as ctrl-c. It may miss the signal if it is just starting.
+                let _ = kill_process(getpid(), Signal::INT);
+                if timeout(INTERVAL, self.responses.recv()).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        // If this takes longer, the terminal has no raw mode.
+        let _ = timeout(CLOSE_MAX, interrupt).await;
+    }
+}
+
+/// Reads a line without an editor.
+fn read_line() -> Option<String> {
+    std::io::stdin().lock().lines().next()?.ok()
+}
+
+type LineEditor = Editor<Completions, FileHistory>;
+
+fn editor(session: &Session) -> rustyline::Result<LineEditor> {
+    let config = Config::builder()
+        .auto_add_history(true)
+        // Pasted lines are commands that run one after another, and not one long line.
+        .bracketed_paste(false)
+        .completion_type(CompletionType::List)
+        .max_history_size(HISTORY_MAX)?
+        .build();
+    let mut editor = Editor::with_config(config)?;
+    editor.set_helper(Some(Completions { session: session.clone(), runtime: Handle::current() }));
+    Ok(editor)
+}
+
+/// Loads the history of earlier sessions. Returns its file, or `None` if the user has no home directory.
+fn open_history(editor: &mut LineEditor) -> Option<PathBuf> {
+    let configured = std::env::var_os("XDG_DATA_HOME").map(PathBuf::from);
+    let data = configured
+        .filter(|dir| dir.is_absolute())
+        .or_else(|| Some(std::env::home_dir()?.join(".local/share")))?;
+    let dir = data.join("tinykv");
+    // Lines may contain values that only this user may read. The editor also protects the file.
+    DirBuilder::new().recursive(true).mode(0o700).create(&dir).ok()?;
+    let file = dir.join("playground-history");
+    // An error means that there is no history yet.
+    let _ = editor.load_history(&file);
+    Some(file)
+}
+
+/// Reads a line with the editor. Returns `None` after ctrl-d.
+fn edit_line(
+    editor: &mut LineEditor,
+    history: Option<&PathBuf>,
+    is_closing: &AtomicBool,
+) -> Option<String> {
+    loop {
+        match editor.readline(PROMPT) {
+            Ok(line) => {
+                if let Some(file) = history {
+                    // The command matters more than its place in the history.
+                    let _ = editor.append_history(file);
+                }
+                return Some(line);
+            }
+            // Ctrl-c clears the line.
+            Err(ReadlineError::Interrupted) if !is_closing.load(Relaxed) => {}
+            Err(_) => return None,
+        }
+    }
+}
+
+/// Completes commands, and the ids of regions and stores.
+struct Completions {
+    session: Session,
+    runtime: Handle,
+}
+
+impl Completions {
+    /// Requests ids from the cluster. An error means that there is nothing to complete.
+    fn request(&self, ids: impl Future<Output = ctl::Result<Vec<u64>>>) -> Vec<String> {
+        // The timer must be created inside the runtime.
+        let found = self.runtime.block_on(async { timeout(COMPLETION_MAX, ids).await });
+        let ids = found.ok().and_then(Result::ok).unwrap_or_default();
+        ids.iter().map(u64::to_string).collect()
+    }
+}
+
+impl Completer for Completions {
+    type Candidate = String;
+
+    fn complete(
+        &self,
+        line: &str,
+        cursor: usize,
+        _: &Context<'_>,
+    ) -> rustyline::Result<(usize, Vec<String>)> {
+        let start = line[..cursor].rfind([' ', '\t']).map_or(0, |space| space + 1);
+        let words: Vec<&str> = line[..start].split_whitespace().collect();
+        let mut found = match completion(&words) {
+            Completion::Command(names) => names.iter().map(|name| format!("{name} ")).collect(),
+            Completion::Region => self.request(self.session.region_ids()),
+            Completion::Store => self.request(async {
+                let stores = self.session.store_addresses().await?;
+                Ok(stores.into_iter().map(|(id, _)| id).collect())
+            }),
+            Completion::Unknown => Vec::new(),
+        };
+        found.retain(|word| word.starts_with(&line[start..cursor]));
+        Ok((start, found))
+    }
+}
+
+impl Helper for Completions {}
+impl Highlighter for Completions {}
+impl Validator for Completions {}
+impl Hinter for Completions {
+    type Hint = String;
+}
