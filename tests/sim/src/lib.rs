@@ -12,7 +12,6 @@
 pub mod bank;
 pub mod check_raft;
 pub mod marks;
-pub mod mutants;
 pub mod outcome;
 pub mod raft;
 pub mod store;

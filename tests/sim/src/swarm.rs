@@ -18,18 +18,13 @@ pub struct Seeds {
 }
 
 impl Seeds {
-    /// Calls `work` once for each seed, on this number of cores, until `work` returns `Break`.
+    /// Calls `work` once for each seed, on all cores, until `work` returns `Break`.
     /// Calls in progress are completed. If `work` panics, this function panics as well.
-    pub fn each(self, cores: usize, work: impl Fn(u64) -> ControlFlow<()> + Sync) {
+    pub fn each(self, work: impl Fn(u64) -> ControlFlow<()> + Sync) {
         let start = SystemClock.now();
-        let from = match self.seconds {
-            // A run with a time limit uses new seeds each time.
-            Some(_) if self.from == 1 => SystemClock.wall().as_secs() * 1_000_000,
-            Some(_) | None => self.from,
-        };
-        let (next, end) = (AtomicU64::new(from), from.saturating_add(self.count));
+        let (next, end) = (AtomicU64::new(self.from), self.from.saturating_add(self.count));
         let is_over = AtomicBool::new(false);
-        let labour = || {
+        let worker = || {
             while !is_over.load(Ordering::Relaxed) {
                 let seed = next.fetch_add(1, Ordering::Relaxed);
                 let is_done = match self.seconds.map(Duration::from_secs) {
@@ -45,8 +40,8 @@ impl Seeds {
             }
         };
         std::thread::scope(|scope| {
-            for _ in 0..cores {
-                scope.spawn(labour);
+            for _ in 0..std::thread::available_parallelism().map_or(2, usize::from) {
+                scope.spawn(worker);
             }
         });
     }
@@ -55,11 +50,15 @@ impl Seeds {
 /// Calls `work` once for each seed from 1 to `last`, on all cores. If `work` panics, this function
 /// panics as well.
 pub fn each_seed(last: u64, work: impl Fn(u64) + Sync) {
-    let cores = std::thread::available_parallelism().map_or(2, usize::from);
-    Seeds { from: 1, count: last, seconds: None }.each(cores, |seed| {
+    Seeds { from: 1, count: last, seconds: None }.each(|seed| {
         work(seed);
         ControlFlow::Continue(())
     });
+}
+
+/// Returns the first of a million seeds that no earlier run has used.
+pub fn new_seed() -> u64 {
+    SystemClock.wall().as_secs() * 1_000_000
 }
 
 /// Returns the seeds in a list. Each line that is not empty and not a comment begins with a seed.

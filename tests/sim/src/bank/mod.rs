@@ -90,7 +90,7 @@ pub fn run_in(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> 
 
 fn play(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
     let failure = |violation, after, events| {
-        let replay = format!("make simulate {}BANK={seed}", kind.settings());
+        let replay = format!("make simulate-bank {}SEED={seed}", kind.settings());
         Box::new(Failure { seed, violation, after, events, replay })
     };
     let begun = Bank::new(kind, seed, lines);

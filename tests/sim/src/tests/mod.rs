@@ -1,8 +1,4 @@
-//! Runs the simulations.
+//! Short runs of the simulations. `tests/long/` has the long ones.
 
-mod bank;
-mod check_raft;
-mod hard;
-mod real_scheduler;
+mod locks;
 mod seeds;
-mod stores;

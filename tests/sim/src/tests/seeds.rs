@@ -1,39 +1,70 @@
-//! Simulated Raft groups: the first seeds, of which some run twice, and all seeds that have failed
-//! before.
+//! Every seed that has failed before, and a few new ones. A failure says how to replay its seed.
 
-use crate::raft::{Counts, LINES, STEPS, run};
-use crate::swarm::listed;
+use crate::outcome::Failure;
+use crate::store::{Kind, LINES};
+use crate::swarm::{listed, new_seed};
+use crate::{bank, raft, store};
 
-/// Enough seeds for every fault, and few enough for a short test.
-const SEEDS: u64 = 200;
+const HARD: Kind = Kind { is_hard: true, has_real_scheduler: false };
+const SCHEDULED: Kind = Kind { is_hard: false, has_real_scheduler: true };
 
-fn run_well(seed: u64) -> crate::raft::Run {
-    match run(seed, STEPS, LINES) {
-        Ok(run) => run,
-        Err(failure) => panic!("\n{failure}\n"),
+fn check<R>(seeds: impl IntoIterator<Item = u64>, run: impl Fn(u64) -> Result<R, Box<Failure>>) {
+    for seed in seeds {
+        if let Err(failure) = run(seed) {
+            panic!("\n{failure}\n");
+        }
     }
 }
 
-#[test]
-fn two_hundred_groups_violate_no_property() {
-    let mut counts = Counts::default();
-    for seed in 1..=SEEDS {
-        counts += run_well(seed).counts;
-    }
-    assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
+fn new_seeds(count: usize) -> impl Iterator<Item = u64> {
+    (new_seed()..).take(count)
 }
 
 #[test]
-fn a_seed_always_produces_the_same_run() {
-    for seed in 1..=20 {
-        assert_eq!(run_well(seed), run_well(seed), "seed {seed}");
-    }
-    assert_ne!(run_well(1).trace, run_well(2).trace);
+fn groups_that_have_failed_before_succeed() {
+    check(listed(include_str!("../../seeds.txt")), |seed| {
+        raft::run(seed, raft::STEPS, raft::LINES)
+    });
 }
 
 #[test]
-fn seeds_that_have_failed_before_succeed() {
-    for seed in listed(include_str!("../../seeds.txt")) {
-        run_well(seed);
-    }
+fn clusters_that_have_failed_before_succeed() {
+    check(listed(include_str!("../../store-seeds.txt")), |seed| store::run(seed, LINES));
+}
+
+#[test]
+fn clusters_in_the_hard_world_that_have_failed_before_succeed() {
+    check(listed(include_str!("../../hard-seeds.txt")), |seed| store::run_in(HARD, seed, LINES));
+}
+
+#[test]
+fn banks_in_the_hard_world_that_have_failed_before_succeed() {
+    check(listed(include_str!("../../hard-bank-seeds.txt")), |seed| {
+        bank::run_in(HARD, seed, LINES)
+    });
+}
+
+#[test]
+fn new_groups_violate_no_property() {
+    check(new_seeds(30), |seed| raft::run(seed, raft::STEPS, raft::LINES));
+}
+
+#[test]
+fn new_clusters_violate_no_property() {
+    check(new_seeds(3), |seed| store::run(seed, LINES));
+}
+
+#[test]
+fn a_new_cluster_in_the_hard_world_violates_no_property() {
+    check(new_seeds(1), |seed| store::run_in(HARD, seed, LINES));
+}
+
+#[test]
+fn a_new_cluster_with_the_real_scheduler_violates_no_property() {
+    check(new_seeds(1), |seed| store::run_in(SCHEDULED, seed, LINES));
+}
+
+#[test]
+fn new_banks_violate_no_property() {
+    check(new_seeds(3), |seed| bank::run(seed, LINES));
 }

@@ -1,14 +1,10 @@
-//! Forty seeds of the bank, of which some run twice, all seeds that have failed before, and a test of locks in a region
-//! that splits.
+//! Locks in a region that splits.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker};
 use std::time::Duration;
 
-use crate::bank::{Counts, Run, run, run_in};
-use crate::store::{Kind, LINES, Settings, World};
-use crate::swarm::{each_seed, listed};
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
 use proto::metapb::Region;
@@ -18,39 +14,7 @@ use storage::txn::{CheckStatus, Get, Mutation, Prewrite, ResolveLock, ScanLocks,
 use storage::{KeyError, Kv, Limits, Replicated};
 use util::reply::Reply;
 
-/// Enough seeds for every event, and few enough for a short test.
-const SEEDS: u64 = 40;
-
-fn run_well(seed: u64) -> Run {
-    match run(seed, LINES) {
-        Ok(run) => run,
-        Err(failure) => panic!("\n{failure}\n"),
-    }
-}
-
-#[test]
-fn forty_banks_violate_no_property() {
-    let counts = Mutex::new(Counts::default());
-    each_seed(SEEDS, |seed| {
-        let run = run_well(seed);
-        if seed.is_multiple_of(20) {
-            assert_eq!(run, run_well(seed), "seed {seed} has two different runs");
-        }
-        *counts.lock().unwrap() += run.counts;
-    });
-    let counts = counts.into_inner().unwrap();
-    assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
-}
-
-#[test]
-fn banks_in_the_hard_world_that_have_failed_before_succeed() {
-    let kind = Kind { is_hard: true, ..Kind::default() };
-    for seed in listed(include_str!("../../hard-bank-seeds.txt")) {
-        if let Err(failure) = run_in(kind, seed, LINES) {
-            panic!("\n{failure}\n");
-        }
-    }
-}
+use crate::store::{Settings, World};
 
 /// Lets time pass until a request is answered.
 fn wait<T>(world: &mut World, request: impl Future<Output = T>) -> T {

@@ -1,12 +1,11 @@
-//! Simulated stores: two hundred seeds, of which some run twice, and all seeds that have failed
-//! before.
+//! Simulated stores: two hundred seeds, of which some run twice.
 
 use std::sync::Mutex;
 
-use crate::store::{Counts, LINES, Run, run};
-use crate::swarm::{each_seed, listed};
+use sim::store::{Counts, LINES, Run, run};
+use sim::swarm::each_seed;
 
-/// Enough seeds for every fault, and few enough for a short test.
+/// Enough seeds for every fault.
 const SEEDS: u64 = 200;
 
 fn run_well(seed: u64) -> Run {
@@ -28,11 +27,4 @@ fn two_hundred_clusters_violate_no_property() {
     });
     let counts = counts.into_inner().unwrap();
     assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
-}
-
-#[test]
-fn seeds_that_have_failed_before_succeed() {
-    for seed in listed(include_str!("../../store-seeds.txt")) {
-        run_well(seed);
-    }
 }

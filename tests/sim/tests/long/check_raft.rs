@@ -1,8 +1,8 @@
 //! The model checker finds no violation within the bounds, and finds one if there is a bug.
 
-use crate::check_raft::{SCOPES, Scope, search};
+use sim::check_raft::{SCOPES, Scope, search};
 
-/// Enough states for a significant depth in each scope, and few enough for a short test.
+/// Enough states for a significant depth in each scope.
 const STATES: usize = 200_000;
 
 fn scope(name: &str) -> Scope {

@@ -1,11 +1,11 @@
-//! Seeds of the hard world, of which one runs twice, and all seeds that have failed before.
+//! Seeds of the hard world, of which one runs twice.
 
 use std::sync::Mutex;
 
-use crate::store::{Counts, Kind, LINES, Run, run_in};
-use crate::swarm::{each_seed, listed};
+use sim::store::{Counts, Kind, LINES, Run, run_in};
+use sim::swarm::each_seed;
 
-/// Enough seeds for every fault, and few enough for a short test.
+/// Enough seeds for every fault.
 const SEEDS: u64 = 60;
 
 fn run_well(seed: u64) -> Run {
@@ -29,11 +29,4 @@ fn sixty_clusters_violate_no_property_in_the_hard_world() {
     let counts = counts.into_inner().unwrap();
     assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
     assert_eq!(counts.trials, SEEDS);
-}
-
-#[test]
-fn seeds_of_the_hard_world_that_have_failed_before_succeed() {
-    for seed in listed(include_str!("../../hard-seeds.txt")) {
-        run_well(seed);
-    }
 }

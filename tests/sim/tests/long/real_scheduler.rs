@@ -2,10 +2,10 @@
 
 use std::sync::Mutex;
 
-use crate::store::{Kind, LINES, SchedulerCounts, run_in};
-use crate::swarm::each_seed;
+use sim::store::{Kind, LINES, SchedulerCounts, run_in};
+use sim::swarm::each_seed;
 
-/// Enough seeds for every trial, and few enough for a short test.
+/// Enough seeds for every trial.
 const SEEDS: u64 = 20;
 
 #[test]

@@ -1,0 +1,31 @@
+//! Forty seeds of the bank, of which some run twice.
+
+use std::sync::Mutex;
+
+use sim::bank::{Counts, Run, run};
+use sim::store::LINES;
+use sim::swarm::each_seed;
+
+/// Enough seeds for every event.
+const SEEDS: u64 = 40;
+
+fn run_well(seed: u64) -> Run {
+    match run(seed, LINES) {
+        Ok(run) => run,
+        Err(failure) => panic!("\n{failure}\n"),
+    }
+}
+
+#[test]
+fn forty_banks_violate_no_property() {
+    let counts = Mutex::new(Counts::default());
+    each_seed(SEEDS, |seed| {
+        let run = run_well(seed);
+        if seed.is_multiple_of(20) {
+            assert_eq!(run, run_well(seed), "seed {seed} has two different runs");
+        }
+        *counts.lock().unwrap() += run.counts;
+    });
+    let counts = counts.into_inner().unwrap();
+    assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
+}

@@ -1,0 +1,8 @@
+//! So many seeds of each simulation that every kind of event occurs, and the model checker.
+
+mod bank;
+mod check_raft;
+mod hard;
+mod raft;
+mod real_scheduler;
+mod stores;
