@@ -36,18 +36,11 @@ fn mount(arguments: &[&str], path: &Path) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-#[expect(clippy::print_stderr, reason = "a test that does nothing must say so")]
-fn skip(text: &str) {
-    eprintln!("{text}");
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     let home = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::new(home.path().join("disk"), "48m") else {
-        skip("skipped: only the superuser can mount a file system");
-        return;
-    };
+    let disk =
+        Disk::new(home.path().join("disk"), "48m").expect("only root can mount a file system");
     let mut settings = quick();
     settings.store.push("reserve=16MiB");
     let mut world = World::with(Cluster::start(2, &settings)).await;

@@ -72,3 +72,21 @@ fn every_function_of_the_library_is_in_its_units() {
         assert_eq!(status.code(), Some(45), "one to nine");
     }
 }
+
+#[test]
+fn a_second_profile_takes_the_units_of_the_first_one_if_the_flags_are_the_same() {
+    let home = tempfile::tempdir().unwrap();
+    library(home.path(), false);
+    let compiles = |profile: &str, flag: &str| {
+        let out = home.path().join(profile).join("build/librocksdb-sys-1/out");
+        fs::create_dir_all(&out).unwrap();
+        let mut command = Command::new(root().join("scripts/c++"));
+        command.args([flag, "-I", ".", "-o"]).arg(out.join("a.o")).args(["-c", "rocksdb/db/f1.cc"]);
+        command.current_dir(home.path()).output().unwrap().status.success()
+    };
+    assert!(compiles("release", "-O1"));
+    // From now on, the compiler would fail.
+    fs::remove_file(home.path().join("shared.h")).unwrap();
+    assert!(compiles("debug", "-O1"));
+    assert!(!compiles("other", "-O2"));
+}

@@ -1,98 +1,98 @@
 //! Which crate may know which, and what every manifest has in common.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 use toml::Table;
 
-use crate::{File, assert_none, files};
+use crate::{File, assert_none, files, root};
 
 /// The layers of ARCHITECTURE.md: each crate, and which of our crates it may use. Development
 /// dependencies are free. A crate that is not in this list does not belong to the workspace yet.
 const LAYERS: &[(&str, &[&str])] = &[
-    // L0: words, bytes, and what a process stands on.
     ("proto", &[]),
     ("codec", &[]),
-    ("runtime", &[]),
-    // L1: one group's consensus; one node's disk.
-    ("raft", &["proto", "runtime"]),
-    ("engine", &["runtime"]),
-    // L2: regions.
-    ("raftstore", &["raft", "engine", "codec", "proto", "runtime"]),
-    // L2: connections, and who is at their other end.
-    ("security", &["runtime"]),
-    // L3: services over a region, or over the wire.
-    ("storage", &["raftstore", "engine", "codec", "proto", "runtime"]),
+    ("util-core", &[]),
+    ("util", &["util-core"]),
+    ("security", &["util"]),
+    ("server-common", &["security", "proto", "util"]),
+    ("tinykv-client", &["security", "proto", "codec", "util"]),
+    ("gateway", &["tinykv-client", "server-common", "security", "codec", "proto", "util"]),
+    ("engine", &["util"]),
+    ("raft", &["proto", "util-core"]),
+    ("raftstore", &["raft", "engine", "codec", "proto", "util"]),
+    ("storage", &["raftstore", "engine", "codec", "proto", "util"]),
     ("coprocessor", &["storage", "codec", "proto"]),
-    ("client", &["security", "proto", "codec", "runtime"]),
-    // L3: HTTP over the client.
-    ("gateway", &["client", "program", "security", "codec", "proto", "runtime"]),
-    // L3: an encrypted cluster without TLS, over the client.
-    ("proxy", &["client", "program", "security", "proto"]),
-    // L3: copies of all data, over the client.
-    ("backup", &["client", "codec"]),
-    // L3: what the processes have in common.
-    ("program", &["security", "proto", "runtime"]),
-    // L3: starts the processes of L4, and links none of them.
-    ("launcher", &[]),
-    // L4: processes.
-    ("scheduler", &["gateway", "security", "engine", "program", "proto", "runtime"]),
     (
         "server",
         &[
             "proto",
             "codec",
-            "runtime",
+            "util",
             "raft",
             "engine",
             "raftstore",
             "storage",
             "coprocessor",
-            "client",
-            "program",
+            "tinykv-client",
+            "server-common",
             "security",
         ],
     ),
+    ("scheduler", &["gateway", "security", "engine", "server-common", "proto", "util"]),
+    ("backup", &["tinykv-client", "codec", "security", "util"]),
+    ("launcher", &[]),
 ];
 
-/// Programs and proof stand above everything and may use everything.
-const ON_TOP: &[&str] =
-    &["bench", "ctl", "ctl-s3", "playground", "raft-bench", "rounds", "s3-server", "sim", "tests"];
+/// Tools and tests are above all layers, and may use everything.
+const ON_TOP: &[&str] = &[
+    "bench",
+    "ctl",
+    "playground",
+    "workspace-hack",
+    "course",
+    "raft-bench",
+    "rounds",
+    "sim",
+    "test-cluster",
+    "test-etcd",
+    "test-util",
+    "tidy",
+];
 
-/// Libraries that only some crates may know, so that what they stand for stays in one place.
+/// Libraries that only some crates may use, so that their subject stays in one place.
 const RESERVED: &[(&str, &[&str])] = &[
     ("rocksdb", &["engine"]),
     (
         "tonic",
         &[
             "proto",
-            "client",
-            "program",
-            "proxy",
+            "tinykv-client",
+            "server-common",
             "scheduler",
             "server",
             "bench",
             "ctl",
-            "playground",
-            "tests",
+            "test-etcd",
         ],
     ),
-    ("axum", &["gateway"]),
+    ("axum", &["gateway", "server-common"]),
     ("utoipa", &["gateway"]),
-    ("object_store", &["ctl-s3"]),
-    ("reqwest", &["ctl-s3"]),
-    ("s3s", &["s3-server"]),
+    ("object_store", &["backup"]),
+    ("reqwest", &["backup"]),
     ("rustls", &["security"]),
     ("tokio-rustls", &["security"]),
     ("rcgen", &["security"]),
+    ("x509-parser", &["security"]),
     (
         "prost",
         &[
             "proto",
-            "proxy",
+            "ctl",
             "raft",
             "raftstore",
             "coprocessor",
-            "program",
+            "server-common",
             "scheduler",
             "server",
             "sim",
@@ -188,7 +188,7 @@ fn check_common(manifest: &Manifest) -> Vec<String> {
 }
 
 #[test]
-fn no_crate_looks_upwards() {
+fn no_crate_uses_a_higher_layer() {
     assert_none(check_layers(&manifests()));
 }
 
@@ -200,6 +200,51 @@ fn reserved_libraries_stay_where_they_belong() {
 #[test]
 fn manifests_take_what_is_common_from_the_workspace() {
     assert_none(manifests().iter().flat_map(check_common));
+}
+
+/// Cargo builds the programs only for the tests of the root package.
+#[test]
+fn no_other_package_starts_the_programs_in_its_tests() {
+    let mut all = manifests();
+    all.retain(|manifest| manifest.dependencies("dev-dependencies").contains(&"test-cluster"));
+    assert_none(all.iter().map(|m| format!("{}: move these tests to tests/programs", m.name())));
+}
+
+/// Returns each crate that Cargo compiles with these options, with its version and its features.
+fn compiled(options: &str) -> BTreeSet<String> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--locked", "--prefix=none", "--format={p} {f}"]).args(options.split(' '));
+    let output = cargo.current_dir(root()).output().expect("Cargo has built this test");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn programs_and_tests_use_each_library_with_the_same_features() {
+    let most = compiled("--features=e2e,criterion");
+    for options in
+        ["-p=tinykv --edges=no-dev --no-default-features", "--edges=no-dev", "--workspace"]
+    {
+        let mut other = &compiled(options) - &most;
+        // These two contain the code for S3.
+        other.retain(|line| !line.starts_with("tinykv ") && !line.starts_with("backup "));
+        assert_none(other.iter().map(|line| {
+            let name = line.split(' ').next();
+            let wanted: Vec<_> =
+                most.iter().filter(|line| line.split(' ').next() == name).collect();
+            format!("{line}: add the other features of {wanted:?} to cmd/workspace-hack")
+        }));
+    }
+}
+
+#[test]
+fn raft_needs_no_runtime_no_settings_and_no_metrics() {
+    let is_heavy = |line: &&String| {
+        ["tokio ", "toml ", "prometheus"].iter().any(|name| line.starts_with(name))
+    };
+    assert_none(compiled("-p=raft").iter().filter(is_heavy).cloned());
+    assert!(compiled("-p=util").iter().filter(is_heavy).count() >= 3);
 }
 
 #[test]

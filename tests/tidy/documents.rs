@@ -99,8 +99,7 @@ fn check_commands(file: &File, makefile: &str) -> Vec<String> {
         let rules = makefile.lines().filter_map(|line| line.split_once(':'));
         rules.into_iter().any(|(names, _)| names.split(' ').any(|other| other == name))
     };
-    let lists =
-        makefile.lines().filter(|line| line.contains(" := tiny") || line.contains(") tiny"));
+    let lists = makefile.lines().filter(|line| line.contains(" := tiny"));
     let programs: Vec<&str> = lists.flat_map(|line| line.split(' ')).collect();
     let mut complaints = Vec::new();
     for (line, code) in code(&file.text) {
@@ -123,7 +122,8 @@ fn check_commands(file: &File, makefile: &str) -> Vec<String> {
 
 fn read(path: &str) -> Option<String> {
     let full = root().join(path);
-    if full.is_dir() { Some(String::new()) } else { std::fs::read_to_string(full).ok() }
+    // Folders and pictures exist, but have no text.
+    full.exists().then(|| std::fs::read_to_string(full).unwrap_or_default())
 }
 
 #[test]

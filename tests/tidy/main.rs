@@ -45,8 +45,8 @@ pub(crate) fn files_where(wanted: &dyn Fn(&str) -> bool) -> Vec<File> {
     found
 }
 
-/// Folders that hold nothing of ours: what was built, what ran.
-const NOT_OURS: [&str; 6] = [".git", "target", "bin", "data", "proptest-regressions", "corpus"];
+/// Folders in the root that are not part of the repository.
+const NOT_OURS: [&str; 3] = [".git", "bin", "data"];
 
 fn collect(folder: &Path, prefix: &str, wanted: &dyn Fn(&str) -> bool, found: &mut Vec<File>) {
     for entry in fs::read_dir(folder).expect("the repository can be read") {
@@ -54,7 +54,7 @@ fn collect(folder: &Path, prefix: &str, wanted: &dyn Fn(&str) -> bool, found: &m
         let name = entry.file_name().into_string().expect("our file names are text");
         let path = format!("{prefix}{name}");
         if entry.file_type().expect("the repository can be read").is_dir() {
-            if !NOT_OURS.contains(&name.as_str()) {
+            if name != "target" && !NOT_OURS.contains(&path.as_str()) {
                 collect(&entry.path(), &format!("{path}/"), wanted, found);
             }
         } else if wanted(&path) {

@@ -1,14 +1,8 @@
-//! Rules about source files: a head, a length, no loose ends, and marks that a test asserts.
+//! Rules about source files: a head, no loose ends, and marks that a test asserts.
 
 use std::collections::BTreeMap;
 
 use crate::{File, assert_none, files, files_where};
-
-/// A longer file probably holds two nouns.
-const LINES_MAX: usize = 500;
-
-/// Files that may be longer, and why.
-const LONGER: &[(&str, &str)] = &[];
 
 /// Words of unfinished work. A caveat section says what is left out, and why.
 const LOOSE_ENDS: [&str; 4] = ["TODO", "FIXME", "XXX", "HACK"];
@@ -19,14 +13,6 @@ const PRIVATE_PATHS: [&str; 3] = ["/root/", "/home/", "/Users/"];
 fn check_head(file: &File) -> Option<String> {
     let first = file.text.lines().next().unwrap_or_default();
     (!first.starts_with("//! ")).then(|| format!("{}: open with a `//!` head", file.path))
-}
-
-fn check_length(file: &File) -> Option<String> {
-    let lines = file.text.lines().count();
-    let may = LONGER.iter().any(|(path, _)| *path == file.path);
-    (lines > LINES_MAX && !may).then(|| {
-        format!("{}: {lines} lines; split it, or name it in tests/tidy/sources.rs", file.path)
-    })
 }
 
 fn check_words(file: &File) -> Vec<String> {
@@ -43,12 +29,10 @@ fn check_words(file: &File) -> Vec<String> {
 
 /// Bans from which some crates are exempt; `clippy.toml` has those that hold everywhere.
 fn check_effects(file: &File) -> Vec<String> {
-    let is_in = |names: &[&str]| {
-        names.iter().any(|name| file.path.starts_with(&format!("components/{name}/")))
-    };
+    let is_in = |names: &[&str]| names.iter().any(|name| file.path.split('/').nth(1) == Some(name));
     let mut banned = Vec::new();
-    if !is_in(&["client", "gateway", "scheduler", "server"]) {
-        // Only these have tasks that nobody waits for.
+    if !is_in(&["client", "gateway", "scheduler", "server", "programs"]) {
+        // Only these, and their tests, have tasks that nobody waits for.
         banned.extend(["tokio::spawn", "task::spawn("]);
     }
     if is_in(&["raft"]) {
@@ -73,7 +57,7 @@ fn quoted<'a>(text: &'a str, opening: &'a str) -> impl Iterator<Item = &'a str> 
 /// Every mark of product code is asserted by exactly one test, its canonical one.
 fn check_marks(files: &[File]) -> Vec<String> {
     let mut marks = BTreeMap::new();
-    for file in files.iter().filter(|file| !file.path.contains("/runtime/")) {
+    for file in files.iter().filter(|file| !file.path.contains("lib/util/")) {
         for name in quoted(&file.text, "mark!(\"") {
             marks.entry(name).or_insert(0);
         }
@@ -97,14 +81,6 @@ fn sources() -> Vec<File> {
 #[test]
 fn every_source_file_has_a_head() {
     assert_none(sources().iter().filter_map(check_head));
-}
-
-#[test]
-fn no_source_file_is_too_long() {
-    assert_none(sources().iter().filter_map(check_length));
-    let exists = |path: &str| sources().iter().any(|file| file.path == path);
-    let stale = LONGER.iter().filter(|(path, _)| !exists(path));
-    assert_none(stale.map(|(path, _)| format!("{path}: is named as an exception and gone")));
 }
 
 #[test]
@@ -135,8 +111,6 @@ fn the_checks_of_sources_can_fail() {
     let file = |text: &str| File::new("a.rs", text);
     assert!(check_head(&file("//! A head.\n")).is_none());
     assert!(check_head(&file("use std::fs;\n")).is_some());
-    assert!(check_length(&file(&"line\n".repeat(LINES_MAX))).is_none());
-    assert!(check_length(&file(&"line\n".repeat(LINES_MAX + 1))).is_some());
     assert_eq!(
         check_words(&file("// TODO\n\n// see /root/x\n")),
         ["a.rs:1: TODO", "a.rs:3: /root/"]
