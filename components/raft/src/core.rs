@@ -153,7 +153,7 @@ impl<S: Storage> Core<S> {
     }
 
     /// Returns a random election timeout from `[n, 2n)` ticks, where `n` is `election_ticks`.
-    pub(crate) fn draw_timeout(&mut self) -> u32 {
+    pub(crate) fn random_election_timeout(&mut self) -> u32 {
         let election_ticks = self.config.election_ticks;
         let extra = self.rng.below(u64::from(election_ticks));
         election_ticks + u32::try_from(extra).expect("less than election_ticks")

@@ -79,7 +79,7 @@ impl Leader {
 
     /// Appends the empty entry that begins the term. When it is committed, all earlier entries are
     /// committed as well (paper, sections 5.4.2 and 8).
-    pub(crate) fn open_term(&mut self, core: &mut Core<impl Storage>) {
+    pub(crate) fn append_noop(&mut self, core: &mut Core<impl Storage>) {
         self.on_persisted(core);
         self.append(core, Entry::default());
     }
@@ -224,10 +224,10 @@ impl Leader {
             many.resize(self.progress.len(), 0);
             &mut many[..]
         };
-        for (place, progress) in matches.iter_mut().zip(&self.progress) {
-            *place = progress.match_index;
+        for (slot, progress) in matches.iter_mut().zip(&self.progress) {
+            *slot = progress.match_index;
         }
-        let index = quorum::agreed(matches);
+        let index = quorum::quorum_value(matches);
         if index > core.log.committed && (index >= self.term_start || Mutant::OldTermCommit.is_on())
         {
             core.log.commit_to(index);
@@ -367,7 +367,7 @@ impl Leader {
         let round = |progress: &Progress| {
             if progress.id == own { self.reads.round } else { progress.round }
         };
-        quorum::agreed(&mut self.progress.iter().map(round).collect::<Vec<_>>())
+        quorum::quorum_value(&mut self.progress.iter().map(round).collect::<Vec<_>>())
     }
 
     /// Returns the latest round that the leader has sent.

@@ -161,7 +161,7 @@ impl<S: Storage> RaftLog<S> {
             return Ok(None);
         }
         let match_index = base.index + entries.len() as Index;
-        let known = self.count_known(base, &entries)?;
+        let known = self.count_matching(base, &entries)?;
         if known < entries.len() || Mutant::TruncatingAppend.is_on() {
             let from = base.index + 1 + known as Index;
             assert!(from > self.committed, "L5: entry {from} is committed and must not change");
@@ -177,7 +177,7 @@ impl<S: Storage> RaftLog<S> {
     }
 
     /// Returns how many of `entries` the log already has.
-    fn count_known(&self, base: Position, entries: &[Entry]) -> Result<usize, StorageError> {
+    fn count_matching(&self, base: Position, entries: &[Entry]) -> Result<usize, StorageError> {
         if base.index == self.last_index() {
             return Ok(0);
         }

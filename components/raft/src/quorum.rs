@@ -16,12 +16,12 @@ pub fn majority(members: usize) -> usize {
 ///
 /// ```
 /// // Three of five have 7 or more, and only two have 8.
-/// assert_eq!(raft::quorum::agreed(&mut [9, 3, 7, 8, 5]), 7);
+/// assert_eq!(raft::quorum::quorum_value(&mut [9, 3, 7, 8, 5]), 7);
 /// ```
-pub fn agreed(values: &mut [u64]) -> u64 {
+pub fn quorum_value(values: &mut [u64]) -> u64 {
     values.sort_unstable();
     match values.len().checked_sub(majority(values.len())) {
-        Some(place) => values[place],
+        Some(slot) => values[slot],
         None => 0,
     }
 }
@@ -64,7 +64,7 @@ mod tests {
             (&[9, 3, 7, 8, 5], 7),
         ];
         for (values, want) in table {
-            assert_eq!(agreed(&mut values.to_vec()), *want, "{values:?}");
+            assert_eq!(quorum_value(&mut values.to_vec()), *want, "{values:?}");
         }
     }
 
@@ -74,7 +74,7 @@ mod tests {
         for _ in 0..1000 {
             let members = usize::try_from(rng.range(1..8)).unwrap();
             let values: Vec<u64> = (0..members).map(|_| rng.below(6)).collect();
-            let index = agreed(&mut values.clone());
+            let index = quorum_value(&mut values.clone());
             let holders = |index| values.iter().filter(|value| **value >= index).count();
             assert!(holders(index) >= majority(members));
             assert!(holders(index + 1) < majority(members));

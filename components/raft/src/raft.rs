@@ -45,7 +45,7 @@ impl<S: Storage> Raft<S> {
     /// Creates a follower from the state in `storage`.
     pub fn new(config: Config, storage: S, logger: Logger) -> Result<Self> {
         let mut core = Core::new(config, storage, logger)?;
-        let role = Role::Follower(Follower::new(None, core.draw_timeout()));
+        let role = Role::Follower(Follower::new(None, core.random_election_timeout()));
         Ok(Raft { core, role })
     }
 
@@ -54,7 +54,7 @@ impl<S: Storage> Raft<S> {
     /// After an error the message has had no effect, except that the node may have entered a later
     /// term.
     pub fn step(&mut self, message: Message) -> Result<()> {
-        if !message.body.has_no_term() && !self.settle_term(&message)? {
+        if !message.body.has_no_term() && !self.check_term(&message)? {
             return Ok(());
         }
         let core = &mut self.core;
@@ -80,7 +80,7 @@ impl<S: Storage> Raft<S> {
     /// Applies the rules about terms, which are the same in every role (paper, section 5.1).
     /// Returns whether the role must handle the message, because the message belongs to the current
     /// term.
-    fn settle_term(&mut self, message: &Message) -> Result<bool> {
+    fn check_term(&mut self, message: &Message) -> Result<bool> {
         let Message { from, term, body, .. } = message;
         if *term < self.core.term {
             self.answer_old_term(message)?;
@@ -173,7 +173,7 @@ impl<S: Storage> Raft<S> {
             self.core.respect_lease(self.lease_ticks_left());
         }
         self.core.enter_term(term);
-        let mut next = Follower::new(leader, self.core.draw_timeout());
+        let mut next = Follower::new(leader, self.core.random_election_timeout());
         if let (Role::Follower(follower), None) = (&self.role, leader) {
             next.keep_election_timer(follower);
         }
@@ -185,7 +185,7 @@ impl<S: Storage> Raft<S> {
     pub fn become_candidate(&mut self) {
         self.core.enter_term(self.core.term + 1);
         self.core.vote = Some(self.core.id);
-        let mut candidate = Candidate::new(Stage::Vote, self.core.draw_timeout());
+        let mut candidate = Candidate::new(Stage::Vote, self.core.random_election_timeout());
         if !self.core.config.async_persist {
             candidate.record(self.core.id, true);
         }
@@ -196,7 +196,7 @@ impl<S: Storage> Raft<S> {
     /// Becomes a candidate that sends pre-votes. The node counts its own pre-vote at once, because
     /// a pre-vote does not have to be on disk.
     fn become_pre_candidate(&mut self) {
-        let mut candidate = Candidate::new(Stage::PreVote, self.core.draw_timeout());
+        let mut candidate = Candidate::new(Stage::PreVote, self.core.random_election_timeout());
         candidate.record(self.core.id, true);
         debug!(self.core.logger, "asking for pre-votes"; "term" => self.core.term);
         self.role = Role::Candidate(candidate);
@@ -211,7 +211,7 @@ impl<S: Storage> Raft<S> {
         );
         info!(self.core.logger, "leading"; "term" => self.core.term);
         let mut leader = Leader::new(&self.core);
-        leader.open_term(&mut self.core);
+        leader.append_noop(&mut self.core);
         self.role = Role::Leader(leader);
     }
 
@@ -235,8 +235,8 @@ impl<S: Storage> Raft<S> {
             self.become_candidate();
             // `force` overrides leases. If no member respects leases, `force` is not necessary.
             let config = &self.core.config;
-            let has_promises = config.check_quorum || config.restart_wait_ticks > 0;
-            let force = forced && has_promises;
+            let uses_leases = config.check_quorum || config.restart_wait_ticks > 0;
+            let force = forced && uses_leases;
             self.request_votes(self.core.term, &Body::RequestVote { last, force });
         }
         // The only member of a group wins at once.
@@ -260,7 +260,7 @@ impl<S: Storage> Raft<S> {
     }
 
     fn reset_timeout(&mut self) {
-        let timeout = self.core.draw_timeout();
+        let timeout = self.core.random_election_timeout();
         match &mut self.role {
             Role::Follower(follower) => follower.reset_timeout(timeout),
             Role::Candidate(candidate) => candidate.reset_timeout(timeout),

@@ -293,7 +293,7 @@ impl<S: Storage> RawNode<S> {
     /// Returns everything that the driver must do. The node hands out each item once.
     pub fn ready(&mut self) -> Result<Ready> {
         self.raft.flush()?;
-        let (snapshot, entries) = self.raft.core.log.unstable.hand_out();
+        let (snapshot, entries) = self.raft.core.log.unstable.take_new();
         let committed_entries = self.raft.take_next_entries()?;
         let core = &mut self.raft.core;
         let messages_after_persist =
@@ -302,9 +302,9 @@ impl<S: Storage> RawNode<S> {
         let read_states = std::mem::take(&mut core.read_states);
 
         let hard_state = core.hard_state();
-        let has_promised =
+        let is_term_or_vote_new =
             hard_state.term != self.hard_state.term || hard_state.vote != self.hard_state.vote;
-        let must_sync = has_promised || !entries.is_empty() || snapshot.is_some();
+        let must_sync = is_term_or_vote_new || !entries.is_empty() || snapshot.is_some();
         let soft_state = SoftState::of(&self.raft);
         let has_changed = hard_state != self.hard_state;
         self.hard_state = hard_state;
@@ -317,7 +317,7 @@ impl<S: Storage> RawNode<S> {
             last: entries.last().map(Position::of),
             generation: self.raft.core.log.unstable.generation(),
             snapshot: covered.map(|covered| covered.index),
-            vote_term: (has_promised && votes_for_itself).then_some(hard_state.term),
+            vote_term: (is_term_or_vote_new && votes_for_itself).then_some(hard_state.term),
             applying: self.raft.core.log.applying().max(covered.map_or(0, |covered| covered.index)),
         });
         Ok(Ready {

@@ -109,7 +109,7 @@ impl MemoryStorage {
         let skip = entries.partition_point(|entry| entry.index < first);
         let Some(next) = entries.get(skip) else { return };
         assert!(next.index <= self.last_index() + 1, "entry {} leaves a gap", next.index);
-        self.entries.truncate(self.place(next.index));
+        self.entries.truncate(self.slot(next.index));
         self.entries.extend_from_slice(&entries[skip..]);
     }
 
@@ -153,14 +153,14 @@ impl MemoryStorage {
             return Err(StorageError::Compacted);
         }
         assert!(index <= self.last_index(), "compacting to {index} is beyond the log");
-        self.entries.drain(..self.place(index));
+        self.entries.drain(..self.slot(index));
         self.entries[0].data = bytes::Bytes::new();
         Ok(())
     }
 
-    /// Returns the place of the entry at `index` in the vector; `index` must not be before the
+    /// Returns the slot of the entry at `index` in the vector; `index` must not be before the
     /// dummy.
-    fn place(&self, index: Index) -> usize {
+    fn slot(&self, index: Index) -> usize {
         usize::try_from(index - self.entries[0].index).expect("a log in memory fits into memory")
     }
 }
@@ -182,7 +182,7 @@ impl Storage for MemoryStorage {
         if index < self.entries[0].index {
             return Err(StorageError::Compacted);
         }
-        self.entries.get(self.place(index)).map(|e| e.term).ok_or(StorageError::Unavailable)
+        self.entries.get(self.slot(index)).map(|e| e.term).ok_or(StorageError::Unavailable)
     }
 
     fn entries(&self, low: Index, high: Index, bytes_max: u64) -> Result<Vec<Entry>, StorageError> {
@@ -193,7 +193,7 @@ impl Storage for MemoryStorage {
             return Err(StorageError::Unavailable);
         }
         let mut bytes = 0;
-        let wanted = &self.entries[self.place(low)..self.place(high)];
+        let wanted = &self.entries[self.slot(low)..self.slot(high)];
         let fits = wanted.iter().enumerate().take_while(|(n, entry)| {
             bytes += entry_bytes(entry);
             *n == 0 || bytes <= bytes_max

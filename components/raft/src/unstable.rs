@@ -93,8 +93,8 @@ impl Unstable {
 
     /// Returns the term of the entry at `index`, if it is known without the storage.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
-        if let Some(place) = self.place(index) {
-            return Some(self.entries[place].term);
+        if let Some(slot) = self.slot(index) {
+            return Some(self.entries[slot].term);
         }
         let covered = Position::of_snapshot(self.snapshot.as_ref()?);
         (covered.index == index).then_some(covered.term)
@@ -136,13 +136,13 @@ impl Unstable {
         };
     }
 
-    /// Returns whether [`Unstable::hand_out`] would return anything.
+    /// Returns whether [`Unstable::take_new`] would return anything.
     pub(crate) fn has_new(&self) -> bool {
         self.handed < self.last_index() || (self.snapshot.is_some() && !self.snapshot_handed)
     }
 
     /// Returns the snapshot and the entries that the driver must write next, each once.
-    pub(crate) fn hand_out(&mut self) -> (Option<Snapshot>, Vec<Entry>) {
+    pub(crate) fn take_new(&mut self) -> (Option<Snapshot>, Vec<Entry>) {
         let snapshot = if self.snapshot_handed { None } else { self.snapshot.clone() };
         self.snapshot_handed = self.snapshot.is_some();
         let entries = self.range(self.handed + 1, self.last_index() + 1);
@@ -193,8 +193,8 @@ impl Unstable {
         if low >= high {
             return Vec::new();
         }
-        let from = self.place(low).expect("L2: the tail holds the range it is asked for");
-        let to = self.place(high - 1).expect("L2: the tail holds the range it is asked for");
+        let from = self.slot(low).expect("L2: the tail holds the range it is asked for");
+        let to = self.slot(high - 1).expect("L2: the tail holds the range it is asked for");
         self.entries.range(from..=to).cloned().collect()
     }
 
@@ -204,7 +204,7 @@ impl Unstable {
         let mut bytes = 0;
         let mut index = low;
         while index < high {
-            bytes += self.place(index).map_or(0, |place| entry_bytes(&self.entries[place]));
+            bytes += self.slot(index).map_or(0, |slot| entry_bytes(&self.entries[slot]));
             if bytes > bytes_max && index > low {
                 break;
             }
@@ -214,8 +214,8 @@ impl Unstable {
     }
 
     pub(crate) fn check_invariants(&self) {
-        for (place, entry) in self.entries.iter().enumerate() {
-            assert!(entry.index == self.offset + place as Index, "L2: the tail has no gap");
+        for (slot, entry) in self.entries.iter().enumerate() {
+            assert!(entry.index == self.offset + slot as Index, "L2: the tail has no gap");
         }
         let terms = self.entries.iter().map(|entry| entry.term);
         assert!(terms.is_sorted(), "L3: terms do not decrease in the tail");
@@ -234,9 +234,9 @@ impl Unstable {
         self.bytes
     }
 
-    fn place(&self, index: Index) -> Option<usize> {
-        let place = usize::try_from(index.checked_sub(self.offset)?).ok()?;
-        (place < self.entries.len()).then_some(place)
+    fn slot(&self, index: Index) -> Option<usize> {
+        let slot = usize::try_from(index.checked_sub(self.offset)?).ok()?;
+        (slot < self.entries.len()).then_some(slot)
     }
 
     /// Reduces the cache to its limit.
@@ -284,23 +284,23 @@ mod tests {
     #[test]
     fn entries_are_handed_out_once() {
         let mut tail = tail(&[(5, 1), (6, 1)]);
-        assert_eq!(tail.hand_out().1, [entry(5, 1), entry(6, 1)]);
+        assert_eq!(tail.take_new().1, [entry(5, 1), entry(6, 1)]);
         assert!(!tail.has_new());
         tail.push(entry(7, 1));
-        assert_eq!(tail.hand_out().1, [entry(7, 1)]);
+        assert_eq!(tail.take_new().1, [entry(7, 1)]);
         tail.check_invariants();
     }
 
     #[test]
     fn a_late_report_does_not_concern_entries_that_were_replaced() {
         let mut tail = tail(&[(5, 1), (6, 1), (7, 1)]);
-        tail.hand_out();
+        tail.take_new();
         tail.truncate(6);
         tail.push(entry(6, 2));
         tail.push(entry(7, 2));
         tail.stable_to(Position { index: 7, term: 1 }, 0);
         assert_eq!(tail.stabled(), 4, "entries 6 and 7 of term 1 are gone");
-        assert_eq!(tail.hand_out().1, [entry(6, 2), entry(7, 2)]);
+        assert_eq!(tail.take_new().1, [entry(6, 2), entry(7, 2)]);
         tail.stable_to(Position { index: 7, term: 2 }, tail.generation());
         assert_eq!(tail.stabled(), 7);
         tail.check_invariants();
@@ -309,11 +309,11 @@ mod tests {
     #[test]
     fn a_late_report_does_not_concern_entries_that_were_replaced_and_returned() {
         let mut tail = tail(&[(6, 2), (7, 2)]);
-        tail.hand_out();
+        tail.take_new();
         let first = tail.generation();
         tail.truncate(6);
         tail.push(entry(6, 3));
-        tail.hand_out();
+        tail.take_new();
         // The next leader is one of the nodes that have the first entries.
         tail.truncate(6);
         tail.push(entry(6, 2));
@@ -321,7 +321,7 @@ mod tests {
         tail.push(entry(8, 4));
         tail.stable_to(Position { index: 7, term: 2 }, first);
         assert_eq!(tail.stabled(), 5, "6@3 is still to be written over the first 6@2");
-        assert_eq!(tail.hand_out().1, [entry(6, 2), entry(7, 2), entry(8, 4)]);
+        assert_eq!(tail.take_new().1, [entry(6, 2), entry(7, 2), entry(8, 4)]);
         tail.stable_to(Position { index: 8, term: 4 }, tail.generation());
         assert_eq!(tail.stabled(), 8);
         tail.check_invariants();
@@ -331,7 +331,7 @@ mod tests {
     fn entries_that_are_not_on_disk_stay_in_memory_whatever_the_limit() {
         let mut tail = Unstable::new(0, 2 * ENTRY_OVERHEAD);
         (1..=5).for_each(|index| tail.push(entry(index, 1)));
-        tail.hand_out();
+        tail.take_new();
         assert_eq!(tail.offset(), 1);
         tail.stable_to(Position { index: 2, term: 1 }, 0);
         assert_eq!((tail.offset(), tail.bytes()), (3, 3 * ENTRY_OVERHEAD));
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn truncating_before_the_tail_moves_it_back() {
         let mut tail = tail(&[(5, 1), (6, 1)]);
-        tail.hand_out();
+        tail.take_new();
         tail.stable_to(Position { index: 6, term: 1 }, 0);
         tail.evict(6);
         tail.truncate(4);

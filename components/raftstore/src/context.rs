@@ -43,7 +43,7 @@ pub(crate) struct Outgoing {
     /// Messages that may leave before the batch is written.
     pub(crate) messages: Vec<RaftMessage>,
     /// Messages that confirm what the batch contains, so they may leave only after the sync.
-    pub(crate) promises: Vec<RaftMessage>,
+    pub(crate) persisted_messages: Vec<RaftMessage>,
     /// The time when the oldest command was proposed that this turn has committed.
     pub(crate) oldest_committed: Option<Instant>,
     /// Tasks for the apply worker.

@@ -23,7 +23,7 @@
 //!   changes.
 //! - A command gets one answer. Each [`RegionError`] says whether the command may have been executed.
 //! - No input from outside stops the store: neither a malformed or outdated message nor a damaged snapshot.
-//! - After a failed write or sync the store stops and reports the reason, because it can no longer keep its promises.
+//! - After a failed write or sync the store stops and reports the reason, because it can no longer persist its state.
 //!
 //! # The life of a command
 //!
@@ -53,7 +53,7 @@
 //! # Two engines
 //!
 //! The raft engine contains the logs of all regions. The kv engine contains the data and the states of the regions.
-//! The store syncs the log before it promises anything. It does not sync the data, because the log can restore it.
+//! The store syncs the log before it votes or acknowledges. It does not sync the data, because the log can restore it.
 //! Three rules make this safe:
 //!
 //! - The applied index is written in the same batch as the changes that it covers.

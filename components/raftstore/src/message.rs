@@ -314,7 +314,7 @@ pub enum Completion {
         /// The message with the snapshot.
         message: Box<RaftMessage>,
         /// Whether the files match their checksums.
-        is_whole: bool,
+        is_intact: bool,
         /// The reply to the sender.
         taken: Reply<SnapshotAccepted>,
     },

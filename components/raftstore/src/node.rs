@@ -282,7 +282,7 @@ fn run(mut worker: RaftWorker, clock: &dyn Clock, tick: Duration) {
             return;
         }
     };
-    // The store can no longer keep its promises, so the process must end.
+    // The store can no longer persist its state, so the process must end.
     panic!("the store stops: {failed}");
 }
 

@@ -26,7 +26,7 @@
 //! - *Some replicas have not applied a split.* Ids grow, so a region with a higher id that begins inside this region was
 //!   split off from it. If the log does not contain that split, the region ends where the other one begins.
 //! - *The command is interrupted.* The steps 2 and 3 are one batch. If the process ends before step 4, the next run finds
-//!   replicas that are older by a whole `LEAP`, and removes them.
+//!   replicas that are older by a whole `RECOVERY_INCREMENT`, and removes them.
 //! - *No replica of a region is left.* The region beside it takes its keys, without data. Otherwise these keys could
 //!   never be written again, and the scheduler would wait for the region.
 //!
@@ -54,7 +54,7 @@ use crate::storage::PeerStorage;
 
 /// The increase of the epoch and the term of a recovered region. The lost stores may have been ahead of the surviving
 /// ones, but not by so many changes.
-const LEAP: u64 = 1_000_000;
+const RECOVERY_INCREMENT: u64 = 1_000_000;
 
 /// Size in bytes of the log entries that are read at a time.
 const ENTRIES_BYTES_MAX: u64 = 4 << 20;
@@ -125,11 +125,11 @@ pub fn recover(stores: &BTreeMap<StoreId, Engines>, writes: bool) -> Result<Reco
     // majority.
     let mut fillers = BTreeSet::new();
     loop {
-        let planned = Work::run(stores, &fillers, false)?;
+        let planned = RecoveryPass::run(stores, &fillers, false)?;
         let known = fillers.len();
         fillers.extend(planned.gaps.iter().map(|gap| gap.taken_by));
         if fillers.len() == known {
-            return if writes { Work::run(stores, &fillers, true) } else { Ok(planned) };
+            return if writes { RecoveryPass::run(stores, &fillers, true) } else { Ok(planned) };
         }
     }
 }
@@ -157,7 +157,7 @@ struct Replayed {
     right_parts: Vec<Region>,
 }
 
-struct Work<'a> {
+struct RecoveryPass<'a> {
     stores: &'a BTreeMap<StoreId, Engines>,
     /// Regions that begin again in any case.
     fillers: &'a BTreeSet<RegionId>,
@@ -173,7 +173,7 @@ struct Work<'a> {
     found: Recovery,
 }
 
-impl<'a> Work<'a> {
+impl<'a> RecoveryPass<'a> {
     fn run(
         stores: &'a BTreeMap<StoreId, Engines>,
         fillers: &'a BTreeSet<RegionId>,
@@ -181,8 +181,16 @@ impl<'a> Work<'a> {
     ) -> Result<Recovery> {
         let (replicas, tombstones) = (BTreeMap::new(), BTreeMap::new());
         let (decided, replayed, found) = (Vec::new(), Vec::new(), Recovery::default());
-        let mut work =
-            Work { stores, fillers, writes, replicas, tombstones, decided, replayed, found };
+        let mut work = RecoveryPass {
+            stores,
+            fillers,
+            writes,
+            replicas,
+            tombstones,
+            decided,
+            replayed,
+            found,
+        };
         for (&store, engines) in stores {
             work.load(store, engines)?;
         }
@@ -254,11 +262,15 @@ impl<'a> Work<'a> {
         };
         let begins_again = loss != Loss::Nothing || self.fillers.contains(&id);
         let after = after.clone();
-        let region =
-            if begins_again { self.adopt(kept, storage, replayed)? } else { newest.clone() };
+        let region = if begins_again {
+            self.force_single_member(kept, storage, replayed)?
+        } else {
+            newest.clone()
+        };
         self.replayed.push(if begins_again { region.clone() } else { after });
-        let is_older =
-            |other: &&Replica| other.region.epoch().conf_ver + LEAP <= region.epoch().conf_ver;
+        let is_older = |other: &&Replica| {
+            other.region.epoch().conf_ver + RECOVERY_INCREMENT <= region.epoch().conf_ver
+        };
         let others = replicas.iter().filter(|other| other.store != kept.store).filter(is_older);
         let removed = others
             .map(|other| self.remove(other.store, other.own, &region))
@@ -296,10 +308,10 @@ impl<'a> Work<'a> {
     /// because it votes as soon as it is asked.
     fn has_majority(&self, region: &Region) -> bool {
         let is_here = |peer: &&Peer| {
-            let place = (region.region_id(), peer.on_store());
-            let tombstone = self.tombstones.get(&place);
-            self.stores.contains_key(&place.1)
-                && tombstone.is_none_or(|gone| stale::succeeds(**peer, region.epoch(), gone))
+            let key = (region.region_id(), peer.on_store());
+            let tombstone = self.tombstones.get(&key);
+            self.stores.contains_key(&key.1)
+                && tombstone.is_none_or(|gone| stale::is_newer_peer(**peer, region.epoch(), gone))
         };
         region.peers.iter().filter(is_here).count() > region.peers.len() / 2
     }
@@ -307,12 +319,12 @@ impl<'a> Work<'a> {
     /// Computes the effect of all entries that a replica has not applied yet.
     fn replay(&self, replica: &Replica, storage: &PeerStorage) -> Result<Replayed> {
         // An entry that removes this replica must not delete its data. So the peer gets an id that no entry names.
-        let nobody = Peer { id: 0, store_id: replica.store.get() };
+        let placeholder = Peer { id: 0, store_id: replica.store.get() };
         let (mut next, last) = (storage.applied_index() + 1, storage.last_index());
         let (applied_index, truncated_state) = (storage.applied_index(), Some(storage.truncated()));
         let state = RaftApplyState { applied_index, truncated_state };
         let mut applier =
-            Applier::new(nobody, replica.region.clone(), state, storage.applied_term());
+            Applier::new(placeholder, replica.region.clone(), state, storage.applied_term());
         let mut context = ApplyContext::default();
         while next <= last {
             let entries = storage.entries(next, last + 1, ENTRIES_BYTES_MAX);
@@ -334,7 +346,7 @@ impl<'a> Work<'a> {
     }
 
     /// Makes a replica the only member of its region. Returns the region.
-    fn adopt(
+    fn force_single_member(
         &mut self,
         replica: &Replica,
         storage: &PeerStorage,
@@ -349,7 +361,10 @@ impl<'a> Work<'a> {
         }
         region.peers = vec![replica.own];
         let epoch = region.epoch();
-        region.region_epoch = Some(RegionEpoch::new(epoch.conf_ver + LEAP, epoch.version + LEAP));
+        region.region_epoch = Some(RegionEpoch::new(
+            epoch.conf_ver + RECOVERY_INCREMENT,
+            epoch.version + RECOVERY_INCREMENT,
+        ));
         state::put_region(&mut batch, &region);
 
         let engines = &self.stores[&replica.store];
@@ -361,7 +376,7 @@ impl<'a> Work<'a> {
         }
         if self.writes {
             let mut hard_state = storage.hard_state();
-            (hard_state.term, hard_state.vote) = (hard_state.term + LEAP, 0);
+            (hard_state.term, hard_state.vote) = (hard_state.term + RECOVERY_INCREMENT, 0);
             let last_index = storage.last_index();
             let last_term = storage.term(last_index).map_err(unreadable(&region))?;
             let hard_state = Some(hard_state);

@@ -49,7 +49,7 @@ impl RegionIndex {
     }
 
     /// Returns the region that contains `key`.
-    pub(crate) fn holder(&self, key: &[u8]) -> Option<&Region> {
+    pub(crate) fn find_by_key(&self, key: &[u8]) -> Option<&Region> {
         let before = (Bound::Unbounded, Bound::Included(key));
         let (_, region) = self.by_start.range::<[u8], _>(before).next_back()?;
         region.contains(key).then_some(region)
@@ -58,8 +58,9 @@ impl RegionIndex {
     /// Returns the regions that overlap a range, in order.
     pub(crate) fn overlapping(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = &Region> {
         // The region with the start of the range may begin before it. All others begin inside.
-        let first =
-            self.holder(start).map_or_else(|| start.to_vec(), |region| region.start_key.to_vec());
+        let first = self
+            .find_by_key(start)
+            .map_or_else(|| start.to_vec(), |region| region.start_key.to_vec());
         let end = end.to_vec();
         let from = (Bound::Included(first.as_slice()), Bound::Unbounded);
         let regions: Vec<&Region> = self
@@ -129,9 +130,9 @@ mod tests {
     #[test]
     fn a_key_is_found_in_the_region_that_holds_it() {
         let index = index();
-        let holder = |key: &str| index.holder(key.as_bytes()).map(|region| region.id);
+        let find_by_key = |key: &str| index.find_by_key(key.as_bytes()).map(|region| region.id);
         assert_eq!(
-            ["", "b", "c", "e", "f", "j", "k", "z"].map(holder),
+            ["", "b", "c", "e", "f", "j", "k", "z"].map(find_by_key),
             [Some(1), Some(1), Some(2), Some(2), None, None, Some(3), Some(3)]
         );
     }

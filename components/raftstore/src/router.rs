@@ -248,7 +248,7 @@ impl Router {
         slots.values().map(|slot| slot.view()).collect()
     }
 
-    /// Returns the traffic of the regions with the most calls since somebody last asked, the hottest first. The second
+    /// Returns the traffic of the regions with the most calls since the last report, the hottest first. The second
     /// value is the number of other regions that have had calls.
     pub fn hottest(&self, regions_max: usize) -> (Vec<RegionTraffic>, usize) {
         let slots = self.0.slots.read().expect(UNPOISONED);
@@ -269,7 +269,7 @@ impl Router {
     }
 
     /// Records that all regions have caught up.
-    pub(crate) fn note_caught_up(&self) {
+    pub(crate) fn set_caught_up(&self) {
         self.0.is_caught_up.store(true, Ordering::Relaxed);
     }
 

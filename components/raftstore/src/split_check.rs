@@ -24,7 +24,7 @@ pub struct Limits {
 
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct SplitCheckResult {
     /// The size. If the region is too large, its size may be greater.
     pub size: u64,
     /// The split key, if the region is too large.
@@ -33,7 +33,12 @@ pub struct Found {
 
 /// Checks whether `region` is too large. `written` is the approximate number of written bytes that may not be
 /// in files yet.
-pub fn check(kv: &dyn Engine, region: &Region, written: u64, limits: Limits) -> Result<Found> {
+pub fn check(
+    kv: &dyn Engine,
+    region: &Region,
+    written: u64,
+    limits: Limits,
+) -> Result<SplitCheckResult> {
     let range = KeyRange::new(&region.start_key, &region.end_key);
     let mut estimate = written;
     for cf in Cf::DATA {
@@ -41,7 +46,7 @@ pub fn check(kv: &dyn Engine, region: &Region, written: u64, limits: Limits) -> 
     }
     // Files may be compressed, so an estimate of half the limit counts as near.
     if estimate < limits.max / 2 {
-        return Ok(Found { size: estimate, split_key: None });
+        return Ok(SplitCheckResult { size: estimate, split_key: None });
     }
     let snapshot = kv.snapshot()?;
     let mut cursors = Vec::new();
@@ -54,11 +59,15 @@ pub fn check(kv: &dyn Engine, region: &Region, written: u64, limits: Limits) -> 
 }
 
 /// Adds up keys and values, in order, until the limit is reached.
-fn count(cursors: &mut [Box<dyn Cursor + '_>], region: &Region, limits: Limits) -> Result<Found> {
-    let mut found = Found { size: 0, split_key: None };
+fn count(
+    cursors: &mut [Box<dyn Cursor + '_>],
+    region: &Region,
+    limits: Limits,
+) -> Result<SplitCheckResult> {
+    let mut found = SplitCheckResult { size: 0, split_key: None };
     loop {
-        let standing = cursors.iter_mut().filter(|cursor| cursor.is_valid());
-        let Some(next) = standing.min_by(|a, b| a.key().cmp(b.key())) else { break };
+        let valid = cursors.iter_mut().filter(|cursor| cursor.is_valid());
+        let Some(next) = valid.min_by(|a, b| a.key().cmp(b.key())) else { break };
         let (key, value) = next.entry();
         found.size += (key.len() + value.len()) as u64;
         if found.size > limits.split && found.split_key.is_none() {

@@ -72,7 +72,7 @@ enum End {
 
 impl MemoryCursor<'_> {
     /// Moves to the first or last visible key between the two bounds.
-    fn place(&mut self, low: Bound<&[u8]>, high: Bound<&[u8]>, end: End) -> bool {
+    fn seek_within(&mut self, low: Bound<&[u8]>, high: Bound<&[u8]>, end: End) -> bool {
         if self.range.is_empty() || nothing_between(low, high) {
             self.current = None;
             return false;
@@ -100,7 +100,7 @@ impl MemoryCursor<'_> {
             Bound::Excluded(_) => low,
             Bound::Included(_) | Bound::Unbounded => own_low,
         };
-        self.place(low, high, End::First)
+        self.seek_within(low, high, End::First)
     }
 
     /// Moves to the last visible key up to `high`, within the cursor's range.
@@ -112,7 +112,7 @@ impl MemoryCursor<'_> {
             Bound::Excluded(_) => high,
             Bound::Included(_) | Bound::Unbounded => own_high,
         };
-        self.place(low, high, End::Last)
+        self.seek_within(low, high, End::Last)
     }
 }
 

@@ -106,7 +106,7 @@ impl<'a> Opener<'a> {
         let exists = directory::prepare(path, layout, mode)?;
         let attempt = Attempt { opener: self, path, layout, recovery };
         if exists && recovery == Recovery::Strict {
-            attempt.check_promise()?;
+            attempt.check_synced_position()?;
         }
         let db = attempt.open().map_err(|error| on_open(path, &error))?;
         let synced = match recovery {
@@ -133,7 +133,7 @@ impl Attempt<'_> {
 
     /// Determines up to where the log is readable, without changing anything. Fails if synced
     /// writes are missing.
-    fn check_promise(&self) -> Result<()> {
+    fn check_synced_position(&self) -> Result<()> {
         let promised = synced::read(self.path)?;
         if promised == 0 {
             return Ok(());

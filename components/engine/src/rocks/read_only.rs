@@ -27,12 +27,12 @@ impl Engines {
     /// open.
     pub fn open_read_only(dir: &Path, config: &Config) -> Result<Engines> {
         let opener = Opener::new(config);
-        let open = |layout: Layout| look(&opener, &dir.join(layout.name()), layout);
+        let open = |layout: Layout| open_one(&opener, &dir.join(layout.name()), layout);
         Ok(Engines::new(Arc::new(open(Layout::Kv)?), Arc::new(open(Layout::Raft)?)))
     }
 }
 
-fn look(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
+fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
     if !directory::holds_engine(path) {
         let reason = "it holds no engine; name the directory that a store was started with";
         return Err(Error::Open { path: path.to_owned(), reason: reason.to_owned() });

@@ -12,11 +12,11 @@ use crate::task::RegionTask;
 
 /// An effect that concerns more than one peer, so the raft worker must handle it.
 #[derive(Debug)]
-pub(crate) enum Consequence {
+pub(crate) enum StoreEffect {
     /// The region has changed.
     RegionChanged(Region),
     /// This store has the right part of a split.
-    RightPart {
+    NewSplitRegion {
         /// The right part.
         right: Region,
         /// Whether its peer campaigns at once, because this store's peer led the region before the split.
@@ -25,7 +25,7 @@ pub(crate) enum Consequence {
         written: u64,
     },
     /// The peer is removed, and its data is deleted.
-    Gone,
+    Destroyed,
 }
 
 impl Peer {
@@ -35,8 +35,8 @@ impl Peer {
         context: &Context,
         applied: crate::message::Applied,
         out: &mut Outgoing,
-    ) -> Result<Vec<Consequence>> {
-        let mut consequences = Vec::new();
+    ) -> Result<Vec<StoreEffect>> {
+        let mut store_effects = Vec::new();
         let is_leader = self.is_leader();
         let mut truncated = None;
         for effect in applied.effects {
@@ -49,7 +49,7 @@ impl Peer {
                     self.node.apply_conf_change(&change).map_err(at(self.region_id()))?;
                     // It may rest on the promise of a removed member, which was longer than those of the others.
                     self.end_lease();
-                    consequences.push(Consequence::RegionChanged(region));
+                    store_effects.push(StoreEffect::RegionChanged(region));
                 }
                 Effect::Split { left, right, is_right_here } => {
                     info!(self.log, "region split"; "right" => right.id);
@@ -61,16 +61,20 @@ impl Peer {
                     self.node.storage_mut().forget_snapshot();
                     self.pending_split = None;
                     self.duties.was_split();
-                    consequences.push(Consequence::RegionChanged(left));
+                    store_effects.push(StoreEffect::RegionChanged(left));
                     if is_right_here {
                         let (campaigns, written) = (is_leader, self.duties.all_written());
-                        consequences.push(Consequence::RightPart { right, campaigns, written });
+                        store_effects.push(StoreEffect::NewSplitRegion {
+                            right,
+                            campaigns,
+                            written,
+                        });
                     }
                 }
                 Effect::LogTruncated { index, term } => truncated = Some((index, term)),
                 Effect::Destroyed => {
-                    consequences.push(Consequence::Gone);
-                    return Ok(consequences);
+                    store_effects.push(StoreEffect::Destroyed);
+                    return Ok(store_effects);
                 }
             }
         }
@@ -86,11 +90,11 @@ impl Peer {
             out.region.push(RegionTask::DeleteLog { region: self.region_id(), end: index + 1 });
         }
         self.duties.written(applied.bytes_written);
-        if !consequences.is_empty() {
+        if !store_effects.is_empty() {
             self.report(context, out);
         }
         self.answer_reads(context)?;
-        Ok(consequences)
+        Ok(store_effects)
     }
 
     /// Sets the number of bytes that were written into the region before this peer's part was split off.

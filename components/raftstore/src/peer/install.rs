@@ -40,8 +40,8 @@ impl Peer {
         self.node.on_persisted(ready.number).map_err(at(self.region_id()))?;
         let messages = std::mem::take(&mut ready.messages);
         self.send_all(messages, &mut out.messages);
-        let promises = std::mem::take(&mut ready.messages_after_persist);
-        self.send_all(promises, &mut out.promises);
+        let persisted_messages = std::mem::take(&mut ready.messages_after_persist);
+        self.send_all(persisted_messages, &mut out.persisted_messages);
         Ok(())
     }
 

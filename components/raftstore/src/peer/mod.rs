@@ -15,14 +15,14 @@
 //! | [`applied`] | the effects of applied entries |
 //! | [`install`] | installing a snapshot |
 //! | [`stale`] | outdated messages |
-//! | [`consent`] | responses of a removed peer |
+//! | [`last_member`] | responses of a removed peer |
 //! | [`duties`] | periodic work |
 
 pub(crate) mod admit;
 pub(crate) mod applied;
-pub(crate) mod consent;
 pub(crate) mod duties;
 pub(crate) mod install;
+pub(crate) mod last_member;
 pub(crate) mod proposal_batch;
 pub(crate) mod proposals;
 pub(crate) mod propose;

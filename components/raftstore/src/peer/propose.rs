@@ -35,7 +35,9 @@ impl Peer {
     ) {
         let proposed = match command {
             Command::Read => return self.read(reply),
-            Command::Write(changes) => return self.gather(context, since, header, changes, reply),
+            Command::Write(changes) => {
+                return self.batch_write(context, since, header, changes, reply);
+            }
             Command::LogRead { keys } => {
                 self.propose_batch(context);
                 self.propose(context, apply::encode_read(header.epoch.version, &keys))
@@ -70,7 +72,7 @@ impl Peer {
     }
 
     /// Adds a write to the batch of this turn.
-    fn gather(
+    fn batch_write(
         &mut self,
         context: &Context,
         since: Option<Instant>,

@@ -68,7 +68,7 @@ pub(crate) struct Leases {
 const ROUNDS_MAX: usize = 64;
 
 impl Leases {
-    fn note(&mut self, term: u64, round: u64, sent: Instant) {
+    fn record(&mut self, term: u64, round: u64, sent: Instant) {
         if self.term != term {
             *self = Leases { term, ..Leases::default() };
         }
@@ -101,7 +101,7 @@ impl Peer {
     }
 
     /// Requests a confirmation of the leadership for the reads of this turn.
-    pub(crate) fn ask_for_reads(&mut self) {
+    pub(crate) fn request_read_index(&mut self) {
         if self.reads.arrived.is_empty() {
             return;
         }
@@ -121,7 +121,7 @@ impl Peer {
     }
 
     /// Handles the confirmations from Raft.
-    pub(crate) fn reads_proven(&mut self, states: &[raft::ReadState]) {
+    pub(crate) fn on_read_states(&mut self, states: &[raft::ReadState]) {
         for state in states {
             let Ok(number) = <[u8; 8]>::try_from(state.context.as_ref()) else { continue };
             let number = u64::from_be_bytes(number);
@@ -169,8 +169,8 @@ impl Peer {
     }
 
     /// Records the time of a new round of heartbeats. The round was not sent before `now`.
-    pub(crate) fn note_round(&mut self, now: Instant) {
-        self.leases.note(self.node.raft().term(), self.node.round(), now);
+    pub(crate) fn record_round(&mut self, now: Instant) {
+        self.leases.record(self.node.raft().term(), self.node.round(), now);
     }
 
     /// Ends the lease until the next round of heartbeats that the present members have confirmed.

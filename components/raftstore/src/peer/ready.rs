@@ -6,10 +6,10 @@
 //! ```text
 //! collect   0. propose the writes of this turn     as one entry
 //!           1. end the lease, if necessary         before a message that transfers the leadership leaves
-//!           2. send messages without a promise     they travel while the disk works
+//!           2. send `messages`                     they travel while the disk works
 //!           3. entries, term and vote              into the batch of the turn
 //! write     4. write the batch                     one write, one sync, all regions
-//! finish    5. send messages with a promise        the disk has what they confirm
+//! finish    5. send `persisted_messages`           the disk has what they confirm
 //!           6. hand over committed entries         to the apply worker
 //!           7. answer confirmed reads              after the earlier entries are applied
 //! ```
@@ -41,17 +41,17 @@ impl Peer {
         if !self.stage.takes_messages() {
             return Ok(None);
         }
-        self.ask_for_reads();
+        self.request_read_index();
         // The only member of a group sends no heartbeats, so it may have no Ready.
-        self.note_round(out.now);
+        self.record_round(out.now);
         if !self.node.has_ready() {
             self.publish(context);
             return Ok(None);
         }
         let region = self.region_id();
         let mut ready = self.node.ready().map_err(at(region))?;
-        self.note_round(out.now);
-        self.note_role(context, &ready, out);
+        self.record_round(out.now);
+        self.on_role_changed(context, &ready, out);
         if self.node.storage_mut().take_snapshot_request() {
             self.duties.keep_log_behind(self.storage().applied_index(), context.ticks.snapshot_max);
             out.region.push(RegionTask::BuildSnapshot(region));
@@ -76,8 +76,8 @@ impl Peer {
             self.node.storage_mut().install(saved);
         }
         self.node.on_persisted(ready.number).map_err(at(self.region_id()))?;
-        let promises = std::mem::take(&mut ready.messages_after_persist);
-        self.send_all(promises, &mut out.promises);
+        let persisted_messages = std::mem::take(&mut ready.messages_after_persist);
+        self.send_all(persisted_messages, &mut out.persisted_messages);
         if !ready.committed_entries.is_empty() {
             let oldest = self.proposals.oldest();
             let proposals = self.proposals.take_through(&ready.committed_entries);
@@ -89,7 +89,7 @@ impl Peer {
             let task = ApplyTask::Entries { region, entries, proposals };
             out.apply.push(task);
         }
-        self.reads_proven(&ready.read_states);
+        self.on_read_states(&ready.read_states);
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl Peer {
     }
 
     /// Handles a change of the leader.
-    fn note_role(&mut self, context: &Context, ready: &Ready, out: &mut Outgoing) {
+    fn on_role_changed(&mut self, context: &Context, ready: &Ready, out: &mut Outgoing) {
         let Some(soft) = &ready.soft_state else { return };
         let region = self.region().id;
         match soft.role {

@@ -15,7 +15,7 @@
 //! - *f.* As e, but then 4 removes 2. No peer that 2 knows exists any more. After a long time without a leader, 2 asks
 //!   the scheduler.
 //!
-//! There is one more case: peer 1 was removed from a group of 1 and 2, and 2 does not know that. See [`consent`].
+//! There is one more case: peer 1 was removed from a group of 1 and 2, and 2 does not know that. See [`last_member`].
 //!
 //! Two comparisons decide all cases: whether the sender's epoch is older than the receiver's, and if so, whether the
 //! sender is still a member.
@@ -24,7 +24,7 @@ use proto::StoreId;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::RaftMessage;
 
-use super::consent;
+use super::last_member;
 use crate::state;
 
 /// What the store does with a message.
@@ -35,7 +35,7 @@ pub(crate) enum Verdict {
     /// The message is outdated. Later messages resolve the situation, so the store drops it.
     Ignore,
     /// The sender was removed and does not know that. The store tells it.
-    TellSender,
+    StaleSender,
     /// The message is for a removed peer. This store has a newer one.
     ForRemovedPeer,
     /// This store's peer was removed. The message is for a newer peer on this store.
@@ -46,15 +46,15 @@ pub(crate) enum Verdict {
 
 /// Decides about a message to a region of this store. `region` is the region as this store knows it, and
 /// `own` is the store's peer.
-pub(crate) fn judge(
+pub(crate) fn check_message(
     message: &RaftMessage,
     region: &Region,
     own: Peer,
     wants_vote: bool,
 ) -> Verdict {
     let epoch = message.region_epoch.unwrap_or_default();
-    if is_out_of_date(epoch, region, message, wants_vote) {
-        return Verdict::TellSender;
+    if is_stale_vote_request(epoch, region, message, wants_vote) {
+        return Verdict::StaleSender;
     }
     let to = message.to_peer.unwrap_or_default();
     if to.id < own.id {
@@ -68,20 +68,22 @@ pub(crate) fn judge(
 }
 
 /// Decides about a message to a region whose peer on this store was removed.
-pub(crate) fn judge_by_tombstone(
+pub(crate) fn check_tombstone(
     message: &RaftMessage,
     tombstone: &Region,
     wants_vote: bool,
 ) -> Verdict {
     let epoch = message.region_epoch.unwrap_or_default();
     // If the tombstone does not contain the members, it cannot tell whether the sender is one.
-    if state::knows_members(tombstone) && is_out_of_date(epoch, tombstone, message, wants_vote) {
-        return Verdict::TellSender;
+    if state::knows_members(tombstone)
+        && is_stale_vote_request(epoch, tombstone, message, wants_vote)
+    {
+        return Verdict::StaleSender;
     }
     let to = message.to_peer.unwrap_or_default();
-    if succeeds(to, epoch, tombstone) {
+    if is_newer_peer(to, epoch, tombstone) {
         Verdict::Fresh
-    } else if consent::is_from_last_member(message, tombstone) {
+    } else if last_member::is_from_last_member(message, tombstone) {
         Verdict::LastMember
     } else {
         Verdict::Ignore
@@ -94,14 +96,14 @@ pub(crate) fn judge_by_tombstone(
 /// In a newer epoch, every peer is newer, also one with the id of the removed peer, which may have been added
 /// again. In the epoch of the tombstone, the id decides: the sender of the removal may have known the next
 /// peer already, which then has a greater id.
-pub(crate) fn succeeds(peer: Peer, epoch: RegionEpoch, tombstone: &Region) -> bool {
+pub(crate) fn is_newer_peer(peer: Peer, epoch: RegionEpoch, tombstone: &Region) -> bool {
     let gone = tombstone.peer_on_store(StoreId::new(peer.store_id)).copied().unwrap_or_default();
     let ended = tombstone.epoch().conf_ver;
     epoch.conf_ver > ended || (epoch.conf_ver == ended && peer.id > gone.id)
 }
 
 /// Whether the sender requests a vote, although it was removed.
-fn is_out_of_date(
+fn is_stale_vote_request(
     epoch: RegionEpoch,
     region: &Region,
     message: &RaftMessage,

@@ -10,7 +10,7 @@ use super::manager::{SnapManager, Writing};
 use super::meta::{FileMeta, Manifest};
 
 /// Number of bytes that are written before space for them is reserved.
-const UNPAID_BYTES_MAX: usize = 1 << 20;
+const UNRESERVED_BYTES_MAX: usize = 1 << 20;
 
 /// Builds the snapshot `key` of `range`: a file for each column family with keys in the range. Returns the
 /// data of Raft's snapshot message.
@@ -76,14 +76,14 @@ impl CfFile<'_> {
         }
         let name = self.writing.name(self.cf);
         let mut writer = engine.sst_writer(self.cf, &self.writing.folder().path(name))?;
-        let mut unpaid = 0;
+        let mut unreserved = 0;
         loop {
             let (key, value) = cursor.entry();
             writer.put(key, value)?;
-            unpaid += key.len() + value.len();
-            if unpaid >= UNPAID_BYTES_MAX {
+            unreserved += key.len() + value.len();
+            if unreserved >= UNRESERVED_BYTES_MAX {
                 self.writing.resize(self.bytes + writer.size_bytes())?;
-                unpaid = 0;
+                unreserved = 0;
             }
             if !cursor.next()? {
                 break;

@@ -15,7 +15,7 @@ use proto::raft_serverpb::RaftSnapshotData;
 
 use super::error::{Error, Result};
 use super::key::{Side, SnapId, SnapKey};
-use super::manager::{Hold, SnapManager, Writing};
+use super::manager::{SnapGuard, SnapManager, Writing};
 use super::meta::{FileMeta, Manifest};
 
 /// The size of a chunk that fits into a message.
@@ -27,7 +27,7 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 /// is not used again, and the next request builds a new one.
 #[derive(Debug)]
 pub struct Outgoing {
-    hold: Hold,
+    hold: SnapGuard,
     chunk_bytes_max: usize,
     /// The index of the next file.
     next: usize,
@@ -111,7 +111,7 @@ impl Iterator for Outgoing {
         if let Err(error) = &chunk {
             self.failed = true;
             if let Error::Damaged { .. } = error {
-                self.hold.condemn();
+                self.hold.mark_obsolete();
             }
         }
         chunk.transpose()
@@ -124,15 +124,15 @@ pub struct Incoming {
     writing: Writing,
     manifest: Manifest,
     /// The index of the file that the next byte belongs to.
-    place: usize,
+    file_index: usize,
     /// This file, if it has begun.
-    file: Option<Arriving>,
+    file: Option<IncomingFile>,
     failed: bool,
 }
 
 /// A file that is being written.
 #[derive(Debug)]
-struct Arriving {
+struct IncomingFile {
     file: File,
     written: u64,
     checksum: crc32fast::Hasher,
@@ -160,7 +160,7 @@ impl Incoming {
             Err(error) => return Err(error),
         }
         let writing = manager.write(id, manifest.bytes())?;
-        let mut incoming = Incoming { writing, manifest, place: 0, file: None, failed: false };
+        let mut incoming = Incoming { writing, manifest, file_index: 0, file: None, failed: false };
         incoming.skip_empty();
         Ok(Some(incoming))
     }
@@ -174,7 +174,7 @@ impl Incoming {
 
     /// Completes the snapshot. From now on, it also survives a crash.
     pub fn finish(self) -> Result<()> {
-        if let Some(meta) = self.manifest.files().get(self.place) {
+        if let Some(meta) = self.manifest.files().get(self.file_index) {
             let path = self.writing.folder().path(self.writing.name(meta.cf));
             let written = self.file.as_ref().map_or(0, |file| file.written);
             let why = format!("{written} of {} bytes arrived", meta.size);
@@ -191,12 +191,12 @@ impl Incoming {
             return Err(Error::Invalid("bytes after an error".to_owned()));
         }
         while !bytes.is_empty() {
-            let Some(&meta) = self.manifest.files().get(self.place) else {
+            let Some(&meta) = self.manifest.files().get(self.file_index) else {
                 return Err(Error::Invalid("more bytes than were announced".to_owned()));
             };
             let mut file = match self.file.take() {
                 Some(file) => file,
-                None => Arriving::create(&self.writing, meta)?,
+                None => IncomingFile::create(&self.writing, meta)?,
             };
             let room = usize::try_from(meta.size - file.written).unwrap_or(usize::MAX);
             let (now, later) = bytes.split_at(room.min(bytes.len()));
@@ -206,11 +206,11 @@ impl Incoming {
             if file.written < meta.size {
                 self.file = Some(file);
             } else {
-                let Arriving { file, written, checksum } = file;
+                let IncomingFile { file, written, checksum } = file;
                 meta.check(&path, written, checksum.finalize())?;
                 file.sync_all()
                     .map_err(|source| Error::io(&path, "syncing a snapshot file", source))?;
-                self.place += 1;
+                self.file_index += 1;
                 self.skip_empty();
             }
         }
@@ -219,15 +219,15 @@ impl Incoming {
 
     /// Skips column families without keys, which have no file.
     fn skip_empty(&mut self) {
-        let rest = &self.manifest.files()[self.place..];
-        self.place += rest.iter().take_while(|file| file.size == 0).count();
+        let rest = &self.manifest.files()[self.file_index..];
+        self.file_index += rest.iter().take_while(|file| file.size == 0).count();
     }
 }
 
-impl Arriving {
+impl IncomingFile {
     fn create(writing: &Writing, meta: FileMeta) -> Result<Self> {
         let file = writing.folder().create(writing.name(meta.cf))?;
-        Ok(Arriving { file, written: 0, checksum: crc32fast::Hasher::new() })
+        Ok(IncomingFile { file, written: 0, checksum: crc32fast::Hasher::new() })
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -5,7 +5,7 @@ use proto::raft_serverpb::RaftSnapshotData;
 
 use super::error::Result;
 use super::key::{Phase, SnapKey};
-use super::manager::{Hold, SnapManager};
+use super::manager::{SnapGuard, SnapManager};
 
 /// Checks all files of the received snapshot `key`, which `data` must announce.
 pub fn verify(manager: &SnapManager, key: SnapKey, data: &RaftSnapshotData) -> Result<()> {
@@ -34,7 +34,7 @@ pub fn ingest(
     Ok(())
 }
 
-fn verified(manager: &SnapManager, key: SnapKey, data: &RaftSnapshotData) -> Result<Hold> {
+fn verified(manager: &SnapManager, key: SnapKey, data: &RaftSnapshotData) -> Result<SnapGuard> {
     let hold = manager.accept(key, data)?;
     hold.check()?;
     Ok(hold)

@@ -48,7 +48,7 @@ impl SnapManager {
             for name in others {
                 folder.remove(name)?;
             }
-            match adopt(&folder, id, &complete) {
+            match load_manifest(&folder, id, &complete) {
                 Ok(Some(manifest)) => registry.found(id, manifest),
                 Ok(None) => remove_files(&folder, id)?,
                 Err(error @ Error::Damaged { .. }) => {
@@ -90,7 +90,7 @@ impl SnapManager {
     /// Protects a received snapshot, which `data` announces, until it is installed. The store calls this
     /// before it accepts the snapshot, and again after a restart that continues the install. The function
     /// touches no file, so the raft thread may call it.
-    pub fn accept(&self, key: SnapKey, data: &RaftSnapshotData) -> Result<Hold> {
+    pub fn accept(&self, key: SnapKey, data: &RaftSnapshotData) -> Result<SnapGuard> {
         let announced = Manifest::announced(key, data)?;
         self.hold_exactly(SnapId { key, side: Side::Received }, &announced)
     }
@@ -116,7 +116,7 @@ impl SnapManager {
                 drop(registry);
                 if there { self.remove(id) } else { Ok(()) }
             }
-            Err(_) if registry.condemn(id) => Ok(()),
+            Err(_) if registry.mark_obsolete(id) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -132,25 +132,25 @@ impl SnapManager {
     }
 
     /// Adds a use of a complete snapshot.
-    pub(super) fn hold(&self, id: SnapId) -> Result<Hold> {
+    pub(super) fn hold(&self, id: SnapId) -> Result<SnapGuard> {
         let manifest = self.registry().begin_read(id)?;
-        Ok(Hold { manager: self.clone(), id, manifest })
+        Ok(SnapGuard { manager: self.clone(), id, manifest })
     }
 
     /// The same, if the snapshot has exactly the announced files.
-    pub(super) fn hold_exactly(&self, id: SnapId, announced: &Manifest) -> Result<Hold> {
+    pub(super) fn hold_exactly(&self, id: SnapId, announced: &Manifest) -> Result<SnapGuard> {
         self.hold(id)?.exactly(announced)
     }
 
     /// The same, for sending. The number of snapshots that are being sent is limited.
-    pub(super) fn hold_to_send(&self, key: SnapKey, announced: &Manifest) -> Result<Hold> {
+    pub(super) fn hold_to_send(&self, key: SnapKey, announced: &Manifest) -> Result<SnapGuard> {
         let id = SnapId { key, side: Side::Built };
         let mut registry = self.registry();
         registry.check_sends()?;
         let manifest = registry.begin_read(id)?;
         // The guard takes the lock itself when it is dropped.
         drop(registry);
-        Hold { manager: self.clone(), id, manifest }.exactly(announced)
+        SnapGuard { manager: self.clone(), id, manifest }.exactly(announced)
     }
 
     /// Begins to write a snapshot of about `bytes` bytes.
@@ -208,18 +208,18 @@ impl SnapManager {
 
 /// Keeps a built snapshot for followers. After it is dropped, another thread deletes the files.
 #[derive(Debug)]
-#[expect(dead_code, reason = "that it is there is all it says")]
+#[expect(dead_code, reason = "only the reference count is used")]
 pub struct Offer(Arc<()>);
 
 /// A use of a complete snapshot. It protects the snapshot from being deleted.
 #[derive(Debug)]
-pub struct Hold {
+pub struct SnapGuard {
     manager: SnapManager,
     id: SnapId,
     manifest: Arc<Manifest>,
 }
 
-impl Hold {
+impl SnapGuard {
     /// Returns the list of files.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
@@ -235,14 +235,14 @@ impl Hold {
     pub(super) fn check(&self) -> Result<()> {
         let outcome = self.manifest.files().iter().try_for_each(|file| self.check_file(file));
         if let Err(Error::Damaged { .. }) = outcome {
-            self.condemn();
+            self.mark_obsolete();
         }
         outcome
     }
 
     /// Marks the snapshot as useless.
-    pub(super) fn condemn(&self) {
-        let complete = self.manager.registry().condemn(self.id);
+    pub(super) fn mark_obsolete(&self) {
+        let complete = self.manager.registry().mark_obsolete(self.id);
         assert!(complete, "G1: {} has a user, so it is complete", self.id);
     }
 
@@ -265,7 +265,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for SnapGuard {
     fn drop(&mut self) {
         let remove = self.manager.registry().end_read(self.id);
         if remove {
@@ -325,7 +325,7 @@ impl Drop for Writing {
 
 /// Returns the list of a snapshot in the directory, if the snapshot is complete. It is not if the list is
 /// missing. If the list exists but another file does not match it, the snapshot is damaged.
-fn adopt(folder: &Folder, id: SnapId, files: &[FileName]) -> Result<Option<Manifest>> {
+fn load_manifest(folder: &Folder, id: SnapId, files: &[FileName]) -> Result<Option<Manifest>> {
     let meta = FileName::new(id, Part::Meta);
     if !files.contains(&meta) {
         return Ok(None);

@@ -61,9 +61,9 @@ impl Manifest {
     /// Creates a list, if F1 to F3 hold.
     pub(super) fn new(files: Vec<FileMeta>) -> Result<Self> {
         let mut bytes = 0_u64;
-        for (place, file) in files.iter().enumerate() {
+        for (index, file) in files.iter().enumerate() {
             let listed = |other: &FileMeta| other.cf == file.cf;
-            if !Cf::DATA.contains(&file.cf) || files[..place].iter().any(listed) {
+            if !Cf::DATA.contains(&file.cf) || files[..index].iter().any(listed) {
                 return Err(invalid(format!("the family {} is out of place", file.cf)));
             }
             if file.size == 0 && file.checksum != 0 {

@@ -34,7 +34,7 @@
 //! - **An install can be repeated.** Engines move the files that they ingest. So they get a second link to each file,
 //!   and after a crash the whole install is repeated.
 //! - **A snapshot in use is not deleted.** Sending, receiving, checking and installing hold a guard. A store
-//!   that has accepted a snapshot keeps a [`Hold`] until the install is complete. A leader that has built a snapshot
+//!   that has accepted a snapshot keeps a [`SnapGuard`] until the install is complete. A leader that has built one
 //!   for its followers keeps an [`Offer`].
 //! - **Everything has a limit** ([`Limits`]). A request beyond a limit is refused as busy.
 //! - **A store always gets space again.** Unneeded snapshots are deleted for others, and built snapshots leave space for
@@ -91,7 +91,7 @@ pub use chunk::{CHUNK_BYTES, Incoming, Outgoing, transfer};
 pub use error::{Error, Result};
 pub use install::{ingest, verify};
 pub use key::{Side, SnapId, SnapKey};
-pub use manager::{Hold, Offer, SnapManager};
+pub use manager::{Offer, SnapGuard, SnapManager};
 pub use meta::{FileMeta, Manifest};
 pub use registry::{Limits, Stage};
 

@@ -92,7 +92,7 @@ struct Complete {
     /// The time when the snapshot was first found without users.
     idle_since: Option<Instant>,
     /// The snapshot is damaged or no longer needed. It gets no new users, and is deleted with its last use.
-    condemned: bool,
+    is_obsolete: bool,
 }
 
 /// All snapshots of a store.
@@ -125,7 +125,7 @@ impl Registry {
     /// Returns the files of a complete snapshot, if it may be used.
     pub(super) fn manifest(&self, id: SnapId) -> Option<Arc<Manifest>> {
         match &self.entries.get(&id)?.state {
-            State::Complete(complete) if !complete.condemned => {
+            State::Complete(complete) if !complete.is_obsolete => {
                 Some(Arc::clone(&complete.manifest))
             }
             State::Complete(_) | State::Writing | State::Removing => None,
@@ -177,8 +177,8 @@ impl Registry {
     pub(super) fn complete(&mut self, id: SnapId, manifest: Manifest) {
         let completed = self.completed(manifest);
         let entry = self.entry(id);
-        assert!(matches!(entry.state, State::Writing), "G1: {id} is completed by who writes it");
-        assert!(completed.bytes <= entry.bytes, "G3: {id} is larger than what was set aside");
+        assert!(matches!(entry.state, State::Writing), "G1: {id} is completed only by its writer");
+        assert!(completed.bytes <= entry.bytes, "G3: {id} is larger than its reserved space");
         *entry = completed;
     }
 
@@ -191,7 +191,7 @@ impl Registry {
             offer: Weak::new(),
             number: self.completed,
             idle_since: None,
-            condemned: false,
+            is_obsolete: false,
         };
         Entry { bytes, state: State::Complete(complete) }
     }
@@ -199,7 +199,7 @@ impl Registry {
     /// Keeps a complete snapshot for followers, as long as the returned reference exists.
     pub(super) fn offer(&mut self, id: SnapId) -> Result<Arc<()>> {
         match self.entries.get_mut(&id).map(|entry| &mut entry.state) {
-            Some(State::Complete(complete)) if !complete.condemned => {
+            Some(State::Complete(complete)) if !complete.is_obsolete => {
                 let offer = Arc::new(());
                 complete.offer = Arc::downgrade(&offer);
                 Ok(offer)
@@ -233,7 +233,7 @@ impl Registry {
     /// Adds a use of a complete snapshot.
     pub(super) fn begin_read(&mut self, id: SnapId) -> Result<Arc<Manifest>> {
         match self.entries.get_mut(&id).map(|entry| &mut entry.state) {
-            Some(State::Complete(complete)) if !complete.condemned => {
+            Some(State::Complete(complete)) if !complete.is_obsolete => {
                 complete.users += 1;
                 complete.idle_since = None;
                 Ok(Arc::clone(&complete.manifest))
@@ -259,10 +259,10 @@ impl Registry {
     }
 
     /// Lets a complete snapshot have no new users. Returns `false` if there is none.
-    pub(super) fn condemn(&mut self, id: SnapId) -> bool {
+    pub(super) fn mark_obsolete(&mut self, id: SnapId) -> bool {
         match self.entries.get_mut(&id).map(|entry| &mut entry.state) {
             Some(State::Complete(complete)) => {
-                complete.condemned = true;
+                complete.is_obsolete = true;
                 true
             }
             None | Some(State::Writing | State::Removing) => false,
@@ -270,7 +270,7 @@ impl Registry {
     }
 
     /// Removes a use. Returns whether the caller must delete the files now.
-    #[must_use = "the files of a condemned snapshot are removed by its last user"]
+    #[must_use = "the files of an obsolete snapshot are removed by its last user"]
     pub(super) fn end_read(&mut self, id: SnapId) -> bool {
         let entry = self.entry(id);
         let State::Complete(complete) = &mut entry.state else {
@@ -278,7 +278,7 @@ impl Registry {
         };
         assert!(complete.users > 0, "G2: {id} has fewer users than guards");
         complete.users -= 1;
-        let remove = complete.condemned && complete.users == 0;
+        let remove = complete.is_obsolete && complete.users == 0;
         if remove {
             entry.state = State::Removing;
         }
@@ -324,7 +324,7 @@ impl Registry {
     pub(super) fn forget(&mut self, id: SnapId) {
         let entry = self.entries.remove(&id);
         let complete = matches!(entry, Some(Entry { state: State::Complete(_), .. }) | None);
-        assert!(!complete, "G1: {id} is forgotten by who writes or removes it");
+        assert!(!complete, "G1: {id} leaves the registry only through its guard");
     }
 
     fn entry(&mut self, id: SnapId) -> &mut Entry {

@@ -11,7 +11,7 @@ use crate::{keys, state};
 
 /// The raft state after the write of a batch.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[must_use = "what is written becomes ours by `install`"]
+#[must_use = "pass it to `install` after the write"]
 pub(crate) struct Saved(RaftLocalState);
 
 impl PeerStorage {

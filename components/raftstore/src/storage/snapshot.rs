@@ -173,11 +173,11 @@ impl PeerStorage {
         state::put_raft_state(&mut batch, id, &raft_state);
         batch.put(Cf::Local, keys::raft_base(id), base_of(&snapshot).encode_to_vec());
         self.engines.raft.write(&batch, Durability::Synced)?;
-        self.know_snapshot(marker, raft_state);
+        self.set_snapshot_state(marker, raft_state);
         Ok(())
     }
 
-    fn know_snapshot(&mut self, marker: &InstallMarker, raft_state: RaftLocalState) {
+    fn set_snapshot_state(&mut self, marker: &InstallMarker, raft_state: RaftLocalState) {
         let snapshot = marker.snapshot.clone().unwrap_or_default();
         self.raft_state = raft_state;
         self.apply_state = installed_apply_state(&snapshot);
@@ -202,12 +202,12 @@ impl PeerStorage {
         let mut storage = Self::with(engines, region.clone(), nothing, apply_state, 0);
         match (base, saved) {
             (Some(base), Some(saved)) if base == base_of(snapshot) => {
-                storage.know_snapshot(marker, saved);
+                storage.set_snapshot_state(marker, saved);
             }
             (_, saved) => {
                 // The peer may have voted since the snapshot was made.
                 let mut marker = marker.clone();
-                keep_promises(&mut marker, saved);
+                merge_hard_state(&mut marker, saved);
                 storage.replace_log(&marker)?;
             }
         }
@@ -227,7 +227,7 @@ pub(crate) fn cleared_by(old: Option<&Region>, region: &Region) -> Reservation {
 }
 
 /// Keeps a term and a vote that are newer than those of the marker.
-fn keep_promises(marker: &mut InstallMarker, saved: Option<RaftLocalState>) {
+fn merge_hard_state(marker: &mut InstallMarker, saved: Option<RaftLocalState>) {
     let saved = saved.and_then(|saved| saved.hard_state).unwrap_or_default();
     if let Some(state) = &mut marker.raft_state {
         let mut hard_state = state.hard_state.unwrap_or_default();

@@ -12,7 +12,7 @@ use super::cluster::{Cluster, FIRST, peer, quiet};
 use super::net::{from_store, kind};
 use crate::config::Config;
 use crate::message::Admin;
-use crate::peer::stale::{Verdict, is_newer_removal, judge, judge_by_tombstone};
+use crate::peer::stale::{Verdict, check_message, check_tombstone, is_newer_removal};
 use crate::{keys, state};
 
 /// Returns a vote request, or another message, from a peer that knows the region at this epoch.
@@ -37,10 +37,10 @@ fn the_six_cases_of_messages_from_the_past() {
     // The members were 1, 2 and 3 at `conf_ver` 3. Each case has the region that the receiver knows, the
     // message, and the decision.
     let living = |story: &str, message: &RaftMessage, known: &Region, own: u64, wants_vote| {
-        (story.to_owned(), judge(message, known, peer(own), wants_vote))
+        (story.to_owned(), check_message(message, known, peer(own), wants_vote))
     };
     let buried = |story: &str, message: &RaftMessage, known: &Region, wants_vote| {
-        (story.to_owned(), judge_by_tombstone(message, known, wants_vote))
+        (story.to_owned(), check_tombstone(message, known, wants_vote))
     };
     let removed_2 = region(4, &[1, 3]);
     let removed_3 = region(4, &[1, 2, 3]);
@@ -62,10 +62,10 @@ fn the_six_cases_of_messages_from_the_past() {
     ];
     let expected = [
         ("a: 2 answers 1", Verdict::Fresh),
-        ("b: 2 asks 1", Verdict::TellSender),
-        ("b: 2 asks 3", Verdict::TellSender),
+        ("b: 2 asks 1", Verdict::StaleSender),
+        ("b: 2 asks 3", Verdict::StaleSender),
         ("c: 2 asks 3, which is gone", Verdict::Ignore),
-        ("d: 2 asks 3, both are gone", Verdict::TellSender),
+        ("d: 2 asks 3, both are gone", Verdict::StaleSender),
         ("e: 2 asks 1, a member yet", Verdict::Fresh),
         ("f: 2 asks 3, which saw it as a member", Verdict::Ignore),
     ];
@@ -87,7 +87,11 @@ fn numbers_tell_which_peer_of_a_store_is_the_later_one() {
         (on_3(33), 4, Verdict::Ignore),
     ] {
         let message = message(1, to, conf_ver);
-        assert_eq!(judge(&message, &known, peer(3), false), verdict, "{to:?} at {conf_ver}");
+        assert_eq!(
+            check_message(&message, &known, peer(3), false),
+            verdict,
+            "{to:?} at {conf_ver}"
+        );
     }
     let tombstone = region(6, &[1, 2, 3]);
     for (to, conf_ver, verdict) in [
@@ -100,7 +104,7 @@ fn numbers_tell_which_peer_of_a_store_is_the_later_one() {
         (on_3(33), 5, Verdict::Ignore),
     ] {
         let message = message(1, to, conf_ver);
-        assert_eq!(judge_by_tombstone(&message, &tombstone, false), verdict, "{to:?} {conf_ver}");
+        assert_eq!(check_tombstone(&message, &tombstone, false), verdict, "{to:?} {conf_ver}");
     }
     let told = |to, conf_ver| is_newer_removal(&message(1, to, conf_ver), &known, peer(3));
     assert_eq!(
@@ -241,7 +245,7 @@ fn a_tombstone_consents_to_nobody_but_the_last_of_two() {
         ("an unknown sender", message(2, peer(3), 3), &region(4, &[3]), Verdict::Ignore),
     ];
     for (story, message, tombstone, expected) in cases {
-        assert_eq!(judge_by_tombstone(&message, tombstone, false), expected, "{story}");
+        assert_eq!(check_tombstone(&message, tombstone, false), expected, "{story}");
     }
 }
 

@@ -192,10 +192,10 @@ impl ApplyWorker {
             util::mark!("a snapshot for a peer that has just been removed");
             return Ok(());
         }
-        let Some(shown) = &marker.region else {
+        let Some(new_region) = &marker.region else {
             return Err(Error::corrupt("install marker", region.get(), "it has no region"));
         };
-        let cleared = cleared_by(applier.as_ref().map(Applier::region), shown);
+        let cleared = cleared_by(applier.as_ref().map(Applier::region), new_region);
         (marker.clear_start, marker.clear_end) = (cleared.start, cleared.end);
         let mut batch = WriteBatch::new();
         batch.put(Cf::Local, keys::install_marker(region), marker.encode_to_vec());

@@ -8,7 +8,7 @@ use util::Mutant;
 use super::raft::{RaftWorker, snapshot_key};
 use crate::error::{Error, Result};
 use crate::message::{Applied, Completion, SnapshotAccepted};
-use crate::peer::applied::Consequence;
+use crate::peer::applied::StoreEffect;
 use crate::peer::stage::Stage;
 use crate::peer::{self, Peer};
 use crate::state;
@@ -59,8 +59,8 @@ impl RaftWorker {
                     peer.node.storage_mut().snapshot_built(snapshot);
                 }
             }
-            Completion::SnapshotChecked { message, is_whole, taken } => {
-                let is_taken = self.on_snapshot_checked(*message, is_whole)?;
+            Completion::SnapshotChecked { message, is_intact, taken } => {
+                let is_taken = self.on_snapshot_checked(*message, is_intact)?;
                 taken.answer(SnapshotAccepted(is_taken));
             }
             Completion::SnapshotInstalled { region, installed } => {
@@ -99,15 +99,15 @@ impl RaftWorker {
     pub(super) fn on_applied(&mut self, applied: Applied) -> Result<()> {
         let id = applied.region;
         let Some(peer) = self.peers.get_mut(&id) else { return Ok(()) };
-        let consequences = peer.on_applied(&self.context, applied, &mut self.out)?;
+        let store_effects = peer.on_applied(&self.context, applied, &mut self.out)?;
         self.dirty.insert(id);
-        for consequence in consequences {
-            match consequence {
-                Consequence::RegionChanged(region) => self.index.put(&region),
-                Consequence::RightPart { right, campaigns, written } => {
-                    self.add_right(&right, campaigns, written)?;
+        for store_effect in store_effects {
+            match store_effect {
+                StoreEffect::RegionChanged(region) => self.index.put(&region),
+                StoreEffect::NewSplitRegion { right, campaigns, written } => {
+                    self.create_split_peer(&right, campaigns, written)?;
                 }
-                Consequence::Gone => self.remove_peer(id)?,
+                StoreEffect::Destroyed => self.remove_peer(id)?,
             }
         }
         Ok(())
@@ -115,7 +115,7 @@ impl RaftWorker {
 
     /// Creates the peer of the right part of a split. A message may have created this peer before, without
     /// data.
-    pub(super) fn add_right(
+    pub(super) fn create_split_peer(
         &mut self,
         right: &Region,
         campaigns: bool,
@@ -147,8 +147,8 @@ impl RaftWorker {
         }
         self.index.put(right);
         self.insert(peer);
-        for call in self.pending_votes.take(id) {
-            self.on_raft_message(call)?;
+        for request in self.pending_votes.take(id) {
+            self.on_raft_message(request)?;
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ impl RaftWorker {
     pub(super) fn on_snapshot_checked(
         &mut self,
         envelope: RaftMessage,
-        is_whole: bool,
+        is_intact: bool,
     ) -> Result<bool> {
         let id = RegionId::new(envelope.region_id);
         let own = self.peers.get(&id).filter(|peer| peer.stage.takes_messages()).map(Peer::own);
@@ -187,12 +187,12 @@ impl RaftWorker {
         let (Some(from), Some(message)) = (envelope.from_peer, envelope.message) else {
             return Ok(false);
         };
-        if is_whole && is_for_own {
-            self.shown.push(id);
+        if is_intact && is_for_own {
+            self.stepped_snapshots.push(id);
             self.step(id, from, message)?;
             return Ok(true);
         }
-        self.give_up(id, key);
+        self.release_snapshot(id, key);
         Ok(false)
     }
 }

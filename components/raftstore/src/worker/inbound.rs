@@ -40,8 +40,8 @@ impl RaftWorker {
                         debug!(self.context.log, "a snapshot did not arrive"; "to" => to, "index" => key.index);
                         // If the files are intact, the leader sends the same snapshot again: the receiver may
                         // have had no space for it.
-                        let is_fit = self.context.snapshots.exists(key, Side::Built);
-                        if !is_fit || Mutant::RebuiltSnapshot.is_on() {
+                        let is_intact = self.context.snapshots.exists(key, Side::Built);
+                        if !is_intact || Mutant::RebuiltSnapshot.is_on() {
                             peer.node.storage_mut().forget_snapshot();
                         }
                     }
@@ -104,10 +104,10 @@ impl RaftWorker {
         }
         let Some(message) = envelope.message.clone() else { return Ok(()) };
         let wants_vote = peer::wants_vote(&message);
-        match stale::judge(&envelope, peer.region(), peer.own(), wants_vote) {
+        match stale::check_message(&envelope, peer.region(), peer.own(), wants_vote) {
             Verdict::Fresh => {}
             Verdict::Ignore | Verdict::ForRemovedPeer | Verdict::LastMember => return Ok(()),
-            Verdict::TellSender => {
+            Verdict::StaleSender => {
                 let epoch = peer.region().epoch();
                 self.send_tombstone(&envelope, epoch);
                 return Ok(());

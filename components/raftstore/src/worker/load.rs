@@ -21,7 +21,7 @@ use crate::storage::PeerStorage;
 impl RaftWorker {
     /// Determines how long restarted peers must not vote, because they may have promised that to a leader
     /// before the restart. A promise under earlier settings counts as well.
-    pub(super) fn recall_promises(&mut self) -> Result<()> {
+    pub(super) fn load_restart_wait(&mut self) -> Result<()> {
         let config = &self.context.config;
         let (tick, own) = (config.tick.get(), config.election_timeout());
         let known = state::promise(&*self.context.engines.raft)?;
@@ -30,7 +30,7 @@ impl RaftWorker {
         self.context.restart_wait_ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         if longest > own {
             util::mark!("promises of other settings are kept after a restart");
-            self.old_promises = self.context.restart_wait_ticks;
+            self.old_restart_wait_ticks = self.context.restart_wait_ticks;
         }
         if longest != known {
             let mut batch = WriteBatch::new();
@@ -41,10 +41,10 @@ impl RaftWorker {
     }
 
     /// Counts a tick. When the promises under earlier settings have ended, only the present settings count.
-    pub(super) fn forget_old_promises(&mut self) {
-        if self.old_promises > 0 {
-            self.old_promises -= 1;
-            if self.old_promises == 0 {
+    pub(super) fn tick_restart_wait(&mut self) {
+        if self.old_restart_wait_ticks > 0 {
+            self.old_restart_wait_ticks -= 1;
+            if self.old_restart_wait_ticks == 0 {
                 self.context.restart_wait_ticks = self.context.config.election_ticks;
                 let own = self.context.config.election_timeout();
                 state::put_promise(&mut self.out.batch, own);
@@ -110,7 +110,7 @@ impl RaftWorker {
             state::load(raft, &crate::keys::raft_owner(id), "raft owner", id)?;
         let is_later = owner.is_some_and(|owner| {
             let peer = owner.peer_on_store(self.context.store).copied().unwrap_or_default();
-            stale::succeeds(peer, owner.epoch(), tombstone)
+            stale::is_newer_peer(peer, owner.epoch(), tombstone)
         });
         if !is_later {
             self.clear_log(id)?;

@@ -29,7 +29,7 @@ use crate::peer::Peer;
 use crate::peer::stage::Stage;
 use crate::region_index::{RegionIndex, Reservation};
 use crate::router::Inbound;
-use crate::snapshot::{Hold, SnapKey};
+use crate::snapshot::{SnapGuard, SnapKey};
 use crate::state;
 use crate::task::{ApplyTask, RegionTask, SchedulerTask};
 
@@ -66,9 +66,9 @@ pub struct RaftWorker {
     pub(crate) dirty: BTreeSet<RegionId>,
     /// The claims on the files of snapshots that are being checked or installed, so that they are not
     /// deleted.
-    pub(crate) holds: BTreeMap<RegionId, (SnapKey, Hold)>,
+    pub(crate) holds: BTreeMap<RegionId, (SnapKey, SnapGuard)>,
     /// The regions whose snapshot was passed to Raft in this turn. Raft may not have accepted it.
-    pub(super) shown: Vec<RegionId>,
+    pub(super) stepped_snapshots: Vec<RegionId>,
     pub(super) out: Outgoing,
     reports: Reports,
     duties: Duties<StoreDuty>,
@@ -78,7 +78,7 @@ pub struct RaftWorker {
     /// The region worker is computing a hash.
     pub(super) is_hashing: bool,
     /// The number of ticks until the last promise under earlier settings ends.
-    pub(super) old_promises: u32,
+    pub(super) old_restart_wait_ticks: u32,
     /// The store accepts no leaders and no peers from the scheduler.
     is_busy: bool,
     pub(super) is_stopping: bool,
@@ -108,20 +108,20 @@ impl RaftWorker {
             workers,
             dirty: BTreeSet::new(),
             holds: BTreeMap::new(),
-            shown: Vec::new(),
+            stepped_snapshots: Vec::new(),
             out: Outgoing::default(),
             reports: Reports::default(),
             duties,
             meters,
             admitted: None,
             is_hashing: false,
-            old_promises: 0,
+            old_restart_wait_ticks: 0,
             is_busy: false,
             is_stopping: false,
         };
-        worker.recall_promises()?;
+        worker.load_restart_wait()?;
         worker.load()?;
-        worker.hand_over();
+        worker.schedule_tasks();
         Ok(worker)
     }
 
@@ -161,7 +161,7 @@ impl RaftWorker {
     }
 
     /// Handles all waiting messages, and executes the effects. `now` must be a time before the turn. After an
-    /// error the store must stop, because it can no longer keep its promises.
+    /// error the store must stop, because it can no longer persist its state.
     pub fn turn(&mut self, now: Instant) -> Result<()> {
         self.out.now = now;
         // There is no limit here: the number of reports is limited by the number of tasks, and a report makes
@@ -187,7 +187,7 @@ impl RaftWorker {
             self.meters.arrived.observe(arrived as u64);
             self.admitted = Some(self.meters.ended(&self.meters.admit, now));
         }
-        self.settle()
+        self.handle_ready()
     }
 
     /// Counts a tick.
@@ -198,7 +198,7 @@ impl RaftWorker {
             self.dirty.insert(*id);
         }
         self.share_entry_memory();
-        self.forget_old_promises();
+        self.tick_restart_wait();
         for duty in self.duties.tick() {
             match duty {
                 StoreDuty::Report => self.report(),
@@ -206,7 +206,7 @@ impl RaftWorker {
             }
         }
         self.measure();
-        self.settle()
+        self.handle_ready()
     }
 
     /// Updates the metrics that are measured once a tick.
@@ -214,7 +214,7 @@ impl RaftWorker {
         let router = &self.context.router;
         let is_caught_up = router.is_caught_up() || self.peers.values().all(Peer::is_caught_up);
         if is_caught_up {
-            router.note_caught_up();
+            router.set_caught_up();
         }
         let gauges = &self.meters.gauges;
         gauges.regions.set(number(self.peers.len()));
@@ -233,7 +233,7 @@ impl RaftWorker {
 
     /// Releases the range and the files of a snapshot that will not be installed, unless they belong to
     /// another snapshot now.
-    pub(super) fn give_up(&mut self, id: RegionId, key: Option<SnapKey>) {
+    pub(super) fn release_snapshot(&mut self, id: RegionId, key: Option<SnapKey>) {
         if self.holds.get(&id).map(|(held, _)| *held) == key {
             self.release(id);
         }
@@ -244,7 +244,7 @@ impl RaftWorker {
         &mut self,
         id: RegionId,
         range: Reservation,
-        files: Option<(SnapKey, Hold)>,
+        files: Option<(SnapKey, SnapGuard)>,
     ) {
         self.index.reserve(id, range);
         if let Some(files) = files {
@@ -287,7 +287,7 @@ impl RaftWorker {
     }
 
     /// Executes the effects of all peers together.
-    fn settle(&mut self) -> Result<()> {
+    fn handle_ready(&mut self) -> Result<()> {
         let dirty = std::mem::take(&mut self.dirty);
         let mut collected = Vec::with_capacity(dirty.len());
         for id in dirty {
@@ -315,12 +315,12 @@ impl RaftWorker {
         if let Some(oldest) = self.out.oldest_committed.take() {
             self.meters.ended(&self.meters.commit, oldest);
         }
-        let promises = std::mem::take(&mut self.out.promises);
-        if !promises.is_empty() {
-            self.send(promises);
+        let persisted_messages = std::mem::take(&mut self.out.persisted_messages);
+        if !persisted_messages.is_empty() {
+            self.send(persisted_messages);
             self.context.transport.flush();
         }
-        self.hand_over();
+        self.schedule_tasks();
         Ok(())
     }
 
@@ -362,7 +362,7 @@ impl RaftWorker {
 
     /// Releases the ranges of snapshots that Raft has not accepted.
     fn release_unused(&mut self) {
-        for id in std::mem::take(&mut self.shown) {
+        for id in std::mem::take(&mut self.stepped_snapshots) {
             let is_used = self.peers.get(&id).is_some_and(|peer| {
                 matches!(peer.stage, Stage::Stopping(_) | Stage::Installing | Stage::Broken)
             });
@@ -373,7 +373,7 @@ impl RaftWorker {
     }
 
     /// Offers the tasks to the other workers.
-    fn hand_over(&mut self) {
+    fn schedule_tasks(&mut self) {
         if !self.out.apply.is_empty() {
             let tasks = std::mem::take(&mut self.out.apply);
             if let Err(refused) = self.workers.apply.try_send(tasks) {
@@ -405,7 +405,7 @@ impl RaftWorker {
                 }
             }
             RegionTask::CheckSnapshot { message, .. } => {
-                self.give_up(RegionId::new(message.region_id), snapshot_key(&message));
+                self.release_snapshot(RegionId::new(message.region_id), snapshot_key(&message));
             }
             // These tasks must be executed, so they wait until there is room.
             RegionTask::Install(_) | RegionTask::DeleteLog { .. } => self.out.region.push(task),

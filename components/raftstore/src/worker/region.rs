@@ -33,7 +33,7 @@ pub struct RegionWorker {
     completions: Tasks<Completion>,
     log: Logger,
     /// The first entry that remains in the log of each region, until the earlier ones are deleted.
-    cut: BTreeMap<RegionId, u64>,
+    log_gc_ends: BTreeMap<RegionId, u64>,
 }
 
 impl RegionWorker {
@@ -48,7 +48,15 @@ impl RegionWorker {
     ) -> Self {
         let limits =
             Limits { max: config.region_size_max.get(), split: config.region_size_split.get() };
-        RegionWorker { engines, snapshots, clock, limits, completions, log, cut: BTreeMap::new() }
+        RegionWorker {
+            engines,
+            snapshots,
+            clock,
+            limits,
+            completions,
+            log,
+            log_gc_ends: BTreeMap::new(),
+        }
     }
 
     /// Sends all further reports to `completions`. Returns the previous receiver, so that a test can stand
@@ -77,12 +85,12 @@ impl RegionWorker {
                 self.report(Completion::SnapshotBuilt { region, snapshot });
             }
             RegionTask::CheckSnapshot { message, taken } => {
-                let is_whole = self.is_whole(&message);
-                self.report(Completion::SnapshotChecked { message, is_whole, taken });
+                let is_intact = self.is_intact(&message);
+                self.report(Completion::SnapshotChecked { message, is_intact, taken });
             }
             RegionTask::Install(marker) => self.install(&marker)?,
             RegionTask::DeleteLog { region, end } => {
-                let known = self.cut.entry(region).or_default();
+                let known = self.log_gc_ends.entry(region).or_default();
                 *known = end.max(*known);
             }
             RegionTask::CheckSize { region, written } => self.check_size(&region, written),
@@ -108,7 +116,7 @@ impl RegionWorker {
     /// Builds a snapshot of the applied state. Returns `None` if the region has no data, or is removed.
     fn build(&self, id: RegionId) -> Result<Option<(Snapshot, Offer)>> {
         let view = self.engines.kv.snapshot()?;
-        let Some((region, applied)) = recorded(&*view, id)? else { return Ok(None) };
+        let Some((region, applied)) = load_applied_region(&*view, id)? else { return Ok(None) };
         let Some(term) = self.term_of(id, &applied)? else { return Ok(None) };
         let key = SnapKey { region: id.get(), term, index: applied.applied_index };
         debug!(self.log, "building a snapshot"; "region" => id.get(), "index" => key.index);
@@ -132,7 +140,7 @@ impl RegionWorker {
 
     /// Whether the files of a snapshot match their checksums. Other files are deleted, and the leader sends
     /// the snapshot again.
-    fn is_whole(&self, message: &RaftMessage) -> bool {
+    fn is_intact(&self, message: &RaftMessage) -> bool {
         let carried = message.message.as_ref().and_then(|inner| inner.snapshot.as_ref());
         let Some(carried) = carried else { return false };
         let key = SnapKey::of(carried, message.region_id);
@@ -214,14 +222,14 @@ impl RegionWorker {
     /// Deletes compacted log entries. The data must be synced first, because after a crash the store would
     /// restore it from these entries.
     fn delete_logs(&mut self) -> Result<()> {
-        if self.cut.is_empty() {
+        if self.log_gc_ends.is_empty() {
             return Ok(());
         }
         if !Mutant::EarlyLogDeletion.is_on() {
             self.engines.kv.sync()?;
         }
         let mut batch = WriteBatch::new();
-        for (region, end) in std::mem::take(&mut self.cut) {
+        for (region, end) in std::mem::take(&mut self.log_gc_ends) {
             let (from, to) = (keys::raft_log(region, 0), keys::raft_log(region, end));
             batch.delete_range(Cf::Local, from, to);
         }
@@ -258,7 +266,10 @@ impl Runner for RegionWorker {
 
 /// Returns a region with its apply state, both from one snapshot of the engine, if the region exists and has
 /// data.
-fn recorded(view: &dyn EngineSnapshot, id: RegionId) -> Result<Option<(Region, RaftApplyState)>> {
+fn load_applied_region(
+    view: &dyn EngineSnapshot,
+    id: RegionId,
+) -> Result<Option<(Region, RaftApplyState)>> {
     let damaged = |record| {
         move |error: prost::DecodeError| Error::corrupt(record, id.get(), error.to_string())
     };

@@ -34,7 +34,7 @@ impl SchedulerWorker {
 
     /// Logs a failed call. The store continues without the scheduler, and repeats its reports and requests
     /// later.
-    fn noted<T>(&self, call: &'static str, result: Result<T, SchedulerError>) -> Option<T> {
+    fn ok_or_log<T>(&self, call: &'static str, result: Result<T, SchedulerError>) -> Option<T> {
         result
             .inspect_err(|error| warn!(self.log, "the scheduler did not answer"; "call" => call, "error" => %error))
             .ok()
@@ -47,19 +47,19 @@ impl Runner for SchedulerWorker {
     fn run(&mut self, task: SchedulerTask) {
         match task {
             SchedulerTask::Heartbeat(heartbeat) => {
-                self.noted("region heartbeat", self.client.region_heartbeat(*heartbeat));
+                self.ok_or_log("region heartbeat", self.client.region_heartbeat(*heartbeat));
             }
             SchedulerTask::StoreHeartbeat(stats) => {
-                self.noted("store heartbeat", self.client.store_heartbeat(&stats));
+                self.ok_or_log("store heartbeat", self.client.store_heartbeat(&stats));
             }
             SchedulerTask::AskSplit { region, key } => {
-                let ids = self.noted("ask split", self.client.ask_split(&region));
+                let ids = self.ok_or_log("ask split", self.client.ask_split(&region));
                 let (id, epoch) = (region.region_id(), region.epoch());
                 let report = Completion::SplitIds { region: id, epoch, key, ids };
                 drop(self.completions.send(report));
             }
             SchedulerTask::AskMembership(region) => {
-                let current = self.noted("region", self.client.region(region)).flatten();
+                let current = self.ok_or_log("region", self.client.region(region)).flatten();
                 drop(self.completions.send(Completion::Membership { region, current }));
             }
         }

@@ -13,7 +13,7 @@ use util::Mutant;
 
 use super::raft::RaftWorker;
 use crate::error::Result;
-use crate::peer::consent;
+use crate::peer::last_member;
 use crate::peer::stage::Stage;
 use crate::peer::stale::{self, Verdict};
 use crate::peer::{self, Peer};
@@ -52,15 +52,15 @@ impl RaftWorker {
         let known = state::region_state(&*self.context.engines.kv, id)?;
         if let Some(known) = known.filter(state::is_tombstone) {
             let tombstone = state::region_of(&known);
-            match stale::judge_by_tombstone(&envelope, &tombstone, wants_vote) {
+            match stale::check_tombstone(&envelope, &tombstone, wants_vote) {
                 Verdict::Fresh => {}
-                Verdict::TellSender => {
+                Verdict::StaleSender => {
                     self.send_tombstone(&envelope, tombstone.epoch());
                     return Ok(());
                 }
                 Verdict::LastMember => {
                     util::mark!("a removed peer responds to the last member");
-                    self.out.messages.extend(consent::answer(&envelope, &tombstone));
+                    self.out.messages.extend(last_member::answer(&envelope, &tombstone));
                     return Ok(());
                 }
                 Verdict::Ignore | Verdict::ForRemovedPeer | Verdict::OwnIsRemoved => return Ok(()),

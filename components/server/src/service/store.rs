@@ -11,7 +11,7 @@ use bytes::Bytes;
 use engine::Engine;
 use prost::Message as _;
 use proto::raft_serverpb::{Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
-use raftstore::snapshot::{Hold, Incoming, SnapKey, SnapManager};
+use raftstore::snapshot::{Incoming, SnapGuard, SnapKey, SnapManager};
 use raftstore::{Router, SchedulerClient, SnapshotAccepted};
 use server_common::limiter::Permit;
 use tokio::sync::mpsc::{Receiver, channel};
@@ -212,7 +212,7 @@ fn write(
     key: SnapKey,
     data: &RaftSnapshotData,
     mut chunks: Receiver<Bytes>,
-) -> raftstore::snapshot::Result<Hold> {
+) -> raftstore::snapshot::Result<SnapGuard> {
     // The store may have the snapshot already.
     if let Some(mut incoming) = Incoming::open(snapshots, key, data)? {
         while let Some(chunk) = chunks.blocking_recv() {
