@@ -10,13 +10,10 @@
 //! - D2: no `match_index` is beyond the leader's log.
 //! - D3: the log has an entry of the leader's own term, at `term_start`.
 
-mod transfer;
-
 use bytes::Bytes;
 use proto::eraftpb::{ConfChange, Entry, EntryType};
 use util_core::{Mutant, mark};
 
-use self::transfer::Transfer;
 use crate::core::{Core, Transition};
 use crate::error::Result;
 use crate::message::{Body, Message, Position};
@@ -53,6 +50,13 @@ pub struct Leader {
     quorum_elapsed: u32,
     /// A follower may need an append.
     is_dirty: bool,
+}
+
+/// A leader transfer in progress.
+#[derive(Clone, Debug)]
+struct Transfer {
+    to: NodeId,
+    ticks: u32,
 }
 
 impl Leader {
@@ -398,6 +402,47 @@ impl Leader {
             core.config.lease_duration
         } else {
             shortest.unwrap_or_default()
+        }
+    }
+
+    /// Starts a leader transfer to `transferee` (thesis, section 3.10). From now on the leader
+    /// refuses proposals, so that the transferee can catch up. If the transferee does not become
+    /// leader within an election timeout, the leader cancels the transfer.
+    fn transfer_to(&mut self, core: &mut Core<impl Storage>, transferee: NodeId) {
+        if self.transfer.as_ref().is_some_and(|transfer| transfer.to == transferee) {
+            mark!("repeated transfer to the same transferee");
+            return;
+        }
+        if transferee == core.id {
+            mark!("transfer to the leader itself");
+            self.transfer = None;
+            return;
+        }
+        let last_index = core.log.last_index();
+        let Some(progress) = self.follower(core.id, transferee) else { return };
+        if progress.is_installing {
+            mark!("transfer to a node that installs a snapshot");
+            return;
+        }
+        if progress.match_index < last_index {
+            progress.require_append();
+            self.is_dirty = true;
+        }
+        self.transfer = Some(Transfer { to: transferee, ticks: 0 });
+        self.send_timeout_now(core);
+    }
+
+    /// Asks the transferee to campaign, if it has the whole log and its state machine installs no
+    /// snapshot.
+    fn send_timeout_now(&mut self, core: &mut Core<impl Storage>) {
+        let Some(Transfer { to, .. }) = self.transfer else { return };
+        let last_index = core.log.last_index();
+        let has_all = |progress: &Progress| {
+            progress.id == to && progress.match_index == last_index && !progress.is_installing
+        };
+        if self.progress.iter().any(has_all) {
+            self.has_given_up_lease = true;
+            core.send(to, Body::TimeoutNow);
         }
     }
 

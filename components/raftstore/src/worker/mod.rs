@@ -11,22 +11,16 @@
 //! again in a later turn, or drops it if the task will be requested again.
 //!
 //! [`raft`] contains the loop of the raft thread. The files below contain the rest of [`RaftWorker`](raft::RaftWorker),
-//! by the origin of what it handles. They use `raft`, and `raft` calls their methods:
+//! by subject. They use `raft`, and `raft` calls their methods:
 //!
 //! | file | handles |
 //! |---|---|
-//! | `load` | the records on disk, when the store starts |
-//! | `inbound` | messages and commands for regions of this store |
 //! | `store` | messages for regions that this store does not have |
 //! | `entry_memory` | the memory for log entries, which all regions share |
-//! | `completion` | the reports of the other workers |
 //! | `status` | questions of tools, tests and the simulation |
 
 pub mod apply;
-mod completion;
 mod entry_memory;
-mod inbound;
-mod load;
 mod pending_votes;
 pub mod raft;
 pub mod region;

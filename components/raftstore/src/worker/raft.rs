@@ -10,27 +10,37 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::{Durability, WriteBatch};
+use prost::Message as _;
 use proto::RegionId;
-use proto::raft_serverpb::RaftMessage;
+use proto::metapb::{Peer as PeerRecord, Region};
+use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::schedulerpb::StoreStats;
-use slog::info;
+use slog::{debug, info};
+use util::Mutant;
 use util::busy::Activity;
 use util::clock::Instant;
+use util::reply::Reply;
 use util::ticker::Duties;
 use util::worker::{Queue, Tasks};
 
 use super::pending_votes::PendingVotes;
 use super::reports::Reports;
 use crate::context::{Context, Outgoing};
-use crate::error::Result;
-use crate::message::{Completion, StoreMsg};
+use crate::error::{Error, RegionError, Result};
+use crate::message::{
+    Applied, Command, CommandResult, Completion, Header, PeerMsg, PeerStatusResult,
+    SnapshotAccepted, StoreMsg,
+};
 use crate::meters::{RaftMeters, number};
-use crate::peer::Peer;
+use crate::peer::applied::StoreEffect;
 use crate::peer::stage::Stage;
+use crate::peer::stale::{self, Verdict};
+use crate::peer::{self, Peer};
 use crate::region_index::{RegionIndex, Reservation};
 use crate::router::Inbound;
-use crate::snapshot::{SnapGuard, SnapKey};
-use crate::state;
+use crate::snapshot::{Side, SnapGuard, SnapKey};
+use crate::state::{self, InstallMarker};
+use crate::storage::PeerStorage;
 use crate::task::{ApplyTask, RegionTask, SchedulerTask};
 
 /// Maximum number of messages and commands in a turn, so that the first of them does not wait too long for
@@ -59,16 +69,16 @@ pub struct RaftWorker {
     pub(crate) peers: BTreeMap<RegionId, Peer>,
     pub(super) index: RegionIndex,
     pub(super) pending_votes: PendingVotes,
-    pub(super) inbox: Queue<Inbound>,
-    pub(super) completions: Queue<Completion>,
-    pub(super) workers: Workers,
+    inbox: Queue<Inbound>,
+    completions: Queue<Completion>,
+    workers: Workers,
     /// The peers that have changed in this turn.
     pub(crate) dirty: BTreeSet<RegionId>,
     /// The claims on the files of snapshots that are being checked or installed, so that they are not
     /// deleted.
     pub(crate) holds: BTreeMap<RegionId, (SnapKey, SnapGuard)>,
     /// The regions whose snapshot was passed to Raft in this turn. Raft may not have accepted it.
-    pub(super) stepped_snapshots: Vec<RegionId>,
+    stepped_snapshots: Vec<RegionId>,
     pub(super) out: Outgoing,
     reports: Reports,
     duties: Duties<StoreDuty>,
@@ -76,12 +86,12 @@ pub struct RaftWorker {
     /// The time when the commands of this turn were admitted, until the batch is written.
     admitted: Option<Instant>,
     /// The region worker is computing a hash.
-    pub(super) is_hashing: bool,
+    is_hashing: bool,
     /// The number of ticks until the last promise under earlier settings ends.
-    pub(super) old_restart_wait_ticks: u32,
+    old_restart_wait_ticks: u32,
     /// The store accepts no leaders and no peers from the scheduler.
     is_busy: bool,
-    pub(super) is_stopping: bool,
+    is_stopping: bool,
 }
 
 impl RaftWorker {
@@ -125,7 +135,7 @@ impl RaftWorker {
         Ok(worker)
     }
 
-    pub(super) fn clear_log(&self, id: RegionId) -> Result<()> {
+    fn clear_log(&self, id: RegionId) -> Result<()> {
         let mut batch = WriteBatch::new();
         state::clear_raft(&mut batch, id);
         self.context.engines.raft.write(&batch, Durability::Synced)?;
@@ -233,7 +243,7 @@ impl RaftWorker {
 
     /// Releases the range and the files of a snapshot that will not be installed, unless they belong to
     /// another snapshot now.
-    pub(super) fn release_snapshot(&mut self, id: RegionId, key: Option<SnapKey>) {
+    fn release_snapshot(&mut self, id: RegionId, key: Option<SnapKey>) {
         if self.holds.get(&id).map(|(held, _)| *held) == key {
             self.release(id);
         }
@@ -252,13 +262,13 @@ impl RaftWorker {
         }
     }
 
-    pub(super) fn release(&mut self, id: RegionId) {
+    fn release(&mut self, id: RegionId) {
         self.index.release(id);
         self.holds.remove(&id);
     }
 
     /// Begins the removal of a peer. The apply worker writes the tombstone.
-    pub(super) fn destroy(&mut self, id: RegionId, ended_by: proto::metapb::RegionEpoch) {
+    fn destroy(&mut self, id: RegionId, ended_by: proto::metapb::RegionEpoch) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if !peer.stage.may_be_destroyed() {
             return;
@@ -273,7 +283,7 @@ impl RaftWorker {
     }
 
     /// Deletes the log of a removed peer, and the peer. The tombstone is on disk.
-    pub(super) fn remove_peer(&mut self, id: RegionId) -> Result<()> {
+    fn remove_peer(&mut self, id: RegionId) -> Result<()> {
         let Some(mut peer) = self.peers.remove(&id) else { return Ok(()) };
         peer.refuse_waiting();
         // A message may create a new peer of this region afterwards, whose log must not begin with these
@@ -431,8 +441,423 @@ impl RaftWorker {
     }
 }
 
+// The start: peers, tombstones, and interrupted installs.
+impl RaftWorker {
+    /// Determines how long restarted peers must not vote, because they may have promised that to a leader
+    /// before the restart. A promise under earlier settings counts as well.
+    fn load_restart_wait(&mut self) -> Result<()> {
+        let config = &self.context.config;
+        let (tick, own) = (config.tick.get(), config.election_timeout());
+        let known = state::promise(&*self.context.engines.raft)?;
+        let longest = if Mutant::RestartForgetsPromise.is_on() { own } else { known.max(own) };
+        let ticks = longest.as_nanos().div_ceil(tick.as_nanos());
+        self.context.restart_wait_ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
+        if longest > own {
+            util::mark!("promises of other settings are kept after a restart");
+            self.old_restart_wait_ticks = self.context.restart_wait_ticks;
+        }
+        if longest != known {
+            let mut batch = WriteBatch::new();
+            state::put_promise(&mut batch, longest);
+            self.context.engines.raft.write(&batch, Durability::Synced)?;
+        }
+        Ok(())
+    }
+
+    /// Counts a tick. When the promises under earlier settings have ended, only the present settings count.
+    fn tick_restart_wait(&mut self) {
+        if self.old_restart_wait_ticks > 0 {
+            self.old_restart_wait_ticks -= 1;
+            if self.old_restart_wait_ticks == 0 {
+                self.context.restart_wait_ticks = self.context.config.election_ticks;
+                let own = self.context.config.election_timeout();
+                state::put_promise(&mut self.out.batch, own);
+            }
+        }
+    }
+
+    /// Creates the peers of all regions on disk, and continues what a crash has interrupted.
+    fn load(&mut self) -> Result<()> {
+        let markers = state::install_markers(&*self.context.engines.kv)?;
+        for (id, state) in state::region_states(&*self.context.engines.kv)? {
+            if markers.contains_key(&id) {
+                continue;
+            }
+            if state::is_tombstone(&state) {
+                self.clear_after_tombstone(id, &state::region_of(&state))?;
+                continue;
+            }
+            let region = state::region_of(&state);
+            let Some(own) = region.peer_on_store(self.context.store).copied() else {
+                let why = "it has no peer on this store";
+                return Err(Error::corrupt("region state", id.get(), why));
+            };
+            let storage = PeerStorage::load(self.context.engines.clone(), region.clone())?;
+            let peer = Peer::new(&self.context, own, storage, Stage::Active, true)?;
+            self.out.apply.push(peer.registration());
+            self.index.put(&region);
+            self.insert(peer);
+        }
+        for (_, marker) in markers {
+            self.resume_install(marker)?;
+        }
+        info!(self.context.log, "store opened"; "regions" => self.peers.len());
+        Ok(())
+    }
+
+    fn resume_install(&mut self, marker: InstallMarker) -> Result<()> {
+        let region = marker.region.clone().unwrap_or_default();
+        let id = region.region_id();
+        let Some(own) = region.peer_on_store(self.context.store).copied() else {
+            return Err(Error::corrupt("install marker", id.get(), "it has no peer on this store"));
+        };
+        let (start, end) = (marker.clear_start.clone(), marker.clear_end.clone());
+        let carried = marker.snapshot.clone().unwrap_or_default();
+        let data = RaftSnapshotData::decode(carried.data.clone()).unwrap_or_default();
+        // If the files are missing, the install reports it.
+        let key = SnapKey::of(&carried, id.get());
+        let files = self.context.snapshots.accept(key, &data).ok().map(|hold| (key, hold));
+        self.reserve(id, Reservation { start, end }, files);
+        let peer = Peer::resume_install(&self.context, marker, own, &mut self.out)?;
+        self.insert(peer);
+        Ok(())
+    }
+
+    /// Deletes the log of a removed peer, if a crash came before this deletion. The log may also belong to a
+    /// newer peer that a message has created; then it stays.
+    fn clear_after_tombstone(&mut self, id: RegionId, tombstone: &Region) -> Result<()> {
+        let raft = &*self.context.engines.raft;
+        if state::raft_state(raft, id)?.is_none() {
+            return Ok(());
+        }
+        let owner: Option<Region> =
+            state::load(raft, &crate::keys::raft_owner(id), "raft owner", id)?;
+        let is_later = owner.is_some_and(|owner| {
+            let peer = owner.peer_on_store(self.context.store).copied().unwrap_or_default();
+            stale::is_newer_peer(peer, owner.epoch(), tombstone)
+        });
+        if !is_later {
+            self.clear_log(id)?;
+        }
+        Ok(())
+    }
+}
+
+// Raft messages and commands for the regions of this store.
+impl RaftWorker {
+    fn on_peer_message(&mut self, id: RegionId, message: PeerMsg) -> Result<()> {
+        match message {
+            PeerMsg::Raft(message) => self.on_raft_message(*message)?,
+            PeerMsg::Snapshot { message, taken } => self.on_envelope(*message, taken)?,
+            PeerMsg::Command { header, command, reply } => {
+                self.on_command(id, &header, command, reply);
+            }
+            PeerMsg::Unreachable { peer: other } => {
+                if let Some(peer) = self.peers.get_mut(&id) {
+                    peer.node.report_unreachable(other);
+                }
+            }
+            PeerMsg::SnapshotProgress { to } => {
+                if let Some(peer) = self.peers.get_mut(&id) {
+                    peer.on_snapshot_progress(&self.context, to);
+                }
+            }
+            PeerMsg::SnapshotSent { to, key, delivered } => {
+                if let Some(peer) = self.peers.get_mut(&id) {
+                    peer.node.report_snapshot(to, delivered);
+                    if !delivered {
+                        debug!(self.context.log, "a snapshot did not arrive"; "to" => to, "index" => key.index);
+                        // If the files are intact, the leader sends the same snapshot again: the receiver may
+                        // have had no space for it.
+                        let is_intact = self.context.snapshots.exists(key, Side::Built);
+                        if !is_intact || Mutant::RebuiltSnapshot.is_on() {
+                            peer.node.storage_mut().forget_snapshot();
+                        }
+                    }
+                }
+            }
+            PeerMsg::Status(reply) => {
+                let status = self.peers.get(&id).map(|peer| Box::new(peer.status()));
+                reply.answer(PeerStatusResult(status));
+                return Ok(());
+            }
+        }
+        self.dirty.insert(id);
+        Ok(())
+    }
+
+    fn on_command(
+        &mut self,
+        id: RegionId,
+        header: &Header,
+        command: Command,
+        reply: Reply<CommandResult>,
+    ) {
+        let Some(peer) = self.peers.get_mut(&id) else {
+            return reply.answer(CommandResult(Err(RegionError::NotFound { region: id.get() })));
+        };
+        match peer.admit(header, &command) {
+            Ok(()) => peer.begin(&self.context, Some(self.out.now), header, command, reply),
+            Err(error) => reply.answer(CommandResult(Err(self.with_neighbours(error)))),
+        }
+    }
+
+    /// Adds the neighbours of a changed region to the error for a client.
+    fn with_neighbours(&self, error: RegionError) -> RegionError {
+        let RegionError::EpochNotMatch { mut regions } = error else { return error };
+        if let Some(region) = regions.first().cloned() {
+            regions.extend(self.index.right_neighbour(&region).cloned());
+            regions.extend(self.index.left_neighbour(&region).cloned());
+        }
+        RegionError::EpochNotMatch { regions }
+    }
+
+    pub(super) fn on_raft_message(&mut self, envelope: RaftMessage) -> Result<()> {
+        let no_sender = Reply::from_fn(|_: SnapshotAccepted| ());
+        self.on_envelope(envelope, no_sender)
+    }
+
+    /// The same; `taken` is answered if the message has a snapshot.
+    fn on_envelope(&mut self, envelope: RaftMessage, taken: Reply<SnapshotAccepted>) -> Result<()> {
+        let id = RegionId::new(envelope.region_id);
+        let Some(from) = super::store::validate(&envelope, self.context.store) else {
+            util::mark!("a malformed message between stores");
+            return Ok(());
+        };
+        let Some(peer) = self.peers.get_mut(&id) else { return self.on_unknown(envelope) };
+        if envelope.is_tombstone {
+            if stale::is_newer_removal(&envelope, peer.region(), peer.own()) {
+                self.destroy(id, envelope.region_epoch.unwrap_or_default());
+            }
+            return Ok(());
+        }
+        let Some(message) = envelope.message.clone() else { return Ok(()) };
+        let wants_vote = peer::wants_vote(&message);
+        match stale::check_message(&envelope, peer.region(), peer.own(), wants_vote) {
+            Verdict::Fresh => {}
+            Verdict::Ignore | Verdict::ForRemovedPeer | Verdict::LastMember => return Ok(()),
+            Verdict::StaleSender => {
+                let epoch = peer.region().epoch();
+                self.send_tombstone(&envelope, epoch);
+                return Ok(());
+            }
+            Verdict::OwnIsRemoved => {
+                self.destroy(id, envelope.region_epoch.unwrap_or_default());
+                return Ok(());
+            }
+        }
+        if !peer.stage.takes_messages() {
+            return Ok(());
+        }
+        if let Some(snapshot) = &message.snapshot {
+            if !peer.could_use_snapshot(snapshot.index()) {
+                // The snapshot is a duplicate, or late. If the leader learned that it was not accepted, it
+                // would send it forever.
+                taken.answer(SnapshotAccepted(true));
+                return Ok(());
+            }
+            // The region worker checks the files first. While it does so, further snapshots are dropped.
+            if !self.holds.contains_key(&id) && self.admit_snapshot(id, snapshot) {
+                self.out
+                    .region
+                    .push(RegionTask::CheckSnapshot { message: Box::new(envelope), taken });
+            }
+            return Ok(());
+        }
+        self.step(id, from, message)
+    }
+
+    fn step(
+        &mut self,
+        id: RegionId,
+        from: PeerRecord,
+        message: proto::eraftpb::Message,
+    ) -> Result<()> {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.cache_peer(from);
+            peer.step(message)?;
+            self.dirty.insert(id);
+        }
+        Ok(())
+    }
+}
+
+// The reports of the other workers.
+impl RaftWorker {
+    fn on_completion(&mut self, completion: Completion) -> Result<()> {
+        match completion {
+            Completion::Applied(reports) => {
+                for applied in reports {
+                    self.on_applied(applied)?;
+                }
+            }
+            Completion::ApplierStopped { region, marker } => {
+                if let Some(peer) = self.peers.get_mut(&region) {
+                    peer.on_applier_stopped(marker, &mut self.out)?;
+                    self.dirty.insert(region);
+                }
+            }
+            Completion::Destroyed { region, peer } => {
+                if self.peers.get(&region).is_some_and(|known| known.own() == peer) {
+                    self.remove_peer(region)?;
+                } else {
+                    util::mark!("a peer that was removed twice");
+                }
+            }
+            Completion::HashWanted { index, view } => {
+                // Only one hash is computed at a time, because any client may request hashes, and other tasks
+                // must not wait for them.
+                if self.is_hashing {
+                    util::mark!("a hash is requested while another is computed");
+                } else {
+                    self.is_hashing = true;
+                    self.out.region.push(RegionTask::Hash { index, view });
+                }
+            }
+            Completion::Hashed { region, found } => {
+                self.is_hashing = false;
+                if let Some(peer) = self.peers.get_mut(&region) {
+                    peer.hash = Some(found);
+                }
+            }
+            Completion::SnapshotBuilt { region, snapshot } => {
+                if self.touch(region).is_some()
+                    && let Some(peer) = self.peers.get_mut(&region)
+                {
+                    peer.node.storage_mut().snapshot_built(snapshot);
+                }
+            }
+            Completion::SnapshotChecked { message, is_intact, taken } => {
+                let is_taken = self.on_snapshot_checked(*message, is_intact)?;
+                taken.answer(SnapshotAccepted(is_taken));
+            }
+            Completion::SnapshotInstalled { region, installed } => {
+                self.on_installed(region, installed);
+            }
+            Completion::SizeKnown { region, epoch, size, split_key } => {
+                if let Some(peer) = self.peers.get_mut(&region) {
+                    peer.on_size_known(epoch, size, split_key, &mut self.out);
+                }
+            }
+            Completion::SizeUnknown { region } => {
+                if let Some(peer) = self.peers.get_mut(&region) {
+                    peer.check_failed();
+                }
+            }
+            Completion::SplitIds { region, epoch, key, ids } => {
+                if let Some(peer) = self.peers.get_mut(&region) {
+                    peer.on_split_ids(&self.context, epoch, key, ids);
+                    self.dirty.insert(region);
+                }
+            }
+            Completion::Membership { region, current } => self.on_membership(region, current),
+            Completion::Failed(why) => return Err(Error::Worker(why)),
+        }
+        Ok(())
+    }
+
+    /// Marks a peer as changed in this turn, if it exists.
+    fn touch(&mut self, id: RegionId) -> Option<RegionId> {
+        self.peers.contains_key(&id).then(|| {
+            self.dirty.insert(id);
+            id
+        })
+    }
+
+    fn on_applied(&mut self, applied: Applied) -> Result<()> {
+        let id = applied.region;
+        let Some(peer) = self.peers.get_mut(&id) else { return Ok(()) };
+        let store_effects = peer.on_applied(&self.context, applied, &mut self.out)?;
+        self.dirty.insert(id);
+        for store_effect in store_effects {
+            match store_effect {
+                StoreEffect::RegionChanged(region) => self.index.put(&region),
+                StoreEffect::NewSplitRegion { right, campaigns, written } => {
+                    self.create_split_peer(&right, campaigns, written)?;
+                }
+                StoreEffect::Destroyed => self.remove_peer(id)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the peer of the right part of a split. A message may have created this peer before, without
+    /// data.
+    fn create_split_peer(&mut self, right: &Region, campaigns: bool, written: u64) -> Result<()> {
+        let id = right.region_id();
+        let Some(own) = right.peer_on_store(self.context.store).copied() else { return Ok(()) };
+        if let Some(known) = self.peers.get(&id)
+            && matches!(known.stage, Stage::Destroying)
+        {
+            util::mark!("the right part of a split is being removed already");
+            return Ok(());
+        }
+        // If the peer existed without data, its votes are on disk. But it may also have responded to a
+        // leader's heartbeat, which promises not to vote for a while, and the new peer does not remember
+        // that. So it waits like a restarted peer. A peer that has responded to any message has written its
+        // term, so it has a raft state, also after a restart.
+        let has_promised = if Mutant::SplitForgetsPromise.is_on() {
+            self.peers.get(&id).is_some_and(|known| known.node.raft().leader().is_some())
+        } else {
+            state::raft_state(&*self.context.engines.raft, id)?.is_some()
+        };
+        let storage = PeerStorage::load(self.context.engines.clone(), right.clone())?;
+        let mut peer = Peer::new(&self.context, own, storage, Stage::Active, has_promised)?;
+        peer.set_written_before_split(written);
+        self.out.apply.push(peer.registration());
+        if campaigns {
+            peer.node.campaign().map_err(peer::at(id))?;
+        }
+        self.index.put(right);
+        self.insert(peer);
+        for request in self.pending_votes.take(id) {
+            self.on_raft_message(request)?;
+        }
+        Ok(())
+    }
+
+    fn on_installed(&mut self, id: RegionId, installed: bool) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        if let Some(region) = peer.on_installed(installed, &mut self.out) {
+            self.release(id);
+            self.index.put(&region);
+        }
+        self.dirty.insert(id);
+    }
+
+    /// Handles the scheduler's answer to a peer without a leader.
+    fn on_membership(&mut self, id: RegionId, current: Option<Region>) {
+        let (Some(peer), Some(current)) = (self.peers.get(&id), current) else { return };
+        // The scheduler may not know the membership change yet that has created this peer.
+        let is_newer = current.epoch().conf_ver > peer.known_conf_ver();
+        if is_newer && !current.peers.contains(&peer.own()) {
+            util::mark!("the scheduler reports that a peer was removed");
+            self.destroy(id, current.epoch());
+        }
+    }
+
+    /// Passes a snapshot to Raft, after its files were checked, if the peer has not changed meanwhile.
+    /// Returns whether Raft has seen the snapshot.
+    fn on_snapshot_checked(&mut self, envelope: RaftMessage, is_intact: bool) -> Result<bool> {
+        let id = RegionId::new(envelope.region_id);
+        let own = self.peers.get(&id).filter(|peer| peer.stage.takes_messages()).map(Peer::own);
+        let is_for_own = own.is_some() && own == envelope.to_peer;
+        let key = snapshot_key(&envelope);
+        let (Some(from), Some(message)) = (envelope.from_peer, envelope.message) else {
+            return Ok(false);
+        };
+        if is_intact && is_for_own {
+            self.stepped_snapshots.push(id);
+            self.step(id, from, message)?;
+            return Ok(true);
+        }
+        self.release_snapshot(id, key);
+        Ok(false)
+    }
+}
+
 /// Returns the snapshot of a message, if it has one.
-pub(super) fn snapshot_key(envelope: &RaftMessage) -> Option<SnapKey> {
+fn snapshot_key(envelope: &RaftMessage) -> Option<SnapKey> {
     let carried = envelope.message.as_ref()?.snapshot.as_ref()?;
     Some(SnapKey::of(carried, envelope.region_id))
 }
