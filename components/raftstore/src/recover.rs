@@ -333,6 +333,7 @@ impl<'a> RecoveryPass<'a> {
                 next = entry.index + 1;
             }
         }
+        assert!(!applier.is_destroyed(), "no entry removes the replica that is kept");
         applier.save(&mut context.batch);
         let right_part = |effect| match effect {
             Effect::Split { right, is_right_here: true, .. } => Some(right),

@@ -132,6 +132,7 @@ pub(crate) fn put_tombstone(batch: &mut WriteBatch, region: &Region) {
 /// Returns the batch that writes the tombstone of a peer, and deletes its data. The log is deleted afterwards, by the
 /// next start at the latest.
 pub(crate) fn removal(kv: &dyn Engine, id: RegionId, tombstone: &Region) -> Result<WriteBatch> {
+    assert!(!tombstone.peers.is_empty(), "a tombstone contains the removed peer");
     let mut batch = WriteBatch::new();
     // The record on disk has the present range of the peer, which a split may just have created.
     if let Some(found) = region_state(kv, id)?

@@ -11,6 +11,9 @@
 //!
 //! - A1: entries come one by one, without a gap.
 //! - A2: the applied index is written in the same batch as the changes that it covers.
+//! - A3: a batch that changes the state of a region is synced.
+//! - A4: each client of an entry gets its answer after the batch is written.
+//! - A5: after a failure, the worker applies and writes nothing.
 
 mod compact_log;
 mod conf_change;
@@ -124,6 +127,8 @@ impl Applier {
 
     /// A2: puts the applied index into the batch.
     pub(crate) fn save(&self, batch: &mut WriteBatch) {
+        let truncated = self.state.truncated_state.unwrap_or_default().index;
+        assert!(truncated <= self.state.applied_index, "P1: {truncated} is cut and not applied");
         if !self.is_destroyed {
             state::put_apply_state(batch, self.region_id(), &self.state);
         }

@@ -224,6 +224,7 @@ impl Peer {
         if index < first {
             return;
         }
+        assert!(index <= applied, "P1: only applied entries are compacted");
         let Ok(term) = self.storage().term(index) else { return };
         self.propose_own(context, Admin::CompactLog { index, term });
     }

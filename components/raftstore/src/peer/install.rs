@@ -34,6 +34,7 @@ impl Peer {
     ) -> Result<()> {
         let Stage::Stopping(ready) = &mut self.stage else { return Ok(()) };
         let mut ready = std::mem::take(&mut **ready);
+        assert!(out.batch.is_empty(), "T2: no write to the old log is pending");
         self.node.storage_mut().accept_snapshot(&ready, &marker)?;
         self.stage = Stage::Installing;
         out.region.push(RegionTask::Install(marker));
@@ -70,6 +71,8 @@ impl Peer {
 
     /// Returns the task that registers this peer at the apply worker.
     pub(crate) fn registration(&self) -> ApplyTask {
+        assert!(self.stage.is_active(), "E1: only an active peer applies entries");
+        assert!(self.storage().is_initialized(), "E1: an active peer has data");
         let storage = self.storage();
         let state = proto::raft_serverpb::RaftApplyState {
             applied_index: storage.applied_index(),

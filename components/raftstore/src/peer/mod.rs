@@ -17,6 +17,12 @@
 //! | [`stale`] | outdated messages |
 //! | [`last_member`] | responses of a removed peer |
 //! | [`duties`] | periodic work |
+//!
+//! Invariants:
+//!
+//! - E1: a peer does only what its [`Stage`] allows, and only a leader executes commands.
+//! - E2: the term of a peer never decreases.
+//! - E3: only a leader that has applied an entry of its own term has a lease.
 
 pub(crate) mod admit;
 pub(crate) mod applied;
@@ -89,6 +95,9 @@ impl Peer {
         stage: Stage,
         is_restarted: bool,
     ) -> Result<Self> {
+        assert_eq!(own.store_id, context.store.get(), "a peer is on its own store");
+        let has_region = !matches!(stage, Stage::Uninitialized);
+        assert_eq!(has_region, storage.is_initialized(), "E1: {stage:?} matches the storage");
         let region = storage.region_id();
         let log = context.log.new(o!("region" => region.get(), "peer" => own.id));
         let others = storage.region().peers.iter().any(|peer| *peer != own);
@@ -181,6 +190,7 @@ impl Peer {
 
     /// Passes a message to Raft, after the check that it is not outdated.
     pub(crate) fn step(&mut self, message: proto::eraftpb::Message) -> Result<()> {
+        assert!(self.stage.takes_messages(), "E1: a stopped peer handles no messages");
         let Ok(message) = raft::Message::try_from(message) else {
             util::mark!("a malformed raft message");
             return Ok(());
@@ -250,6 +260,10 @@ impl Peer {
             Some(known) if *known.region == *self.region() => Arc::clone(&known.region),
             Some(_) | None => Arc::new(self.region().clone()),
         };
+        if lease_until.is_some() {
+            assert!(self.is_leader(), "E3: only a leader has a lease");
+            assert_eq!(self.storage().applied_term(), term, "E3: earlier terms are applied");
+        }
         let view = RegionView { region, peer: self.own, term, leader, lease_until };
         context.router.publish(self.region_id(), view.clone());
         self.published = Some(view);

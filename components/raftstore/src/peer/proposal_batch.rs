@@ -15,6 +15,7 @@
 //!   none.
 //! - B2: a read through the log has an entry of its own, because all clients of a batch get the same answer.
 //! - B3: a batch is proposed in the term in which its writes were admitted, or never.
+//! - B4: a batch is proposed before any later entry or leader transfer.
 
 use engine::WriteBatch;
 use util::clock::Instant;

@@ -33,6 +33,8 @@ impl Peer {
         command: Command,
         reply: Reply<CommandResult>,
     ) {
+        assert!(self.is_leader(), "E1: only a leader executes commands");
+        assert_eq!(header.region, self.region_id(), "a command is routed to its own region");
         let proposed = match command {
             Command::Read => return self.read(reply),
             Command::Write(changes) => {
@@ -80,6 +82,7 @@ impl Peer {
         changes: WriteBatch,
         reply: Reply<CommandResult>,
     ) {
+        assert_eq!(header.epoch.version, self.region().epoch().version, "B1: the epoch is checked");
         let (term, entry_bytes_max) = (self.term(), context.config.entry_size_max.get());
         if let Some(batch) = &mut self.proposal_batch
             && batch.takes(header, term, &changes, entry_bytes_max)
@@ -108,6 +111,7 @@ impl Peer {
     }
 
     fn propose(&mut self, context: &Context, data: Bytes) -> Result<Position, RegionError> {
+        assert!(self.proposal_batch.is_none(), "B4: no entry overtakes a write");
         if data.len() as u64 > context.config.entry_size_max.get() {
             return Err(RegionError::Refused("the command is larger than entry-size-max"));
         }
@@ -120,6 +124,7 @@ impl Peer {
         header: &Header,
         admin: &Admin,
     ) -> Result<Position, RegionError> {
+        assert!(self.proposal_batch.is_none(), "B4: no admin command overtakes a write");
         if let Admin::ChangePeer { change, peer } = admin {
             return self.propose_change(context, header, *change, *peer);
         }
@@ -176,6 +181,7 @@ impl Peer {
     }
 
     fn transfer(&mut self, context: &Context, to: PeerRecord) -> Result<(), RegionError> {
+        assert!(self.proposal_batch.is_none(), "B4: no leader transfer overtakes a write");
         if to == self.own {
             return Ok(());
         }

@@ -69,6 +69,7 @@ const ROUNDS_MAX: usize = 64;
 
 impl Leases {
     fn record(&mut self, term: u64, round: u64, sent: Instant) {
+        assert!(self.term <= term, "E2: rounds are in the order of their terms");
         if self.term != term {
             *self = Leases { term, ..Leases::default() };
         }

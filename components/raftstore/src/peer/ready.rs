@@ -62,6 +62,7 @@ impl Peer {
             return Ok(None);
         }
         let messages = std::mem::take(&mut ready.messages);
+        debug_assert!(!messages.iter().any(|sent| sent.body.waits_for_disk()), "T1: sync first");
         self.send_all(messages, &mut out.messages);
         let saved = self.storage().save_ready_state(&ready, &mut out.batch);
         out.must_sync |= saved.is_some();
@@ -71,6 +72,8 @@ impl Peer {
 
     /// Executes the steps 5 to 7, after the batch is written.
     pub(crate) fn finish(&mut self, out: &mut Outgoing, collected: Collected) -> Result<()> {
+        assert!(out.batch.is_empty(), "T1: the write comes before acknowledging and applying");
+        assert!(self.stage.takes_messages(), "E1: a stopped peer hands over no entries");
         let Collected { mut ready, saved } = collected;
         if let Some(saved) = saved {
             self.node.storage_mut().install(saved);

@@ -68,6 +68,7 @@ impl Outgoing {
         };
         let path = self.hold.folder().path(self.hold.name(open.meta.cf));
         let length = usize::try_from(open.left).unwrap_or(usize::MAX).min(self.chunk_bytes_max);
+        assert!(length > 0, "a chunk is never empty, so the stream ends");
         let mut chunk = vec![0; length];
         open.file.read_exact(&mut chunk).map_err(|source| {
             if source.kind() == io::ErrorKind::UnexpectedEof {
@@ -198,6 +199,7 @@ impl Incoming {
                 Some(file) => file,
                 None => IncomingFile::create(&self.writing, meta)?,
             };
+            assert!(file.written < meta.size, "G3: a file gets only the announced bytes");
             let room = usize::try_from(meta.size - file.written).unwrap_or(usize::MAX);
             let (now, later) = bytes.split_at(room.min(bytes.len()));
             let path = self.writing.folder().path(self.writing.name(meta.cf));

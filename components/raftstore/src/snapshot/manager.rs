@@ -189,6 +189,9 @@ impl SnapManager {
 
     /// Deletes the files after [`Registry::begin_remove`].
     pub(super) fn remove(&self, id: SnapId) -> Result<()> {
+        let stage = self.stage(id.key, id.side);
+        let is_unused = matches!(stage, Some(Stage::Building | Stage::Receiving | Stage::Removing));
+        assert!(is_unused, "G2: {id} is not removed in the stage {stage:?}");
         let removed = remove_files(&self.shared.folder, id);
         self.registry().forget(id);
         removed

@@ -134,6 +134,7 @@ impl Registry {
 
     /// Adds a snapshot that the start has found in the directory.
     pub(super) fn found(&mut self, id: SnapId, manifest: Manifest) {
+        assert!(!self.entries.contains_key(&id), "the start registers {id} once");
         let entry = self.completed(manifest);
         self.entries.insert(id, entry);
     }
@@ -167,6 +168,7 @@ impl Registry {
 
     /// Changes the space that is reserved for a snapshot.
     pub(super) fn resize(&mut self, id: SnapId, bytes: u64) -> Result<()> {
+        assert!(matches!(self.entry(id).state, State::Writing), "G1: only its writer resizes {id}");
         let before = self.entry(id).bytes;
         self.check_room(before, bytes)?;
         self.entry(id).bytes = bytes;

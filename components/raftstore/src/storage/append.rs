@@ -18,7 +18,10 @@ impl PeerStorage {
     /// Adds the entries and the hard state of a Ready to `batch`. Returns `None` if nothing must be written.
     /// A new commit index alone is not written, because the leader sends it again.
     pub(crate) fn save_ready_state(&self, ready: &Ready, batch: &mut WriteBatch) -> Option<Saved> {
+        assert!(ready.snapshot.is_none(), "a snapshot is saved only after its install marker");
+        debug_assert!(ready.entries.is_sorted_by(|a, b| a.index + 1 == b.index), "P2: no gap");
         if !ready.must_sync {
+            assert!(ready.entries.is_empty(), "P2: every new entry is written");
             return None;
         }
         let mut after = self.append(&ready.entries, batch);

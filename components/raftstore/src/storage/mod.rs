@@ -8,6 +8,7 @@
 //!
 //! - P1: `truncated <= applied <= last`.
 //! - P2: the raft engine contains every entry after `truncated` up to `last`.
+//! - P3: no entry and no snapshot changes the id of the region.
 
 mod append;
 mod snapshot;
@@ -135,6 +136,7 @@ impl PeerStorage {
 
     /// Replaces the region, after the change is on disk.
     pub(crate) fn set_region(&mut self, region: Region) {
+        assert_eq!(region.id, self.region.id, "P3: a region keeps its id");
         self.region = region;
     }
 

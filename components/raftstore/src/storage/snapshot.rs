@@ -167,6 +167,7 @@ impl PeerStorage {
     fn replace_log(&mut self, marker: &InstallMarker) -> Result<()> {
         let id = self.region_id();
         let snapshot = marker.snapshot.clone().unwrap_or_default();
+        assert_eq!(marker.region.as_ref().map(Region::region_id), Some(id), "P3: the same region");
         let raft_state = marker.raft_state.unwrap_or_default();
         let mut batch = WriteBatch::new();
         state::clear_raft(&mut batch, id);

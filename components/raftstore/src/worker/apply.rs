@@ -27,8 +27,8 @@ use crate::apply::{Applier, ApplyContext, Executed, changes_region};
 use crate::error::{Error, Result};
 use crate::keys;
 use crate::message::{
-    AdminResponse, Applied, CommandResponse, CommandResult, Completion, Proposal, RegionSnapshot,
-    answer_all,
+    AdminResponse, Applied, CommandResponse, CommandResult, Completion, Effect, Proposal,
+    RegionSnapshot, answer_all,
 };
 use crate::meters::ApplyMeters;
 use crate::state::{self, InstallMarker};
@@ -170,6 +170,7 @@ impl ApplyWorker {
                 self.report(Completion::HashWanted { index: entry.index, view });
             }
         }
+        assert!(proposals.next().is_none(), "A4: each proposal has an entry");
         Ok(())
     }
 
@@ -195,6 +196,7 @@ impl ApplyWorker {
         let Some(new_region) = &marker.region else {
             return Err(Error::corrupt("install marker", region.get(), "it has no region"));
         };
+        assert_eq!(new_region.region_id(), region, "P3: a snapshot is of its own region");
         let cleared = cleared_by(applier.as_ref().map(Applier::region), new_region);
         (marker.clear_start, marker.clear_end) = (cleared.start, cleared.end);
         let mut batch = WriteBatch::new();
@@ -216,6 +218,8 @@ impl ApplyWorker {
     /// Writes the batch, reports it to the raft thread, and answers the clients.
     fn write(&mut self) -> Result<()> {
         if self.touched.is_empty() {
+            assert!(self.context.batch.is_empty(), "A2: changes have an applied index");
+            assert!(self.waiting.is_empty(), "A4: clients wait only for a batch");
             return Ok(());
         }
         let batch = &mut self.context.batch;
@@ -230,6 +234,10 @@ impl ApplyWorker {
             });
             let (index, term) = applier.applied();
             let (effects, bytes_written) = applier.take_effects();
+            for effect in &effects {
+                let is_log_only = matches!(effect, Effect::LogTruncated { .. });
+                assert!(is_log_only || self.context.must_sync, "A3: {effect:?} needs a sync");
+            }
             if applier.is_destroyed() {
                 self.appliers.remove(&region);
             }
@@ -250,6 +258,7 @@ impl ApplyWorker {
     }
 
     fn answer_all(&mut self) -> Result<()> {
+        assert!(self.context.batch.is_empty(), "A4: the write comes before the answers");
         let snapshot = self.has_reads.then(|| self.kv.snapshot()).transpose()?;
         self.has_reads = false;
         for (replies, answer) in self.waiting.drain(..) {
@@ -277,6 +286,7 @@ impl ApplyWorker {
 
     /// Does some work, and never anything again if it fails.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) {
+        assert!(!self.has_failed, "A5: a failed worker does nothing");
         let done = catch_unwind(AssertUnwindSafe(|| work(self)));
         let error = match done {
             Ok(Ok(())) => return,

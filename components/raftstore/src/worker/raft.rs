@@ -6,6 +6,11 @@
 //!
 //! The worker never waits for another worker. If a queue is full, the worker offers the task again in the
 //! next turn, or drops it if the task will be requested again.
+//!
+//! Invariants:
+//!
+//! - T1: votes and acknowledgements leave, and entries are applied, only after the batch of the turn is written.
+//! - T2: the batch is empty while the worker handles messages and reports, so the raft engine is up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,6 +141,7 @@ impl RaftWorker {
     }
 
     fn clear_log(&self, id: RegionId) -> Result<()> {
+        assert!(self.out.batch.is_empty(), "T2: no pending write restores a deleted log");
         let mut batch = WriteBatch::new();
         state::clear_raft(&mut batch, id);
         self.context.engines.raft.write(&batch, Durability::Synced)?;
@@ -173,6 +179,7 @@ impl RaftWorker {
     /// Handles all waiting messages, and executes the effects. `now` must be a time before the turn. After an
     /// error the store must stop, because it can no longer persist its state.
     pub fn turn(&mut self, now: Instant) -> Result<()> {
+        assert!(self.out.persisted_messages.is_empty(), "T1: messages leave in their own turn");
         self.out.now = now;
         // There is no limit here: the number of reports is limited by the number of tasks, and a report makes
         // room for new tasks.
@@ -336,6 +343,7 @@ impl RaftWorker {
 
     fn write(&mut self) -> Result<()> {
         if self.out.batch.is_empty() {
+            assert!(!self.out.must_sync, "T1: the state that needs a sync is in the batch");
             self.admitted = None;
             return Ok(());
         }
@@ -446,6 +454,7 @@ impl RaftWorker {
     /// Determines how long restarted peers must not vote, because they may have promised that to a leader
     /// before the restart. A promise under earlier settings counts as well.
     fn load_restart_wait(&mut self) -> Result<()> {
+        assert!(self.peers.is_empty(), "the restart wait is known before any peer can vote");
         let config = &self.context.config;
         let (tick, own) = (config.tick.get(), config.election_timeout());
         let known = state::promise(&*self.context.engines.raft)?;
@@ -715,6 +724,7 @@ impl RaftWorker {
                 }
             }
             Completion::Hashed { region, found } => {
+                assert!(self.is_hashing, "one hash is computed at a time");
                 self.is_hashing = false;
                 if let Some(peer) = self.peers.get_mut(&region) {
                     peer.hash = Some(found);
@@ -784,6 +794,7 @@ impl RaftWorker {
     /// Creates the peer of the right part of a split. A message may have created this peer before, without
     /// data.
     fn create_split_peer(&mut self, right: &Region, campaigns: bool, written: u64) -> Result<()> {
+        assert!(self.out.batch.is_empty(), "T2: the votes of a replaced peer are on disk");
         let id = right.region_id();
         let Some(own) = right.peer_on_store(self.context.store).copied() else { return Ok(()) };
         if let Some(known) = self.peers.get(&id)

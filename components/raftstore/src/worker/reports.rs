@@ -51,6 +51,7 @@ impl Reports {
 
     /// Offers the reports to the worker, until its queue is full.
     pub(super) fn offer(&mut self, worker: &Tasks<SchedulerTask>) {
+        assert_eq!(self.order.len(), self.newest.len(), "each subject is in the queue once");
         while let Some(subject) = self.order.front().copied() {
             let Some(task) = self.newest.remove(&subject) else { break };
             if let Err(refused) = worker.try_send(task) {

@@ -84,6 +84,7 @@ impl RaftWorker {
     fn create(&mut self, envelope: &RaftMessage) -> Result<()> {
         let Some(own) = envelope.to_peer else { return Ok(()) };
         let region = Region { id: envelope.region_id, ..Region::default() };
+        assert!(!self.peers.contains_key(&region.region_id()), "one peer per region and store");
         let mut storage = PeerStorage::load(self.context.engines.clone(), region)?;
         storage.set_owner(Region {
             id: envelope.region_id,
@@ -139,6 +140,7 @@ impl RaftWorker {
         }
         let key = SnapKey::of(snapshot, id.get());
         let Ok(hold) = self.context.snapshots.accept(key, &data) else { return false };
+        assert!(!self.holds.contains_key(&id), "a region holds one snapshot at a time");
         self.reserve(id, range, Some((key, hold)));
         true
     }
