@@ -31,10 +31,10 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use rustls::server::ParsedCertificate;
+use x509_parser::parse_x509_crl;
 
-use crate::certificate::{Certificate, Field};
+use crate::certificate::{Certificate, Field, unix_time};
 use crate::credentials::Unusable;
-use crate::der::{INTEGER, Reader, SEQUENCE};
 use crate::identity::Role;
 use crate::rules::unit;
 
@@ -359,16 +359,12 @@ struct Revocations {
 
 fn read_revocations(pem: &str) -> Option<Revocations> {
     let der = CertificateRevocationListDer::from_pem_slice(pem.as_bytes()).ok()?;
-    let mut body = Reader::new(&der).open(SEQUENCE)?.open(SEQUENCE)?;
-    let (_version, _algorithm) = (body.take_optional(INTEGER), body.take(SEQUENCE)?);
-    let issuer = body.take(SEQUENCE)?.to_vec();
-    let (_this_update, _next_update) = (body.time()?, body.time()?);
-    let mut entries = Vec::new();
-    let mut list = Reader::new(body.take_optional(SEQUENCE).unwrap_or_default());
-    while !list.is_empty() {
-        let mut entry = list.open(SEQUENCE)?;
-        entries.push((entry.take(INTEGER)?.to_vec(), entry.time()?));
-    }
+    let (_, list) = parse_x509_crl(&der).ok()?;
+    let issuer = list.issuer().as_raw().to_vec();
+    let entries = list
+        .iter_revoked_certificates()
+        .map(|entry| (entry.raw_serial().to_vec(), unix_time(entry.revocation_date)))
+        .collect();
     Some(Revocations { issuer, entries })
 }
 

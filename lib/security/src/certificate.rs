@@ -6,7 +6,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::der::{BOOLEAN, INTEGER, OBJECT_ID, OCTET_STRING, Reader, SEQUENCE, SET, numbered};
+use x509_parser::extensions::GeneralName;
+use x509_parser::parse_x509_certificate;
+use x509_parser::time::ASN1Time;
 
 /// A part of a certificate that rules can ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,35 +68,37 @@ pub(crate) struct Certificate {
     fields: Vec<(Field, String)>,
 }
 
-/// The ids of the fields of a subject, and of the extension with alternative names.
-const COMMON_NAME: &[u8] = &[0x55, 4, 3];
-const ORGANISATION: &[u8] = &[0x55, 4, 10];
-const UNIT: &[u8] = &[0x55, 4, 11];
-const ALTERNATIVE_NAMES: &[u8] = &[0x55, 29, 17];
-
-/// The tags of alternative names.
-const DNS: u8 = 0x82;
-const URI: u8 = 0x86;
-
 impl Certificate {
     /// Reads a certificate. `None` if the bytes are not one.
     pub(crate) fn read(der: &[u8]) -> Option<Self> {
-        let mut body = Reader::new(der).open(SEQUENCE)?.open(SEQUENCE)?;
-        body.take_optional(numbered(0));
-        let serial = body.take(INTEGER)?.to_vec();
-        let _algorithm = body.take(SEQUENCE)?;
-        let issuer = body.take(SEQUENCE)?.to_vec();
-        let mut validity = body.open(SEQUENCE)?;
-        let (begins, ends) = (validity.time()?, validity.time()?);
-        let subject = body.take(SEQUENCE)?.to_vec();
-        let mut fields = subject_fields(&subject)?;
-        while !body.is_empty() {
-            let (tag, contents) = body.any()?;
-            if tag == numbered(3) {
-                alternative_names(contents, &mut fields)?;
+        let (_, parsed) = parse_x509_certificate(der).ok()?;
+        let subject = parsed.subject();
+        let attributes = subject
+            .iter_common_name()
+            .map(|value| (Field::CommonName, value))
+            .chain(subject.iter_organization().map(|value| (Field::Organisation, value)))
+            .chain(subject.iter_organizational_unit().map(|value| (Field::Unit, value)));
+        // A value in an obsolete encoding is skipped, so no rule matches it.
+        let mut fields: Vec<_> = attributes
+            .filter_map(|(field, value)| Some((field, value.as_str().ok()?.to_owned())))
+            .collect();
+        if let Some(extension) = parsed.subject_alternative_name().ok()? {
+            for name in &extension.value.general_names {
+                if let GeneralName::DNSName(host) = *name {
+                    fields.push((Field::Dns, host.to_owned()));
+                } else if let GeneralName::URI(uri) = *name {
+                    fields.push((Field::Uri, uri.to_owned()));
+                }
             }
         }
-        Some(Certificate { serial, issuer, subject, begins, ends, fields })
+        Some(Certificate {
+            serial: parsed.raw_serial().to_vec(),
+            issuer: parsed.issuer().as_raw().to_vec(),
+            subject: subject.as_raw().to_vec(),
+            begins: unix_time(parsed.validity().not_before),
+            ends: unix_time(parsed.validity().not_after),
+            fields,
+        })
     }
 
     /// The values of a field, of which a certificate may have several.
@@ -118,48 +122,9 @@ impl Certificate {
     }
 }
 
-/// The fields of a subject: a sequence of sets, in which each element is an id and a value.
-fn subject_fields(subject: &[u8]) -> Option<Vec<(Field, String)>> {
-    let mut fields = Vec::new();
-    let mut sets = Reader::new(subject);
-    while !sets.is_empty() {
-        let mut set = sets.open(SET)?;
-        while !set.is_empty() {
-            let mut pair = set.open(SEQUENCE)?;
-            let field = match pair.take(OBJECT_ID)? {
-                COMMON_NAME => Field::CommonName,
-                ORGANISATION => Field::Organisation,
-                UNIT => Field::Unit,
-                _ => continue,
-            };
-            // A value in an encoding of the past is skipped, so no rule matches it.
-            fields.extend(pair.text().map(|value| (field, value.to_owned())));
-        }
-    }
-    Some(fields)
-}
-
-/// The alternative names among the extensions.
-fn alternative_names(extensions: &[u8], fields: &mut Vec<(Field, String)>) -> Option<()> {
-    let mut extensions = Reader::new(extensions).open(SEQUENCE)?;
-    while !extensions.is_empty() {
-        let mut extension = extensions.open(SEQUENCE)?;
-        if extension.take(OBJECT_ID)? != ALTERNATIVE_NAMES {
-            continue;
-        }
-        let _is_critical = extension.take_optional(BOOLEAN);
-        let mut names = Reader::new(extension.take(OCTET_STRING)?).open(SEQUENCE)?;
-        while !names.is_empty() {
-            let (tag, name) = names.any()?;
-            let field = match tag {
-                DNS => Field::Dns,
-                URI => Field::Uri,
-                _ => continue,
-            };
-            fields.push((field, str::from_utf8(name).ok()?.to_owned()));
-        }
-    }
-    Some(())
+/// The time since the beginning of 1970. For earlier dates, zero.
+pub(crate) fn unix_time(time: ASN1Time) -> Duration {
+    Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or(0))
 }
 
 #[cfg(test)]

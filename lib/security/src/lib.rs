@@ -28,7 +28,6 @@ mod certificate;
 mod config;
 mod connector;
 mod credentials;
-mod der;
 mod expiry;
 mod explain;
 mod farewell;
