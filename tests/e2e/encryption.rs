@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use security::Role;
-use security::authority::{Authority, Made};
+use security::authority::{Authority, CertificateFiles};
 use test_cluster::{Cluster, Settings};
 use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
@@ -15,8 +15,8 @@ use crate::world::{World, quick};
 pub(crate) struct Certificates {
     pub(crate) folder: PathBuf,
     pub(crate) authority: Authority,
-    server: Made,
-    pub(crate) client: Made,
+    server: CertificateFiles,
+    pub(crate) client: CertificateFiles,
 }
 
 impl Certificates {
@@ -35,7 +35,8 @@ impl Certificates {
 
     /// The settings of the servers, as variables of their environment.
     pub(crate) fn environment(&self) -> Vec<(&'static str, PathBuf)> {
-        let (ca, Made { certificate, key }) = (self.folder.join("ca.pem"), self.server.clone());
+        let (ca, CertificateFiles { certificate, key }) =
+            (self.folder.join("ca.pem"), self.server.clone());
         vec![
             ("TINYKV_SECURITY_CA", ca.clone()),
             ("TINYKV_SECURITY_CERTIFICATE", certificate.clone()),
@@ -47,7 +48,7 @@ impl Certificates {
     }
 
     async fn connect(&self, cluster: &Cluster) -> tinykv_client::Result<Client> {
-        let Made { certificate, key } = &self.client;
+        let CertificateFiles { certificate, key } = &self.client;
         let ca = self.folder.join("ca.pem");
         let config = Config::default().with_certificates(ca, certificate, key).unwrap();
         Client::connect_with(cluster.address(), config).await

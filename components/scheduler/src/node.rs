@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use engine::Engine;
 use proto::schedulerpb::Member;
-use security::{ExpiryMeter, Guard, Security, Unusable};
+use security::{CredentialsError, ExpiryMeter, Guard, Security};
 use server_common::incoming::Incoming;
-use server_common::limiter::{LimitMeters, introduction};
+use server_common::limiter::{LimitMeters, peer_layer};
 use server_common::pages::Pages;
 use server_common::{About, Failure, ListenError, LiveSettings, listen};
 use slog::{Logger, info, warn};
@@ -99,7 +99,7 @@ pub enum NodeError {
     Listen(#[from] ListenError),
     /// The certificates cannot be used.
     #[error(transparent)]
-    Certificates(#[from] Unusable),
+    Certificates(#[from] CredentialsError),
     /// Other machines would reach a port without encryption.
     #[error("{0}")]
     Exposed(String),
@@ -409,7 +409,7 @@ impl Running {
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
         let routes = transport()
-            .layer(introduction())
+            .layer(peer_layer())
             .layer(Guard::new(&security, logger.clone()))
             .add_service(
                 limits.wrap(Extension::new(Arc::clone(&state), recorder.clone()).into_server()),

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use security::{ExpiryMeter, Guard, Security, Unusable};
+use security::{CredentialsError, ExpiryMeter, Guard, Security};
 use server_common::incoming::Incoming;
-use server_common::limiter::{Limiter, introduction};
+use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
 use server_common::{
     About, Failure, ListenError, LiveSettings, async_runtime, listen, listen_to_signals,
@@ -73,7 +73,7 @@ pub enum NodeError {
     Listen(#[from] ListenError),
     /// The certificates cannot be used.
     #[error(transparent)]
-    Certificates(#[from] Unusable),
+    Certificates(#[from] CredentialsError),
     /// Other machines would reach a port without encryption.
     #[error("{0}")]
     Exposed(String),
@@ -350,7 +350,7 @@ async fn serve(
     background.spawn(status.report(reporter));
     let reflection = if reflection { Some(reflection_service()?) } else { None };
     let server = transport()
-        .layer(introduction())
+        .layer(peer_layer())
         .layer(Guard::new(&security, logger.clone()))
         .add_service(service.clone().into_server())
         .add_service(service.into_ext_server())

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use security::{Security, Unusable};
+use security::{CredentialsError, Security};
 use slog::{Discard, Logger, o};
 use util::clock::SystemClock;
 
@@ -48,7 +48,7 @@ impl Config {
         ca: impl AsRef<Path>,
         certificate: impl AsRef<Path>,
         key: impl AsRef<Path>,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         let files = security::Config {
             ca: ca.as_ref().to_owned(),
             certificate: certificate.as_ref().to_owned(),
@@ -66,7 +66,7 @@ impl Config {
         self,
         ca: impl AsRef<Path>,
         token: impl AsRef<Path>,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         let log = Logger::root(Discard, o!());
         let clock = Arc::new(SystemClock);
         let security = Security::of_token(ca.as_ref(), token.as_ref(), clock, log)?;

@@ -24,7 +24,7 @@ use std::time::Duration;
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
 use security::{Accepted, Acceptor, Peer};
-use server_common::limiter::{Limiter, Place};
+use server_common::limiter::{ConnectionPermit, Limiter};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
 use tokio::time::{Sleep, sleep};
@@ -79,7 +79,7 @@ impl axum::serve::Listener for Listener {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let Some(place) = self.limiter.place(address.ip()) else { continue };
+            let Some(permit) = self.limiter.acquire_connection(address.ip()) else { continue };
             let stream = self.acceptor.accept(stream, address);
             let activity = Arc::new(Activity::default());
             let caller = Caller { peer: stream.peer().clone(), activity: Arc::clone(&activity) };
@@ -90,7 +90,7 @@ impl axum::serve::Listener for Listener {
                 header_bytes: 0,
                 reading: Deadline(None),
                 writing: Deadline(None),
-                _place: place,
+                _permit: permit,
             };
             return (connection, caller);
         }
@@ -161,7 +161,7 @@ pub(crate) struct Connection {
     header_bytes: usize,
     reading: Deadline,
     writing: Deadline,
-    _place: Place,
+    _permit: ConnectionPermit,
 }
 
 impl Connection {

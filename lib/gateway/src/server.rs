@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use security::{Security, Unusable};
+use security::{CredentialsError, Security};
 use server_common::{
     About, Failure, ListenError, async_runtime, listen, listen_to_signals, stop_on_panic,
 };
@@ -37,7 +37,7 @@ pub enum GatewayError {
     Listen(#[from] ListenError),
     /// The certificates cannot be used.
     #[error(transparent)]
-    Certificates(#[from] Unusable),
+    Certificates(#[from] CredentialsError),
     /// Other machines would reach the port without encryption.
     #[error("{0}")]
     Exposed(String),

@@ -2,7 +2,7 @@
 
 use axum::http::HeaderMap;
 use axum::http::header::{AUTHORIZATION, COOKIE};
-use security::shown;
+use security::bearer_token;
 
 /// The cookie with which the console shows its token.
 pub(crate) const NAME_OF_COOKIE: &str = "__Host-tinykv-token";
@@ -10,7 +10,7 @@ pub(crate) const NAME_OF_COOKIE: &str = "__Host-tinykv-token";
 /// Returns the token in the headers of a request: programs send it in `Authorization`, and the console in a cookie.
 pub(crate) fn token_of(headers: &HeaderMap) -> Option<&str> {
     if headers.contains_key(AUTHORIZATION) {
-        return shown(headers);
+        return bearer_token(headers);
     }
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs =

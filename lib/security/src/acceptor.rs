@@ -27,15 +27,15 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use crate::Security;
 use crate::explain::{CLIENT, explain};
-use crate::farewell::farewell;
 use crate::identity::Identity;
+use crate::rejection::rejection;
 use crate::stream::Stream;
 
 /// How long a client may take for its first byte and its part of the handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// How long a refused client may take to read the reason.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
+const REJECTION_MAX: Duration = Duration::from_secs(1);
 
 /// The first byte of a client that speaks TLS.
 const TLS_HANDSHAKE: u8 = 22;
@@ -96,13 +96,13 @@ impl Acceptor {
     }
 
     /// Makes the handshake with a client that has sent something.
-    async fn shake_hands(&self, stream: TcpStream, first: &[u8]) -> Result<Known, Refused> {
+    async fn handshake(&self, stream: TcpStream, first: &[u8]) -> Result<Authenticated, Refused> {
         let is_tls = first.first() == Some(&TLS_HANDSHAKE);
         let Some(credentials) = self.security.credentials() else {
             return if is_tls {
                 let reason = "the client encrypts its connections, and this port does not; set \
                               security.ca, security.certificate and security.key here";
-                Err(Refused { stream, farewell: farewell(first, reason), reason: reason.into() })
+                Err(Refused { stream, response: rejection(first, reason), reason: reason.into() })
             } else {
                 Ok((stream.into(), Identity::unverified()))
             };
@@ -113,15 +113,15 @@ impl Acceptor {
             }
             let reason = "the client does not encrypt its connections, and this port requires it; \
                           set security.ca, security.certificate and security.key there";
-            let farewell = farewell(first, reason);
-            return Err(Refused { stream, farewell, reason: reason.into() });
+            let response = rejection(first, reason);
+            return Err(Refused { stream, response, reason: reason.into() });
         }
         let Some(ports) = &credentials.ports else {
             let reason = "this process has no certificate".to_owned();
-            return Err(Refused { stream, farewell: Vec::new(), reason });
+            return Err(Refused { stream, response: Vec::new(), reason });
         };
         let config = match self.port {
-            // While nobody has a token, strangers do not get past the handshake.
+            // While nobody has a token, unknown clients do not get past the handshake.
             Port::Grpc if !self.security.expects_tokens() => &ports.grpc,
             Port::Grpc => &ports.grpc_with_tokens,
             Port::Pages => &ports.pages,
@@ -135,21 +135,21 @@ impl Acceptor {
                 let identity = owner.map(|der| ports.rules.identify(der));
                 match identity.unwrap_or_else(|| Ok(Identity::anonymous())) {
                     Ok(identity) => return Ok((TlsStream::from(stream).into(), identity)),
-                    Err(stranger) => (stream.into_inner().0, stranger.to_string()),
+                    Err(error) => (stream.into_inner().0, error.to_string()),
                 }
             }
             Err((error, stream)) => (stream, explain(&error, CLIENT)),
         };
-        Err(Refused { stream, farewell: Vec::new(), reason })
+        Err(Refused { stream, response: Vec::new(), reason })
     }
 }
 
-type Known = (Stream, Identity);
+type Authenticated = (Stream, Identity);
 
 /// A client that is refused, what it is told, and what the log is told.
 struct Refused {
     stream: TcpStream,
-    farewell: Vec<u8>,
+    response: Vec<u8>,
     reason: String,
 }
 
@@ -169,14 +169,14 @@ async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<S
     let refuse = |reason: &str| {
         warn!(acceptor.log, "connection refused"; "address" => %peer.address, "error" => reason);
     };
-    match timeout_at(deadline, acceptor.shake_hands(stream, &first[..count])).await {
+    match timeout_at(deadline, acceptor.handshake(stream, &first[..count])).await {
         Ok(Ok((stream, identity))) => {
             peer.identity.set(identity).expect("a connection is opened once");
             Ok(stream)
         }
-        Ok(Err(Refused { mut stream, farewell, reason })) => {
+        Ok(Err(Refused { mut stream, response, reason })) => {
             refuse(&reason);
-            let _ = timeout(FAREWELL_MAX, part(&mut stream, &farewell)).await;
+            let _ = timeout(REJECTION_MAX, send_and_close(&mut stream, &response)).await;
             Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
         }
         Err(_) => {
@@ -188,8 +188,8 @@ async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<S
 
 /// Sends the last bytes, and reads until the client closes. Closing before would discard bytes that the client has
 /// not read yet, and with them the reason.
-async fn part(stream: &mut TcpStream, farewell: &[u8]) -> io::Result<()> {
-    stream.write_all(farewell).await?;
+async fn send_and_close(stream: &mut TcpStream, response: &[u8]) -> io::Result<()> {
+    stream.write_all(response).await?;
     stream.shutdown().await?;
     while stream.read(&mut [0; 1024]).await? > 0 {}
     Ok(())

@@ -34,7 +34,7 @@ use rustls::server::ParsedCertificate;
 use x509_parser::parse_x509_crl;
 
 use crate::certificate::{Certificate, Field, unix_time};
-use crate::credentials::Unusable;
+use crate::credentials::CredentialsError;
 use crate::identity::Role;
 use crate::rules::unit;
 
@@ -70,15 +70,15 @@ pub struct Authority {
 
 /// The files of a certificate that was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Made {
+pub struct CertificateFiles {
     /// The certificate, for `security.certificate`.
     pub certificate: PathBuf,
     /// Its key, for `security.key`.
     pub key: PathBuf,
 }
 
-fn failed(path: &Path, error: &impl ToString) -> Unusable {
-    Unusable(format!("cannot use {}: {}", path.display(), error.to_string()))
+fn failed(path: &Path, error: &impl ToString) -> CredentialsError {
+    CredentialsError(format!("cannot use {}: {}", path.display(), error.to_string()))
 }
 
 /// A new key of the kind with the fastest handshakes that all TLS libraries support. With the default of `rcgen`, a
@@ -97,11 +97,11 @@ fn set_validity(params: &mut CertificateParams, begins: Duration, ends: Duration
 impl Authority {
     /// Makes an authority for a cluster of this name, in a folder without one. `now` is the time since the beginning
     /// of 1970.
-    pub fn create(folder: &Path, cluster: &str, now: Duration) -> Result<Self, Unusable> {
+    pub fn create(folder: &Path, cluster: &str, now: Duration) -> Result<Self, CredentialsError> {
         check_cluster(cluster)?;
         let path = folder.join(CA_KEY);
         if path.exists() {
-            return Err(Unusable(format!(
+            return Err(CredentialsError(format!(
                 "there is an authority in {} already; choose another folder, or replace it with \
                  tinykv-ctl cert rotate",
                 folder.display()
@@ -114,7 +114,7 @@ impl Authority {
 
     /// Replaces the key and the certificate of an authority. The processes trust the previous authority, too, until
     /// [`Authority::retire_previous`]; so first copy `ca.pem` to all of them, and then make all certificates again.
-    pub fn rotate(self, now: Duration) -> Result<Self, Unusable> {
+    pub fn rotate(self, now: Duration) -> Result<Self, CredentialsError> {
         let path = self.folder.join(CA);
         let previous = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
         let cluster = self.own.organisation().unwrap_or_default();
@@ -122,7 +122,7 @@ impl Authority {
     }
 
     /// Removes the previous authorities from `ca.pem`. Processes that receive this file refuse their certificates.
-    pub fn retire_previous(&self) -> Result<(), Unusable> {
+    pub fn retire_previous(&self) -> Result<(), CredentialsError> {
         let path = self.folder.join(CA);
         let text = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
         write(&path, &blocks(&text).next().unwrap_or_default(), BY_ALL)
@@ -133,7 +133,7 @@ impl Authority {
         cluster: &str,
         now: Duration,
         previous: &str,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         let key = new_key().map_err(|error| failed(folder, &error))?;
         let mut params = CertificateParams::default();
         // Each authority has another name. Otherwise a certificate of the previous one would seem to be forged, and
@@ -153,7 +153,7 @@ impl Authority {
     }
 
     /// Opens the authority in a folder.
-    pub fn open(folder: &Path) -> Result<Self, Unusable> {
+    pub fn open(folder: &Path) -> Result<Self, CredentialsError> {
         let (path, key_path) = (folder.join(CA), folder.join(CA_KEY));
         let der = certificates(&path)?.swap_remove(0);
         let own = Certificate::read(&der).ok_or_else(|| failed(&path, &"it is malformed"))?;
@@ -172,24 +172,37 @@ impl Authority {
 
     /// The same authority, which makes certificates for another cluster from here on. Each of the two clusters refuses
     /// the certificates of the other one.
-    pub fn of_cluster(self, cluster: &str) -> Result<Self, Unusable> {
+    pub fn of_cluster(self, cluster: &str) -> Result<Self, CredentialsError> {
         check_cluster(cluster)?;
         Ok(Authority { cluster: cluster.to_owned(), ..self })
     }
 
     /// Makes a certificate for a store or a scheduler, which others reach under these names and addresses. Programs on
     /// its own machine reach it as `localhost`, too.
-    pub fn store(&self, hosts: &[String], now: Duration) -> Result<Made, Unusable> {
+    pub fn store(
+        &self,
+        hosts: &[String],
+        now: Duration,
+    ) -> Result<CertificateFiles, CredentialsError> {
         self.server(Role::Store, hosts, now)
     }
 
     /// Makes a certificate for a gateway, which others reach under these names and addresses. It may read and write
     /// data, as a client.
-    pub fn gateway(&self, hosts: &[String], now: Duration) -> Result<Made, Unusable> {
+    pub fn gateway(
+        &self,
+        hosts: &[String],
+        now: Duration,
+    ) -> Result<CertificateFiles, CredentialsError> {
         self.server(Role::Client, hosts, now)
     }
 
-    fn server(&self, role: Role, hosts: &[String], now: Duration) -> Result<Made, Unusable> {
+    fn server(
+        &self,
+        role: Role,
+        hosts: &[String],
+        now: Duration,
+    ) -> Result<CertificateFiles, CredentialsError> {
         let mut params = CertificateParams::default();
         for host in hosts {
             params.subject_alt_names.push(alternative_name(host)?);
@@ -209,10 +222,15 @@ impl Authority {
     }
 
     /// Makes a certificate for a person or a program.
-    pub fn client(&self, name: &str, role: Role, now: Duration) -> Result<Made, Unusable> {
+    pub fn client(
+        &self,
+        name: &str,
+        role: Role,
+        now: Duration,
+    ) -> Result<CertificateFiles, CredentialsError> {
         if role == Role::Store {
             let reason = "a client has the role admin, client or viewer";
-            return Err(Unusable(reason.to_owned()));
+            return Err(CredentialsError(reason.to_owned()));
         }
         let mut params = CertificateParams::default();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -225,11 +243,11 @@ impl Authority {
         role: Role,
         name: &str,
         now: Duration,
-    ) -> Result<Made, Unusable> {
+    ) -> Result<CertificateFiles, CredentialsError> {
         let is_plain = |letter: char| letter.is_alphanumeric() || "-_.:@".contains(letter);
         if name.is_empty() || name.starts_with('.') || !name.chars().all(is_plain) {
             let reason = "use letters, digits and - _ . : @, because it is also the name of a file";
-            return Err(Unusable(format!(
+            return Err(CredentialsError(format!(
                 "{name:?} cannot be the name of a certificate; {reason}"
             )));
         }
@@ -249,7 +267,7 @@ impl Authority {
             ));
         }
         let path = |ending| self.folder.join(format!("{role}-{name}{ending}"));
-        let files = Made { certificate: path(".pem"), key: path("-key.pem") };
+        let files = CertificateFiles { certificate: path(".pem"), key: path("-key.pem") };
         write(&files.key, &key.serialize_pem(), BY_OWNER)?;
         write(&files.certificate, &made.pem(), BY_ALL)?;
         Ok(files)
@@ -257,7 +275,7 @@ impl Authority {
 
     /// Revokes a certificate of this authority. Returns the list of all revoked certificates, for `security.revoked`
     /// of each process.
-    pub fn revoke(&self, certificate: &Path, now: Duration) -> Result<PathBuf, Unusable> {
+    pub fn revoke(&self, certificate: &Path, now: Duration) -> Result<PathBuf, CredentialsError> {
         let malformed = || failed(certificate, &"it is malformed");
         let revoked = Certificate::read(&certificates(certificate)?[0]).ok_or_else(malformed)?;
         if revoked.issuer != self.own.subject {
@@ -300,12 +318,12 @@ impl Authority {
     }
 }
 
-fn check_cluster(name: &str) -> Result<(), Unusable> {
+fn check_cluster(name: &str) -> Result<(), CredentialsError> {
     let is_short = (1..=CLUSTER_NAME_MAX).contains(&name.len());
     if is_short && name != "*" && !name.chars().any(char::is_control) {
         return Ok(());
     }
-    Err(Unusable(format!(
+    Err(CredentialsError(format!(
         "{name:?} cannot be the name of a cluster; choose a word of 1 to {CLUSTER_NAME_MAX} letters"
     )))
 }
@@ -321,20 +339,20 @@ fn subject(cluster: &str, role: Option<Role>, name: &str) -> DistinguishedName {
     subject
 }
 
-fn alternative_name(host: &str) -> Result<SanType, Unusable> {
+fn alternative_name(host: &str) -> Result<SanType, CredentialsError> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(address));
     }
     let is_name = !host.is_empty() && !host.contains([':', '/', ' ']);
     let name = host.try_into().ok().filter(|_| is_name);
     name.map(SanType::DnsName).ok_or_else(|| {
-        Unusable(format!(
+        CredentialsError(format!(
             "{host:?} is not the name or the IP address of a host; leave out the port"
         ))
     })
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Unusable> {
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let bytes = fs::read(path).map_err(|error| failed(path, &error))?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let certificates = certificates.map_err(|error| failed(path, &error))?;
@@ -369,7 +387,7 @@ fn read_revocations(pem: &str) -> Option<Revocations> {
 }
 
 /// Writes a file that is complete at every moment, because a running process may read it.
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), Unusable> {
+fn write(path: &Path, text: &str, mode: u32) -> Result<(), CredentialsError> {
     let name = path.file_name().expect("it was joined with a name").to_string_lossy();
     let new = path.with_file_name(format!(".{name}.new"));
     let write = || {

@@ -42,7 +42,7 @@ const HTTP1: &[u8] = b"http/1.1";
 /// Why certificates cannot be used. The text names the file, the reason, and what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Unusable(pub(crate) String);
+pub struct CredentialsError(pub(crate) String);
 
 /// What a process does with its certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,15 +81,15 @@ pub(crate) struct Ports {
 }
 
 /// Shows the wall clock of the process to `rustls`.
-struct Wall(Arc<dyn Clock>);
+struct WallClock(Arc<dyn Clock>);
 
-impl fmt::Debug for Wall {
+impl fmt::Debug for WallClock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Wall")
+        f.write_str("WallClock")
     }
 }
 
-impl TimeProvider for Wall {
+impl TimeProvider for WallClock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(self.0.wall()))
     }
@@ -101,9 +101,9 @@ impl TimeProvider for Wall {
 /// first response. Sessions are not resumed, because the server would not verify the certificate again, which may
 /// have expired or been revoked.
 #[derive(Debug)]
-struct Forgets;
+struct DiscardSessions;
 
-impl StoresServerSessions for Forgets {
+impl StoresServerSessions for DiscardSessions {
     fn put(&self, _: Vec<u8>, _: Vec<u8>) -> bool {
         true
     }
@@ -140,9 +140,9 @@ pub(crate) fn provider() -> CryptoProvider {
 }
 
 /// Reads all objects of a kind from a PEM file.
-fn read<T: PemObject>(setting: &str, path: &Path, what: &str) -> Result<Vec<T>, Unusable> {
+fn read<T: PemObject>(setting: &str, path: &Path, what: &str) -> Result<Vec<T>, CredentialsError> {
     let unusable = |reason: String| {
-        Unusable(format!("cannot use {} (security.{setting}): {reason}", path.display()))
+        CredentialsError(format!("cannot use {} (security.{setting}): {reason}", path.display()))
     };
     let bytes = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
     let objects: Result<Vec<T>, pem::Error> = T::pem_slice_iter(&bytes).collect();
@@ -160,7 +160,7 @@ impl Credentials {
         usage: Usage,
         provider: &Arc<CryptoProvider>,
         clock: &Arc<dyn Clock>,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         let files = Files::read(config, provider)?;
         let own = Certificate::read(&files.chain()[0])
             .ok_or_else(|| files.unusable("it is malformed"))?;
@@ -171,7 +171,7 @@ impl Credentials {
             MinTls::Tls12 => &[&TLS13, &TLS12][..],
             MinTls::Tls13 => &[&TLS13],
         };
-        let time = || Arc::new(Wall(Arc::clone(clock)));
+        let time = || Arc::new(WallClock(Arc::clone(clock)));
         let resolver = Arc::new(SingleCertAndKey::from(files.own.clone()));
         let server = |is_mandatory, protocol: &[u8]| {
             let (trust, rules) = (Arc::clone(&files.clients), Arc::clone(&rules));
@@ -182,7 +182,7 @@ impl Credentials {
                 .with_client_cert_verifier(verifier)
                 .with_cert_resolver(Arc::clone(&resolver) as _);
             server.alpn_protocols = vec![protocol.to_vec()];
-            server.session_storage = Arc::new(Forgets);
+            server.session_storage = Arc::new(DiscardSessions);
             server.send_tls13_tickets = 1;
             Arc::new(server)
         };
@@ -211,12 +211,13 @@ impl Credentials {
         token: &Path,
         provider: &Arc<CryptoProvider>,
         clock: &Arc<dyn Clock>,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         if ca.as_os_str().is_empty() {
             let reason = "a token needs security.ca, too: the file with the trusted authorities";
-            return Err(Unusable(reason.to_owned()));
+            return Err(CredentialsError(reason.to_owned()));
         }
-        let unusable = |reason: &str| Unusable(format!("cannot use {}: {reason}", token.display()));
+        let unusable =
+            |reason: &str| CredentialsError(format!("cannot use {}: {reason}", token.display()));
         let text = std::fs::read_to_string(token).map_err(|error| unusable(&error.to_string()))?;
         let value = HeaderValue::try_from(format!("Bearer {}", text.trim()));
         let mut value = value.map_err(|_| unusable("it contains no token"))?;
@@ -226,7 +227,7 @@ impl Credentials {
         value.set_sensitive(true);
         let (roots, _) = trusted(ca)?;
         let trust = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider));
-        let trust = trust.build().map_err(|error| Unusable(error.to_string()))?;
+        let trust = trust.build().map_err(|error| CredentialsError(error.to_string()))?;
         let rules = Arc::new(Rules::of_any_cluster());
         let (cluster, etcd) = clients(&trust, &rules, &[&TLS13], provider, clock);
         let (cluster, etcd) = (Arc::new(cluster), Arc::new(etcd));
@@ -243,7 +244,7 @@ fn clients(
     clock: &Arc<dyn Clock>,
 ) -> (ClientConfig, ClientConfig) {
     let client = |verifier: Arc<dyn ServerCertVerifier>| {
-        let time = Arc::new(Wall(Arc::clone(clock)));
+        let time = Arc::new(WallClock(Arc::clone(clock)));
         let mut client = ClientConfig::builder_with_details(Arc::clone(provider), time)
             .with_protocol_versions(versions)
             .expect("the provider supports both versions")
@@ -259,12 +260,14 @@ fn clients(
 }
 
 /// Reads the trusted authorities.
-fn trusted(path: &Path) -> Result<(Arc<RootCertStore>, Vec<CertificateDer<'static>>), Unusable> {
+fn trusted(
+    path: &Path,
+) -> Result<(Arc<RootCertStore>, Vec<CertificateDer<'static>>), CredentialsError> {
     let authorities: Vec<CertificateDer<'_>> = read("ca", path, "certificate")?;
     let mut roots = RootCertStore::empty();
     for authority in &authorities {
         roots.add(authority.clone()).map_err(|error| {
-            Unusable(format!("cannot use {} (security.ca): {error}", path.display()))
+            CredentialsError(format!("cannot use {} (security.ca): {error}", path.display()))
         })?;
     }
     Ok((Arc::new(roots), authorities))
@@ -282,7 +285,10 @@ struct Files<'a> {
 }
 
 impl<'a> Files<'a> {
-    fn read(config: &'a Config, provider: &'a Arc<CryptoProvider>) -> Result<Self, Unusable> {
+    fn read(
+        config: &'a Config,
+        provider: &'a Arc<CryptoProvider>,
+    ) -> Result<Self, CredentialsError> {
         let (roots, authorities) = trusted(&config.ca)?;
         let chain = read("certificate", &config.certificate, "certificate")?;
         let mut keys: Vec<PrivateKeyDer<'_>> = read("key", &config.key, "private key")?;
@@ -290,9 +296,9 @@ impl<'a> Files<'a> {
         let own = own.map_err(|error| {
             let (key, certificate) = (config.key.display(), config.certificate.display());
             if error != rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
-                return Unusable(format!("cannot use {key} (security.key): {error}"));
+                return CredentialsError(format!("cannot use {key} (security.key): {error}"));
             }
-            Unusable(format!(
+            CredentialsError(format!(
                 "the key in {key} (security.key) does not belong to the certificate in \
                  {certificate} (security.certificate); copy both from the same place"
             ))
@@ -304,7 +310,10 @@ impl<'a> Files<'a> {
             read("revoked", &config.revoked, "revocation list")?
         };
         let refused = |error: rustls::client::VerifierBuilderError| {
-            Unusable(format!("cannot use {} (security.revoked): {error}", config.revoked.display()))
+            CredentialsError(format!(
+                "cannot use {} (security.revoked): {error}",
+                config.revoked.display()
+            ))
         };
         // An authority without a list revokes nothing. An old list is better than no connections.
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
@@ -324,13 +333,13 @@ impl<'a> Files<'a> {
         &self.own.cert
     }
 
-    fn unusable(&self, reason: &str) -> Unusable {
+    fn unusable(&self, reason: &str) -> CredentialsError {
         let path = self.config.certificate.display();
-        Unusable(format!("cannot use {path} (security.certificate): {reason}"))
+        CredentialsError(format!("cannot use {path} (security.certificate): {reason}"))
     }
 
     /// Checks that others will accept our certificate.
-    fn check(&self, usage: Usage, rules: &Rules, now: Duration) -> Result<(), Unusable> {
+    fn check(&self, usage: Usage, rules: &Rules, now: Duration) -> Result<(), CredentialsError> {
         let now = UnixTime::since_unix_epoch(now);
         let (own, intermediates) = self.chain().split_first().expect("it was read from there");
         let refused = |error| {

@@ -23,7 +23,7 @@ use crate::bearer::{Calling, Permission, Watched};
 use crate::calls::class;
 use crate::identity::{Class, Identity};
 use crate::token::hash;
-use crate::tokens::shown;
+use crate::tokens::bearer_token;
 
 /// The status codes of gRPC that a guard answers with.
 const PERMISSION_DENIED: u8 = 7;
@@ -60,7 +60,8 @@ impl Guard {
         let peer = call.extensions().get::<Peer>();
         let address = peer.map(|peer| peer.address().to_string());
         let identity = peer.and_then(Peer::identity);
-        let token = shown(call.headers()).filter(|_| !identity.is_some_and(|one| one.may(class)));
+        let token =
+            bearer_token(call.headers()).filter(|_| !identity.is_some_and(|one| one.may(class)));
         let owner = token.and_then(|token| self.security.owner_of(token));
         let caller = owner.as_deref().or(identity);
         let name = caller.map_or("unknown", |caller| caller.name());
@@ -74,7 +75,7 @@ impl Guard {
             return Ok(token.map(permission));
         }
         if caller.is_some_and(Identity::is_anonymous) {
-            // A line of its own: the log limits the repetitions of each, and strangers must not hide the next one.
+            // A line of its own: the log limits the repetitions of each, and unknown clients must not hide the next one.
             warn!(self.log, "call of an unidentified client"; "name" => path, "address" => address);
         } else {
             warn!(self.log, "call not permitted";

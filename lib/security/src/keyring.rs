@@ -20,7 +20,7 @@ use slog::{Logger, info, warn};
 use util::clock::{Clock, Instant};
 
 use crate::config::Config;
-use crate::credentials::{Credentials, Unusable, Usage, provider};
+use crate::credentials::{Credentials, CredentialsError, Usage, provider};
 use crate::expiry::{Expiry, WARNING_PERIOD};
 use crate::identity::Identity;
 use crate::tokens::Tokens;
@@ -61,7 +61,7 @@ struct State {
     versions: [Version; 5],
     checked: Instant,
     /// Why the newest files are not used.
-    complaint: Option<Unusable>,
+    complaint: Option<CredentialsError>,
     /// When the end of the certificate was last announced.
     warned: Option<Instant>,
 }
@@ -73,7 +73,7 @@ impl Keyring {
         usage: Usage,
         clock: Arc<dyn Clock>,
         log: Logger,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         let provider = Arc::new(provider());
         let versions = versions(&config, &token);
         let credentials = Arc::new(load(&config, &token, usage, &provider, &clock)?);
@@ -173,7 +173,7 @@ fn load(
     usage: Usage,
     provider: &Arc<CryptoProvider>,
     clock: &Arc<dyn Clock>,
-) -> Result<Credentials, Unusable> {
+) -> Result<Credentials, CredentialsError> {
     if token.as_os_str().is_empty() {
         Credentials::load(config, usage, provider, clock)
     } else {

@@ -30,10 +30,10 @@ mod connector;
 mod credentials;
 mod expiry;
 mod explain;
-mod farewell;
 mod guard;
 pub mod identity;
 mod keyring;
+mod rejection;
 mod rules;
 mod stream;
 #[cfg(test)]
@@ -54,13 +54,13 @@ pub use acceptor::{Accepted, Acceptor, Peer};
 pub use bearer::{Bearer, Calling, Watched};
 pub use config::{Config, MinTls};
 pub use connector::Connector;
-pub use credentials::Unusable;
+pub use credentials::CredentialsError;
 pub use expiry::{Expiry, ExpiryMeter};
 pub use guard::{Guard, Guarded};
 pub use identity::{Class, Identity, Role};
 pub use rules::{Roles, Rule, RuleError};
 pub use stream::Stream;
-pub use tokens::{Token, shown};
+pub use tokens::{Token, bearer_token};
 
 use acceptor::Port;
 use connector::Target;
@@ -83,7 +83,7 @@ impl Security {
         config: &Config,
         clock: Arc<dyn Clock>,
         log: Logger,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         Self::open(config, Usage::Server, clock, log)
     }
 
@@ -92,7 +92,7 @@ impl Security {
         config: &Config,
         clock: Arc<dyn Clock>,
         log: Logger,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         Self::open(config, Usage::Client, clock, log)
     }
 
@@ -101,9 +101,9 @@ impl Security {
         usage: Usage,
         clock: Arc<dyn Clock>,
         log: Logger,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         if let Some(problem) = config.validate().first() {
-            return Err(Unusable(format!("security.{problem}")));
+            return Err(CredentialsError(format!("security.{problem}")));
         }
         if !config.is_on() {
             return Ok(Security(None));
@@ -119,7 +119,7 @@ impl Security {
         token: &Path,
         clock: Arc<dyn Clock>,
         log: Logger,
-    ) -> Result<Self, Unusable> {
+    ) -> Result<Self, CredentialsError> {
         let config = Config { ca: ca.to_owned(), ..Config::default() };
         let keyring = Keyring::open(config, token.to_owned(), Usage::Client, clock, log)?;
         Ok(Security(Some(Arc::new(keyring))))

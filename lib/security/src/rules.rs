@@ -151,7 +151,7 @@ pub(crate) struct Rules {
 
 /// Why a verified certificate is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Stranger {
+pub(crate) enum IdentityError {
     #[error("the certificate is malformed")]
     Malformed,
     #[error(
@@ -189,35 +189,37 @@ impl Rules {
     }
 
     /// Reads a certificate, and refuses one of another cluster.
-    pub(crate) fn admit(&self, der: &[u8]) -> Result<Certificate, Stranger> {
-        let certificate = Certificate::read(der).ok_or(Stranger::Malformed)?;
+    pub(crate) fn admit(&self, der: &[u8]) -> Result<Certificate, IdentityError> {
+        let certificate = Certificate::read(der).ok_or(IdentityError::Malformed)?;
         let found = certificate.organisation();
         match &self.cluster {
-            Cluster::Only(wanted) if wanted.as_deref() != found => Err(Stranger::OfOtherCluster {
-                name: certificate.name().to_owned(),
-                found: found.map(str::to_owned),
-                wanted: wanted.clone(),
-            }),
+            Cluster::Only(wanted) if wanted.as_deref() != found => {
+                Err(IdentityError::OfOtherCluster {
+                    name: certificate.name().to_owned(),
+                    found: found.map(str::to_owned),
+                    wanted: wanted.clone(),
+                })
+            }
             Cluster::Any | Cluster::Only(_) => Ok(certificate),
         }
     }
 
     /// Refuses a server that is no store. Certificates of other tools may say nothing about this.
-    pub(crate) fn admit_server(&self, der: &[u8]) -> Result<(), Stranger> {
+    pub(crate) fn admit_server(&self, der: &[u8]) -> Result<(), IdentityError> {
         let certificate = self.admit(der)?;
         let roles = self.roles.of(&certificate);
         if roles.is_empty() || roles.contains(&Role::Store) {
             return Ok(());
         }
-        Err(Stranger::NoStore(certificate.name().to_owned()))
+        Err(IdentityError::NoStore(certificate.name().to_owned()))
     }
 
     /// Who the owner of a certificate is. Refuses an owner without a role.
-    pub(crate) fn identify(&self, der: &[u8]) -> Result<Identity, Stranger> {
+    pub(crate) fn identify(&self, der: &[u8]) -> Result<Identity, IdentityError> {
         let certificate = self.admit(der)?;
         let (name, roles) = (certificate.name(), self.roles.of(&certificate));
         if roles.is_empty() {
-            return Err(Stranger::WithoutRole(name.to_owned()));
+            return Err(IdentityError::WithoutRole(name.to_owned()));
         }
         Ok(Identity::new(name, roles))
     }

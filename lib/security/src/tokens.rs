@@ -27,21 +27,21 @@ pub struct Token<'a> {
 
 /// The owner of a token, and when the token ends.
 #[derive(Debug)]
-struct Known {
+struct Entry {
     owner: Arc<Identity>,
     ends: u64,
 }
 
 /// The valid tokens. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tokens(Arc<RwLock<BTreeMap<Vec<u8>, Known>>>);
+pub(crate) struct Tokens(Arc<RwLock<BTreeMap<Vec<u8>, Entry>>>);
 
 impl Tokens {
     /// Replaces all known tokens.
     pub(crate) fn replace<'a>(&self, tokens: impl IntoIterator<Item = Token<'a>>) {
         let known = |token: Token<'_>| {
             let owner = Identity::new(&format!("token {}", token.name), vec![role(token.role)?]);
-            Some((token.hash.to_vec(), Known { owner: Arc::new(owner), ends: token.ends }))
+            Some((token.hash.to_vec(), Entry { owner: Arc::new(owner), ends: token.ends }))
         };
         let tokens = tokens.into_iter().filter_map(known).collect();
         *self.0.write() = tokens;
@@ -62,7 +62,7 @@ impl Tokens {
 }
 
 /// Returns the token that a program shows with a request.
-pub fn shown(headers: &HeaderMap) -> Option<&str> {
+pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
@@ -96,8 +96,8 @@ mod tests {
         ];
         for (value, token) in cases {
             let value = HeaderValue::from_static(value);
-            assert_eq!(shown(&HeaderMap::from_iter([(AUTHORIZATION, value)])), token);
+            assert_eq!(bearer_token(&HeaderMap::from_iter([(AUTHORIZATION, value)])), token);
         }
-        assert_eq!(shown(&HeaderMap::new()), None);
+        assert_eq!(bearer_token(&HeaderMap::new()), None);
     }
 }

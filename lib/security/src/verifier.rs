@@ -13,10 +13,10 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
 
-use crate::rules::{Rules, Stranger};
+use crate::rules::{IdentityError, Rules};
 
-fn refused(stranger: Stranger) -> Error {
-    CertificateError::Other(OtherError(Arc::new(stranger))).into()
+fn refused(error: IdentityError) -> Error {
+    CertificateError::Other(OtherError(Arc::new(error))).into()
 }
 
 /// Accepts clients of the cluster.

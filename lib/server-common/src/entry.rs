@@ -65,7 +65,7 @@ pub fn entry<C: Config + 'static, E: Display>(
         // Clap also reports `--help` and `--version` as errors.
         Err(ArgumentsError::Flags(error)) => error.exit(),
         Err(error) => {
-            complain(C::PROGRAM, &error);
+            print_error(C::PROGRAM, &error);
             return ExitCode::from(MISUSED);
         }
     };
@@ -91,6 +91,6 @@ fn print(text: &str) {
 }
 
 #[expect(clippy::print_stderr, reason = "there is no log yet")]
-fn complain(program: &str, error: &ArgumentsError) {
+fn print_error(program: &str, error: &ArgumentsError) {
     eprintln!("{program}: {error}");
 }

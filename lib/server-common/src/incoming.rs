@@ -6,7 +6,7 @@
 //!
 //! A connection is also closed if the client does not send the preface of HTTP/2 in time. After that, the
 //! transport sends keepalive pings, and the [`limiter`](crate::limiter) closes a connection whose client does not read.
-//! The module `opening` describes what else is checked at the start of a connection. Encryption is the task of the
+//! The module `preface` describes what else is checked at the start of a connection. Encryption is the task of the
 //! crate `security`.
 
 use std::io::{self, IoSlice};
@@ -23,8 +23,8 @@ use tokio::time::{Sleep, sleep};
 use tonic::codegen::tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
-use crate::limiter::{Lifeline, Limiter, Origin};
-use crate::opening::Opening;
+use crate::limiter::{Limiter, Origin, Watchdog};
+use crate::preface::PrefaceCheck;
 
 /// Maximum number of connections, also if the system allows more descriptors.
 const CONNECTIONS_MAX: usize = 4096;
@@ -52,7 +52,7 @@ impl Incoming {
         Incoming { listener, acceptor, limiter, timeout, replaces_authority: false }
     }
 
-    /// Also accepts requests of old versions of `etcdctl`; see the module `opening`.
+    /// Also accepts requests of old versions of `etcdctl`; see the module `preface`.
     #[must_use]
     pub fn for_etcdctl(self) -> Self {
         Incoming { replaces_authority: true, ..self }
@@ -65,13 +65,13 @@ impl Stream for Incoming {
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let accepted = std::task::ready!(self.listener.poll_accept(context));
         if let Ok((stream, address)) = accepted
-            && let Some(lifeline) = Lifeline::new(&self.limiter, address.ip())
+            && let Some(watchdog) = Watchdog::new(&self.limiter, address.ip())
         {
-            let opening = Opening::new(self.replaces_authority);
+            let preface = PrefaceCheck::new(self.replaces_authority);
             return Poll::Ready(Some(Ok(Connection {
                 stream: self.acceptor.accept(stream, address),
-                opening: Some((opening, Box::pin(sleep(self.timeout)))),
-                lifeline,
+                preface: Some((preface, Box::pin(sleep(self.timeout)))),
+                watchdog,
             })));
         }
         // The connection failed or was closed. Other tasks run before the next one is accepted.
@@ -84,15 +84,15 @@ impl Stream for Incoming {
 pub struct Connection {
     stream: Accepted,
     /// Checks the start of the connection; and the timeout for the preface. `None` after the check.
-    opening: Option<(Opening, Pin<Box<Sleep>>)>,
-    lifeline: Lifeline,
+    preface: Option<(PrefaceCheck, Pin<Box<Sleep>>)>,
+    watchdog: Watchdog,
 }
 
 impl Connected for Connection {
     type ConnectInfo = Origin;
 
     fn connect_info(&self) -> Origin {
-        Origin { peer: self.stream.peer().clone(), share: Arc::clone(&self.lifeline.share) }
+        Origin { peer: self.stream.peer().clone(), share: Arc::clone(&self.watchdog.share) }
     }
 }
 
@@ -102,35 +102,35 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Connection { stream, opening: checked, lifeline } = &mut *self;
-        while let Some((opening, timeout)) = checked {
-            let ready = opening.pull(buffer.remaining());
-            if opening.is_over() {
+        let Connection { stream, preface: checked, watchdog } = &mut *self;
+        while let Some((preface, timeout)) = checked {
+            let ready = preface.pull(buffer.remaining());
+            if preface.is_over() {
                 *checked = None;
             } else if ready.is_empty() {
-                if opening.is_silent() && timeout.as_mut().poll(context).is_ready() {
+                if preface.is_silent() && timeout.as_mut().poll(context).is_ready() {
                     return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
                 }
                 let mut bytes = [0; READ_BYTES];
                 let mut read = ReadBuf::new(&mut bytes);
                 std::task::ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
-                opening.push(read.filled());
+                preface.push(read.filled());
             }
             if !ready.is_empty() {
                 buffer.put_slice(&ready);
                 return Poll::Ready(Ok(()));
             }
         }
-        if !lifeline.may_read(context) {
+        if !watchdog.may_read(context) {
             return Poll::Pending;
         }
         let before = buffer.filled().len();
         let read = || Pin::new(stream).poll_read(context, buffer);
-        let polled = lifeline.share.during(read);
+        let polled = watchdog.share.during(read);
         if polled.is_pending() {
-            lifeline.check(context)?;
+            watchdog.check(context)?;
         }
-        lifeline.note_read(buffer.filled().len() - before);
+        watchdog.note_read(buffer.filled().len() - before);
         polled
     }
 }
@@ -143,7 +143,7 @@ impl Connection {
         polled: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if polled.is_pending() {
-            self.lifeline.check(context)?;
+            self.watchdog.check(context)?;
         }
         polled
     }
@@ -155,10 +155,10 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Connection { stream, lifeline, .. } = &mut *self;
-        std::task::ready!(lifeline.share.poll_turn(context));
-        let polled = lifeline.share.during(|| Pin::new(stream).poll_write(context, bytes));
-        lifeline.note_written(&polled);
+        let Connection { stream, watchdog, .. } = &mut *self;
+        std::task::ready!(watchdog.share.poll_turn(context));
+        let polled = watchdog.share.during(|| Pin::new(stream).poll_write(context, bytes));
+        watchdog.note_written(&polled);
         self.written(context, polled)
     }
 
@@ -167,11 +167,11 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Connection { stream, lifeline, .. } = &mut *self;
-        std::task::ready!(lifeline.share.poll_turn(context));
+        let Connection { stream, watchdog, .. } = &mut *self;
+        std::task::ready!(watchdog.share.poll_turn(context));
         let write = || Pin::new(stream).poll_write_vectored(context, pieces);
-        let polled = lifeline.share.during(write);
-        lifeline.note_written(&polled);
+        let polled = watchdog.share.during(write);
+        watchdog.note_written(&polled);
         self.written(context, polled)
     }
 

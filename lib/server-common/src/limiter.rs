@@ -41,13 +41,13 @@ use tokio::sync::{SemaphorePermit, watch};
 
 use crate::incoming::connections_max;
 
-pub(crate) use connection::Lifeline;
-use connection::Places;
-pub use connection::{Origin, Place, Share, introduction};
+use connection::ConnectionPool;
+pub(crate) use connection::Watchdog;
+pub use connection::{ConnectionPermit, Origin, Share, peer_layer};
 pub use message::{Lists, PART_BYTES};
 pub use meters::LimitMeters;
 use pool::Pool;
-pub use service::{Admission, Bounded, Terms};
+pub use service::{Admission, Bounded, CallPolicy};
 
 /// Maximum number of streams of batches. Clients without a stream send unary calls. What a stream has not read waits in
 /// its window, so this number also limits memory.
@@ -92,7 +92,7 @@ const RESOURCES: usize = 7;
 /// What is in use, and the limits.
 #[derive(Debug)]
 pub struct Limiter {
-    places: Places,
+    connections: ConnectionPool,
     /// In the order of [`Resource`].
     pools: [Pool; RESOURCES],
     closed: watch::Sender<bool>,
@@ -132,28 +132,30 @@ impl Limiter {
             memory(STORE_BYTES_MAX),
         ];
         let (closed, _) = watch::channel(false);
-        Arc::new(Limiter { places: Places::new(connections_max()), pools, closed })
+        Arc::new(Limiter { connections: ConnectionPool::new(connections_max()), pools, closed })
     }
 
     /// Returns a limiter for a server whose calls take no permits. It only limits the number of connections, and keeps
     /// all of them, because it cannot know which ones are idle.
     pub fn of_connections(max: usize) -> Arc<Limiter> {
         let limiter = Arc::into_inner(Self::new(1, 1)).expect("it is new");
-        let places = Places::new(max.min(connections_max())).keeping_idle();
-        Arc::new(Limiter { places, ..limiter })
+        let connections = ConnectionPool::new(max.min(connections_max())).keeping_idle();
+        Arc::new(Limiter { connections, ..limiter })
     }
 
-    /// Takes a place for a connection from this address. Returns `None` if there are too many connections, or too many of
+    /// Returns a permit for a connection from this address. Returns `None` if there are too many connections, or too many of
     /// this address.
-    pub fn place(self: &Arc<Self>, address: IpAddr) -> Option<Place> {
-        self.places.take(address).then(|| Place { limiter: Arc::clone(self), address })
+    pub fn acquire_connection(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
+        self.connections
+            .take(address)
+            .then(|| ConnectionPermit { limiter: Arc::clone(self), address })
     }
 
     /// Returns a limiter for so many connections.
     #[cfg(test)]
     pub(crate) fn with_connections(max: usize) -> Arc<Limiter> {
         let limiter = Arc::into_inner(Self::new(1, 1)).expect("it is new");
-        Arc::new(Limiter { places: Places::new(max), ..limiter })
+        Arc::new(Limiter { connections: ConnectionPool::new(max), ..limiter })
     }
 
     fn pool(&self, resource: Resource) -> &Pool {
@@ -207,22 +209,22 @@ impl Limiter {
 
     /// Takes one of a resource.
     fn acquire(self: &Arc<Self>, resource: Resource, share: Option<&Arc<Share>>) -> Option<Permit> {
-        let has_place = self.pool(resource).take(1, share.map(|share| share.of(resource)), 0);
-        has_place.then(|| self.permit(Some(resource), share.cloned()))
+        let fits = self.pool(resource).take(1, share.map(|share| share.of(resource)), 0);
+        fits.then(|| self.permit(Some(resource), share.cloned()))
     }
 
-    fn permit(self: &Arc<Self>, place: Option<Resource>, share: Option<Arc<Share>>) -> Permit {
+    fn permit(self: &Arc<Self>, resource: Option<Resource>, share: Option<Arc<Share>>) -> Permit {
         if let Some(share) = &share {
             share.set_used();
         }
-        let is_of_stores = place == Some(Resource::StoreStreams);
+        let is_of_stores = resource == Some(Resource::StoreStreams);
         Permit {
             limiter: Arc::clone(self),
             share,
-            place,
+            resource,
             has_slot: AtomicBool::new(false),
             memory: if is_of_stores { Resource::StoreMemory } else { Resource::Memory },
-            has_reserve: is_of_stores || place == Some(Resource::Streams),
+            has_reserve: is_of_stores || resource == Some(Resource::Streams),
             bytes: AtomicUsize::new(0),
         }
     }
@@ -235,7 +237,7 @@ pub struct Permit {
     /// What the connection of the call uses.
     share: Option<Arc<Share>>,
     /// What the permit has taken one of. `None` if it only has memory.
-    place: Option<Resource>,
+    resource: Option<Resource>,
     /// Whether an opened call also has a slot. It gets one when its request is complete.
     has_slot: AtomicBool,
     /// The resource that the bytes belong to.
@@ -273,7 +275,7 @@ impl Permit {
 
     /// Acquires a slot, unless the permit has one. Returns whether it has one now.
     pub fn acquire_slot(&self) -> bool {
-        if self.place != Some(Resource::Opened) {
+        if self.resource != Some(Resource::Opened) {
             return true;
         }
         // Only the task that reads the request calls this, so there is no race.
@@ -371,7 +373,7 @@ impl Permit {
     }
 
     fn is_stream(&self) -> bool {
-        matches!(self.place, Some(Resource::Streams | Resource::StoreStreams))
+        matches!(self.resource, Some(Resource::Streams | Resource::StoreStreams))
     }
 
     fn pool(&self, resource: Resource) -> &Pool {
@@ -388,7 +390,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         self.release_bytes();
         let slot = self.has_slot.load(Ordering::Relaxed).then_some(Resource::Calls);
-        for resource in self.place.into_iter().chain(slot) {
+        for resource in self.resource.into_iter().chain(slot) {
             self.pool(resource).release(1, self.own(resource));
         }
     }
@@ -403,7 +405,7 @@ mod tests {
         let limiter = Limiter::new(1, 10);
         let idle: Vec<Permit> = (0..100).filter_map(|_| limiter.expect_call(None)).collect();
         assert_eq!((idle.len(), limiter.calls()), (100, 0));
-        assert!(idle[7].acquire_slot() && idle[7].acquire_slot(), "one place");
+        assert!(idle[7].acquire_slot() && idle[7].acquire_slot(), "one slot");
         assert!(!idle[8].acquire_slot() && limiter.calls() == 1);
         drop(idle);
         assert_eq!((limiter.calls(), limiter.pool(Resource::Opened).taken()), (0, 0));
@@ -412,9 +414,9 @@ mod tests {
     #[test]
     fn permits_respect_the_limits_and_release_them() {
         let limiter = Limiter::new(2, 10);
-        let stream = limiter.acquire_stream(None).expect("there is a place");
-        let first = stream.acquire_call().expect("there is a place");
-        let second = stream.acquire_call().expect("there is a place");
+        let stream = limiter.acquire_stream(None).expect("below the limit");
+        let first = stream.acquire_call().expect("below the limit");
+        let second = stream.acquire_call().expect("below the limit");
         assert!(stream.acquire_call().is_none());
         assert!(first.acquire_bytes(4) && second.acquire_bytes(5));
         assert!(!first.acquire_bytes(2) && !first.acquire_bytes(usize::MAX));
@@ -453,7 +455,7 @@ mod tests {
     async fn the_scans_of_one_connection_wait_for_each_other() {
         let limiter = Limiter::new(1000, 1);
         let (greedy, other) = (Arc::<Share>::default(), Arc::<Share>::default());
-        let call = |share| limiter.expect_call(Some(share)).expect("there is a place");
+        let call = |share| limiter.expect_call(Some(share)).expect("below the limit");
         let (scans, alone) = (call(&greedy), call(&other));
         let mut running = Vec::new();
         while greedy.scans.available_permits() > 0 {
@@ -471,7 +473,7 @@ mod tests {
     #[test]
     fn the_bytes_of_stores_have_their_own_limit() {
         let limiter = Limiter::new(1, 10);
-        let stream = limiter.acquire_store_stream(None).expect("there is a place");
+        let stream = limiter.acquire_store_stream(None).expect("below the limit");
         let chunk = stream.for_memory();
         assert!(chunk.acquire_bytes(1000) && limiter.bytes() == 0);
         let chunk = chunk.attach_to(Bytes::from_static(b"chunk"));

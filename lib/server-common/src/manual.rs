@@ -17,7 +17,7 @@ pub fn write_man_pages(command: Command) -> Option<ExitCode> {
     Some(match write(command, dir.as_ref()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("{name}: cannot write man pages to {}: {error}", dir.display()));
+            print_error(&format!("{name}: cannot write man pages to {}: {error}", dir.display()));
             ExitCode::FAILURE
         }
     })
@@ -36,7 +36,7 @@ fn write(command: Command, dir: &Path) -> std::io::Result<()> {
 }
 
 #[expect(clippy::print_stderr, reason = "there is no log yet")]
-fn complain(text: &str) {
+fn print_error(text: &str) {
     eprintln!("{text}");
 }
 

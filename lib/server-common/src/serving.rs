@@ -6,7 +6,7 @@ use std::thread::available_parallelism;
 
 use tokio::net::TcpListener;
 
-use crate::listener::{Listener, by};
+use crate::port_owner::{PortOwner, by};
 
 /// The server cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +17,7 @@ pub struct ListenError {
     /// The flag that sets the address.
     pub flag: &'static str,
     /// The process that already listens on the port.
-    pub listener: Option<Listener>,
+    pub listener: Option<PortOwner>,
     /// The error of the system.
     pub source: io::Error,
 }
@@ -30,7 +30,7 @@ pub async fn listen(
 ) -> Result<(TcpListener, SocketAddr), ListenError> {
     let refused = |source: io::Error| {
         let is_taken = source.kind() == io::ErrorKind::AddrInUse;
-        let listener = is_taken.then(|| Listener::on(addr.port())).flatten();
+        let listener = is_taken.then(|| PortOwner::on(addr.port())).flatten();
         ListenError { addr, flag, listener, source }
     };
     let listener = TcpListener::bind(addr).await.map_err(refused)?;
@@ -40,7 +40,7 @@ pub async fn listen(
 
 /// The number of tasks that a single thread runs before it looks for new requests. A few clients with expensive
 /// requests always have a task that is ready, and the others must not wait for many of these tasks.
-const TASKS_PER_LOOK: u32 = 8;
+const EVENT_INTERVAL: u32 = 8;
 
 /// Returns the async runtime for the calls. With few cores, a single thread serves more calls than several
 /// threads that wake each other.
@@ -49,7 +49,7 @@ pub fn async_runtime() -> io::Result<tokio::runtime::Runtime> {
     let mut builder = if threads == 1 {
         let mut single = tokio::runtime::Builder::new_current_thread();
         // The other threads of the process wake tasks through the global queue.
-        single.event_interval(TASKS_PER_LOOK).global_queue_interval(TASKS_PER_LOOK / 2);
+        single.event_interval(EVENT_INTERVAL).global_queue_interval(EVENT_INTERVAL / 2);
         single
     } else {
         tokio::runtime::Builder::new_multi_thread()

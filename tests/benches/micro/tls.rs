@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use criterion::Criterion;
-use security::authority::{Authority, Made};
+use security::authority::{Authority, CertificateFiles};
 use security::{Config, Role, Security};
 use slog::{Discard, Logger, o};
 use tokio::io::AsyncReadExt as _;
@@ -14,7 +14,7 @@ use util::clock::{Clock as _, SystemClock};
 pub(crate) fn handshake(criterion: &mut Criterion) {
     let (folder, now) = (tempfile::tempdir().expect("a folder"), SystemClock.wall());
     let authority = Authority::create(folder.path(), "bench", now).expect("an authority");
-    let files = |Made { certificate, key }| {
+    let files = |CertificateFiles { certificate, key }| {
         let ca = folder.path().join("ca.pem");
         Config { ca, certificate, key, ..Config::default() }
     };

@@ -10,7 +10,7 @@ use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
 use security::{Guard, Security};
 use server::respond::{stalled, too_many_bytes, too_many_calls};
 use server_common::incoming::Incoming;
-use server_common::limiter::{Admission, Bounded, Limiter, Lists, Terms, introduction};
+use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, Lists, peer_layer};
 use slog::{Discard, Logger, o};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, Streaming};
@@ -34,7 +34,7 @@ pub(super) fn serve() {
         let served = if std::env::var(VARIABLE).as_deref() == Ok(LIMITED) {
             let log = Logger::root(Discard, o!());
             let guarded =
-                transport.layer(introduction()).layer(Guard::new(&Security::default(), log));
+                transport.layer(peer_layer()).layer(Guard::new(&Security::default(), log));
             let mut guarded = guarded;
             guarded.add_service(limited(echo, limiter)).serve_with_incoming(incoming).await
         } else {
@@ -46,16 +46,16 @@ pub(super) fn serve() {
 
 fn limited<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
     static FLAT: Lists = Lists(&[]);
-    const TERMS: Terms = Terms {
+    const POLICY: CallPolicy = CallPolicy {
         too_much: too_many_bytes,
         stalled,
-        no_place: Some(too_many_calls),
+        no_slot: Some(too_many_calls),
         may_pause: true,
         lists: &FLAT,
     };
     Bounded::new(service, move |_, share| {
         let permit = limiter.expect_call(share).expect("the benchmark stays below the limits");
-        Admission::Call(permit, TERMS)
+        Admission::Call(permit, POLICY)
     })
 }
 

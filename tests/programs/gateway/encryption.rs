@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use security::Role;
-use security::authority::{Authority, Made};
+use security::authority::{Authority, CertificateFiles};
 use test_cluster::eventually;
 use test_cluster::{Cluster, Settings};
 use test_cluster::{Process, program};
@@ -13,15 +13,20 @@ use util::clock::{Clock as _, SystemClock};
 use super::command;
 
 /// Reads a missing key with `curl` and this certificate or token, and returns the status.
-fn status(address: &str, ca: &Path, made: Option<&Made>, token: Option<&str>) -> String {
+fn status(
+    address: &str,
+    ca: &Path,
+    made: Option<&CertificateFiles>,
+    token: Option<&str>,
+) -> String {
     status_of(&format!("https://{address}/v1/keys/a"), ca, made, token)
 }
 
-fn status_of(url: &str, ca: &Path, made: Option<&Made>, token: Option<&str>) -> String {
+fn status_of(url: &str, ca: &Path, made: Option<&CertificateFiles>, token: Option<&str>) -> String {
     let mut curl = Command::new("curl");
     curl.args(["--silent", "--output", "/dev/null", "--write-out", "%{http_code}", "--cacert"]);
     curl.arg(ca).arg(url);
-    if let Some(Made { certificate, key }) = made {
+    if let Some(CertificateFiles { certificate, key }) = made {
         curl.arg("--cert").arg(certificate).arg("--key").arg(key);
     }
     if let Some(token) = token {
@@ -41,7 +46,7 @@ async fn only_certificates_and_tokens_that_permit_it_read_data() {
     let client = |name, role| authority.client(name, role, now).unwrap();
     let (writer, viewer) = (client("ada", Role::Client), client("eve", Role::Viewer));
 
-    let variables = |prefix: &str, made: &Made| {
+    let variables = |prefix: &str, made: &CertificateFiles| {
         let files = [("CA", &ca), ("CERTIFICATE", &made.certificate), ("KEY", &made.key)];
         files.map(|(name, file)| (format!("{prefix}_SECURITY_{name}").leak() as &str, file.clone()))
     };

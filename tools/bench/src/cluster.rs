@@ -38,7 +38,7 @@ pub(crate) enum ClusterError {
     Client(#[from] tinykv_client::Error),
     /// The certificates cannot be made.
     #[error(transparent)]
-    Certificates(#[from] security::Unusable),
+    Certificates(#[from] security::CredentialsError),
     /// The operating system reported an error.
     #[error(transparent)]
     System(#[from] std::io::Error),

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use security::authority::{Authority, Made};
-use security::{Config, Role, Security, Unusable};
+use security::authority::{Authority, CertificateFiles};
+use security::{Config, CredentialsError, Role, Security};
 use slog::{Discard, Logger, o};
 use util::clock::{Clock as _, SystemClock};
 
@@ -18,16 +18,16 @@ pub(crate) struct Encryption {
 
 impl Encryption {
     /// Makes certificates in a folder.
-    pub(crate) fn new(folder: &Path) -> Result<Self, Unusable> {
+    pub(crate) fn new(folder: &Path) -> Result<Self, CredentialsError> {
         let now = SystemClock.wall();
         let authority = Authority::create(folder, "bench", now)?;
         let ca = folder.join("ca.pem");
-        let Made { certificate, key } = authority.store(&[], now)?;
+        let CertificateFiles { certificate, key } = authority.store(&[], now)?;
         let files = [("ca", &ca), ("certificate", &certificate), ("key", &key)];
         let files = files.map(|(name, path)| format!("security.{name}={}", path.display()));
         // This program reads the metrics without encryption.
         let settings = files.into_iter().chain(["security.accept-plain=true".to_owned()]).collect();
-        let Made { certificate, key } = authority.client("bench", Role::Client, now)?;
+        let CertificateFiles { certificate, key } = authority.client("bench", Role::Client, now)?;
         let files = Config { ca, certificate, key, ..Config::default() };
         let log = Logger::root(Discard, o!());
         let client = Security::of_client(&files, Arc::new(SystemClock), log)?;

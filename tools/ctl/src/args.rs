@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use security::{Security, Unusable};
+use security::{CredentialsError, Security};
 use slog::Logger;
 use tinykv_client::Timestamp;
 use util::clock::SystemClock;
@@ -107,7 +107,7 @@ pub struct Files {
 
 impl Files {
     /// Opens the files.
-    pub(crate) fn open(&self, log: Logger) -> Result<Security, Unusable> {
+    pub(crate) fn open(&self, log: Logger) -> Result<Security, CredentialsError> {
         let Files { ca, certificate, key, token } = self.clone();
         let [ca, certificate, key] = [ca, certificate, key].map(Option::unwrap_or_default);
         let clock = Arc::new(SystemClock);

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use security::authority::{Authority, Made};
-use security::{Role, Unusable};
+use security::authority::{Authority, CertificateFiles};
+use security::{CredentialsError, Role};
 use util::clock::{Clock as _, SystemClock};
 
 use crate::Result;
@@ -83,8 +83,8 @@ impl From<ClientRole> for Role {
     }
 }
 
-impl From<Unusable> for CtlError {
-    fn from(error: Unusable) -> Self {
+impl From<CredentialsError> for CtlError {
+    fn from(error: CredentialsError) -> Self {
         // The message says what to do.
         CtlError::failed(error.to_string())
     }
@@ -94,7 +94,7 @@ impl From<Unusable> for CtlError {
 pub(crate) fn run(args: &Cert) -> Result<Output> {
     let (folder, now) = (&args.folder, SystemClock.wall());
     let file = |name, path: &Path| (name, Cell::Text(path.display().to_string()));
-    let written = |made: &Made| {
+    let written = |made: &CertificateFiles| {
         vec![
             file("ca", &folder.join("ca.pem")),
             file("certificate", &made.certificate),

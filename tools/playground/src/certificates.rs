@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use ctl::args::Files;
-use security::authority::{Authority, Made};
-use security::{Role, Unusable};
+use security::authority::{Authority, CertificateFiles};
+use security::{CredentialsError, Role};
 use util::clock::{Clock as _, SystemClock};
 
 /// The certificates of the servers, and of the user of the playground.
@@ -16,14 +16,14 @@ pub(crate) struct Certificates {
 
 impl Certificates {
     /// Makes new certificates. The authority may exist from an earlier start.
-    pub(crate) fn make(dir: &Path) -> Result<Self, Unusable> {
+    pub(crate) fn make(dir: &Path) -> Result<Self, CredentialsError> {
         let (folder, now) = (dir.join("certificates"), SystemClock.wall());
         let authority = if folder.join("ca.pem").exists() {
             Authority::open(&folder)?
         } else {
             Authority::create(&folder, "playground", now)?
         };
-        let files = |made: Made| Files {
+        let files = |made: CertificateFiles| Files {
             ca: Some(folder.join("ca.pem")),
             certificate: Some(made.certificate),
             key: Some(made.key),

@@ -9,7 +9,7 @@ use ctl::args::{Files, Options};
 use ctl::output::Style;
 use gateway::Fault;
 use launcher::{Process, REPORTS, Server};
-use server_common::listener::{Listener, by};
+use server_common::port_owner::{PortOwner, by};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use util::units::Period;
@@ -43,7 +43,7 @@ pub(crate) enum PlaygroundError {
         /// The port.
         port: u16,
         /// The process that listens on it.
-        listener: Option<Listener>,
+        listener: Option<PortOwner>,
     },
     /// A server did not start.
     #[error("{name} did not start: {why}; its log is {}", log.display())]
@@ -75,7 +75,7 @@ pub(crate) enum PlaygroundError {
     },
     /// The certificates cannot be made.
     #[error(transparent)]
-    Certificates(#[from] security::Unusable),
+    Certificates(#[from] security::CredentialsError),
     /// The operating system reported an error.
     #[error(transparent)]
     System(#[from] std::io::Error),
@@ -380,7 +380,7 @@ async fn stop(mut server: Server) {
 fn check_is_free(port: u16) -> Result<(), PlaygroundError> {
     match std::net::TcpListener::bind(("127.0.0.1", port)) {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            Err(PlaygroundError::PortInUse { port, listener: Listener::on(port) })
+            Err(PlaygroundError::PortInUse { port, listener: PortOwner::on(port) })
         }
         // The server that needs the port reports all other errors.
         Ok(_) | Err(_) => Ok(()),

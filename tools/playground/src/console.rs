@@ -9,7 +9,7 @@ use std::time::Duration;
 use ctl::args::{Move, PeerLocation};
 use ctl::{Command, Session};
 use gateway::{Action, Actions, Config, Done, Fault, Keys};
-use server_common::listener::{Listener, by};
+use server_common::port_owner::{PortOwner, by};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -51,7 +51,7 @@ impl Console {
 
 fn warning(port: u16, error: &Error) -> String {
     let what = if error.kind() == ErrorKind::AddrInUse {
-        format!("port {port} is in use{}", by(Listener::on(port).as_ref()))
+        format!("port {port} is in use{}", by(PortOwner::on(port).as_ref()))
     } else {
         format!("port {port} cannot be opened: {error}")
     };

@@ -9,13 +9,13 @@
 
 use std::sync::Arc;
 
-use server_common::limiter::{Admission, Bounded, Limiter, Lists, Terms};
+use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, Lists};
 
 use super::respond::{stalled, too_many_calls, too_many_streams, too_much};
 use crate::config;
 
-const TERMS: Terms =
-    Terms { too_much, stalled, no_place: Some(too_many_calls), may_pause: true, lists: &FLAT };
+const POLICY: CallPolicy =
+    CallPolicy { too_much, stalled, no_slot: Some(too_many_calls), may_pause: true, lists: &FLAT };
 
 /// A message without lists in its parts.
 static FLAT: Lists = Lists(&[]);
@@ -70,13 +70,13 @@ impl CallLimits {
     pub fn wrap<S>(&self, service: S) -> Bounded<S> {
         let limiter = Arc::clone(&self.limiter);
         Bounded::new(service, move |path, share| {
-            let terms = Terms { lists: lists(path), ..TERMS };
+            let policy = CallPolicy { lists: lists(path), ..POLICY };
             let admitted = if STREAMS.contains(&path) {
                 let permit = limiter.acquire_stream(share).ok_or_else(too_many_streams);
-                permit.map(|permit| Admission::Stream(permit, terms))
+                permit.map(|permit| Admission::Stream(permit, policy))
             } else {
                 let permit = limiter.expect_call(share).ok_or_else(too_many_calls);
-                permit.map(|permit| Admission::Call(permit, terms))
+                permit.map(|permit| Admission::Call(permit, policy))
             };
             admitted.unwrap_or_else(Admission::Refused)
         })

@@ -21,34 +21,34 @@
 
 use std::sync::Arc;
 
-use server_common::limiter::{Admission, Bounded, Limiter, Lists, Terms};
+use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, Lists};
 
 use crate::respond::{stalled, too_many_bytes, too_many_calls, too_many_streams};
 
 /// A call without a slot gets a response with the region error *busy*, which the handler creates.
-const TERMS: Terms = Terms {
+const POLICY: CallPolicy = CallPolicy {
     too_much: too_many_bytes,
     stalled,
-    no_place: None,
+    no_slot: None,
     // A write holds the latches of its keys.
     may_pause: false,
     lists: &FLAT,
 };
 
 /// Other calls have no field for this error.
-const STATUS_TERMS: Terms = Terms { no_place: Some(too_many_calls), ..TERMS };
+const STATUS_POLICY: CallPolicy = CallPolicy { no_slot: Some(too_many_calls), ..POLICY };
 
 /// A batch contains requests. Of these, a prewrite, a commit, a rollback and a query plan contain lists.
-const BATCH_TERMS: Terms = Terms { lists: &BATCH, ..TERMS };
+const BATCH_POLICY: CallPolicy = CallPolicy { lists: &BATCH, ..POLICY };
 static BATCH: Lists = Lists(&[(1, &BATCHED)]);
 static BATCHED: Lists = Lists(&[(9, &FLAT), (10, &FLAT), (12, &FLAT), (14, &FLAT)]);
 
 /// A message between stores contains a message of Raft, which contains a list of entries.
-const RAFT_TERMS: Terms = Terms { lists: &RAFT, ..TERMS };
+const RAFT_POLICY: CallPolicy = CallPolicy { lists: &RAFT, ..POLICY };
 static RAFT: Lists = Lists(&[(4, &FLAT)]);
 
 /// The first chunk of a snapshot contains such a message, and the others contain only data.
-const SNAPSHOT_TERMS: Terms = Terms { lists: &SNAPSHOT, ..TERMS };
+const SNAPSHOT_POLICY: CallPolicy = CallPolicy { lists: &SNAPSHOT, ..POLICY };
 static SNAPSHOT: Lists = Lists(&[(1, &RAFT)]);
 
 /// A message without lists in its parts.
@@ -59,30 +59,30 @@ static FLAT: Lists = Lists(&[]);
 pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
     Bounded::new(service, move |path, share| match path {
         "/tinykvpb.TinyKv/Raft" | "/tinykvpb.TinyKv/Snapshot" => {
-            let terms = if path.ends_with("Raft") { RAFT_TERMS } else { SNAPSHOT_TERMS };
+            let policy = if path.ends_with("Raft") { RAFT_POLICY } else { SNAPSHOT_POLICY };
             let permit = limiter.acquire_store_stream(share);
             let refused = || Admission::Refused(too_many_streams());
-            permit.map_or_else(refused, |permit| Admission::Stream(permit, terms))
+            permit.map_or_else(refused, |permit| Admission::Stream(permit, policy))
         }
         "/tinykvext.TinyKvExt/Batch" => {
             let permit = limiter.acquire_stream(share);
-            permit.map_or(Admission::Busy, |permit| Admission::Stream(permit, BATCH_TERMS))
+            permit.map_or(Admission::Busy, |permit| Admission::Stream(permit, BATCH_POLICY))
         }
         "/grpc.health.v1.Health/Watch" => {
             let permit = limiter.acquire_stream(share);
             let refused = || Admission::Refused(too_many_streams());
-            permit.map_or_else(refused, |permit| Admission::Stream(permit, STATUS_TERMS))
+            permit.map_or_else(refused, |permit| Admission::Stream(permit, STATUS_POLICY))
         }
         _ if path.starts_with("/tinykvpb.TinyKv/") => {
             let permit = limiter.expect_call(share);
-            let terms = Terms { may_pause: is_read(path), ..TERMS };
-            permit.map_or(Admission::Busy, |permit| Admission::Call(permit, terms))
+            let policy = CallPolicy { may_pause: is_read(path), ..POLICY };
+            permit.map_or(Admission::Busy, |permit| Admission::Call(permit, policy))
         }
         _ => {
             let permit = limiter.expect_call(share);
             let refused = || Admission::Refused(too_many_calls());
-            let terms = Terms { may_pause: is_read(path), ..STATUS_TERMS };
-            permit.map_or_else(refused, |permit| Admission::Call(permit, terms))
+            let policy = CallPolicy { may_pause: is_read(path), ..STATUS_POLICY };
+            permit.map_or_else(refused, |permit| Admission::Call(permit, policy))
         }
     })
 }

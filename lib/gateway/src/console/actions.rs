@@ -134,7 +134,7 @@ where
     F: for<'a> FnOnce(&'a dyn Actions) -> Done<'a> + Send + 'static,
 {
     let done = tokio::spawn(async move { action(&*actions).await }).await;
-    feed.hurry();
+    feed.refresh();
     match done {
         Ok(Ok(())) => Ok(StatusCode::NO_CONTENT),
         Ok(Err(why)) => Err((StatusCode::CONFLICT, why)),

@@ -14,7 +14,7 @@ pub(super) struct Cluster {
     pub(super) replicas: usize,
     /// The stores, in the order of their ids.
     pub(super) stores: Vec<Store>,
-    /// The regions, in key order. Several looks share them if there are many.
+    /// The regions, in key order. Several samples share them if there are many.
     pub(super) regions: Arc<Vec<Region>>,
     /// Whether `regions` has all regions, and not only the first ones.
     pub(super) is_complete: bool,

@@ -1,11 +1,11 @@
-//! Shares one look at the cluster among all open pages.
+//! Shares one sample of the cluster among all open pages.
 //!
 //! ```text
 //!   Observer ── every second, while a page is open ──► the latest parts ──► page 1: what changed since its last event
 //!                                                                      └──► page 2
 //! ```
 //!
-//! The peers of a region change faster than a cluster. So the observer looks at them every [`GLANCE`], while a page shows
+//! The peers of a region change faster than a cluster. So the observer samples them every [`PEER_INTERVAL`], while a page shows
 //! the region.
 //!
 //! Only the latest parts are kept. A page that reads slowly gets fewer and larger changes, and costs no memory.
@@ -23,61 +23,61 @@ use tokio::time::{Sleep, sleep};
 use util::clock::{Clock as _, SystemClock};
 
 use super::parts::Parts;
-use super::view::{Seen, View};
+use super::view::{ClusterSample, View};
 
-/// The number of looks after the last page has closed. A page that is loaded again then still has its activity.
-const LAST_LOOKS: u32 = 20;
+/// The number of samples after the last page has closed. A page that is loaded again then still has its activity.
+const LAST_SAMPLES: u32 = 20;
 
-/// The time from one look at the peers of a region to the next.
-const GLANCE: Duration = Duration::from_millis(250);
+/// The time from one sample of the peers of a region to the next.
+const PEER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of open pages.
 const PAGES_MAX: usize = 256;
 
-/// The future of a look.
-pub(super) type Looking<'a> = Pin<Box<dyn Future<Output = Seen> + Send + 'a>>;
+/// The future of a sample.
+pub(super) type SampleFuture<'a> = Pin<Box<dyn Future<Output = ClusterSample> + Send + 'a>>;
 
-/// Looks at a cluster.
-pub(super) trait Look: Send + 'static {
+/// Samples a cluster.
+pub(super) trait Sampler: Send + 'static {
     /// Returns the state of all pages, with the peers of the regions in `watched`.
-    fn look<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a>;
+    fn sample<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a>;
 
-    /// Returns the state of the last look, but with what the peers are now.
-    fn glance<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a>;
+    /// Returns the state of the last sample, but with what the peers are now.
+    fn sample_peers<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a>;
 
-    /// Forgets the last look, because it will be old at the next one.
+    /// Forgets the last sample, because it will be old at the next one.
     fn forget(&mut self);
 }
 
 /// The latest parts, and who needs them.
 pub(super) struct Feed {
-    latest: watch::Sender<Arc<Seen>>,
-    /// The time from one look to the next. It is longer if a look takes long, so that looks use at most half of the time.
+    latest: watch::Sender<Arc<ClusterSample>>,
+    /// The time from one sample to the next. It is longer if a sample takes long, so that samples use at most half of the time.
     interval: Duration,
-    /// Ends the pause before the next look.
-    hurry: Notify,
+    /// Ends the pause before the next sample.
+    refresh: Notify,
     demand: Mutex<Demand>,
 }
 
 #[derive(Default)]
 struct Demand {
-    observer: Option<Box<dyn Look>>,
-    /// The task that looks at the cluster while `observer` is away.
+    observer: Option<Box<dyn Sampler>>,
+    /// The task that samples the cluster while `observer` is away.
     task: JoinSet<()>,
     /// The number of pages that show the peers of a region.
     regions: BTreeMap<u64, usize>,
 }
 
 impl Feed {
-    pub(super) fn new(observer: impl Look, interval: Duration) -> Arc<Self> {
+    pub(super) fn new(observer: impl Sampler, interval: Duration) -> Arc<Self> {
         let demand = Demand { observer: Some(Box::new(observer)), ..Demand::default() };
         let latest = watch::Sender::default();
-        Arc::new(Feed { latest, interval, hurry: Notify::new(), demand: Mutex::new(demand) })
+        Arc::new(Feed { latest, interval, refresh: Notify::new(), demand: Mutex::new(demand) })
     }
 
-    /// Looks at the cluster now, because something has just changed.
-    pub(super) fn hurry(&self) {
-        self.hurry.notify_one();
+    /// Samples the cluster now, because something has just changed.
+    pub(super) fn refresh(&self) {
+        self.refresh.notify_one();
     }
 
     /// Returns the changes for a page, each as JSON. The first one has everything. Returns `None` if too many pages are
@@ -92,24 +92,24 @@ impl Feed {
         }
         let page = Page::new(Arc::clone(self), view, &mut demand);
         if let Some(observer) = demand.observer.take() {
-            demand.task.spawn(Arc::clone(self).look(observer));
+            demand.task.spawn(Arc::clone(self).sample(observer));
         }
         drop(demand);
-        self.hurry();
+        self.refresh();
         Some(unfold(page, |mut page| async { Some((page.next().await?, page)) }))
     }
 
-    async fn look(self: Arc<Self>, mut observer: Box<dyn Look>) {
+    async fn sample(self: Arc<Self>, mut observer: Box<dyn Sampler>) {
         let mut unread = 0;
         loop {
             let start = SystemClock.now();
             let watched = self.watched();
-            self.publish(observer.look(&watched).await);
+            self.publish(observer.sample(&watched).await);
             let taken = SystemClock.now().since(start);
             let pause = self.interval.saturating_sub(taken).max(taken);
             self.wait(sleep(pause), &mut *observer).await;
             unread = if self.latest.receiver_count() == 0 { unread + 1 } else { 0 };
-            if unread > LAST_LOOKS {
+            if unread > LAST_SAMPLES {
                 // A new page takes the lock before it subscribes, so it finds either this task or the observer.
                 let mut demand = self.demand();
                 if self.latest.receiver_count() == 0 {
@@ -122,18 +122,18 @@ impl Feed {
         }
     }
 
-    /// Waits for the next look at the cluster. Meanwhile it looks at the peers that pages show.
-    async fn wait(&self, end: Sleep, observer: &mut dyn Look) {
+    /// Waits for the next sample of the cluster. Meanwhile it samples the peers that pages show.
+    async fn wait(&self, end: Sleep, observer: &mut dyn Sampler) {
         let mut end = pin!(end);
         loop {
             tokio::select! {
                 () = &mut end => return,
-                () = self.hurry.notified() => return,
-                () = sleep(GLANCE) => {}
+                () = self.refresh.notified() => return,
+                () = sleep(PEER_INTERVAL) => {}
             }
             let watched = self.watched();
             if !watched.is_empty() {
-                self.publish(observer.glance(&watched).await);
+                self.publish(observer.sample_peers(&watched).await);
             }
         }
     }
@@ -142,7 +142,7 @@ impl Feed {
         self.demand().regions.keys().copied().collect()
     }
 
-    fn publish(&self, seen: Seen) {
+    fn publish(&self, seen: ClusterSample) {
         self.latest.send_if_modified(|latest| {
             let is_new = **latest != seen;
             *latest = Arc::new(seen);
@@ -158,7 +158,7 @@ impl Feed {
 /// An open page.
 struct Page {
     feed: Arc<Feed>,
-    latest: watch::Receiver<Arc<Seen>>,
+    latest: watch::Receiver<Arc<ClusterSample>>,
     /// What the page has.
     sent: Parts,
     view: View,
@@ -208,22 +208,22 @@ mod tests {
 
     use super::*;
 
-    /// Counts its looks, so that each one differs from the last one, and reports when they end.
+    /// Counts its samples, so that each one differs from the last one, and reports when they end.
     struct Counter(u32, Sender<()>);
 
-    impl Look for Counter {
-        fn look<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a> {
+    impl Sampler for Counter {
+        fn sample<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a> {
             let mut parts = Parts::default();
             self.0 += 1;
-            parts.put("look", &self.0);
+            parts.put("sample", &self.0);
             for region in watched {
                 parts.put(format!("moment/{region}/1"), region);
             }
-            Box::pin(async { Seen { parts, ..Seen::default() } })
+            Box::pin(async { ClusterSample { parts, ..ClusterSample::default() } })
         }
 
-        fn glance<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a> {
-            self.look(watched)
+        fn sample_peers<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a> {
+            self.sample(watched)
         }
 
         fn forget(&mut self) {
@@ -257,7 +257,7 @@ mod tests {
         let has_peers = |event: Option<String>| event.map(|event| event.contains("moment/7/1"));
         assert_eq!(has_peers(one.next().await), Some(true));
         assert_eq!(has_peers(all.next().await), Some(false));
-        assert_ne!(one.next().await, None, "an hour before the next look at the cluster");
+        assert_ne!(one.next().await, None, "an hour before the next sample of the cluster");
         drop(one);
         assert!(feed.demand().regions.is_empty());
     }

@@ -1,12 +1,12 @@
 //! What has happened in the Raft groups of the regions that pages show, moment by moment.
 //!
 //! ```text
-//!   look ──► all peers have entry 40
-//!   look ──► all peers have applied entry 43 ──► a moment: "Entries 41 to 43 were committed."
-//!   look ──► the same                        ──► no moment
+//!   sample ──► all peers have entry 40
+//!   sample ──► all peers have applied entry 43 ──► a moment: "Entries 41 to 43 were committed."
+//!   sample ──► the same                        ──► no moment
 //! ```
 //!
-//! - A group may take several steps between two looks. A moment then has their sum.
+//! - A group may take several steps between two samples. A moment then has their sum.
 //! - The memory is limited: [`MOMENTS_MAX`] moments and [`MESSAGES_MAX`] messages for each region that a page shows, or
 //!   has shown in the last [`KEPT`].
 
@@ -20,7 +20,7 @@ use util::clock::Instant;
 use super::cluster::Region;
 use super::messages::{Message, message};
 use super::parts::Parts;
-use super::peers::{Look, Peer, Role};
+use super::peers::{Peer, RegionSample, Role};
 use super::words::stores;
 
 /// Maximum number of moments of a region.
@@ -50,19 +50,19 @@ struct Group {
     committed: u64,
     /// The end of the region.
     end: String,
-    said: Said,
-    /// The time of the last look.
+    message_log: MessageLog,
+    /// The time of the last sample.
     seen: Instant,
 }
 
-/// The messages of a region. Those that a look has found are a part.
+/// The messages of a region. Those that a sample has found are a part.
 #[derive(Default)]
-struct Said {
+struct MessageLog {
     parts: Parts,
     /// The number of each part, and how many messages it has.
     sizes: VecDeque<(u64, usize)>,
     /// The number of the last message of each store.
-    heard: BTreeMap<u64, u64>,
+    last_seen: BTreeMap<u64, u64>,
 }
 
 /// A moment, as the pages get it.
@@ -76,8 +76,14 @@ struct Moment<'a> {
 }
 
 impl Groups {
-    /// Adds a look at a region. `wall` is the time since the beginning of 1970.
-    pub(super) fn add(&mut self, now: Instant, wall: Duration, region: &Region, look: Look) {
+    /// Adds a sample of a region. `wall` is the time since the beginning of 1970.
+    pub(super) fn add(
+        &mut self,
+        now: Instant,
+        wall: Duration,
+        region: &Region,
+        sample: RegionSample,
+    ) {
         let group = self.0.entry(region.id).or_insert_with(|| Group {
             moments: Parts::default(),
             last: 0,
@@ -86,17 +92,17 @@ impl Groups {
             peers: Vec::new(),
             committed: 0,
             end: region.end.clone(),
-            said: Said::default(),
+            message_log: MessageLog::default(),
             seen: now,
         });
         group.seen = now;
-        group.said.add(region.id, &look.sent);
-        group.add(wall, region, look.peers);
+        group.message_log.add(region.id, &sample.sent);
+        group.add(wall, region, sample.peers);
     }
 
     /// Returns the number of the last known message of each store of a region.
-    pub(super) fn heard(&self, region: u64) -> BTreeMap<u64, u64> {
-        self.0.get(&region).map(|group| group.said.heard.clone()).unwrap_or_default()
+    pub(super) fn last_seen(&self, region: u64) -> BTreeMap<u64, u64> {
+        self.0.get(&region).map(|group| group.message_log.last_seen.clone()).unwrap_or_default()
     }
 
     /// Forgets the regions that no page shows any more.
@@ -108,7 +114,7 @@ impl Groups {
     pub(super) fn put(&self, parts: &mut Parts) {
         for group in self.0.values() {
             parts.extend(&group.moments);
-            parts.extend(&group.said.parts);
+            parts.extend(&group.message_log.parts);
         }
     }
 }
@@ -137,7 +143,7 @@ impl Group {
     }
 }
 
-impl Said {
+impl MessageLog {
     fn add(&mut self, region: u64, sent: &BTreeMap<u64, Vec<SentMessage>>) {
         let all = sent.iter().flat_map(|(from, sent)| sent.iter().map(|sent| message(*from, sent)));
         let all: Vec<Message> = all.collect();
@@ -145,7 +151,7 @@ impl Said {
             return;
         }
         for (store, sent) in sent {
-            self.heard.extend(sent.last().map(|last| (*store, last.number)));
+            self.last_seen.extend(sent.last().map(|last| (*store, last.number)));
         }
         let name = |number: u64| format!("said/{region}/{number}");
         let number = self.sizes.back().map_or(0, |(number, _)| number + 1);
@@ -159,10 +165,10 @@ impl Said {
     }
 }
 
-/// A peer at two looks.
+/// A peer at two samples.
 type Pair<'a> = (&'a Peer, &'a Peer);
 
-/// Returns a sentence for each change between two looks. `committed` has the last committed entry at both.
+/// Returns a sentence for each change between two samples. `committed` has the last committed entry at both.
 fn steps(old: &[Peer], new: &[Peer], committed: [u64; 2]) -> Vec<String> {
     if old.is_empty() {
         return Vec::new();
@@ -345,14 +351,14 @@ mod tests {
         check(&three, &one, [90, 90], "Store 4 gave up its replica.");
     }
 
-    /// Adds a look at a region whose only peer has entry 10 and some more.
-    fn look(groups: &mut Groups, second: u64, end: &str, more: u64) -> Parts {
+    /// Adds a sample of a region whose only peer has entry 10 and some more.
+    fn sample(groups: &mut Groups, second: u64, end: &str, more: u64) -> Parts {
         let entry = 10 + more;
         let region = Region { id: 2, end: end.into(), ..Region::default() };
         let peers = vec![peer(1, Role::Leader, [7, 1, entry, entry, entry])];
         let since = Duration::from_secs(second);
-        let look = Look { peers, sent: BTreeMap::new() };
-        groups.add(Instant::from_start(since), since, &region, look);
+        let sample = RegionSample { peers, sent: BTreeMap::new() };
+        groups.add(Instant::from_start(since), since, &region, sample);
         let mut parts = Parts::default();
         groups.put(&mut parts);
         parts
@@ -360,29 +366,35 @@ mod tests {
 
     #[test]
     fn the_oldest_messages_are_forgotten() {
-        let mut said = Said::default();
-        for look in 1..=3 {
-            let message =
-                |index: u64| SentMessage { number: 1000 * look + index, ..SentMessage::default() };
-            said.add(2, &BTreeMap::from([(4, (0..1000).map(message).collect()), (5, vec![])]));
+        let mut message_log = MessageLog::default();
+        for sample in 1..=3 {
+            let message = |index: u64| SentMessage {
+                number: 1000 * sample + index,
+                ..SentMessage::default()
+            };
+            message_log
+                .add(2, &BTreeMap::from([(4, (0..1000).map(message).collect()), (5, vec![])]));
         }
-        assert_eq!((said.sizes.len(), said.heard), (2, BTreeMap::from([(4, 3999)])));
-        assert_ne!(said.parts.only(|name| name == "said/2/2"), Parts::default());
-        assert_eq!(said.parts.only(|name| name == "said/2/0"), Parts::default());
+        assert_eq!(
+            (message_log.sizes.len(), message_log.last_seen),
+            (2, BTreeMap::from([(4, 3999)]))
+        );
+        assert_ne!(message_log.parts.only(|name| name == "said/2/2"), Parts::default());
+        assert_eq!(message_log.parts.only(|name| name == "said/2/0"), Parts::default());
     }
 
     #[test]
     fn only_changes_are_moments_and_the_oldest_are_forgotten() {
         let mut groups = Groups::default();
-        let first = look(&mut groups, 1, "", 1);
-        assert_eq!(look(&mut groups, 2, "", 1), first);
-        let split = first.change(&look(&mut groups, 3, "m", 1)).expect("a split is a change");
+        let first = sample(&mut groups, 1, "", 1);
+        assert_eq!(sample(&mut groups, 2, "", 1), first);
+        let split = first.change(&sample(&mut groups, 3, "m", 1)).expect("a split is a change");
         assert!(
             split.contains(r#""at":3000,"changes":["The region was split, and ends at m now."]"#),
             "{split}"
         );
         for entry in 2..=MOMENTS_MAX {
-            look(&mut groups, 4, "m", entry);
+            sample(&mut groups, 4, "m", entry);
         }
         let last = groups.0[&2].moments.clone();
         let has = |number: u64| {

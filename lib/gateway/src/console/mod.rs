@@ -8,7 +8,7 @@
 //!
 //! The pages are plain files in `console/`, beside `src/`. They need no other server, and no build step.
 //!
-//! - One look at the cluster serves all open pages. While no page is open, nobody looks ([`feed`]).
+//! - One sample of the cluster serves all open pages. While no page is open, nobody samples ([`feed`]).
 //! - The charts and the heat map show the last hour, so a small request every ten seconds goes on ([`recorder`]).
 //! - A page gets only what has changed ([`parts`]).
 //! - A page cannot run code that is not in these files: the headers of [`pages`] forbid it.
@@ -60,7 +60,7 @@ use crate::config::Config;
 use crate::data;
 use crate::server::{GatewayError, serve};
 
-/// The time from one look at the cluster to the next.
+/// The time from one sample of the cluster to the next.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after which a page gets a comment in place of an event. A page that gets neither reconnects.
@@ -73,18 +73,18 @@ pub(crate) fn routes(client: Client) -> Router {
     without_actions(&feed, heat, client)
 }
 
-/// Looks at a cluster, and says in a sentence how it is.
+/// Samples a cluster, and says in a sentence how it is.
 pub async fn assess_cluster(client: Client) -> assess::Assessment {
     Observer::new(client).assess().await
 }
 
 #[derive(Deserialize)]
-struct Wanted {
+struct KeyQuery {
     key: String,
 }
 
 /// Returns the id of the region that contains a key.
-async fn find(State(client): State<Client>, Query(Wanted { key }): Query<Wanted>) -> Response {
+async fn find(State(client): State<Client>, Query(KeyQuery { key }): Query<KeyQuery>) -> Response {
     let scheduler = client.scheduler();
     let mut encoded = Vec::new();
     codec::bytes::encode(&mut encoded, key.as_bytes());

@@ -1,4 +1,4 @@
-//! Looks at a cluster, and remembers what has changed.
+//! Samples a cluster, and remembers what has changed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,12 +18,12 @@ use super::actions::{Actions, Fault};
 use super::activity::changes;
 use super::assess::{Assessment, assess};
 use super::cluster::{Cluster, Region, Store, StoreState};
-use super::feed::{Look, Looking};
+use super::feed::{SampleFuture, Sampler};
 use super::groups::Groups;
 use super::parts::Parts;
 use super::peers::peers;
 use super::recorder::{Recorder, SharedHeat};
-use super::view::Seen;
+use super::view::ClusterSample;
 
 /// How long the scheduler may take for a request.
 pub(super) const SCHEDULER_MAX: Duration = Duration::from_secs(2);
@@ -44,26 +44,26 @@ const SCAN_PAUSES: u32 = 9;
 /// Maximum number of sentences about changes.
 const ACTIVITY_MAX: usize = 50;
 
-/// Looks at a cluster.
+/// Samples a cluster.
 pub(super) struct Observer {
     client: Client,
     /// What the buttons of the pages do. `None` if there are no buttons.
     actions: Option<Arc<dyn Actions>>,
-    /// The cluster at the last look.
+    /// The cluster at the last sample.
     last: Option<Cluster>,
     /// The last scan of the regions.
     scan: Option<Scan>,
     /// Regions that pages show, and that the last scan has not found.
     others: Vec<Region>,
-    /// The stores that were late at the last look.
+    /// The stores that were late at the last sample.
     late: BTreeSet<u64>,
     activity: VecDeque<Entry>,
     /// The number of the next entry.
     next: u64,
-    /// What the last look has found, without the groups.
+    /// What the last sample has found, without the groups.
     found: Parts,
     groups: Groups,
-    /// `None` if nobody looks at charts.
+    /// `None` if no page shows charts.
     recorder: Option<Recorder>,
 }
 
@@ -117,7 +117,7 @@ impl Observer {
     }
 
     /// Assesses the cluster. A store that is late once may only be busy, and a region may just have split, so there is a
-    /// second look.
+    /// second sample.
     pub(super) async fn assess(&mut self) -> Assessment {
         let mut cluster = self.cluster().await;
         let has_gaps = self.scan.as_ref().is_some_and(|scan| scan.gaps > 0);
@@ -127,7 +127,7 @@ impl Observer {
         assess(&cluster)
     }
 
-    async fn see(&mut self, watched: &[u64]) -> Seen {
+    async fn observe(&mut self, watched: &[u64]) -> ClusterSample {
         let cluster = self.cluster().await;
         if let Some(last) = &self.last {
             for text in changes(last, &cluster) {
@@ -153,26 +153,26 @@ impl Observer {
         self.with_groups(watched).await
     }
 
-    /// Looks at the peers of some regions, and returns everything that is known.
-    async fn with_groups(&mut self, watched: &[u64]) -> Seen {
+    /// Samples the peers of some regions, and returns everything that is known.
+    async fn with_groups(&mut self, watched: &[u64]) -> ClusterSample {
         let mut parts = self.found.clone();
-        let Some(cluster) = &self.last else { return Seen::default() };
+        let Some(cluster) = &self.last else { return ClusterSample::default() };
         let silent = cluster.silent();
         let known = cluster.regions.iter().chain(&self.others);
         let watched = known.filter(|region| watched.contains(&region.id));
-        let looks = watched.map(async |region| {
-            let heard = self.groups.heard(region.id);
-            (region, peers(&self.client, region, &silent, &heard).await)
+        let samples = watched.map(async |region| {
+            let last_seen = self.groups.last_seen(region.id);
+            (region, peers(&self.client, region, &silent, &last_seen).await)
         });
-        for (region, look) in join_all(looks).await {
-            self.groups.add(SystemClock.now(), SystemClock.wall(), region, look);
+        for (region, sample) in join_all(samples).await {
+            self.groups.add(SystemClock.now(), SystemClock.wall(), region, sample);
         }
         self.groups.forget_old(SystemClock.now());
         self.groups.put(&mut parts);
-        Seen::new(parts, cluster, &self.others)
+        ClusterSample::new(parts, cluster, &self.others)
     }
 
-    /// Returns the cluster now. If the scheduler does not respond, its part is that of the last look.
+    /// Returns the cluster now. If the scheduler does not respond, its part is that of the last sample.
     async fn cluster(&mut self) -> Cluster {
         let described = describe(&self.client, &mut self.scan).await;
         let mut cluster = described.unwrap_or_else(|| Cluster {
@@ -211,12 +211,12 @@ impl Observer {
     }
 }
 
-impl Look for Observer {
-    fn look<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a> {
-        Box::pin(self.see(watched))
+impl Sampler for Observer {
+    fn sample<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a> {
+        Box::pin(self.observe(watched))
     }
 
-    fn glance<'a>(&'a mut self, watched: &'a [u64]) -> Looking<'a> {
+    fn sample_peers<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a> {
         Box::pin(self.with_groups(watched))
     }
 

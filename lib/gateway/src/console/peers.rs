@@ -1,4 +1,4 @@
-//! Looks at the peers of a region.
+//! Samples the peers of a region.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ pub(super) struct Peer {
     pub(super) applied: u64,
 }
 
-/// What a look at a region has found.
-pub(super) struct Look {
+/// What a sample of a region has found.
+pub(super) struct RegionSample {
     pub(super) peers: Vec<Peer>,
     /// The new messages of each store that responds.
     pub(super) sent: BTreeMap<u64, Vec<SentMessage>>,
@@ -53,27 +53,27 @@ pub(super) enum Role {
     Candidate,
 }
 
-/// Looks at all peers of a region, but not at those on silent stores. `heard` has the number of the last known message
+/// Samples all peers of a region, but not those on silent stores. `last_seen` has the number of the last known message
 /// of each store.
 pub(super) async fn peers(
     client: &Client,
     region: &Region,
     silent: &[u64],
-    heard: &BTreeMap<u64, u64>,
-) -> Look {
+    last_seen: &BTreeMap<u64, u64>,
+) -> RegionSample {
     let admin = client.admin();
     let ask = async |store: &u64| {
         if silent.contains(store) {
             return None;
         }
-        let after = heard.get(store).copied().unwrap_or_default();
+        let after = last_seen.get(store).copied().unwrap_or_default();
         timeout(STORE_MAX, admin.raft_messages(*store, region.id, after)).await.ok()?.ok()
     };
     let states = join_all(region.stores.iter().map(ask)).await;
     let peers = describe(region, &states);
     let sent = region.stores.iter().copied().zip(states);
     let sent = sent.filter_map(|(store, state)| Some((store, state?.sent))).collect();
-    Look { peers, sent }
+    RegionSample { peers, sent }
 }
 
 fn describe(region: &Region, states: &[Option<RaftStateResponse>]) -> Vec<Peer> {

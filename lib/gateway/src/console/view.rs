@@ -34,9 +34,9 @@ pub(super) struct View {
     pub(super) to: Option<u64>,
 }
 
-/// What a look at a cluster has found.
+/// What a sample of a cluster has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct ClusterSample {
     /// The parts for all pages.
     pub(super) parts: Parts,
     /// The ids of the stores, in their order.
@@ -75,10 +75,15 @@ struct Span<'a> {
     replicas: Vec<usize>,
 }
 
-impl Seen {
+impl ClusterSample {
     pub(super) fn new(parts: Parts, cluster: &Cluster, others: &[Region]) -> Self {
         let stores = cluster.stores.iter().map(|store| store.id).collect();
-        Seen { parts, stores, regions: Arc::clone(&cluster.regions), others: others.to_vec() }
+        ClusterSample {
+            parts,
+            stores,
+            regions: Arc::clone(&cluster.regions),
+            others: others.to_vec(),
+        }
     }
 
     /// Returns the parts for a page.
@@ -95,26 +100,26 @@ impl Seen {
         parts
     }
 
-    fn place(&self, id: Option<u64>) -> Option<usize> {
+    fn position(&self, id: Option<u64>) -> Option<usize> {
         let id = id?;
         self.regions.iter().position(|region| region.id == id)
     }
 
     fn put_region(&self, id: u64, parts: &mut Parts) {
-        let Some(place) = self.place(Some(id)) else {
+        let Some(position) = self.position(Some(id)) else {
             if let Some(region) = self.others.iter().find(|region| region.id == id) {
                 parts.put(format!("region/{id}"), region);
             }
             return;
         };
-        let neighbour = |place: Option<usize>| Some(self.regions.get(place?)?.id);
-        parts.put(format!("region/{id}"), &self.regions[place]);
-        parts.put("neighbours", &[place.checked_sub(1), Some(place + 1)].map(neighbour));
+        let neighbour = |position: Option<usize>| Some(self.regions.get(position?)?.id);
+        parts.put(format!("region/{id}"), &self.regions[position]);
+        parts.put("neighbours", &[position.checked_sub(1), Some(position + 1)].map(neighbour));
     }
 
     fn put_range(&self, view: View, parts: &mut Parts) {
-        let start = self.place(view.from).unwrap_or_default();
-        let end = self.place(view.to).filter(|end| *end > start).unwrap_or(self.regions.len());
+        let start = self.position(view.from).unwrap_or_default();
+        let end = self.position(view.to).filter(|end| *end > start).unwrap_or(self.regions.len());
         let regions = &self.regions[start..end];
         let (Some(first), Some(last)) = (regions.first(), regions.last()) else { return };
         let is_whole = regions.len() == self.regions.len();
@@ -142,8 +147,8 @@ impl Seen {
         let (mut leaders, mut replicas) = (vec![0; self.stores.len()], vec![0; self.stores.len()]);
         let mut leaderless = 0;
         let add = |counts: &mut Vec<usize>, store: u64| {
-            if let Ok(place) = self.stores.binary_search(&store) {
-                counts[place] += 1;
+            if let Ok(position) = self.stores.binary_search(&store) {
+                counts[position] += 1;
             }
         };
         for region in regions {
@@ -185,7 +190,7 @@ mod tests {
             ..Region::default()
         };
         let regions = Arc::new((1..=regions).map(region).collect());
-        let seen = Seen { stores: vec![1, 4, 5], regions, ..Seen::default() };
+        let seen = ClusterSample { stores: vec![1, 4, 5], regions, ..ClusterSample::default() };
         let change = Parts::default().change(&seen.shown(view)).expect("there are regions");
         serde_json::from_str(&change).expect("a change is JSON")
     }

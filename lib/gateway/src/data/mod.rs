@@ -33,7 +33,7 @@ use server_common::limiter::Limiter;
 use tinykv_client::{Client, Timestamp};
 
 use self::call::Call;
-use self::openapi::{Doc, Takes};
+use self::openapi::{Doc, Input};
 use self::session::Sessions;
 use crate::config::{Config, Keys};
 use crate::problem::Problem;
@@ -99,7 +99,7 @@ fn table() -> Vec<Route> {
 
 /// Returns the routes of single transactional keys.
 fn transactional_routes() -> Vec<Route> {
-    use Takes::{At, Condition, Key, Known, Range};
+    use Input::{At, Condition, Key, Known, Range};
     let list = "List transactional keys with their values, or read the key of the parameter `key`";
     let (get, put) = ("Read a transactional key", "Write a transactional key");
     let delete = "Delete a transactional key, which need not exist";
@@ -116,7 +116,7 @@ fn transactional_routes() -> Vec<Route> {
 
 /// Returns the routes of raw keys.
 fn raw_routes() -> Vec<Route> {
-    use Takes::{Key, Range};
+    use Input::{Key, Range};
     let list = "List raw keys with their values, or read the key of the parameter `key`";
     let (put, delete) = ("Write a raw key", "Delete a raw key, which need not exist");
     let (all, one) = ("/v1/raw", "/v1/raw/{*key}");
@@ -132,7 +132,7 @@ fn raw_routes() -> Vec<Route> {
 
 /// Returns the routes of transactions, and that of the description.
 fn transaction_routes() -> Vec<Route> {
-    use Takes::{Condition, Key, Range};
+    use Input::{Condition, Key, Range};
     let list =
         "List keys with their values in a transaction, or read the key of the parameter `key`";
     let get = "Read a key in a transaction, with its own writes";

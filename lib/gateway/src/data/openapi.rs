@@ -32,15 +32,15 @@ pub(super) struct Doc {
     pub(super) method: Method,
     id: &'static str,
     summary: &'static str,
-    takes: &'static [Takes],
-    body: Option<Holds>,
+    takes: &'static [Input],
+    body: Option<Payload>,
     /// The status of a success, what it means, and what the response may contain.
-    answers: (u16, &'static str, &'static [Holds]),
+    answers: (u16, &'static str, &'static [Payload]),
 }
 
 /// Parameters that a handler reads, beside those in the path.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Takes {
+pub(super) enum Input {
     /// A key in the query.
     Key,
     /// A part of a list.
@@ -55,7 +55,7 @@ pub(super) enum Takes {
 
 /// The content of a request or a response.
 #[derive(Clone, Copy)]
-enum Holds {
+enum Payload {
     Value,
     Page,
     Transaction,
@@ -70,29 +70,29 @@ impl Doc {
         method: Method,
         id: &'static str,
         summary: &'static str,
-        answers: (u16, &'static str, &'static [Holds]),
+        answers: (u16, &'static str, &'static [Payload]),
     ) -> Self {
         Doc { method, id, summary, takes: &[], body: None, answers }
     }
 
-    pub(super) fn list(id: &'static str, summary: &'static str, takes: &'static [Takes]) -> Self {
+    pub(super) fn list(id: &'static str, summary: &'static str, takes: &'static [Input]) -> Self {
         let meaning = "A page of keys; or the value, if there is the parameter `key`.";
         Doc {
             takes,
-            ..Doc::new(Method::GET, id, summary, (200, meaning, &[Holds::Page, Holds::Value]))
+            ..Doc::new(Method::GET, id, summary, (200, meaning, &[Payload::Page, Payload::Value]))
         }
     }
 
-    pub(super) fn get(id: &'static str, summary: &'static str, takes: &'static [Takes]) -> Self {
-        Doc { takes, ..Doc::new(Method::GET, id, summary, (200, "The value.", &[Holds::Value])) }
+    pub(super) fn get(id: &'static str, summary: &'static str, takes: &'static [Input]) -> Self {
+        Doc { takes, ..Doc::new(Method::GET, id, summary, (200, "The value.", &[Payload::Value])) }
     }
 
-    pub(super) fn put(id: &'static str, summary: &'static str, takes: &'static [Takes]) -> Self {
+    pub(super) fn put(id: &'static str, summary: &'static str, takes: &'static [Input]) -> Self {
         let done = (204, "The value is written, or a part of the transaction.", &[][..]);
-        Doc { takes, body: Some(Holds::Value), ..Doc::new(Method::PUT, id, summary, done) }
+        Doc { takes, body: Some(Payload::Value), ..Doc::new(Method::PUT, id, summary, done) }
     }
 
-    pub(super) fn delete(id: &'static str, summary: &'static str, takes: &'static [Takes]) -> Self {
+    pub(super) fn delete(id: &'static str, summary: &'static str, takes: &'static [Input]) -> Self {
         let done =
             (204, "The key is deleted, or the deletion is a part of the transaction.", &[][..]);
         Doc { takes, ..Doc::new(Method::DELETE, id, summary, done) }
@@ -100,15 +100,15 @@ impl Doc {
 
     pub(super) fn run_transaction() -> Self {
         let summary = "Check conditions, and write several keys at once if all of them hold";
-        let done = (200, "Whether the conditions held.", &[Holds::Done][..]);
+        let done = (200, "Whether the conditions held.", &[Payload::Done][..]);
         Doc {
-            body: Some(Holds::Transaction),
+            body: Some(Payload::Transaction),
             ..Doc::new(Method::POST, "runTransaction", summary, done)
         }
     }
 
     pub(super) fn begin() -> Self {
-        let begun = (201, "The transaction has begun.", &[Holds::Begun][..]);
+        let begun = (201, "The transaction has begun.", &[Payload::Begun][..]);
         Doc::new(
             Method::POST,
             "beginTransaction",
@@ -118,7 +118,7 @@ impl Doc {
     }
 
     pub(super) fn commit() -> Self {
-        let done = (200, "Everything is written.", &[Holds::Committed][..]);
+        let done = (200, "Everything is written.", &[Payload::Committed][..]);
         Doc::new(
             Method::POST,
             "commitTransaction",
@@ -133,7 +133,7 @@ impl Doc {
     }
 
     pub(super) fn describe() -> Self {
-        let described = (200, "This description.", &[Holds::Description][..]);
+        let described = (200, "This description.", &[Payload::Description][..]);
         Doc::new(Method::GET, "describe", "Return this description", described)
     }
 }
@@ -196,13 +196,13 @@ fn operation(path: &str, doc: &Doc) -> Operation {
     for (kind, content) in contents.iter().map(|holds| holds.content()) {
         success = success.content(kind, content);
     }
-    if let [Holds::Begun] = contents {
+    if let [Payload::Begun] = contents {
         for (_, _, next) in table().into_iter().filter(|(path, ..)| path.contains("{id}")) {
             let link = LinkBuilder::new().operation_id(next.id);
             success = success.link(next.id, link.parameter("id", "$response.body#/id").build());
         }
     }
-    if takes.contains(&Takes::Known) {
+    if takes.contains(&Input::Known) {
         let header = |about: &str| {
             HeaderBuilder::new().schema(Some(text())).description(Some(about)).build()
         };
@@ -234,15 +234,15 @@ fn parameter(
     parameter.description(Some(about)).schema(Some(schema)).build()
 }
 
-impl Takes {
+impl Input {
     fn parameters(self) -> Vec<Parameter> {
         let query = |name, about| parameter(ParameterIn::Query, name, about, text());
         let header = |name, about| parameter(ParameterIn::Header, name, about, text());
         match self {
-            Takes::Key => {
+            Input::Key => {
                 vec![query("key", "The key."), query("key_base64", "The key as URL-safe base64.")]
             }
-            Takes::Range => {
+            Input::Range => {
                 let limit = ObjectBuilder::new().schema_type(SchemaType::new(Type::Integer));
                 let limit = limit.minimum(Some(1)).maximum(Some(1000)).default(Some(100.into()));
                 let about = "Maximum number of keys in a page. Large values make a page shorter.";
@@ -254,40 +254,40 @@ impl Takes {
                     query("cursor", "`next` of the previous page. Only `limit` may be with it."),
                 ]
             }
-            Takes::At => {
+            Input::At => {
                 let about =
                     "Read the state at this timestamp, which an earlier response contained.";
                 vec![query("at", about)]
             }
-            Takes::Condition => vec![
+            Input::Condition => vec![
                 header(
                     "If-Match",
                     "Write only if the value has one of these tags; `*` means any value.",
                 ),
                 header("If-None-Match", "Only `*`: write only if the key does not exist."),
             ],
-            Takes::Known => {
+            Input::Known => {
                 vec![header("If-None-Match", "The tags of values that the client has already.")]
             }
         }
     }
 }
 
-impl Holds {
+impl Payload {
     fn content(self) -> (&'static str, Content) {
         let of = |name| (JSON, Content::new(Some(Ref::from_schema_name(name))));
         match self {
-            Holds::Value => {
+            Payload::Value => {
                 let binary = SchemaFormat::KnownFormat(KnownFormat::Binary);
                 let value = text().format(Some(binary)).max_length(Some(VALUE_BYTES_MAX));
                 (OCTETS, Content::new(Some(value)))
             }
-            Holds::Page => of("Page"),
-            Holds::Transaction => of("Transaction"),
-            Holds::Done => of("Done"),
-            Holds::Begun => of("Begun"),
-            Holds::Committed => of("Committed"),
-            Holds::Description => (JSON, Content::new(None::<Schema>)),
+            Payload::Page => of("Page"),
+            Payload::Transaction => of("Transaction"),
+            Payload::Done => of("Done"),
+            Payload::Begun => of("Begun"),
+            Payload::Committed => of("Committed"),
+            Payload::Description => (JSON, Content::new(None::<Schema>)),
         }
     }
 }

@@ -24,7 +24,7 @@ use tower::Service;
 use util::clock::{Clock as _, ManualClock};
 use util::log::{Capture, Level};
 
-use crate::authority::{Authority, Made};
+use crate::authority::{Authority, CertificateFiles};
 use crate::{Accepted, Acceptor, Bearer, Config, Guard, Peer, Role, Security};
 
 /// A call that reads data.
@@ -51,8 +51,8 @@ impl Fixture {
     }
 
     /// Settings with a certificate and the authority in a folder.
-    pub(super) fn config(folder: &Path, made: Made) -> Config {
-        let Made { certificate, key } = made;
+    pub(super) fn config(folder: &Path, made: CertificateFiles) -> Config {
+        let CertificateFiles { certificate, key } = made;
         Config { ca: folder.join("ca.pem"), certificate, key, ..Config::default() }
     }
 

@@ -25,7 +25,7 @@ use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{Lists, Permit, Terms, message};
+use super::{CallPolicy, Lists, Permit, message};
 
 /// How long a request may take for its next [`PROGRESS_BYTES`], or for its end.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -43,16 +43,16 @@ const WAITING_BYTES: usize = 4 << 10;
 pub(super) async fn receive(
     body: Body,
     permit: &Arc<Permit>,
-    terms: Terms,
+    policy: CallPolicy,
 ) -> Result<Body, Status> {
-    receive_within(PERIOD, body, permit, terms).await
+    receive_within(PERIOD, body, permit, policy).await
 }
 
 async fn receive_within(
     period: Duration,
     mut body: Body,
     permit: &Permit,
-    terms: Terms,
+    policy: CallPolicy,
 ) -> Result<Body, Status> {
     let (mut request, mut deadline) = (Parts::default(), Deadline::new(period));
     let mut waits = false;
@@ -63,11 +63,11 @@ async fn receive_within(
             let next = Pin::new(&mut body).poll_frame(context);
             if next.is_pending() {
                 if !std::mem::replace(&mut waits, true) && !permit.acquire_bytes(WAITING_BYTES) {
-                    return Poll::Ready(Some(Err((terms.too_much)())));
+                    return Poll::Ready(Some(Err((policy.too_much)())));
                 }
                 request.detach();
                 ready!(deadline.poll(context));
-                return Poll::Ready(Some(Err((terms.stalled)())));
+                return Poll::Ready(Some(Err((policy.stalled)())));
             }
             next
         });
@@ -75,7 +75,7 @@ async fn receive_within(
         // Trailers end the request.
         let Ok(part) = frame?.into_data() else { break };
         if !permit.acquire_bytes(part.len()) {
-            return Err((terms.too_much)());
+            return Err((policy.too_much)());
         }
         deadline.note(part.len());
         request.push(part);
@@ -83,8 +83,8 @@ async fn receive_within(
         if request.bytes().len() > counted_at {
             counted_at = 2 * request.bytes().len();
             let begun = Bytes::copy_from_slice(request.bytes());
-            if decoded_bytes(begun, terms.lists).await == usize::MAX {
-                return Err((terms.too_much)());
+            if decoded_bytes(begun, policy.lists).await == usize::MAX {
+                return Err((policy.too_much)());
             }
         }
     }
@@ -92,11 +92,11 @@ async fn receive_within(
         permit.release(WAITING_BYTES);
     }
     let request = request.into_bytes();
-    if !permit.acquire_bytes(decoded_bytes(request.clone(), terms.lists).await) {
-        return Err((terms.too_much)());
+    if !permit.acquire_bytes(decoded_bytes(request.clone(), policy.lists).await) {
+        return Err((policy.too_much)());
     }
-    match terms.no_place {
-        Some(no_place) if !permit.acquire_slot() => Err(no_place()),
+    match policy.no_slot {
+        Some(no_slot) if !permit.acquire_slot() => Err(no_slot()),
         Some(_) | None => Ok(Body::new(Full::new(request))),
     }
 }
@@ -192,7 +192,7 @@ impl Deadline {
 pub(super) struct Arriving {
     body: Body,
     permit: Arc<Permit>,
-    terms: Terms,
+    policy: CallPolicy,
     deadline: Deadline,
     /// The message that is arriving, and its memory.
     partial: BytesMut,
@@ -200,16 +200,16 @@ pub(super) struct Arriving {
 }
 
 impl Arriving {
-    pub(super) fn new(body: Body, permit: Arc<Permit>, terms: Terms) -> Self {
+    pub(super) fn new(body: Body, permit: Arc<Permit>, policy: CallPolicy) -> Self {
         let (deadline, partial) = (Deadline::new(PERIOD), BytesMut::new());
         let memory = permit.for_messages();
-        Arriving { body, permit, terms, deadline, partial, memory }
+        Arriving { body, permit, policy, deadline, partial, memory }
     }
 
     /// Adds a part. Returns the messages that are complete now.
     fn add(&mut self, mut part: Bytes) -> Result<Bytes, Status> {
         if !self.memory.acquire_bytes(part.len()) {
-            return Err((self.terms.too_much)());
+            return Err((self.policy.too_much)());
         }
         self.deadline.note(part.len());
         let messages = if self.partial.is_empty() {
@@ -223,9 +223,9 @@ impl Arriving {
         if !messages.is_empty() {
             self.deadline.reset();
             self.memory.release(messages.len());
-            let decoded = message::decoded_bytes(&messages, self.terms.lists);
+            let decoded = message::decoded_bytes(&messages, self.policy.lists);
             if !self.permit.acquire_bytes(decoded.saturating_add(messages.len())) {
-                return Err((self.terms.too_much)());
+                return Err((self.policy.too_much)());
             }
         }
         Ok(messages)
@@ -249,7 +249,7 @@ impl http_body::Body for Arriving {
                     return Poll::Pending;
                 }
                 ready!(this.deadline.poll(context));
-                return Poll::Ready(Some(Err((this.terms.stalled)())));
+                return Poll::Ready(Some(Err((this.policy.stalled)())));
             };
             let part = match frame {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -291,16 +291,16 @@ mod tests {
         Body::new(StreamBody::new(parts.chain(pending())))
     }
 
-    fn terms() -> Terms {
+    fn policy() -> CallPolicy {
         let (too_much, stalled) = (|| Status::aborted("too much"), || Status::cancelled("stalled"));
-        Terms { too_much, stalled, no_place: None, may_pause: true, lists: &Lists(&[]) }
+        CallPolicy { too_much, stalled, no_slot: None, may_pause: true, lists: &Lists(&[]) }
     }
 
     #[tokio::test]
     async fn a_request_that_stops_arriving_ends() {
         let limiter = Limiter::new(1, 1 << 20);
-        let call = limiter.expect_call(None).expect("there is a place");
-        let received = receive_within(SHORT, unfinished(&[b"half"]), &call, terms()).await;
+        let call = limiter.expect_call(None).expect("below the limit");
+        let received = receive_within(SHORT, unfinished(&[b"half"]), &call, policy()).await;
         let ended = received.expect_err("it never arrives");
         assert_eq!(ended.code(), tonic::Code::Cancelled);
         assert_eq!(call.bytes(), 4 + WAITING_BYTES);
@@ -309,30 +309,30 @@ mod tests {
     #[tokio::test]
     async fn a_request_has_all_its_parts() {
         let limiter = Limiter::new(1, 7);
-        let call = limiter.expect_call(None).expect("there is a place");
+        let call = limiter.expect_call(None).expect("below the limit");
         for parts in [&["abc"][..], &["a", "b", "c"], &[]] {
             let frames = iter(parts).map(|part| Ok::<_, Status>(Frame::data(Bytes::from(*part))));
             let body = Body::new(StreamBody::new(frames));
-            let received = receive_within(SHORT, body, &call, terms()).await;
+            let received = receive_within(SHORT, body, &call, policy()).await;
             let whole = received.expect("it is complete").collect().await.expect("it is in memory");
             assert_eq!(whole.to_bytes(), parts.concat());
         }
         assert_eq!(call.bytes(), 6);
         let body = Body::new(Full::<Bytes>::from("ab"));
-        let refused = receive_within(SHORT, body, &call, terms()).await;
+        let refused = receive_within(SHORT, body, &call, policy()).await;
         assert_eq!(refused.expect_err("one too many").code(), tonic::Code::Aborted);
     }
 
     #[tokio::test]
     async fn a_request_with_too_many_parts_is_refused_before_it_is_complete() {
         let limiter = Limiter::new(1, 100 << 20);
-        let call = limiter.expect_call(None).expect("there is a place");
+        let call = limiter.expect_call(None).expect("below the limit");
         let head = iter([Bytes::from_static(&[0, 0, 0xf0, 0, 0])]);
         let empty = Bytes::from([0x0a, 0].repeat(32 << 10));
         let frames = head
             .chain(iter(std::iter::repeat(empty)))
             .map(|part| Ok::<_, Status>(Frame::data(part)));
-        let received = receive_within(PERIOD, Body::new(StreamBody::new(frames)), &call, terms());
+        let received = receive_within(PERIOD, Body::new(StreamBody::new(frames)), &call, policy());
         assert_eq!(received.await.expect_err("it has too many").code(), tonic::Code::Aborted);
         assert!(call.bytes() < 2 << 20, "{} of 15 MiB have arrived", call.bytes());
     }
@@ -341,8 +341,8 @@ mod tests {
     async fn a_stream_may_be_silent_between_messages_but_not_within_one() {
         let limiter = Limiter::new(1, 100);
         let stream = |parts| {
-            let permit = Arc::new(limiter.acquire_stream(None).expect("there is a place"));
-            let arriving = Arriving::new(unfinished(parts), permit, terms());
+            let permit = Arc::new(limiter.acquire_stream(None).expect("below the limit"));
+            let arriving = Arriving::new(unfinished(parts), permit, policy());
             Arriving { deadline: Deadline::new(SHORT), ..arriving }
         };
         let mut silent = stream(&[&[0, 0, 0, 0, 1, 7]]);
@@ -372,8 +372,8 @@ mod tests {
         for size in [1, 2, 4, 7, 300] {
             let parts: Vec<_> = sent.chunks(size).map(Bytes::copy_from_slice).collect();
             let parts = iter(parts).map(|part| Ok::<_, Status>(Frame::data(part)));
-            let permit = Arc::new(limiter.acquire_stream(None).expect("there is a place"));
-            let mut stream = Arriving::new(Body::new(StreamBody::new(parts)), permit, terms());
+            let permit = Arc::new(limiter.acquire_stream(None).expect("below the limit"));
+            let mut stream = Arriving::new(Body::new(StreamBody::new(parts)), permit, policy());
             let mut received = Vec::new();
             while let Some(frame) = stream.frame().await {
                 let messages = frame.expect("there is room").into_data().expect("it is data");

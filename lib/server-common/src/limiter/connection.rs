@@ -149,7 +149,7 @@ type Request = http::Request<Body>;
 
 /// Returns a layer that puts the [`Peer`] of a request into its extensions, where a [`Guard`](security::Guard) finds it.
 /// The transport only puts the [`Origin`] there. So this layer stands before the guard.
-pub fn introduction() -> MapRequestLayer<fn(Request) -> Request> {
+pub fn peer_layer() -> MapRequestLayer<fn(Request) -> Request> {
     MapRequestLayer::new(|mut request| {
         let origin = request.extensions().get::<Origin>();
         if let Some(peer) = origin.map(|origin| origin.peer.clone()) {
@@ -159,23 +159,23 @@ pub fn introduction() -> MapRequestLayer<fn(Request) -> Request> {
     })
 }
 
-/// The places for connections, and what each address has taken of them.
+/// The limit on connections, and what each address has taken of it.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct ConnectionPool {
     pub(super) pool: Pool,
     addresses: Mutex<BTreeMap<IpAddr, AtomicUsize>>,
     /// Whether idle connections stay, however many there are.
     keeps_idle: bool,
 }
 
-impl Places {
+impl ConnectionPool {
     pub(super) fn new(max: usize) -> Self {
         let pool = Pool::new(max, (max >= DIVIDED_MIN).then_some(0));
-        Places { pool, addresses: Mutex::default(), keeps_idle: false }
+        ConnectionPool { pool, addresses: Mutex::default(), keeps_idle: false }
     }
 
     pub(super) fn keeping_idle(self) -> Self {
-        Places { keeps_idle: true, ..self }
+        ConnectionPool { keeps_idle: true, ..self }
     }
 
     fn addresses(&self) -> MutexGuard<'_, BTreeMap<IpAddr, AtomicUsize>> {
@@ -185,11 +185,11 @@ impl Places {
     pub(super) fn take(&self, address: IpAddr) -> bool {
         let mut addresses = self.addresses();
         let own = addresses.entry(address).or_default();
-        let has_place = self.pool.take(1, Some(own), 0);
+        let fits = self.pool.take(1, Some(own), 0);
         if *own.get_mut() == 0 {
             addresses.remove(&address);
         }
-        has_place
+        fits
     }
 
     fn release(&self, address: IpAddr) {
@@ -207,23 +207,23 @@ impl Places {
     }
 }
 
-/// The place of a connection, until it is dropped.
+/// The permit of a connection, until it is dropped.
 #[derive(Debug)]
-pub struct Place {
+pub struct ConnectionPermit {
     pub(super) limiter: Arc<Limiter>,
     pub(super) address: IpAddr,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.limiter.places.release(self.address);
+        self.limiter.connections.release(self.address);
     }
 }
 
-/// The place of a connection, and the reasons to end it.
-pub(crate) struct Lifeline {
+/// The permit of a connection, and the reasons to end it.
+pub(crate) struct Watchdog {
     pub(crate) share: Arc<Share>,
-    place: Place,
+    permit: ConnectionPermit,
     period: Duration,
     timer: Pin<Box<Sleep>>,
     /// How much was read since other tasks have run.
@@ -234,16 +234,16 @@ pub(crate) struct Lifeline {
     late: u32,
 }
 
-impl Lifeline {
-    /// Takes a place for a connection from this address. Returns `None` if there are too many connections.
+impl Watchdog {
+    /// Takes a permit for a connection from this address. Returns `None` if there are too many connections.
     pub(crate) fn new(limiter: &Arc<Limiter>, address: IpAddr) -> Option<Self> {
         Self::with(limiter, address, PERIOD)
     }
 
     fn with(limiter: &Arc<Limiter>, address: IpAddr, period: Duration) -> Option<Self> {
-        limiter.place(address).map(|place| Lifeline {
+        limiter.acquire_connection(address).map(|permit| Watchdog {
             share: Arc::default(),
-            place,
+            permit,
             period,
             timer: Box::pin(sleep(period)),
             read: 0,
@@ -286,10 +286,10 @@ impl Lifeline {
         while self.timer.as_mut().poll(context).is_ready() {
             self.timer = Box::pin(sleep(self.period));
             let (is_idle, is_stalled) = (self.share.is_idle(), self.is_stalled());
-            let places = &self.place.limiter.places;
+            let connections = &self.permit.limiter.connections;
             // Idle connections make room for new ones. Their clients connect again with the next call.
-            if is_stalled || (is_idle && places.is_crowded()) {
-                places.pool.count_refusal();
+            if is_stalled || (is_idle && connections.is_crowded()) {
+                connections.pool.count_refusal();
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }
@@ -321,22 +321,23 @@ mod tests {
 
     #[test]
     fn no_address_gets_all_connections() {
-        let (places, address) = (Places::new(90), |last| IpAddr::from([10, 0, 0, last]));
-        let taken = [1, 2].map(|last| (0..90).filter(|_| places.take(address(last))).count());
+        let (connections, address) =
+            (ConnectionPool::new(90), |last| IpAddr::from([10, 0, 0, last]));
+        let taken = [1, 2].map(|last| (0..90).filter(|_| connections.take(address(last))).count());
         assert_eq!(taken, [60, 20]);
-        assert!(places.is_crowded() && places.take(address(3)));
+        assert!(connections.is_crowded() && connections.take(address(3)));
         for _ in 0..60 {
-            places.release(address(1));
+            connections.release(address(1));
         }
-        assert_eq!((places.pool.taken(), places.addresses().len()), (21, 2));
+        assert_eq!((connections.pool.taken(), connections.addresses().len()), (21, 2));
     }
 
     #[tokio::test]
     async fn a_connection_ends_if_its_client_does_not_read_a_response() {
         let limiter = Limiter::new(1, 1);
         let period = Duration::from_millis(5);
-        let open = || Lifeline::with(&limiter, Ipv4Addr::LOCALHOST.into(), period);
-        let (mut stalled, mut idle) = (open().expect("a place"), open().expect("a place"));
+        let open = || Watchdog::with(&limiter, Ipv4Addr::LOCALHOST.into(), period);
+        let (mut stalled, mut idle) = (open().expect("a permit"), open().expect("a permit"));
         stalled.share.wait();
         stalled.note_written(&Poll::Ready(Ok(WRITTEN_MIN)));
         let ended =
@@ -347,6 +348,6 @@ mod tests {
             poll_fn(|context| idle.check(context).map_or_else(Poll::Ready, |()| Poll::Pending));
         let silent = tokio::time::timeout(10 * period, silent).await;
         assert!(silent.is_err(), "an idle connection stays while there is room for others");
-        assert_eq!((limiter.places.pool.taken(), limiter.places.pool.refused()), (1, 1));
+        assert_eq!((limiter.connections.pool.taken(), limiter.connections.pool.refused()), (1, 1));
     }
 }

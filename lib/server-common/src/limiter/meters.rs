@@ -25,7 +25,7 @@ impl LimitMeters {
 
     /// Updates the metrics.
     pub fn measure(&self, limiter: &Limiter) {
-        self.set("connections", &limiter.places.pool);
+        self.set("connections", &limiter.connections.pool);
         for (name, resource) in [
             ("opened_calls", Resource::Opened),
             ("calls", Resource::Calls),
@@ -65,8 +65,8 @@ mod tests {
     fn each_limit_has_its_metrics() {
         let (metrics, limiter) = (Metrics::new("tinykv"), Limiter::new(1, 10));
         let meters = LimitMeters::new(&metrics);
-        let stream = limiter.acquire_stream(None).expect("there is a place");
-        let call = stream.acquire_call().expect("there is a place");
+        let stream = limiter.acquire_stream(None).expect("below the limit");
+        let call = stream.acquire_call().expect("below the limit");
         assert!(call.acquire_bytes(7) && stream.acquire_call().is_none());
         meters.measure(&limiter);
         meters.measure(&limiter);

@@ -166,7 +166,7 @@ mod tests {
     async fn a_response_counts_until_its_last_piece_is_in_the_socket() {
         let limiter = Limiter::new(1, 1 << 30);
         let share = Arc::<Share>::default();
-        let permit = Arc::new(limiter.expect_call(Some(&share)).expect("there is a place"));
+        let permit = Arc::new(limiter.expect_call(Some(&share)).expect("below the limit"));
         assert!(permit.acquire_slot() && permit.acquire_bytes(5000));
         let body = Body::new(Full::<Bytes>::from(vec![1; PIECE_BYTES + 1]));
         let mut sending = Sending::new(body, permit);
@@ -188,7 +188,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_response_is_encoded_on_another_thread() {
-        let permit = Limiter::new(1, 1 << 30).expect_call(None).expect("there is a place");
+        let permit = Limiter::new(1, 1 << 30).expect_call(None).expect("below the limit");
         assert!(permit.acquire_bytes(LARGE_BYTES + 1));
         let mut sending = Sending::new(Body::new(Full::<Bytes>::from("encoded")), Arc::new(permit));
         let polled = Pin::new(&mut sending).poll_frame(&mut Context::from_waker(Waker::noop()));
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn an_error_without_a_message_has_no_body() {
-        let permit = Limiter::new(1, 1).expect_call(None).expect("there is a place");
+        let permit = Limiter::new(1, 1).expect_call(None).expect("below the limit");
         let refused = Status::not_found("no lease").into_http::<Body>().into_body();
         assert!(Sending::new(refused, Arc::new(permit)).is_end_stream());
     }

@@ -17,13 +17,13 @@ use super::{Lists, Origin, Permit, Share};
 
 /// What applies to a call, besides its permit: the errors beyond the limits, and what its messages look like.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms {
+pub struct CallPolicy {
     /// For a request with too many bytes.
     pub too_much: fn() -> Status,
     /// For a request that has stopped arriving.
     pub stalled: fn() -> Status,
     /// For a complete request that gets no slot. `None` if the service itself acquires the slot.
-    pub no_place: Option<fn() -> Status>,
+    pub no_slot: Option<fn() -> Status>,
     /// Whether the call may wait for its turn also after it has begun. A call that keeps others waiting must not.
     pub may_pause: bool,
     /// Where the messages in a request contain lists.
@@ -37,9 +37,9 @@ pub struct Terms {
 pub enum Admission {
     /// The call is a stream whose service receives one message after the other. The memory of a message is released
     /// when the service has received it.
-    Stream(Permit, Terms),
+    Stream(Permit, CallPolicy),
     /// The call has one request. The service receives the call when the request is complete.
-    Call(Permit, Terms),
+    Call(Permit, CallPolicy),
     /// The service receives an empty request without a permit, and returns an error in its response.
     Busy,
     /// The call ends with this status.
@@ -88,9 +88,9 @@ where
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         let share = request.extensions().get::<Origin>().map(|origin| Arc::clone(&origin.share));
-        let (permit, terms, is_stream) = match (self.admit)(request.uri().path(), share.as_ref()) {
-            Admission::Stream(permit, terms) => (Arc::new(permit), terms, true),
-            Admission::Call(permit, terms) => (Arc::new(permit), terms, false),
+        let (permit, policy, is_stream) = match (self.admit)(request.uri().path(), share.as_ref()) {
+            Admission::Stream(permit, policy) => (Arc::new(permit), policy, true),
+            Admission::Call(permit, policy) => (Arc::new(permit), policy, false),
             Admission::Busy => {
                 let empty = request.map(|_| Body::new(Full::new(EMPTY_MESSAGE)));
                 return Box::pin(self.service.call(empty));
@@ -105,12 +105,12 @@ where
         let mut service = std::mem::replace(&mut self.service, next);
         // The messages of a stream have tasks of their own.
         let share = if is_stream { None } else { share };
-        Box::pin(in_turns(share, terms.may_pause, async move {
+        Box::pin(in_turns(share, policy.may_pause, async move {
             let (head, body) = request.into_parts();
             let body = if is_stream {
-                Body::new(Arriving::new(body, Arc::clone(&permit), terms))
+                Body::new(Arriving::new(body, Arc::clone(&permit), policy))
             } else {
-                match receive(body, &permit, terms).await {
+                match receive(body, &permit, policy).await {
                     Ok(body) => body,
                     Err(status) => return Ok(status.into_http()),
                 }

@@ -9,20 +9,20 @@ use std::path::Path;
 
 /// A process that listens on a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listener {
+pub struct PortOwner {
     /// The name of the program.
     pub program: String,
     /// The process id.
     pub process: u32,
 }
 
-impl fmt::Display for Listener {
+impl fmt::Display for PortOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} (process {})", self.program, self.process)
     }
 }
 
-impl Listener {
+impl PortOwner {
     /// Returns the process that listens on a TCP port, if the system reveals it.
     pub fn on(port: u16) -> Option<Self> {
         let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
@@ -35,12 +35,12 @@ impl Listener {
         let (process, folder) = processes.find(|(_, folder)| has_one_open(folder, &links))?;
         let command = fs::read_to_string(folder.join("cmdline")).ok()?;
         let program = Path::new(command.split('\0').next()?).file_name()?.to_str()?.to_owned();
-        Some(Listener { program, process })
+        Some(PortOwner { program, process })
     }
 }
 
 /// Returns the end of the error message: " by" and the process, if it is known.
-pub fn by(listener: Option<&Listener>) -> String {
+pub fn by(listener: Option<&PortOwner>) -> String {
     listener.map(|listener| format!(" by {listener}")).unwrap_or_default()
 }
 
@@ -81,9 +81,9 @@ mod tests {
     fn the_process_that_listens_on_a_port_has_a_name() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = socket.local_addr().expect("it is bound").port();
-        let listener = Listener::on(port).expect("this process may look at itself");
+        let listener = PortOwner::on(port).expect("this process may look at itself");
         assert_eq!(listener.process, std::process::id());
         drop(socket);
-        assert_eq!(Listener::on(port), None);
+        assert_eq!(PortOwner::on(port), None);
     }
 }

@@ -41,7 +41,7 @@ const NAME: [u8; 2] = [1, b'-'];
 
 /// The start of a connection.
 #[derive(Debug)]
-pub(crate) struct Opening {
+pub(crate) struct PrefaceCheck {
     held: Vec<u8>,
     /// How many bytes of the connection may pass. It exceeds the length of `held` while a frame is still
     /// arriving.
@@ -53,11 +53,11 @@ pub(crate) struct Opening {
     is_over: bool,
 }
 
-impl Opening {
+impl PrefaceCheck {
     /// Returns the state of a new connection.
     pub(crate) fn new(replaces_authority: bool) -> Self {
         let (free, missing) = (PREFACE, PREFACE);
-        Opening { held: Vec::new(), free, missing, replaces_authority, is_over: false }
+        PrefaceCheck { held: Vec::new(), free, missing, replaces_authority, is_over: false }
     }
 
     /// Returns whether the client has not sent the whole preface.
@@ -124,17 +124,17 @@ fn renamed(frame: &[u8]) -> Option<Vec<u8>> {
             0x20.. => 5,
             _ => 4,
         };
-        let place = number(&mut rest, bits)?;
+        let index = number(&mut rest, bits)?;
         if first & 0x80 != 0 || first & 0xe0 == 0x20 {
             continue;
         }
-        if place == 0 {
+        if index == 0 {
             skip_text(&mut rest)?;
         }
         let start = frame.len() - rest.len();
         skip_text(&mut rest)?;
         let end = frame.len() - rest.len();
-        if place != AUTHORITY {
+        if index != AUTHORITY {
             continue;
         }
         if end - start < NAME.len() {
@@ -224,7 +224,7 @@ mod tests {
         };
         let sent = stream(&typed);
         for step in 1..sent.len() {
-            let (mut opening, mut got) = (Opening::new(true), Vec::new());
+            let (mut opening, mut got) = (PrefaceCheck::new(true), Vec::new());
             for bytes in sent.chunks(step) {
                 opening.push(bytes);
                 got.extend(opening.pull(7));
@@ -237,25 +237,25 @@ mod tests {
 
     #[test]
     fn bytes_pass_as_early_as_possible() {
-        let mut opening = Opening::new(true);
+        let mut opening = PrefaceCheck::new(true);
         opening.push(&[b'P'; PREFACE - 1]);
         assert!(opening.is_silent());
         assert_eq!(opening.pull(100).len(), PREFACE - 1);
         // Other frames pass as they arrive.
         opening.push(b"P\x00\xff\xff\x00\x00\x00\x00\x00\x01body");
         assert_eq!(opening.pull(100).len(), 14);
-        let mut long = Opening::new(true);
+        let mut long = PrefaceCheck::new(true);
         long.push(&[&[b'P'; PREFACE][..], b"\x01\x00\x00\x01\x04\x00\x00\x00\x01x"].concat());
         assert_eq!(long.pull(100).len(), PREFACE + 10);
         // The client closes the connection in the middle of a request.
-        let mut half = Opening::new(true);
+        let mut half = PrefaceCheck::new(true);
         half.push(&[&[b'P'; PREFACE][..], &frame(HEADERS, 4, b"\x83")[..9]].concat());
         assert_eq!(half.pull(100).len(), PREFACE);
         half.push(b"");
         assert_eq!(half.pull(100).len(), 9);
         assert!(half.is_over());
         // A store checks only the preface.
-        let mut store = Opening::new(false);
+        let mut store = PrefaceCheck::new(false);
         store.push(&[&[b'P'; PREFACE][..], &frame(HEADERS, 4, b"\x83")[..9]].concat());
         assert_eq!(store.pull(100).len(), PREFACE + 9);
         assert!(store.is_over());

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | HTTP/2, as gRPC does | GOAWAY with the reason | the reason, in the status of the call |
 //! | HTTP/1, as browsers do | a response with status 400 | the reason, as a page |
-//! | TLS | a response with status 400 | "the server answered without TLS", in the words of the client's library |
+//! | TLS | a response with status 400 | "the server answered without TLS", as reported by the client's library |
 
 /// The first bytes of HTTP/2.
 const HTTP2: &[u8] = b"PRI";
@@ -17,7 +17,7 @@ const NO_REQUEST: [u8; 4] = [0; 4];
 const INADEQUATE_SECURITY: [u8; 4] = [0, 0, 0, 12];
 
 /// The bytes that tell a client why it is refused. `first` are the bytes with which it began.
-pub(crate) fn farewell(first: &[u8], reason: &str) -> Vec<u8> {
+pub(crate) fn rejection(first: &[u8], reason: &str) -> Vec<u8> {
     if HTTP2.starts_with(first) || first.starts_with(HTTP2) {
         let length = u32::try_from(NO_REQUEST.len() + INADEQUATE_SECURITY.len() + reason.len());
         let length = length.expect("a reason is one sentence").to_be_bytes();
