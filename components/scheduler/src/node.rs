@@ -102,7 +102,7 @@ pub enum NodeError {
     Certificates(#[from] CredentialsError),
     /// Other machines would reach a port without encryption.
     #[error("{0}")]
-    Exposed(String),
+    Exposed(security::ExposureError),
     /// The system refused a thread or a signal handler.
     #[error("the process cannot run: {0}")]
     System(#[from] io::Error),

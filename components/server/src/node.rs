@@ -76,7 +76,7 @@ pub enum NodeError {
     Certificates(#[from] CredentialsError),
     /// Other machines would reach a port without encryption.
     #[error("{0}")]
-    Exposed(String),
+    Exposed(security::ExposureError),
     /// There is no address at which other machines reach the store.
     #[error("{0}")]
     Unreachable(String),

@@ -9,7 +9,7 @@ use raftstore::Router;
 use security::ExpiryMeter;
 use serde_json::json;
 use server_common::limiter::{LimitMeters, Limiter};
-use server_common::pages::StatusSource;
+use server_common::pages::{NotReady, StatusSource};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use util::metrics::{Gauge, Metrics, Unit};
@@ -120,7 +120,7 @@ impl StatusSource for NodeStatus {
             "version": env!("CARGO_PKG_VERSION"),
             "address": self.address,
             "ready": self.readiness().is_ok(),
-            "waits_for": self.readiness().err(),
+            "waits_for": self.readiness().err().map(|reason| reason.0),
             "calls": self.limiter.calls(),
             "certificate_days": self.certificate.days(),
             "member": store,
@@ -128,15 +128,15 @@ impl StatusSource for NodeStatus {
         status.to_string()
     }
 
-    fn readiness(&self) -> Result<(), String> {
+    fn readiness(&self) -> Result<(), NotReady> {
         if self.stopping.is_asked() {
-            return Err("the store is stopping".to_owned());
+            return Err(NotReady("the store is stopping"));
         }
         if self.backend.get().is_none() {
-            return Err("the store has not joined its cluster yet".to_owned());
+            return Err(NotReady("the store has not joined its cluster yet"));
         }
         if self.membership().is_some_and(|membership| !membership.router.is_caught_up()) {
-            return Err("some regions have no leader, or many entries to apply".to_owned());
+            return Err(NotReady("some regions have no leader, or many entries to apply"));
         }
         Ok(())
     }

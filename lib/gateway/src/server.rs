@@ -40,7 +40,7 @@ pub enum GatewayError {
     Certificates(#[from] CredentialsError),
     /// Other machines would reach the port without encryption.
     #[error("{0}")]
-    Exposed(String),
+    Exposed(security::ExposureError),
     /// The cluster refuses the client.
     #[error(transparent)]
     Client(#[from] tinykv_client::Error),

@@ -83,17 +83,22 @@ impl Config {
 
     /// Whether a server with these settings may listen on an address: without encryption, only on addresses that
     /// other machines do not reach. Otherwise the error says what to do.
-    pub fn check_exposure(&self, address: SocketAddr) -> Result<(), String> {
+    pub fn check_exposure(&self, address: SocketAddr) -> Result<(), ExposureError> {
         if self.is_on() || self.insecure || address.ip().is_loopback() {
             return Ok(());
         }
-        Err(format!(
-            "{address} can be reached by other machines, and connections are not encrypted; set \
-             security.ca, security.certificate and security.key, or give every program that \
-             reaches the port full access with --insecure"
-        ))
+        Err(ExposureError(address))
     }
 }
+
+/// Other machines would reach a port without encryption.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0} can be reached by other machines, and connections are not encrypted; set \
+     security.ca, security.certificate and security.key, or give every program that \
+     reaches the port full access with --insecure"
+)]
+pub struct ExposureError(SocketAddr);
 
 #[cfg(test)]
 mod tests {
@@ -142,7 +147,7 @@ mod tests {
         let config = Config::default();
         let outside = "0.0.0.0:1".parse().unwrap();
         assert_eq!(config.check_exposure("127.0.0.1:1".parse().unwrap()), Ok(()));
-        assert!(config.check_exposure(outside).unwrap_err().contains("--insecure"));
+        assert!(config.check_exposure(outside).unwrap_err().to_string().contains("--insecure"));
         assert_eq!(Config { insecure: true, ..config.clone() }.check_exposure(outside), Ok(()));
         assert_eq!(Config { ca: "a".into(), ..config }.check_exposure(outside), Ok(()));
     }

@@ -52,7 +52,7 @@ use util::clock::Clock;
 
 pub use acceptor::{Accepted, Acceptor, Peer};
 pub use bearer::{Bearer, Calling, Watched};
-pub use config::{Config, MinTls};
+pub use config::{Config, ExposureError, MinTls};
 pub use connector::Connector;
 pub use credentials::CredentialsError;
 pub use expiry::{Expiry, ExpiryMeter};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::schedulerpb::Member;
 use security::ExpiryMeter;
 use server_common::limiter::LimitMeters;
-use server_common::pages::StatusSource;
+use server_common::pages::{NotReady, StatusSource};
 
 use crate::service::limits::CallLimits;
 use crate::state::State;
@@ -59,8 +59,8 @@ impl StatusSource for SchedulerStatus {
     }
 
     /// Returns an error if no scheduler is the leader, because all calls fail then.
-    fn readiness(&self) -> Result<(), String> {
-        self.state.membership.leader().map(drop).ok_or_else(|| "no scheduler leads".to_owned())
+    fn readiness(&self) -> Result<(), NotReady> {
+        self.state.membership.leader().map(drop).ok_or(NotReady("no scheduler leads"))
     }
 
     fn measure(&self) {

@@ -40,11 +40,16 @@ pub trait StatusSource: Send + Sync + 'static {
     fn status(&self) -> String;
 
     /// Returns an error with the reason if the server cannot serve calls.
-    fn readiness(&self) -> Result<(), String>;
+    fn readiness(&self) -> Result<(), NotReady>;
 
     /// Updates the metrics that are measured only when a client reads them.
     fn measure(&self) {}
 }
+
+/// Why a server cannot serve calls.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NotReady(pub &'static str);
 
 /// The content of all pages.
 pub struct Pages {
@@ -118,7 +123,7 @@ impl Pages {
             "/livez" => Response::new(200, TEXT, "ok\n"),
             "/readyz" => match self.source.readiness() {
                 Ok(()) => Response::new(200, TEXT, "ok\n"),
-                Err(why) => Response::new(503, TEXT, why + "\n"),
+                Err(why) => Response::new(503, TEXT, format!("{why}\n")),
             },
             "/config" => Response::new(200, TEXT, self.about.settings.describe()),
             "/log-level" => return self.level(request, identity),
