@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use proto::schedulerpb::Member;
 use security::ExpiryMeter;
+use serde_json::json;
 use server_common::limiter::LimitMeters;
 use server_common::pages::{NotReady, StatusSource};
 
@@ -34,28 +34,24 @@ impl StatusSource for SchedulerStatus {
     fn status(&self) -> String {
         let state = &*self.state;
         let membership = &state.membership;
-        let name = |member: Option<Member>| {
-            member.map_or("null".to_owned(), |member| format!("{:?}", member.name))
-        };
         let now = state.clock.now();
         let has_time = state.tso().is_open();
         let core = state.core();
-        format!(
-            "{{\"name\": {}, \"cluster_id\": {}, \"leads\": {}, \"leader\": {}, \
-             \"timestamps\": {has_time}, \"bootstrapped\": {}, \"stores\": {}, \"regions\": {}, \
-             \"plans\": {}, \"calls\": {}, \"streams\": {}, \"certificate_days\": {}}}",
-            name(Some(membership.me().clone())),
-            state.cluster_id,
-            membership.is_leader(now),
-            name(membership.leader()),
-            core.cluster.meta.is_some(),
-            core.cluster.stores.len(),
-            core.cluster.regions.len(),
-            core.controller.iter().count(),
-            self.limits.limiter.calls(),
-            self.limits.limiter.streams(),
-            self.certificate.days().map_or("null".to_owned(), |days| days.to_string()),
-        )
+        let status = json!({
+            "name": membership.me().name,
+            "cluster_id": state.cluster_id,
+            "leads": membership.is_leader(now),
+            "leader": membership.leader().map(|leader| leader.name),
+            "timestamps": has_time,
+            "bootstrapped": core.cluster.meta.is_some(),
+            "stores": core.cluster.stores.len(),
+            "regions": core.cluster.regions.len(),
+            "plans": core.controller.iter().count(),
+            "calls": self.limits.limiter.calls(),
+            "streams": self.limits.limiter.streams(),
+            "certificate_days": self.certificate.days(),
+        });
+        status.to_string()
     }
 
     /// Returns an error if no scheduler is the leader, because all calls fail then.

@@ -472,7 +472,7 @@ async fn the_status_port_shows_pages_and_survives_invalid_requests() {
     assert!(get("/livez").await.starts_with("HTTP/1.1 200 OK"));
     assert!(get("/readyz").await.ends_with("\r\n\r\nok\n"));
     let status = get("/status").await;
-    assert!(status.contains("\"leads\": true") && status.contains("\"stores\": 3"), "{status}");
+    assert!(status.contains("\"leads\":true") && status.contains("\"stores\":3"), "{status}");
     assert!(get("/metrics").await.contains("tinyscheduler_region_reports_total 10"));
     assert!(get("/nothing").await.starts_with("HTTP/1.1 404"));
     let post = page(&fixture, "POST /status HTTP/1.1\r\n\r\n").await;
