@@ -13,18 +13,17 @@
 use std::net::{IpAddr, SocketAddr};
 
 use axum::body::Body;
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::{HOST, HeaderName, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
-use security::{Class, Identity, Security};
+use security::{Class, Identity, Peer, Security};
 use slog::{Logger, warn};
 use util::shutdown::Stopping;
 
-use crate::listener::Caller;
 use crate::login;
 use crate::problem::Problem;
 use crate::tokens::token_of;
@@ -58,9 +57,9 @@ impl Guard {
     }
 
     /// Returns the token, if the request is permitted because of it.
-    fn check(&self, caller: &Caller, request: &Request) -> Result<Option<String>, Problem> {
+    fn check(&self, peer: &Peer, request: &Request) -> Result<Option<String>, Problem> {
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-        let identity = caller.peer.identity().expect("it is known before the first request");
+        let identity = peer.identity().expect("it is known before the first request");
         if self.is_loopback && identity.is_plain() && !host.is_none_or(is_local) {
             let detail = "this port serves only its own machine; use an IP address or localhost in \
                           the URL";
@@ -158,14 +157,13 @@ fn is_local(host: &str) -> bool {
 /// Passes a request on if the client may make it.
 pub(crate) async fn guard(
     State(guard): State<Guard>,
-    ConnectInfo(caller): ConnectInfo<Caller>,
+    Extension(peer): Extension<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
-    let _in_progress = caller.activity.begin();
     let is_events = request.uri().path() == EVENTS;
     let is_page = !is_data(request.uri().path()) && login::is_for_person(request.headers());
-    let mut response = match guard.check(&caller, &request) {
+    let mut response = match guard.check(&peer, &request) {
         Ok(token) if is_events => guard.limit(token, next.run(request).await),
         Ok(_) => next.run(request).await,
         Err(problem) if is_page && problem.status == StatusCode::UNAUTHORIZED => login::page(""),

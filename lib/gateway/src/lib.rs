@@ -5,14 +5,13 @@
 //!   browsers ──────────────────► console ──┴─► client ──► scheduler and stores
 //! ```
 //!
-//! The program `tinykv-gateway` runs a [`server`](run): `listener` accepts connections, and `guard` decides whether a
+//! The program `tinykv-gateway` runs a [`server`](run): `server_common` accepts connections, and `guard` decides whether a
 //! client may make a request. docs/http.md describes the interface.
 
 pub mod config;
 mod console;
 mod data;
 mod guard;
-mod listener;
 mod login;
 mod problem;
 mod server;

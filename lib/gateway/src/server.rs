@@ -8,8 +8,10 @@ use std::time::Duration;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use security::{CredentialsError, Security};
+use server_common::http::{self, Mode};
+use server_common::limiter::Limiter;
 use server_common::{
-    About, Failure, ListenError, async_runtime, listen, listen_to_signals, stop_on_panic,
+    About, Failure, ListenError, Listener, async_runtime, listen, listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
 use tinykv_client::Client;
@@ -19,7 +21,6 @@ use util::shutdown::{Stop, Stopping};
 
 use crate::config::Config;
 use crate::guard::{Guard, guard};
-use crate::listener::{Caller, Listener};
 use crate::login;
 use crate::{console, data};
 
@@ -156,17 +157,14 @@ pub(crate) async fn serve(
     let address = listener.local_addr()?;
     let guarding = Guard::new(address, security, stopping.clone(), logger.clone());
     let routes = routes.layer(from_fn_with_state(guarding, guard));
-    let connections = config.limits.connections as usize;
-    let listener = Listener::new(listener, security.acceptor_of_pages(logger.clone()), connections);
-    let asked = stopping.clone();
-    let serving = axum::serve(listener, routes.into_make_service_with_connect_info::<Caller>())
-        .with_graceful_shutdown(async move { asked.asked().await });
+    let limiter = Limiter::of_connections(config.limits.connections as usize);
+    let listener = Listener::new(listener, security.acceptor_of_pages(logger.clone()), limiter);
     let late = async {
         stopping.asked().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::select! {
-        served = async { serving.await } => served?,
+        () = http::serve(listener, routes, Mode::KeepAlive, stopping.clone()) => {}
         () = late => {
             warn!(logger, "some calls did not end in time"; "waited" => ?DRAIN_TIMEOUT);
         }

@@ -1,13 +1,8 @@
-//! Accepts connections, and limits their number.
+//! The connections of a gRPC port.
 //!
-//! Each connection uses a file descriptor, also if the client never sends anything. If connections used all
-//! descriptors, the engine could not open its next file, and the node would stop. So connections get at most
-//! half of the descriptors. Further connections are closed at once, and their clients try again.
-//!
-//! A connection is also closed if the client does not send the preface of HTTP/2 in time. After that, the
+//! A connection is closed if the client does not send the preface of HTTP/2 in time. After that, the
 //! transport sends keepalive pings, and the [`limiter`](crate::limiter) closes a connection whose client does not read.
-//! The module `preface` describes what else is checked at the start of a connection. Encryption is the task of the
-//! crate `security`.
+//! The module `preface` describes what else is checked at the start of a connection.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -15,7 +10,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use security::{Accepted, Acceptor};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
@@ -24,10 +18,8 @@ use tonic::codegen::tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
 use crate::limiter::{Limiter, Origin, Watchdog};
+use crate::listener::Listener;
 use crate::preface::PrefaceCheck;
-
-/// Maximum number of connections, also if the system allows more descriptors.
-const CONNECTIONS_MAX: usize = 4096;
 
 /// How long a client may take to send the preface of HTTP/2.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,11 +27,9 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the read buffer while the start of a connection is checked.
 const READ_BYTES: usize = 4 << 10;
 
-/// Accepts connections.
+/// The accepted connections, as a stream for the transport.
 pub struct Incoming {
-    listener: TcpListener,
-    acceptor: Acceptor,
-    limiter: Arc<Limiter>,
+    listener: Listener,
     timeout: Duration,
     replaces_authority: bool,
 }
@@ -47,9 +37,8 @@ pub struct Incoming {
 impl Incoming {
     /// Accepts connections while `limiter` has room for them. Each one gets a share of the other limits.
     pub fn new(listener: TcpListener, acceptor: Acceptor, limiter: &Arc<Limiter>) -> Self {
-        let limiter = Arc::clone(limiter);
-        let timeout = PREFACE_TIMEOUT;
-        Incoming { listener, acceptor, limiter, timeout, replaces_authority: false }
+        let listener = Listener::new(listener, acceptor, Arc::clone(limiter));
+        Incoming { listener, timeout: PREFACE_TIMEOUT, replaces_authority: false }
     }
 
     /// Also accepts requests of old versions of `etcdctl`; see the module `preface`.
@@ -62,21 +51,11 @@ impl Incoming {
 impl Stream for Incoming {
     type Item = io::Result<Connection>;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let accepted = std::task::ready!(self.listener.poll_accept(context));
-        if let Ok((stream, address)) = accepted
-            && let Some(watchdog) = Watchdog::new(&self.limiter, address.ip())
-        {
-            let preface = PrefaceCheck::new(self.replaces_authority);
-            return Poll::Ready(Some(Ok(Connection {
-                stream: self.acceptor.accept(stream, address),
-                preface: Some((preface, Box::pin(sleep(self.timeout)))),
-                watchdog,
-            })));
-        }
-        // The connection failed or was closed. Other tasks run before the next one is accepted.
-        context.waker().wake_by_ref();
-        Poll::Pending
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let (stream, permit) = std::task::ready!(self.listener.poll_accept(context));
+        let check = PrefaceCheck::new(self.replaces_authority);
+        let preface = Some((check, Box::pin(sleep(self.timeout))));
+        Poll::Ready(Some(Ok(Connection { stream, preface, watchdog: Watchdog::new(permit) })))
     }
 }
 
@@ -189,18 +168,6 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// Raises the limit on descriptors as far as the system allows, and returns half of it.
-pub(crate) fn connections_max() -> usize {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    // If the system refuses, the old limit remains.
-    let _ = setrlimit(Resource::Nofile, raised);
-    let files = getrlimit(Resource::Nofile).current;
-    let half = files
-        .map_or(CONNECTIONS_MAX, |files| usize::try_from(files / 2).unwrap_or(CONNECTIONS_MAX));
-    half.clamp(1, CONNECTIONS_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
@@ -211,6 +178,7 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
+    use crate::limiter::{CONNECTIONS_MAX, connections_max};
 
     fn incoming(listener: TcpListener, connections: usize, timeout: Duration) -> Incoming {
         let acceptor = Security::default().acceptor(Logger::root(Discard, o!()));

@@ -6,7 +6,7 @@
 //!   SIGINT, SIGTERM ───────────────────► signals ────► Trigger ──┐
 //!   panics, disk errors ───────────────► failure ────► Trigger ──┴─► Stopping, which the server watches
 //!   administrators, probes, Prometheus ► pages ──────► StatusSource: the state of the server
-//!   connections ───────────────────────► incoming ───► the transport
+//!   connections ───────────────────────► listener ───► incoming for gRPC, http for HTTP/1.1
 //!   calls ─────────────────────────────► limiter ────► the gRPC services, or an error
 //! ```
 //!
@@ -19,8 +19,10 @@
 pub mod arguments;
 mod entry;
 mod failure;
+pub mod http;
 pub mod incoming;
 pub mod limiter;
+mod listener;
 mod live_settings;
 mod manual;
 pub mod pages;
@@ -32,6 +34,7 @@ mod signals;
 
 pub use entry::{About, entry};
 pub use failure::Failure;
+pub use listener::Listener;
 pub use live_settings::{ChangeError, LiveSettings};
 pub use manual::write_man_pages;
 pub use serving::{ListenError, async_runtime, listen};

@@ -37,17 +37,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use rustix::process::Resource::Nofile;
+use rustix::process::{Rlimit, getrlimit, setrlimit};
 use tokio::sync::{SemaphorePermit, watch};
 
-use crate::incoming::connections_max;
-
 use connection::ConnectionPool;
-pub(crate) use connection::Watchdog;
-pub use connection::{ConnectionPermit, Origin, Share, peer_layer};
+pub(crate) use connection::{ConnectionPermit, Watchdog};
+pub use connection::{Origin, Share, peer_layer};
 pub use message::{Lists, PART_BYTES};
 pub use meters::LimitMeters;
 use pool::Pool;
 pub use service::{Admission, Bounded, CallPolicy};
+
+/// Maximum number of connections, also if the system allows more descriptors.
+pub(crate) const CONNECTIONS_MAX: usize = 4096;
 
 /// Maximum number of streams of batches. Clients without a stream send unary calls. What a stream has not read waits in
 /// its window, so this number also limits memory.
@@ -108,6 +111,18 @@ fn memory(max: usize) -> Pool {
     Pool::new(max, (max >= DIVIDED_BYTES_MIN).then_some(max / GUARANTEED_BYTES))
 }
 
+/// Raises the limit on descriptors as far as the system allows, and returns half of it.
+pub(crate) fn connections_max() -> usize {
+    let limit = getrlimit(Nofile);
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    // If the system refuses, the old limit remains.
+    let _ = setrlimit(Nofile, raised);
+    let files = getrlimit(Nofile).current;
+    let half = files
+        .map_or(CONNECTIONS_MAX, |files| usize::try_from(files / 2).unwrap_or(CONNECTIONS_MAX));
+    half.clamp(1, CONNECTIONS_MAX)
+}
+
 impl Limiter {
     /// Returns a limiter for so many calls, with so many bytes together.
     pub fn new(calls_max: usize, bytes_max: usize) -> Arc<Limiter> {
@@ -145,7 +160,10 @@ impl Limiter {
 
     /// Returns a permit for a connection from this address. Returns `None` if there are too many connections, or too many of
     /// this address.
-    pub fn acquire_connection(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
+    pub(crate) fn acquire_connection(
+        self: &Arc<Self>,
+        address: IpAddr,
+    ) -> Option<ConnectionPermit> {
         self.connections
             .take(address)
             .then(|| ConnectionPermit { limiter: Arc::clone(self), address })

@@ -209,7 +209,7 @@ impl ConnectionPool {
 
 /// The permit of a connection, until it is dropped.
 #[derive(Debug)]
-pub struct ConnectionPermit {
+pub(crate) struct ConnectionPermit {
     pub(super) limiter: Arc<Limiter>,
     pub(super) address: IpAddr,
 }
@@ -235,13 +235,12 @@ pub(crate) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Takes a permit for a connection from this address. Returns `None` if there are too many connections.
-    pub(crate) fn new(limiter: &Arc<Limiter>, address: IpAddr) -> Option<Self> {
-        Self::with(limiter, address, PERIOD)
+    pub(crate) fn new(permit: ConnectionPermit) -> Self {
+        Self::with(permit, PERIOD)
     }
 
-    fn with(limiter: &Arc<Limiter>, address: IpAddr, period: Duration) -> Option<Self> {
-        limiter.acquire_connection(address).map(|permit| Watchdog {
+    fn with(permit: ConnectionPermit, period: Duration) -> Self {
+        Watchdog {
             share: Arc::default(),
             permit,
             period,
@@ -249,7 +248,7 @@ impl Watchdog {
             read: 0,
             written: 0,
             late: 0,
-        })
+        }
     }
 
     /// Returns whether the connection may be read now. Otherwise it is polled again after other tasks and other
@@ -336,7 +335,8 @@ mod tests {
     async fn a_connection_ends_if_its_client_does_not_read_a_response() {
         let limiter = Limiter::new(1, 1);
         let period = Duration::from_millis(5);
-        let open = || Watchdog::with(&limiter, Ipv4Addr::LOCALHOST.into(), period);
+        let acquire = || limiter.acquire_connection(Ipv4Addr::LOCALHOST.into());
+        let open = || acquire().map(|permit| Watchdog::with(permit, period));
         let (mut stalled, mut idle) = (open().expect("a permit"), open().expect("a permit"));
         stalled.share.wait();
         stalled.note_written(&Poll::Ready(Ok(WRITTEN_MIN)));

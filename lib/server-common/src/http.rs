@@ -1,35 +1,43 @@
-//! Accepts connections, and closes those that only wait.
+//! Serves an axum [`Router`] over HTTP/1.1, and closes connections that only wait.
 //!
-//! A connection has a deadline whenever the gateway waits for its client:
+//! A connection has a deadline whenever the server waits for its client:
 //!
-//! | the gateway waits for | deadline |
+//! | the server waits for | deadline |
 //! |---|---|
 //! | the first byte of a request | 60 seconds |
 //! | the rest of the header | 10 seconds after the first byte, and 64 KiB |
-//! | the next part of a body | 10 seconds; see `data::call` |
+//! | the next part of a body | set by the handler that reads the body |
 //! | the client to read a response | 30 seconds without progress |
 //!
 //! A response that comes in parts over a long time needs a part every 60 seconds.
 //!
-//! Without these deadlines, silent clients could take all connections. The connections have at most half of the file
-//! descriptors, because the gateway needs others for its connections to stores.
+//! Without these deadlines, silent clients could take all connections. The streams of HTTP/2 would need deadlines of
+//! their own, so these ports do not speak HTTP/2.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::extract::connect_info::Connected;
-use axum::serve::IncomingStream;
-use security::{Accepted, Acceptor, Peer};
-use server_common::limiter::{ConnectionPermit, Limiter};
+use axum::Router;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use security::Accepted;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
-use tokio::time::{Sleep, sleep};
+use tokio::task::JoinSet;
+use tokio::time::{Sleep, sleep, timeout};
+use tower::ServiceExt as _;
+use util::shutdown::Stopping;
 
-/// How long the gateway waits for a client.
+use crate::limiter::ConnectionPermit;
+use crate::listener::Listener;
+
+/// How long the server waits for a client.
 #[derive(Clone, Copy, Debug)]
 struct Timeouts {
     /// For its next request.
@@ -49,79 +57,93 @@ const TIMEOUTS: Timeouts = Timeouts {
 /// Maximum size of a header. A cursor with two long keys fits.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
-/// How long the gateway waits after it could not accept a connection. The process probably has no free file descriptor.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum size of the header, and maximum duration of the connection, with [`Mode::OneRequest`].
+const ONE_REQUEST_HEADER_MAX: usize = 8 << 10;
+const ONE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Accepts connections up to a limit.
-pub(crate) struct Listener {
-    port: TcpListener,
-    acceptor: Acceptor,
-    limiter: Arc<Limiter>,
+/// How many requests a connection carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Any number of requests.
+    KeepAlive,
+    /// One request, with a header of at most 8 KiB. The connection ends after 5 seconds at the latest.
+    OneRequest,
+}
+
+/// Serves routes until the server is asked to stop, and then completes the requests in progress. Dropping the future
+/// closes all connections. Each request has the [`Peer`](security::Peer) of its connection in its extensions.
+pub async fn serve(listener: Listener, routes: Router, mode: Mode, stopping: Stopping) {
+    serve_with(listener, routes, mode, stopping, TIMEOUTS).await;
+}
+
+async fn serve_with(
+    mut listener: Listener,
+    routes: Router,
+    mode: Mode,
+    stopping: Stopping,
     timeouts: Timeouts,
-}
-
-impl Listener {
-    /// Accepts at most this number of connections at a time, and from one address not all of them. Further ones are
-    /// closed at once.
-    pub(crate) fn new(port: TcpListener, acceptor: Acceptor, connections: usize) -> Self {
-        let limiter = Limiter::of_connections(connections);
-        Listener { port, acceptor, limiter, timeouts: TIMEOUTS }
+) {
+    // Turns the handlers into services once, and not for each request.
+    let routes: Router = routes.with_state(());
+    let mut tasks = JoinSet::new();
+    loop {
+        let (stream, permit) = tokio::select! {
+            accepted = poll_fn(|context| listener.poll_accept(context)) => accepted,
+            () = stopping.asked() => break,
+        };
+        while tasks.try_join_next().is_some() {}
+        let connection = Connection {
+            stream,
+            activity: Arc::default(),
+            timeouts,
+            header_bytes: 0,
+            reading: Deadline(None),
+            writing: Deadline(None),
+            _permit: permit,
+        };
+        tasks.spawn(serve_connection(connection, routes.clone(), mode, stopping.clone()));
     }
+    drop(listener);
+    while tasks.join_next().await.is_some() {}
 }
 
-impl axum::serve::Listener for Listener {
-    type Io = Connection;
-    type Addr = Caller;
-
-    async fn accept(&mut self) -> (Connection, Caller) {
-        loop {
-            let Ok((stream, address)) = self.port.accept().await else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let Some(permit) = self.limiter.acquire_connection(address.ip()) else { continue };
-            let stream = self.acceptor.accept(stream, address);
-            let activity = Arc::new(Activity::default());
-            let caller = Caller { peer: stream.peer().clone(), activity: Arc::clone(&activity) };
-            let connection = Connection {
-                stream,
-                activity,
-                timeouts: self.timeouts,
-                header_bytes: 0,
-                reading: Deadline(None),
-                writing: Deadline(None),
-                _permit: permit,
-            };
-            return (connection, caller);
+/// Serves one connection. An error concerns only its client, and is not logged.
+async fn serve_connection(connection: Connection, routes: Router, mode: Mode, stopping: Stopping) {
+    let (peer, activity) = (connection.stream.peer().clone(), Arc::clone(&connection.activity));
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(peer.clone());
+        let (in_progress, routes) = (activity.begin(), routes.clone());
+        async move {
+            let response = routes.oneshot(request).await;
+            drop(in_progress);
+            response
         }
-    }
-
-    fn local_addr(&self) -> io::Result<Caller> {
-        // The address of the port is no client, and nothing asks for it.
-        Err(io::ErrorKind::Unsupported.into())
-    }
-}
-
-/// The client of a connection.
-#[derive(Clone, Debug)]
-pub(crate) struct Caller {
-    pub(crate) peer: Peer,
-    pub(crate) activity: Arc<Activity>,
-}
-
-impl Connected<IncomingStream<'_, Listener>> for Caller {
-    fn connect_info(stream: IncomingStream<'_, Listener>) -> Self {
-        stream.remote_addr().clone()
+    });
+    let (mut builder, stream) = (http1::Builder::new(), TokioIo::new(connection));
+    match mode {
+        Mode::OneRequest => {
+            builder.keep_alive(false).max_buf_size(ONE_REQUEST_HEADER_MAX);
+            let _ = timeout(ONE_REQUEST_TIMEOUT, builder.serve_connection(stream, service)).await;
+        }
+        Mode::KeepAlive => {
+            let mut serving = pin!(builder.serve_connection(stream, service));
+            tokio::select! {
+                _ = serving.as_mut() => return,
+                () = stopping.asked() => {}
+            }
+            serving.as_mut().graceful_shutdown();
+            let _ = serving.await;
+        }
     }
 }
 
 /// The number of requests in progress on a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Activity(AtomicUsize);
+struct Activity(AtomicUsize);
 
 impl Activity {
     /// Counts a request until the result is dropped.
-    pub(crate) fn begin(self: &Arc<Self>) -> InProgress {
+    fn begin(self: &Arc<Self>) -> InProgress {
         self.0.fetch_add(1, Ordering::Relaxed);
         InProgress(Arc::clone(self))
     }
@@ -132,7 +154,7 @@ impl Activity {
 }
 
 /// A request in progress.
-pub(crate) struct InProgress(Arc<Activity>);
+struct InProgress(Arc<Activity>);
 
 impl Drop for InProgress {
     fn drop(&mut self) {
@@ -153,7 +175,7 @@ impl Deadline {
 }
 
 /// A connection, which counts against the limit until it is dropped.
-pub(crate) struct Connection {
+struct Connection {
     stream: Accepted,
     activity: Arc<Activity>,
     timeouts: Timeouts,
@@ -210,10 +232,6 @@ impl AsyncRead for Connection {
         if self.header_bytes > HEADER_BYTES_MAX {
             return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
         }
-        // HTTP/2 begins with these bytes. Its streams would need deadlines of their own, so the port does not speak it.
-        if self.header_bytes == 0 && buffer.filled()[before..].starts_with(b"PRI ") {
-            return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
-        }
         self.header_bytes += buffer.filled().len() - before;
         read
     }
@@ -259,41 +277,37 @@ impl AsyncWrite for Connection {
 
 #[cfg(test)]
 mod tests {
-    use std::future::IntoFuture as _;
     use std::net::SocketAddr;
 
-    use axum::Router;
-    use axum::extract::{ConnectInfo, Request};
-    use axum::middleware::{Next, from_fn};
     use axum::routing::get;
     use security::Security;
     use slog::{Discard, Logger, o};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpStream;
+    use tokio::net::{TcpListener, TcpStream};
+    use util::shutdown::Stop;
 
     use super::*;
+    use crate::limiter::Limiter;
 
     const SHORT: Duration = Duration::from_millis(100);
 
     /// Serves a page that takes longer than all timeouts.
-    async fn start(connections: usize) -> (SocketAddr, tokio::task::JoinSet<io::Result<()>>) {
+    async fn start(connections: usize) -> (SocketAddr, JoinSet<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let acceptor = Security::default().acceptor_of_pages(Logger::root(Discard, o!()));
         let timeouts = Timeouts { idle: SHORT, header: SHORT, reader: SHORT };
-        let listener = Listener { timeouts, ..Listener::new(listener, acceptor, connections) };
-        let count = |ConnectInfo(caller): ConnectInfo<Caller>, request: Request, next: Next| async move {
-            let _in_progress = caller.activity.begin();
-            next.run(request).await
-        };
+        let listener = Listener::new(listener, acceptor, Limiter::of_connections(connections));
         let slow = async || {
             sleep(3 * SHORT).await;
             "done"
         };
-        let routes = Router::new().route("/", get(slow)).layer(from_fn(count));
-        let routes = routes.into_make_service_with_connect_info::<Caller>();
-        let mut serving = tokio::task::JoinSet::new();
-        serving.spawn(axum::serve(listener, routes).into_future());
+        let routes = Router::new().route("/", get(slow));
+        let mut serving = JoinSet::new();
+        serving.spawn(async move {
+            let stop = Stop::new();
+            serve_with(listener, routes, Mode::KeepAlive, stop.stopping(), timeouts).await;
+        });
         (address, serving)
     }
 
