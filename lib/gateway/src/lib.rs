@@ -21,7 +21,7 @@ use axum::Router;
 use tinykv_client::Client;
 
 pub use config::{Config, Keys};
-pub use console::actions::{Action, Actions, Done, Fault, Load};
+pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
 pub use console::assess::{Assessment, Level};
 pub use console::{assess_cluster, serve_playground};
 pub use server::{GatewayError, run, serve_console};

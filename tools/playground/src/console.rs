@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ctl::args::{Move, PeerLocation};
 use ctl::{Command, Session};
-use gateway::{Action, Actions, Config, Done, Fault, Keys};
+use gateway::{Action, ActionError, ActionFuture, Actions, Config, Fault, Keys};
 use server_common::port_owner::{PortOwner, by};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -111,26 +111,31 @@ impl Buttons {
         &self,
         region: u64,
         change: impl Future<Output = ctl::Result<T>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ActionError> {
         let Ok(_changing) = self.changing.try_lock() else {
-            return Err("another region is being changed; try again in a moment".to_owned());
+            return Err(ActionError::new("another region is being changed; try again in a moment"));
         };
         match timeout(CHANGE_MAX, change).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => {
-                Err(error.hint.into_iter().fold(error.what, |what, hint| format!("{what}; {hint}")))
-            }
-            Err(_) => {
-                Err(format!("region {region} did not respond in time; most of its stores must run"))
-            }
+            Ok(Err(error)) => Err(ActionError::new(
+                error.hint.into_iter().fold(error.what, |what, hint| format!("{what}; {hint}")),
+            )),
+            Err(_) => Err(ActionError::new(format!(
+                "region {region} did not respond in time; most of its stores must run"
+            ))),
         }
     }
 
     /// Cuts a store off from the scheduler and from the other stores, or connects it again.
-    async fn cut_off(&self, store: u64, address: &str, is_cut_off: bool) -> Result<(), String> {
+    async fn cut_off(
+        &self,
+        store: u64,
+        address: &str,
+        is_cut_off: bool,
+    ) -> Result<(), ActionError> {
         let admin = self.session.client().admin();
         let changed = admin.change_setting(address, "cut-off", &is_cut_off.to_string()).await;
-        changed.map_err(|error| error.to_string())?;
+        changed.map_err(ActionError::new)?;
         if is_cut_off {
             self.faults.begin(store, Fault::CutOff);
         } else {
@@ -139,12 +144,14 @@ impl Buttons {
         Ok(())
     }
 
-    async fn lead(&self, region: u64, store: u64) -> Result<(), String> {
+    async fn lead(&self, region: u64, store: u64) -> Result<(), ActionError> {
         let exists = self.cluster.lock().await.check_exists(store);
-        exists.map_err(|error| error.to_string())?;
+        exists.map_err(ActionError::new)?;
         let responds = timeout(RESPONSE_MAX, self.session.client().admin().responds(store)).await;
         if responds != Ok(true) {
-            return Err(format!("store {store} does not respond, and cannot lead"));
+            return Err(ActionError::new(format!(
+                "store {store} does not respond, and cannot lead"
+            )));
         }
         let command = Command::TransferLeader(PeerLocation { region, store });
         self.change(region, self.session.run(&command, &mut |_| ())).await
@@ -152,7 +159,7 @@ impl Buttons {
 }
 
 impl Actions for Buttons {
-    fn run(&self, store: u64, action: Action) -> Done<'_> {
+    fn run(&self, store: u64, action: Action) -> ActionFuture<'_> {
         Box::pin(async move {
             let mut cluster = self.cluster.lock().await;
             let result = match action {
@@ -173,13 +180,13 @@ impl Actions for Buttons {
                     Ok(())
                 }
                 Action::CutOff | Action::Connect => {
-                    let address = cluster.address_of(store).map_err(|error| error.to_string())?;
+                    let address = cluster.address_of(store).map_err(ActionError::new)?;
                     // The store may not respond, and the other buttons must not wait for it.
                     drop(cluster);
                     return self.cut_off(store, &address, action == Action::CutOff).await;
                 }
             };
-            result.map_err(|error| error.to_string())
+            result.map_err(ActionError::new)
         })
     }
 
@@ -187,29 +194,29 @@ impl Actions for Buttons {
         self.faults.all()
     }
 
-    fn add_store(&self) -> Done<'_> {
+    fn add_store(&self) -> ActionFuture<'_> {
         Box::pin(async move {
             let added = self.cluster.lock().await.add_store(&self.session).await;
-            added.map(drop).map_err(|error| error.to_string())
+            added.map(drop).map_err(ActionError::new)
         })
     }
 
-    fn split(&self, region: u64) -> Done<'_> {
+    fn split(&self, region: u64) -> ActionFuture<'_> {
         Box::pin(self.change(region, self.session.halve(region, self.is_raw)))
     }
 
-    fn transfer_leader(&self, region: u64, store: u64) -> Done<'_> {
+    fn transfer_leader(&self, region: u64, store: u64) -> ActionFuture<'_> {
         Box::pin(self.lead(region, store))
     }
 
-    fn move_replica(&self, region: u64, from: u64, to: u64) -> Done<'_> {
+    fn move_replica(&self, region: u64, from: u64, to: u64) -> ActionFuture<'_> {
         Box::pin(async move {
             let command = Command::MovePeer(Move { region, from, to });
             self.change(region, self.session.run(&command, &mut |_| ())).await
         })
     }
 
-    fn change_load(&self, load: gateway::Load) -> Done<'_> {
+    fn change_load(&self, load: gateway::Load) -> ActionFuture<'_> {
         match load {
             gateway::Load::Start => self.load.start(self.session.client(), self.is_raw),
             gateway::Load::Stop => self.load.stop(),

@@ -1,6 +1,7 @@
 //! Actions on stores and regions. Only a playground offers them, because the cluster is there to try things out.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -12,35 +13,47 @@ use serde::Deserialize;
 
 use super::feed::Feed;
 
-/// What the buttons of a playground do. An error is a message for the user.
+/// What the buttons of a playground do.
 pub trait Actions: Send + Sync + 'static {
     /// Kills the process of a store, for example.
-    fn run(&self, store: u64, action: Action) -> Done<'_>;
+    fn run(&self, store: u64, action: Action) -> ActionFuture<'_>;
 
     /// Returns the stores that are slow or cut off because of such an action.
     fn faults(&self) -> BTreeMap<u64, Fault>;
 
     /// Starts one more store.
-    fn add_store(&self) -> Done<'_>;
+    fn add_store(&self) -> ActionFuture<'_>;
 
     /// Splits a region in the middle.
-    fn split(&self, region: u64) -> Done<'_>;
+    fn split(&self, region: u64) -> ActionFuture<'_>;
 
     /// Transfers the leadership of a region to a store.
-    fn transfer_leader(&self, region: u64, store: u64) -> Done<'_>;
+    fn transfer_leader(&self, region: u64, store: u64) -> ActionFuture<'_>;
 
     /// Moves the replica of a region from one store to another.
-    fn move_replica(&self, region: u64, from: u64, to: u64) -> Done<'_>;
+    fn move_replica(&self, region: u64, from: u64, to: u64) -> ActionFuture<'_>;
 
     /// Starts or stops clients that write and read keys.
-    fn change_load(&self, load: Load) -> Done<'_>;
+    fn change_load(&self, load: Load) -> ActionFuture<'_>;
 
     /// Returns whether these clients run.
     fn has_load(&self) -> bool;
 }
 
+/// Why an action failed. The console shows the message to the user.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ActionError(String);
+
+impl ActionError {
+    /// Returns an error with this message.
+    pub fn new(message: impl Display) -> Self {
+        ActionError(message.to_string())
+    }
+}
+
 /// The future of an action.
-pub type Done<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
+pub type ActionFuture<'a> = Pin<Box<dyn Future<Output = Result<(), ActionError>> + Send + 'a>>;
 
 /// What to do with the process of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -131,13 +144,13 @@ async fn change_load(State(playground): Playground, Path(load): Path<Load>) -> A
 /// Completes an action, also if the page that asked for it is closed meanwhile.
 async fn act<F>((feed, actions): (Arc<Feed>, Arc<dyn Actions>), action: F) -> Answer
 where
-    F: for<'a> FnOnce(&'a dyn Actions) -> Done<'a> + Send + 'static,
+    F: for<'a> FnOnce(&'a dyn Actions) -> ActionFuture<'a> + Send + 'static,
 {
     let done = tokio::spawn(async move { action(&*actions).await }).await;
     feed.refresh();
     match done {
         Ok(Ok(())) => Ok(StatusCode::NO_CONTENT),
-        Ok(Err(why)) => Err((StatusCode::CONFLICT, why)),
+        Ok(Err(why)) => Err((StatusCode::CONFLICT, why.0)),
         Err(error) => Err((StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
     }
 }
