@@ -104,8 +104,7 @@ impl AsyncRead for Connection {
             return Poll::Pending;
         }
         let before = buffer.filled().len();
-        let read = || Pin::new(stream).poll_read(context, buffer);
-        let polled = watchdog.share.during(read);
+        let polled = Pin::new(stream).poll_read(context, buffer);
         if polled.is_pending() {
             watchdog.check(context)?;
         }
@@ -134,10 +133,8 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Connection { stream, watchdog, .. } = &mut *self;
-        std::task::ready!(watchdog.share.poll_turn(context));
-        let polled = watchdog.share.during(|| Pin::new(stream).poll_write(context, bytes));
-        watchdog.note_written(&polled);
+        let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.watchdog.note_written(&polled);
         self.written(context, polled)
     }
 
@@ -146,11 +143,8 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Connection { stream, watchdog, .. } = &mut *self;
-        std::task::ready!(watchdog.share.poll_turn(context));
-        let write = || Pin::new(stream).poll_write_vectored(context, pieces);
-        let polled = watchdog.share.during(write);
-        watchdog.note_written(&polled);
+        let polled = Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
+        self.watchdog.note_written(&polled);
         self.written(context, polled)
     }
 

@@ -21,7 +21,7 @@
 //!
 //! Streams between stores have limits of their own, so that clients cannot delay Raft.
 //!
-//! The time of the processor has no limit, but the connections take turns: see `turns`.
+//! The time of the processor has no limit, but a connection runs only a few scans and query plans at a time.
 
 mod arriving;
 mod connection;
@@ -30,7 +30,6 @@ mod meters;
 mod pool;
 mod sending;
 mod service;
-mod turns;
 
 use std::net::IpAddr;
 use std::sync::Arc;

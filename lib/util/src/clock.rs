@@ -101,14 +101,6 @@ impl Clock for SystemClock {
     }
 }
 
-/// Returns the processor time that this thread has taken. It does not advance while the thread is
-/// interrupted. Reading it is a call of the kernel.
-pub fn thread_time() -> Duration {
-    let Timespec { tv_sec, tv_nsec } = clock_gettime(ClockId::ThreadCPUTime);
-    let seconds = u64::try_from(tv_sec).expect("a thread has not run for less than nothing");
-    Duration::new(seconds, u32::try_from(tv_nsec).expect("a part of a second"))
-}
-
 /// A clock that only the test advances.
 ///
 /// Clones share the same time, so a test can keep one and pass on the other.

@@ -50,7 +50,6 @@ fn limited<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
         too_much: too_many_bytes,
         stalled,
         no_slot: Some(too_many_calls),
-        may_pause: true,
         lists: &FLAT,
     };
     Bounded::new(service, move |_, share| {

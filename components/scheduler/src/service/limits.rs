@@ -15,7 +15,7 @@ use super::respond::{stalled, too_many_calls, too_many_streams, too_much};
 use crate::config;
 
 const POLICY: CallPolicy =
-    CallPolicy { too_much, stalled, no_slot: Some(too_many_calls), may_pause: true, lists: &FLAT };
+    CallPolicy { too_much, stalled, no_slot: Some(too_many_calls), lists: &FLAT };
 
 /// A message without lists in its parts.
 static FLAT: Lists = Lists(&[]);

@@ -26,14 +26,8 @@ use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, Lists};
 use crate::respond::{stalled, too_many_bytes, too_many_calls, too_many_streams};
 
 /// A call without a slot gets a response with the region error *busy*, which the handler creates.
-const POLICY: CallPolicy = CallPolicy {
-    too_much: too_many_bytes,
-    stalled,
-    no_slot: None,
-    // A write holds the latches of its keys.
-    may_pause: false,
-    lists: &FLAT,
-};
+const POLICY: CallPolicy =
+    CallPolicy { too_much: too_many_bytes, stalled, no_slot: None, lists: &FLAT };
 
 /// Other calls have no field for this error.
 const STATUS_POLICY: CallPolicy = CallPolicy { no_slot: Some(too_many_calls), ..POLICY };
@@ -75,21 +69,14 @@ pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
         }
         _ if path.starts_with("/tinykvpb.TinyKv/") => {
             let permit = limiter.expect_call(share);
-            let policy = CallPolicy { may_pause: is_read(path), ..POLICY };
-            permit.map_or(Admission::Busy, |permit| Admission::Call(permit, policy))
+            permit.map_or(Admission::Busy, |permit| Admission::Call(permit, POLICY))
         }
         _ => {
             let permit = limiter.expect_call(share);
             let refused = || Admission::Refused(too_many_calls());
-            let policy = CallPolicy { may_pause: is_read(path), ..STATUS_POLICY };
-            permit.map_or_else(refused, |permit| Admission::Call(permit, policy))
+            permit.map_or_else(refused, |permit| Admission::Call(permit, STATUS_POLICY))
         }
     })
-}
-
-/// Returns whether a call only reads data.
-fn is_read(path: &str) -> bool {
-    ["Get", "Scan", "Coprocessor", "ScanChanges"].iter().any(|name| path.ends_with(name))
 }
 
 #[cfg(test)]

@@ -293,7 +293,7 @@ mod tests {
 
     fn policy() -> CallPolicy {
         let (too_much, stalled) = (|| Status::aborted("too much"), || Status::cancelled("stalled"));
-        CallPolicy { too_much, stalled, no_slot: None, may_pause: true, lists: &Lists(&[]) }
+        CallPolicy { too_much, stalled, no_slot: None, lists: &Lists(&[]) }
     }
 
     #[tokio::test]

@@ -30,7 +30,6 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tower::util::MapRequestLayer;
 
-use super::turns::{Debt, FREE};
 use super::{DIVIDED_MIN, Limiter, Pool, RESOURCES, Resource};
 
 /// A connection ends if a piece of a response makes no progress during one whole period. So it ends after one to two
@@ -61,7 +60,6 @@ const PLANS_MAX: usize = 64;
 pub struct Share {
     pub(super) scans: Semaphore,
     pub(super) plans: Semaphore,
-    pub(super) debt: Debt,
     /// In the order of [`Resource`].
     taken: [AtomicUsize; RESOURCES],
     /// The number of the current period.
@@ -78,7 +76,6 @@ impl Default for Share {
         Share {
             scans: Semaphore::new(SCANS_MAX),
             plans: Semaphore::new(PLANS_MAX),
-            debt: Debt::default(),
             taken: Default::default(),
             period: AtomicUsize::new(0),
             unread: Default::default(),
@@ -102,20 +99,6 @@ impl Share {
     /// Notes that the piece no longer waits.
     pub(super) fn end_wait(&self, period: usize) {
         self.unread[period % 3].fetch_sub(1, Ordering::Relaxed);
-    }
-
-    /// Does some work for the connection, and adds its time to the debt.
-    pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        let mut free = FREE;
-        self.debt.during(&mut free, work)
-    }
-
-    /// Completes when it is the turn of the connection. Raft messages of other stores never wait.
-    pub(crate) fn poll_turn(&self, context: &mut Context<'_>) -> Poll<()> {
-        if self.of(Resource::StoreStreams).load(Ordering::Relaxed) > 0 {
-            return Poll::Ready(());
-        }
-        self.debt.poll_paid(context)
     }
 
     pub(super) fn set_used(&self) {
@@ -255,7 +238,7 @@ impl Watchdog {
     /// connections.
     pub(crate) fn may_read(&mut self, context: &mut Context<'_>) -> bool {
         if self.read < READ_BYTES {
-            return self.share.poll_turn(context).is_ready();
+            return true;
         }
         self.read = 0;
         // The first poll of this future is never ready.

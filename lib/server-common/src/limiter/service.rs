@@ -12,7 +12,6 @@ use tonic::server::NamedService;
 
 use super::arriving::{Arriving, receive};
 use super::sending::Sending;
-use super::turns::in_turns;
 use super::{Lists, Origin, Permit, Share};
 
 /// What applies to a call, besides its permit: the errors beyond the limits, and what its messages look like.
@@ -24,8 +23,6 @@ pub struct CallPolicy {
     pub stalled: fn() -> Status,
     /// For a complete request that gets no slot. `None` if the service itself acquires the slot.
     pub no_slot: Option<fn() -> Status>,
-    /// Whether the call may wait for its turn also after it has begun. A call that keeps others waiting must not.
-    pub may_pause: bool,
     /// Where the messages in a request contain lists.
     pub lists: &'static Lists,
 }
@@ -87,8 +84,8 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let share = request.extensions().get::<Origin>().map(|origin| Arc::clone(&origin.share));
-        let (permit, policy, is_stream) = match (self.admit)(request.uri().path(), share.as_ref()) {
+        let share = request.extensions().get::<Origin>().map(|origin| &origin.share);
+        let (permit, policy, is_stream) = match (self.admit)(request.uri().path(), share) {
             Admission::Stream(permit, policy) => (Arc::new(permit), policy, true),
             Admission::Call(permit, policy) => (Arc::new(permit), policy, false),
             Admission::Busy => {
@@ -103,9 +100,7 @@ where
         // The future needs a service of its own, and must use the one that is ready.
         let next = self.service.clone();
         let mut service = std::mem::replace(&mut self.service, next);
-        // The messages of a stream have tasks of their own.
-        let share = if is_stream { None } else { share };
-        Box::pin(in_turns(share, policy.may_pause, async move {
+        Box::pin(async move {
             let (head, body) = request.into_parts();
             let body = if is_stream {
                 Body::new(Arriving::new(body, Arc::clone(&permit), policy))
@@ -117,6 +112,6 @@ where
             };
             let answered = service.call(http::Request::from_parts(head, body)).await?;
             Ok(answered.map(|body| Body::new(Sending::new(body, permit))))
-        }))
+        })
     }
 }
