@@ -23,7 +23,7 @@
 //!
 //! # Modules
 //!
-//! [`place`] is the folder of a backup: on a disk of this machine (`disk`), or where another crate has it, such as S3.
+//! [`place`] is the folder of a backup: on a disk of this machine (`disk`), or in S3 (the Cargo feature `s3`).
 //! `folder`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that an
 //! incremental one continues. `plan` determines what a backup reads, and keeps the garbage collection away from it.
 //! `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes them. [`series`] names
