@@ -293,7 +293,8 @@ async fn an_interrupted_backup_continues_at_its_own_time() {
     txn.commit().await.unwrap();
 
     let mut told = Vec::new();
-    let manifest = resume(&client, &place, None, &mut |line| told.push(line)).await.unwrap();
+    let manifest =
+        resume(&client, &place, None, &mut |line| told.push(line.into_text())).await.unwrap();
     assert_eq!(told[0], "continuing after 1 files, 0 MiB");
     assert_eq!((manifest.pairs(), manifest.files.len()), (3000, 2));
     let again = resume(&client, &place, None, &mut |_| ()).await.unwrap_err().to_string();

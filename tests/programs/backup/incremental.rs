@@ -171,7 +171,7 @@ async fn a_series_begins_again_with_a_full_backup() {
     let mut save = async |told: &mut Vec<String>| {
         change(&client, folders.len()).await;
         let keep = NonZeroUsize::new(3).unwrap();
-        let progress = &mut |line| told.push(line);
+        let progress = &mut |line: backup::Report| told.push(line.into_text());
         let saved = save_and_keep(&client, &Place::local(home.path()), keep, true, None, progress)
             .await
             .unwrap();

@@ -11,7 +11,7 @@ use util::units::ByteSize;
 use crate::args::parse_moment;
 use crate::error::CtlError;
 use crate::output::{Cell, Output, Table};
-use crate::{Form, Result, Session};
+use crate::{Form, Progress, Result, Session};
 
 /// The arguments of `backup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -81,7 +81,7 @@ impl From<Error> for CtlError {
 pub(crate) async fn save(
     session: &Session,
     args: &Backup,
-    progress: &mut (dyn FnMut(String) + Send),
+    progress: Progress<'_>,
 ) -> Result<Output> {
     let place = Place::open(&args.dir)?;
     let rate = args.rate.map(ByteSize::get);
@@ -121,7 +121,7 @@ pub(crate) async fn save(
 pub(crate) async fn restore(
     session: &Session,
     args: &Restore,
-    progress: &mut (dyn FnMut(String) + Send),
+    progress: Progress<'_>,
 ) -> Result<Output> {
     let options = Options { skip_damaged: args.skip_damaged, into_existing: args.into_existing };
     let place = Place::open(&args.dir)?;

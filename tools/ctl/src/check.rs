@@ -4,14 +4,11 @@ use tinykv_client::admin::Hashed;
 
 use crate::error::{CtlError, Exit};
 use crate::output::{Cell, Output};
-use crate::{PROGRESS_EVERY, Result, Session};
+use crate::{PROGRESS_EVERY, Progress, Report, Result, Session};
 
 /// Lets all replicas of each region compute a hash at the same log entry, and compares the hashes. Succeeds only if all
 /// replicas respond with the same hash.
-pub(crate) async fn replicas(
-    session: &Session,
-    progress: &mut (dyn FnMut(String) + Send),
-) -> Result<Output> {
+pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Result<Output> {
     let admin = session.client.admin();
     let (mut regions, mut replicas) = (0, 0);
     let (mut different, mut incomplete) = (Vec::new(), Vec::new());
@@ -28,7 +25,9 @@ pub(crate) async fn replicas(
         start = hashed.region.end_key;
         if start.is_empty() || regions % PROGRESS_EVERY == 0 {
             let found = different.len();
-            progress(format!("{regions} regions: {found} with replicas that differ"));
+            progress(Report::Status(format!(
+                "{regions} regions: {found} with replicas that differ"
+            )));
         }
         if start.is_empty() {
             break;

@@ -1,11 +1,16 @@
 //! The program `tinykv-ctl`: it parses its arguments, runs the command, and prints the result.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser as _};
+use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use crate::output::{Style, render_error};
-use crate::{CommandLine, CtlError, Output, Result, Session};
+use crate::{CommandLine, CtlError, Output, Report, Result, Session};
+
+/// How often the spinner before a status line turns.
+const SPINNER_TICK: Duration = Duration::from_millis(100);
 
 /// Runs the command of this process, and prints the result.
 pub fn main() -> ExitCode {
@@ -38,15 +43,40 @@ fn run(line: &CommandLine) -> Result<Output> {
     let runtime = runtime.map_err(|error| CtlError::system(&error))?;
     // A program that reads JSON expects only one document.
     let is_table = line.options.output == Style::Table;
-    let mut progress = |text: String| {
+    let mut spinner = None;
+    let mut progress = |report: Report| {
         if is_table {
-            print_error(&format!("{text}\n"));
+            show_progress(&mut spinner, report);
         }
     };
-    runtime.block_on(async {
+    let result = runtime.block_on(async {
         let session = Session::connect(&line.options).await?;
         session.run(&line.command, &mut progress).await
-    })
+    });
+    if let Some(spinner) = spinner {
+        spinner.finish_and_clear();
+    }
+    result
+}
+
+/// At a terminal, a status replaces the previous one. Everything else is a plain line.
+fn show_progress(spinner: &mut Option<ProgressBar>, report: Report) {
+    match report {
+        Report::Status(text) if !ProgressDrawTarget::stderr().is_hidden() => {
+            let start = || {
+                let new = ProgressBar::new_spinner();
+                new.enable_steady_tick(SPINNER_TICK);
+                new
+            };
+            spinner.get_or_insert_with(start).set_message(text);
+        }
+        Report::Status(text) | Report::Notice(text) => {
+            if let Some(spinner) = spinner.take() {
+                spinner.finish_and_clear();
+            }
+            print_error(&format!("{text}\n"));
+        }
+    }
 }
 
 /// An error means that the reader has closed the pipe, as `head` does.

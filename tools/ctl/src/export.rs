@@ -15,7 +15,7 @@ use tinykv_client::prefix_end;
 
 use crate::error::CtlError;
 use crate::output::{Cell, Output};
-use crate::{Form, Result, Session};
+use crate::{Form, Progress, Report, Result, Session};
 
 /// The arguments of `export`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -66,11 +66,13 @@ fn kind(is_raw: bool) -> Kind {
 pub(crate) async fn write(
     session: &Session,
     args: &Export,
-    progress: &mut (dyn FnMut(String) + Send),
+    progress: Progress<'_>,
 ) -> Result<Output> {
     let (client, kind, range) = (&session.client, kind(args.raw), args.range(session.form)?);
     let progress = &mut on_terminal(progress);
     let Some(path) = &args.file else {
+        // The data may go to the terminal too, where a status line would overwrite it.
+        let progress = &mut |line: Report| progress(Report::Notice(line.into_text()));
         backup::export(client, kind, range, &mut io::stdout(), progress).await?;
         // The lines are the whole output.
         return Ok(Output::Text(String::new()));
@@ -85,7 +87,7 @@ pub(crate) async fn write(
 pub(crate) async fn read(
     session: &Session,
     args: &Import,
-    progress: &mut (dyn FnMut(String) + Send),
+    progress: Progress<'_>,
 ) -> Result<Output> {
     let (client, kind) = (&session.client, kind(args.raw));
     let progress = &mut on_terminal(progress);
@@ -100,7 +102,7 @@ pub(crate) async fn read(
 }
 
 /// Reports progress only to a person: scripts that move data would collect the lines.
-fn on_terminal(progress: &mut (dyn FnMut(String) + Send)) -> impl FnMut(String) + Send {
+fn on_terminal(progress: Progress<'_>) -> impl FnMut(Report) + Send {
     let is_terminal = io::stderr().is_terminal();
     move |line| {
         if is_terminal {

@@ -14,13 +14,13 @@ use tinykv_client::Timestamp;
 use crate::args::Gc;
 use crate::error::CtlError;
 use crate::output::{Cell, Output};
-use crate::{PROGRESS_EVERY, Result, Session};
+use crate::{PROGRESS_EVERY, Progress, Report, Result, Session};
 
 /// Removes the versions that no transaction from the safe point on can read.
 pub(crate) async fn collect(
     session: &Session,
     args: &Gc,
-    progress: &mut (dyn FnMut(String) + Send),
+    progress: Progress<'_>,
 ) -> Result<Output> {
     let safe_point = new_safe_point(session, args).await?;
     let admin = session.client.admin();
@@ -28,7 +28,9 @@ pub(crate) async fn collect(
     let wanted = safe_point;
     let safe_point = scheduler.update_gc_safe_point(wanted).await?;
     if safe_point < wanted {
-        progress(format!("a backup needs the versions since {safe_point}, so they are kept"));
+        progress(Report::Notice(format!(
+            "a backup needs the versions since {safe_point}, so they are kept"
+        )));
     }
     let stores = scheduler.stores(false).await?;
     for store in &stores {
@@ -39,10 +41,10 @@ pub(crate) async fn collect(
             CtlError::from(error).hint(hint)
         })?;
     }
-    progress(format!(
+    progress(Report::Notice(format!(
         "safe point {safe_point}: known to the scheduler and {} stores",
         stores.len()
-    ));
+    )));
 
     let mut resolved = Pass::new("old locks resolved");
     while let Some(start) = &resolved.next {
@@ -80,11 +82,14 @@ impl Pass {
 
     /// Counts a region in which `found` items were found. `next` is the region's end key, which is empty for the last
     /// region.
-    fn step(&mut self, found: u64, next: Bytes, progress: &mut (dyn FnMut(String) + Send)) {
+    fn step(&mut self, found: u64, next: Bytes, progress: Progress<'_>) {
         self.regions += 1;
         self.found += found;
         if next.is_empty() || self.regions.is_multiple_of(PROGRESS_EVERY) {
-            progress(format!("{} regions: {} {}", self.regions, self.found, self.what));
+            progress(Report::Status(format!(
+                "{} regions: {} {}",
+                self.regions, self.found, self.what
+            )));
         }
         self.next = Some(next).filter(|next| !next.is_empty());
     }

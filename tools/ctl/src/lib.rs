@@ -43,6 +43,8 @@ mod show;
 pub mod store;
 pub mod token;
 
+pub use ::backup::{Progress, Report};
+
 pub use crate::args::{Command, CommandLine};
 pub use crate::entry::main;
 pub use crate::error::CtlError;

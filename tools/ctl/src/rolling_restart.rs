@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep};
 use crate::error::CtlError;
 use crate::output::{Cell, Output};
 use crate::store::{self, StoreCommand};
-use crate::{Result, Session};
+use crate::{Progress, Report, Result, Session};
 
 /// How long a store may need until its first heartbeat after a restart, and until the next store may be drained.
 const START_MAX: Duration = Duration::from_mins(2);
 
-/// The pause between two looks at the store.
+/// The pause between two checks of the store.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The arguments of `rolling-restart`.
@@ -32,7 +32,7 @@ pub struct RollingRestart {
 pub(crate) async fn run(
     session: &Session,
     args: &RollingRestart,
-    report: &mut (dyn FnMut(String) + Send),
+    report: Progress<'_>,
 ) -> Result<Output> {
     let mut stores = session.client.scheduler().stores(false).await?;
     stores.retain(|store| store.state() == StoreState::Up);
@@ -41,9 +41,14 @@ pub(crate) async fn run(
         let what = format!("store {id} is drained: somebody may be working on its machine");
         return Err(CtlError::failed(what).hint(format!("if not, run `store resume {id}` first")));
     }
+    // The shell command writes to the terminal too, and may ask for a password. A status line would overwrite that.
+    let report = &mut |line: Report| report(Report::Notice(line.into_text()));
     let total = stores.len();
     for (number, store) in (1..).zip(&stores) {
-        report(format!("store {} at {}: {number} of {total}", store.id, store.address));
+        report(Report::Notice(format!(
+            "store {} at {}: {number} of {total}",
+            store.id, store.address
+        )));
         restart(session, store, &args.command, report).await.map_err(|error| {
             let id = store.id;
             let hint = error.hint.clone().map(|hint| format!("{hint}; then ")).unwrap_or_default();
@@ -59,7 +64,7 @@ async fn restart(
     session: &Session,
     store: &Store,
     command: &str,
-    report: &mut (dyn FnMut(String) + Send),
+    report: Progress<'_>,
 ) -> Result<()> {
     let id = store.id;
     drain(session, id, report).await?;
@@ -79,7 +84,7 @@ async fn restart(
 }
 
 /// Drains a store. The scheduler may refuse that for a while, until it knows that the previous store is back.
-async fn drain(session: &Session, id: u64, report: &mut (dyn FnMut(String) + Send)) -> Result<()> {
+async fn drain(session: &Session, id: u64, report: Progress<'_>) -> Result<()> {
     let deadline = Instant::now() + START_MAX;
     let mut reason = String::new();
     while let Err(error) = store::run(session, StoreCommand::Drain { id }, report).await {
@@ -87,7 +92,7 @@ async fn drain(session: &Session, id: u64, report: &mut (dyn FnMut(String) + Sen
             return Err(error);
         }
         if error.what != reason {
-            report(format!("waiting: {}", error.what));
+            report(Report::Notice(format!("waiting: {}", error.what)));
             reason = error.what;
         }
         sleep(PAUSE).await;

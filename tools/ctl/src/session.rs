@@ -13,8 +13,8 @@ use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::Output;
 use crate::{
-    Result, backup, certificates, change, check, data, export, garbage, offline, proxy, recover,
-    rolling_restart, settings, show, store, token,
+    Progress, Result, backup, certificates, change, check, data, export, garbage, offline, proxy,
+    recover, rolling_restart, settings, show, store, token,
 };
 
 /// The time limit for the connection to a scheduler. A running scheduler responds at once.
@@ -65,16 +65,12 @@ impl Session {
     pub fn run<'a>(
         &'a self,
         command: &'a Command,
-        progress: &'a mut (dyn FnMut(String) + Send),
+        progress: Progress<'a>,
     ) -> BoxedFuture<'a, Output> {
         Box::pin(self.execute(command, progress))
     }
 
-    async fn execute(
-        &self,
-        command: &Command,
-        progress: &mut (dyn FnMut(String) + Send),
-    ) -> Result<Output> {
+    async fn execute(&self, command: &Command, progress: Progress<'_>) -> Result<Output> {
         match command {
             Command::Raw(args) => data::raw(self, args).await,
             Command::Txn(args) => data::txn(self, args).await,

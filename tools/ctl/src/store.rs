@@ -14,9 +14,9 @@ use util::units::Period;
 
 use crate::error::CtlError;
 use crate::output::{Cell, Output};
-use crate::{Result, Session, show};
+use crate::{Progress, Report, Result, Session, show};
 
-/// The pause between two looks at the progress.
+/// The pause between two checks of the progress.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// A command for one store.
@@ -60,9 +60,9 @@ pub enum StoreCommand {
 pub(crate) async fn run(
     session: &Session,
     command: StoreCommand,
-    report: &mut (dyn FnMut(String) + Send),
+    report: Progress<'_>,
 ) -> Result<Output> {
-    let mut progress = Progress { last: String::new(), report };
+    let mut progress = StatusLine { last: String::new(), report };
     let scheduler = session.client.scheduler();
     match command {
         StoreCommand::Remove { id } => {
@@ -86,22 +86,22 @@ pub(crate) async fn run(
 }
 
 /// Reports progress, but each line only once in a row.
-struct Progress<'a> {
+struct StatusLine<'a> {
     last: String,
-    report: &'a mut (dyn FnMut(String) + Send),
+    report: Progress<'a>,
 }
 
-impl Progress<'_> {
-    fn tell(&mut self, line: String) {
+impl StatusLine<'_> {
+    fn update(&mut self, line: String) {
         if line != self.last {
-            (self.report)(line.clone());
+            (self.report)(Report::Status(line.clone()));
             self.last = line;
         }
     }
 }
 
 /// Waits until a store is removed.
-async fn remove(session: &Session, id: u64, progress: &mut Progress<'_>) -> Result<Output> {
+async fn remove(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Result<Output> {
     loop {
         let status = status(session, id).await?;
         match state(&status) {
@@ -111,13 +111,13 @@ async fn remove(session: &Session, id: u64, progress: &mut Progress<'_>) -> Resu
         }
         let obstacle = if status.obstacle.is_empty() { "" } else { "; " };
         let left = status.regions;
-        progress.tell(format!("store {id}: replicas left: {left}{obstacle}{}", status.obstacle));
+        progress.update(format!("store {id}: replicas left: {left}{obstacle}{}", status.obstacle));
         sleep(PAUSE).await;
     }
 }
 
 /// Waits until a store leads no region, and can stop without a loss of a majority.
-async fn drain(session: &Session, id: u64, progress: &mut Progress<'_>) -> Result<Output> {
+async fn drain(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Result<Output> {
     loop {
         let status = status(session, id).await?;
         if !status.store.as_ref().is_some_and(|store| store.is_drained) {
@@ -127,16 +127,16 @@ async fn drain(session: &Session, id: u64, progress: &mut Progress<'_>) -> Resul
             return Ok(output(&status));
         }
         if status.leaders > 0 {
-            progress.tell(format!("store {id}: leaders left: {}", status.leaders));
+            progress.update(format!("store {id}: leaders left: {}", status.leaders));
         } else {
-            progress.tell(format!("store {id} must not be stopped yet: {}", status.obstacle));
+            progress.update(format!("store {id} must not be stopped yet: {}", status.obstacle));
         }
         sleep(PAUSE).await;
     }
 }
 
 /// Waits until a store runs, and has every entry that was committed in its regions when this function began.
-async fn wait(session: &Session, id: u64, progress: &mut Progress<'_>) -> Result<Output> {
+async fn wait(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Result<Output> {
     let mut behind = None;
     loop {
         let status = status(session, id).await?;
@@ -157,13 +157,13 @@ async fn wait(session: &Session, id: u64, progress: &mut Progress<'_>) -> Result
             if left.is_empty() && status.silent_seconds == 0 {
                 return Ok(output(&status));
             }
-            progress.tell(match left.len() {
+            progress.update(match left.len() {
                 0 => format!("store {id} sends no heartbeats"),
                 count => format!("store {id}: replicas that are not up to date: {count}"),
             });
             behind = Some(left);
         } else {
-            progress.tell("the scheduler does not know all regions yet".to_owned());
+            progress.update("the scheduler does not know all regions yet".to_owned());
         }
         sleep(PAUSE).await;
     }

@@ -147,7 +147,7 @@ pub(crate) fn completion(words: &[&str]) -> Completion {
 
 /// Runs a command of `tinykv-ctl`, and returns its output.
 pub(crate) async fn run(session: &Session, command: &Command) -> ctl::Result<String> {
-    let output = session.run(command, &mut |line| print(&line)).await?;
+    let output = session.run(command, &mut |line| print(&line.into_text())).await?;
     Ok(output.render(Style::Table))
 }
 

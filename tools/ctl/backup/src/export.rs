@@ -10,7 +10,7 @@ use tinykv_client::Client;
 
 use crate::cluster::Source;
 use crate::pages::{PAGE_BYTES, Pages, explain};
-use crate::{Error, Kind, Progress, Result, line, mark};
+use crate::{Error, Kind, Progress, Report, Result, line, mark};
 
 /// After how many pages there is a line about the progress.
 const PROGRESS_EVERY: u64 = 16;
@@ -60,7 +60,7 @@ async fn write_lines(
         }
         (keys, count) = (keys + page.pairs.len() as u64, count + 1);
         if count % PROGRESS_EVERY == 0 {
-            progress(format!("{keys} keys"));
+            progress(Report::Status(format!("{keys} keys")));
         }
     }
     Ok(keys)

@@ -17,7 +17,7 @@ use tinykv_client::Client;
 
 use crate::cluster::Source;
 use crate::target::Target;
-use crate::{Error, Kind, Progress, Result, line, mark};
+use crate::{Error, Kind, Progress, Report, Result, line, mark};
 
 /// The size at which a batch ends. The last line may exceed it.
 const BATCH_BYTES: usize = 1 << 20;
@@ -50,7 +50,7 @@ pub async fn import(
         })?;
         batches += 1;
         if batches % PROGRESS_EVERY == 0 {
-            progress(format!("{written} lines"));
+            progress(Report::Status(format!("{written} lines")));
         }
         match end {
             End::Full => {}

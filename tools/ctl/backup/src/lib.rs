@@ -70,4 +70,21 @@ pub use save::{resume, save};
 pub use series::{Saved, save_and_keep};
 
 /// Receives lines about the progress of a long operation.
-pub type Progress<'a> = &'a mut (dyn FnMut(String) + Send);
+pub type Progress<'a> = &'a mut (dyn FnMut(Report) + Send);
+
+/// A line that a long operation reports.
+#[derive(Debug)]
+pub enum Report {
+    /// How far the operation is. The next report makes this line obsolete.
+    Status(String),
+    /// A message that must stay visible.
+    Notice(String),
+}
+
+impl Report {
+    /// Returns the line.
+    pub fn into_text(self) -> String {
+        let (Report::Status(text) | Report::Notice(text)) = self;
+        text
+    }
+}

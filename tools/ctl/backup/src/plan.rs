@@ -22,7 +22,7 @@ use tinykv_client::{Client, Timestamp};
 use crate::cluster::Source;
 use crate::manifest::Base;
 use crate::place::Place;
-use crate::{Error, Kind, Manifest, Progress, Result, chain};
+use crate::{Error, Kind, Manifest, Progress, Report, Result, chain};
 
 /// How long after a timestamp the safe point is held there. A daily backup may fail twice, and the next one can still be
 /// incremental.
@@ -169,7 +169,7 @@ impl Plan {
         let scheduler = self.client.scheduler();
         let is_held = is_complete && is_continued;
         if is_held && let Err(error) = scheduler.hold_safe_point(self.timestamp, HOLD).await {
-            progress(format!("the next backup may have to be a full one: {error}"));
+            progress(Report::Notice(format!("the next backup may have to be a full one: {error}")));
         }
         if !is_held || self.oldest() != self.timestamp {
             release(&self.client, self.kind, self.oldest()).await;

@@ -13,7 +13,7 @@ use crate::mark::Mark;
 use crate::place::Place;
 use crate::save::finished;
 use crate::target::Target;
-use crate::{Damaged, DataFile, Error, Kind, Progress, Result, folder};
+use crate::{Damaged, DataFile, Error, Kind, Progress, Report, Result, folder};
 
 /// The number of files that are restored at the same time. Each of them is in memory.
 const WRITERS: usize = 4;
@@ -118,7 +118,7 @@ impl Files {
         }
         let done = self.restored + self.ahead.len() + self.missing.len() + missing;
         if done == self.total || done.is_multiple_of(PROGRESS_EVERY) {
-            progress(format!("{done} of {} files", self.total));
+            progress(Report::Status(format!("{done} of {} files", self.total)));
         }
         Ok(())
     }

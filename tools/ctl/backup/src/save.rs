@@ -21,7 +21,7 @@ use crate::pace::Pace;
 use crate::pages::{PAGE_BYTES, Pages, explain, size_of};
 use crate::place::Place;
 use crate::plan::{Content, Plan};
-use crate::{Error, Kind, Manifest, Progress, Result, mark, series};
+use crate::{Error, Kind, Manifest, Progress, Report, Result, mark, series};
 
 /// After how many regions there is a line about the progress.
 const PROGRESS_EVERY: usize = 16;
@@ -74,7 +74,10 @@ pub async fn resume(
     let plan = Plan::again(client, &begun.manifest).await?;
     folder.take_over(&begun)?;
     let files = begun.manifest.files.len();
-    progress(format!("continuing after {files} files, {} MiB", begun.manifest.bytes() >> 20));
+    progress(Report::Notice(format!(
+        "continuing after {files} files, {} MiB",
+        begun.manifest.bytes() >> 20
+    )));
     let saved = fill(&plan, place, (folder, begun), rate, false, progress).await;
     end(&plan, place, saved, progress).await
 }
@@ -90,7 +93,9 @@ async fn end(
     let may_continue = || folder::state(place).map_or(true, |state| state == State::Incomplete);
     if saved.is_err() && may_continue() {
         if plan.kind == Kind::Transactional {
-            progress("what is complete remains; continue this backup with --resume".to_owned());
+            progress(Report::Notice(
+                "what is complete remains; continue this backup with --resume".to_owned(),
+            ));
         }
         plan.pause().await;
     } else {
@@ -160,7 +165,7 @@ async fn fill(
     };
     let manifest = finished(spawn_blocking(complete).await)?;
     if is_verified {
-        progress("verified".to_owned());
+        progress(Report::Notice("verified".to_owned()));
     }
     Ok(manifest)
 }
@@ -202,7 +207,7 @@ async fn read_all(
         }
         if done == total || done.is_multiple_of(PROGRESS_EVERY) {
             let (pairs, mib) = (begun.manifest.pairs(), begun.manifest.bytes() >> 20);
-            progress(format!("{done} of {total} regions: {pairs} keys, {mib} MiB"));
+            progress(Report::Status(format!("{done} of {total} regions: {pairs} keys, {mib} MiB")));
         }
     }
     Ok(())

@@ -37,7 +37,7 @@ use crate::folder::{self, State};
 use crate::place::{Entry, Lock, Place};
 use crate::plan::{Plan, release};
 use crate::save::write_verified;
-use crate::{Content, Damaged, Error, Manifest, Progress, Result, chain};
+use crate::{Content, Damaged, Error, Manifest, Progress, Report, Result, chain};
 
 /// Every backup with this number is full, also if the others are incremental.
 const FULL_EVERY: usize = 7;
@@ -82,7 +82,9 @@ pub async fn save_and_keep(
     }
     let deleted = if manifest.pairs() == 0 && is_empty(client, &manifest).await? {
         // The cluster may be new, after the loss of the one with the data.
-        progress("the cluster has no keys, so no older backup is deleted".to_owned());
+        progress(Report::Notice(
+            "the cluster has no keys, so no older backup is deleted".to_owned(),
+        ));
         0
     } else {
         series.delete_old(&name, manifest.cluster, keep, progress)?
@@ -159,10 +161,10 @@ impl Series {
             let place = self.place.join(&name);
             let is_incomplete = folder::state(&place).is_ok_and(|state| state == State::Incomplete);
             if is_incomplete {
-                progress(match folder::delete(&place) {
+                progress(Report::Notice(match folder::delete(&place) {
                     Ok(()) => format!("deleted the incomplete backup {name}"),
                     Err(error) => format!("cannot delete the incomplete backup {name}: {error}"),
-                });
+                }));
             }
         }
         Ok(())
@@ -192,7 +194,7 @@ impl Series {
             match saved {
                 Ok(manifest) => return Ok((name, manifest)),
                 Err(error) if base.is_some() => {
-                    progress(format!("this backup is full: {error}"));
+                    progress(Report::Notice(format!("this backup is full: {error}")));
                     self.delete_incomplete(progress)?;
                     base = None;
                 }
@@ -267,7 +269,7 @@ impl Series {
         for name in self.names()?.into_iter().filter(|name| name != new) {
             match self.why_left_alone(&name, cluster) {
                 None => old.push(name),
-                Some(reason) => progress(format!("left {name} alone: {reason}")),
+                Some(reason) => progress(Report::Notice(format!("left {name} alone: {reason}"))),
             }
         }
         old.truncate(old.len().saturating_sub(keep.get() - 1));
@@ -275,9 +277,9 @@ impl Series {
         if !unneeded.is_empty()
             && let Some(damaged) = self.damage_before(new)?
         {
-            progress(format!(
+            progress(Report::Notice(format!(
                 "no older backup is deleted, because the new one needs a damaged one: {damaged}"
-            ));
+            )));
             return Ok(0);
         }
         for name in &unneeded {
@@ -287,7 +289,7 @@ impl Series {
                 );
                 Error::refused(what, "check the permissions, or delete the folder yourself")
             })?;
-            progress(format!("deleted the old backup {name}"));
+            progress(Report::Notice(format!("deleted the old backup {name}")));
         }
         Ok(unneeded.len())
     }
@@ -422,7 +424,7 @@ mod tests {
         fs::write(path(NAMES[2]).join("000001.data"), "half").unwrap();
         let series = Series::open(&at(home.path())).unwrap();
         let mut told = Vec::new();
-        series.delete_incomplete(&mut |line| told.push(line)).unwrap();
+        series.delete_incomplete(&mut |line| told.push(line.into_text())).unwrap();
         assert_eq!(told, [format!("deleted the incomplete backup {}", NAMES[0])]);
         assert_eq!(series.names().unwrap(), NAMES[1..3]);
         assert!(path("monday/manifest.incomplete").exists());

@@ -11,7 +11,7 @@ use util::units::Period;
 
 use crate::error::CtlError;
 use crate::output::Output;
-use crate::{Result, Session};
+use crate::{Progress, Report, Result, Session};
 
 /// The arguments of `proxy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
@@ -37,11 +37,7 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Runs until the first signal.
-pub(crate) async fn run(
-    session: &Session,
-    args: Proxy,
-    progress: &mut (dyn FnMut(String) + Send),
-) -> Result<Output> {
+pub(crate) async fn run(session: &Session, args: Proxy, progress: Progress<'_>) -> Result<Output> {
     if session.files.token.is_some() {
         return Err(CtlError::failed(
             "a proxy needs a certificate; it cannot add a token to calls",
@@ -56,7 +52,7 @@ pub(crate) async fn run(
     let listening = listen(args.listen, "--listen").await;
     let (listener, address) = listening.map_err(|error| CtlError::failed(error.to_string()))?;
     let mut signals = Signals::listen().map_err(|error| CtlError::system(&error))?;
-    progress(banner(address));
+    progress(Report::Notice(banner(address)));
     let scheduler = session.client.scheduler().clone();
     tokio::select! {
         ended = super::serve(listener, scheduler, &security, log.logger()) => {
