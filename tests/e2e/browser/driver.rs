@@ -1,11 +1,19 @@
 //! A browser that a test controls, over the protocol WebDriver.
+//!
+//! The calls block, because `drop` must close the browser. So a test needs a runtime with several threads.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
+use std::error::Error;
+use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use fantoccini::wd::Capabilities;
+use fantoccini::{Client, ClientBuilder};
+use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Value, json};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
+use tokio::time::timeout;
 
 /// How long the driver may take for a response.
 const RESPONSE_MAX: Duration = Duration::from_secs(30);
@@ -14,7 +22,7 @@ const RESPONSE_MAX: Duration = Duration::from_secs(30);
 const DRIVERS_MAX: usize = 5;
 
 /// Starts a driver. Returns its process and its port, or `None` if it ends at once.
-fn start_driver() -> Option<(Child, String)> {
+fn start_driver() -> Option<(Driver, String)> {
     let mut command = Command::new("chromedriver");
     let spawned = command.arg("--port=0").stdout(Stdio::piped()).spawn();
     let mut driver = spawned.expect("`make browser` installs chromedriver");
@@ -23,7 +31,7 @@ fn start_driver() -> Option<(Child, String)> {
     while output.read_line(&mut line).expect("the output is text") > 0 {
         if let Some((_, port)) = line.split_once("successfully on port ") {
             let port = port.trim().trim_end_matches('.').to_owned();
-            return Some((driver, port));
+            return Some((Driver(driver), port));
         }
         line.clear();
     }
@@ -31,11 +39,27 @@ fn start_driver() -> Option<(Child, String)> {
     None
 }
 
+/// The process of a driver. It ends when this value is dropped.
+struct Driver(Child);
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Waits for a response of the driver.
+fn wait<T, E: Error + 'static>(
+    request: impl Future<Output = Result<T, E>>,
+) -> Result<T, Box<dyn Error>> {
+    Ok(block_in_place(|| Handle::current().block_on(timeout(RESPONSE_MAX, request)))??)
+}
+
 /// A browser with one page. It closes when this value is dropped.
 pub(crate) struct Browser {
-    driver: Child,
-    address: String,
-    session: String,
+    client: Client,
+    _driver: Driver,
 }
 
 impl Browser {
@@ -43,24 +67,22 @@ impl Browser {
     pub(crate) fn start() -> Self {
         let started = (0..DRIVERS_MAX).find_map(|_| start_driver());
         let (driver, port) = started.expect("each driver has ended at once");
-        let address = format!("127.0.0.1:{port}");
-        let mut browser = Browser { driver, address, session: "/session".to_owned() };
         // A test may run as root, for whom chromium has no sandbox.
         let options = json!({"args": ["--headless=new", "--no-sandbox", "--disable-gpu"]});
-        let wanted = json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": options}}});
-        let created = browser.send("POST", "", &wanted);
-        browser.session = format!("/session/{}", created["sessionId"].as_str().unwrap());
-        browser
+        let mut builder = ClientBuilder::new(HttpConnector::new());
+        builder.capabilities(Capabilities::from_iter([("goog:chromeOptions".to_owned(), options)]));
+        let client = wait(builder.connect(&format!("http://127.0.0.1:{port}")));
+        Browser { client: client.expect("the browser starts"), _driver: driver }
     }
 
     /// Opens a page, and waits until it is loaded.
     pub(crate) fn open(&self, url: &str) {
-        self.send("POST", "/url", &json!({"url": url}));
+        wait(self.client.goto(url)).expect("the page loads");
     }
 
     /// Changes the size of the page.
     pub(crate) fn resize(&self, width: u32, height: u32) {
-        self.send("POST", "/window/rect", &json!({"width": width, "height": height}));
+        wait(self.client.set_window_size(width, height)).expect("the window takes the size");
     }
 
     /// Runs a script in the page, and returns its result.
@@ -70,43 +92,15 @@ impl Browser {
 
     /// Runs a script with arguments.
     pub(crate) fn run_with(&self, script: &str, arguments: &[&str]) -> Value {
-        self.send("POST", "/execute/sync", &json!({"script": script, "args": arguments}))
-    }
-
-    fn send(&self, method: &str, path: &str, body: &Value) -> Value {
-        let (address, session, body) = (&self.address, &self.session, body.to_string());
-        let head = format!(
-            "{method} {session}{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-            body.len()
-        );
-        let mut stream = TcpStream::connect(address).expect("the driver listens");
-        stream.set_read_timeout(Some(RESPONSE_MAX)).unwrap();
-        stream.write_all([head, body].concat().as_bytes()).unwrap();
-        let mut response = BufReader::new(stream);
-        let (mut status, mut length) = (String::new(), 0);
-        response.read_line(&mut status).expect("the driver responds");
-        for line in
-            response.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty())
-        {
-            let (name, value) = line.split_once(':').unwrap();
-            if name.eq_ignore_ascii_case("content-length") {
-                length = value.trim().parse().unwrap();
-            }
-        }
-        let mut content = vec![0; length];
-        response.read_exact(&mut content).unwrap();
-        let mut content: Value = serde_json::from_slice(&content).unwrap();
-        assert!(status.contains(" 200 "), "{method} {path}: {content}");
-        content["value"].take()
+        let arguments = arguments.iter().copied().map(Value::from).collect();
+        wait(self.client.execute(script, arguments)).expect("the script runs")
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        if !std::thread::panicking() {
-            self.send("DELETE", "", &json!({}));
-        }
-        let _ = self.driver.kill();
-        let _ = self.driver.wait();
+        // Also after a failed test, because the browser would outlive its driver.
+        let closed = wait(self.client.clone().close());
+        assert!(closed.is_ok() || std::thread::panicking(), "the browser stays open: {closed:?}");
     }
 }

@@ -87,7 +87,7 @@ fn has_writes(browser: &Browser) -> Option<bool> {
     browser.run(script).as_bool()
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_writes_a_key_kills_a_leader_and_sees_the_cluster_heal() {
     let playground = Playground::start();
     let browser = Browser::start();
@@ -132,7 +132,7 @@ fn write_and_look(browser: &Browser) -> String {
     browser.run(script).as_str().unwrap_or_default().to_owned()
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_region_with_writes_is_hot() {
     let playground = Playground::start();
     let browser = Browser::start();
@@ -168,7 +168,7 @@ async fn write_key(browser: &Browser, key: &str) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_student_pauses_a_region_and_steps_through_a_write() {
     let playground = Playground::start();
     let browser = Browser::start();
@@ -197,7 +197,7 @@ async fn a_student_pauses_a_region_and_steps_through_a_write() {
     assert_ne!(changes(&browser), paused);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn buttons_run_a_load_and_split_a_region() {
     let playground = Playground::start();
     let browser = Browser::start();
@@ -220,7 +220,7 @@ async fn buttons_run_a_load_and_split_a_region() {
     text(&browser, "Run a load").await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn all_pages_fit_phones_laptops_and_large_screens() {
     let playground = Playground::start();
     let browser = Browser::start();
@@ -246,7 +246,7 @@ async fn all_pages_fit_phones_laptops_and_large_screens() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_student_cuts_off_a_leader_adds_a_store_and_moves_a_replica() {
     let playground = Playground::start();
     let browser = Browser::start();
