@@ -60,6 +60,7 @@ mod usage;
 mod wait;
 mod workload;
 
+use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -82,7 +83,7 @@ pub fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let result = match runtime {
         Ok(runtime) => runtime.block_on(run(line)),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -93,7 +94,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(line: CommandLine) -> Result<(), String> {
+async fn run(line: CommandLine) -> Result<(), Box<dyn Error>> {
     match line.command {
         None => measure(&line.options).await,
         Some(Command::Trial(trials)) => {
@@ -105,17 +106,17 @@ async fn run(line: CommandLine) -> Result<(), String> {
             Ok(())
         }
         Some(Command::Bare { address, value_bytes }) => {
-            system::bare::serve(address, Values::new(value_bytes)).await
+            Ok(system::bare::serve(address, Values::new(value_bytes)).await?)
         }
     }
 }
 
 /// Runs a benchmark, prints the results, and writes them to the requested files.
-async fn measure(options: &Options) -> Result<(), String> {
+async fn measure(options: &Options) -> Result<(), Box<dyn Error>> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let results = unless_interrupted(bench::bench(options, &clock)).await?;
     print(&results.text());
-    let json = serde_json::to_string_pretty(&results).map_err(|error| error.to_string())?;
+    let json = serde_json::to_string_pretty(&results)?;
     let files = [
         (&options.json, json + "\n"),
         (&options.csv, results.csv()),
@@ -131,19 +132,19 @@ async fn measure(options: &Options) -> Result<(), String> {
 }
 
 /// Runs `work` until it ends or a signal arrives. A signal drops `work`, which also stops the started systems.
-async fn unless_interrupted<T, E: std::fmt::Display>(
+async fn unless_interrupted<T, E: Error + 'static>(
     work: impl Future<Output = Result<T, E>>,
-) -> Result<T, String> {
-    let mut signals = Signals::listen().map_err(|error| error.to_string())?;
+) -> Result<T, Box<dyn Error>> {
+    let mut signals = Signals::listen()?;
     tokio::select! {
-        result = work => result.map_err(|error| error.to_string()),
-        _ = signals.next() => Err("interrupted; all started systems were stopped".to_owned()),
+        result = work => Ok(result?),
+        _ = signals.next() => Err("interrupted; all started systems were stopped".into()),
     }
 }
 
 /// Reads a file that `--json` has written.
-fn read(path: &Path) -> Result<Results, String> {
+fn read(path: &Path) -> Result<Results, Box<dyn Error>> {
     let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
     let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
-    serde_json::from_str(&text).map_err(|error| failed(&error))
+    serde_json::from_str(&text).map_err(|error| failed(&error).into())
 }

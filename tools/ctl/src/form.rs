@@ -33,11 +33,10 @@ pub enum Form {
 impl Form {
     /// Parses what the user has typed.
     pub fn read(self, written: &str) -> Result<Vec<u8>, CtlError> {
-        let refuse = |what: String| CtlError::usage(format!("{written:?} {what}"));
         match self {
-            Form::Text => read_text(written).map_err(refuse),
+            Form::Text => read_text(written),
             Form::Hex => read_hex(written)
-                .ok_or_else(|| refuse("is not made of pairs of hexadecimal digits".to_owned())),
+                .ok_or_else(|| invalid(written, "is not made of pairs of hexadecimal digits")),
         }
     }
 
@@ -77,7 +76,11 @@ pub fn region_key(key: &[u8], is_raw: bool) -> Vec<u8> {
     encoded
 }
 
-fn read_text(written: &str) -> Result<Vec<u8>, String> {
+fn invalid(written: &str, reason: &str) -> CtlError {
+    CtlError::usage(format!("{written:?} {reason}"))
+}
+
+fn read_text(written: &str) -> Result<Vec<u8>, CtlError> {
     let mut bytes = Vec::with_capacity(written.len());
     let mut rest = written;
     while let Some((plain, escaped)) = rest.split_once('\\') {
@@ -96,11 +99,18 @@ fn read_text(written: &str) -> Result<Vec<u8>, String> {
                     escaped.get(1..3).filter(|it| it.bytes().all(|b| b.is_ascii_hexdigit()));
                 let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
                 rest = escaped.get(3..).unwrap_or_default();
-                bytes.push(byte.ok_or("has a \\x without two hexadecimal digits after it")?);
+                bytes.push(byte.ok_or_else(|| {
+                    invalid(written, "has a \\x without two hexadecimal digits after it")
+                })?);
                 continue;
             }
-            Some(other) => return Err(format!("has a \\{other}; a backslash is written \\\\")),
-            None => return Err("ends with a backslash; one is written \\\\".to_owned()),
+            Some(other) => {
+                return Err(invalid(
+                    written,
+                    &format!("has a \\{other}; a backslash is written \\\\"),
+                ));
+            }
+            None => return Err(invalid(written, "ends with a backslash; one is written \\\\")),
         };
         bytes.push(byte);
         rest = letters.as_str();

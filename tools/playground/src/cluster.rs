@@ -51,7 +51,7 @@ pub(crate) enum PlaygroundError {
         /// The name of the server.
         name: String,
         /// The reason.
-        why: String,
+        why: std::io::Error,
         /// The file with its log.
         log: PathBuf,
     },
@@ -338,7 +338,7 @@ fn not_running(id: u64) -> PlaygroundError {
 /// Starts a server, and waits until it serves. A server that does not is killed.
 async fn start(server: &mut Server) -> Result<(), PlaygroundError> {
     let result = timeout(START_MAX, serve(server)).await;
-    let late = |_| Err(format!("it does not serve after {START_MAX:?}"));
+    let late = |_| Err(std::io::Error::other(format!("it does not serve after {START_MAX:?}")));
     result.unwrap_or_else(late).map_err(|why| {
         server.process = None;
         PlaygroundError::NotStarted { name: server.name.clone(), why, log: server.log.clone() }
@@ -346,13 +346,12 @@ async fn start(server: &mut Server) -> Result<(), PlaygroundError> {
 }
 
 /// Starts a server, and waits without a time limit. The error is the reason why the server does not serve.
-async fn serve(server: &mut Server) -> Result<(), String> {
+async fn serve(server: &mut Server) -> std::io::Result<()> {
     // The terminal sends ctrl-c to a process group. The servers have their own, because the playground stops them.
-    let started = server.start(server.command().process_group(0));
-    started.map_err(|error| error.to_string())?;
+    server.start(server.command().process_group(0))?;
     while !server.is_serving() {
         if let Some(status) = server.exit_status() {
-            return Err(format!("it ended ({status})"));
+            return Err(std::io::Error::other(format!("it ended ({status})")));
         }
         sleep(INTERVAL).await;
     }

@@ -47,8 +47,13 @@ pub(crate) enum Input {
     Nothing,
 }
 
-/// Parses a line. `is_raw` means that the cluster holds raw keys. The error is a message for the user.
-pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, String> {
+/// A line that is no valid command, with a message for the user.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct UsageError(String);
+
+/// Parses a line. `is_raw` means that the cluster holds raw keys.
+pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
     let line = line.trim();
     let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
     let rest = rest.trim_start();
@@ -92,13 +97,15 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, String> {
         ("add-store", []) => Input::AddStore,
         ("help" | "?", _) => Input::Help,
         ("quit" | "exit", _) => Input::Quit,
-        _ => return Err(usage(name)),
+        _ => return Err(UsageError(usage(name))),
     };
     Ok(input)
 }
 
-fn number(word: &str) -> Result<u64, String> {
-    word.parse().map_err(|_| format!("{word:?} is not a number; `regions` and `stores` show them"))
+fn number(word: &str) -> Result<u64, UsageError> {
+    word.parse().map_err(|_| {
+        UsageError(format!("{word:?} is not a number; `regions` and `stores` show them"))
+    })
 }
 
 /// Returns an error message for a command with wrong arguments, or for an unknown command.
@@ -203,7 +210,7 @@ mod tests {
             ("dance", "there is no command \"dance\"; `help` lists them"),
         ];
         for (line, expected) in cases {
-            assert_eq!(parse(line, false), Err(expected.to_owned()), "{line}");
+            assert_eq!(parse(line, false), Err(UsageError(expected.to_owned())), "{line}");
         }
     }
 
@@ -213,7 +220,7 @@ mod tests {
             let name = line.split(' ').next().unwrap_or_default();
             let unknown = format!("there is no command {name:?}");
             let parsed = parse(name, false);
-            assert!(parsed.is_ok() || parsed.is_err_and(|e| !e.contains(&unknown)), "{name}");
+            assert!(parsed.is_ok() || parsed.is_err_and(|e| !e.0.contains(&unknown)), "{name}");
         }
     }
 

@@ -175,7 +175,7 @@ async fn run_commands(
             Ok(Input::Quit) => break,
             Ok(input) => input,
             Err(error) => {
-                print_error(&error);
+                print_error(&error.to_string());
                 failed += 1;
                 continue;
             }

@@ -1,5 +1,6 @@
 //! A server that answers etcd's messages and stores nothing. It shows the maximum speed of this transport.
 
+use std::io;
 use std::net::SocketAddr;
 
 use proto::etcdserverpb::kv_server::{Kv, KvServer};
@@ -16,11 +17,10 @@ use util::Rng;
 use crate::keys::{Values, number};
 
 /// Serves until the process ends. Each response to a get has a valid value, which is computed from the key.
-pub(crate) async fn serve(address: SocketAddr, values: Values) -> Result<(), String> {
-    let incoming = TcpIncoming::bind(address).map_err(|error| error.to_string())?;
-    let incoming = incoming.with_nodelay(Some(true));
+pub(crate) async fn serve(address: SocketAddr, values: Values) -> io::Result<()> {
+    let incoming = TcpIncoming::bind(address)?.with_nodelay(Some(true));
     let serving = Server::builder().add_service(KvServer::new(Bare { values }));
-    serving.serve_with_incoming(incoming).await.map_err(|error| error.to_string())
+    serving.serve_with_incoming(incoming).await.map_err(io::Error::other)
 }
 
 struct Bare {

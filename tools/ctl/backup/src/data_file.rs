@@ -117,15 +117,26 @@ fn length(bytes: &[u8]) -> io::Result<[u8; 4]> {
     Ok(length.to_le_bytes())
 }
 
-/// Verifies the content of a data file, and returns the pairs of each block. The error is the reason.
-pub(crate) fn parse(content: Bytes, expected: &DataFile) -> Result<Vec<Vec<Pair>>, String> {
+/// How a data file is damaged.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Corruption {
+    #[error("it has {found} bytes, not {expected}")]
+    Length { found: u64, expected: u64 },
+    #[error("the block at byte {at} differs from its checksum")]
+    Block { at: u64 },
+    #[error("it differs from the checksum in the manifest")]
+    Checksum,
+}
+
+/// Verifies the content of a data file, and returns the pairs of each block.
+pub(crate) fn parse(content: Bytes, expected: &DataFile) -> Result<Vec<Vec<Pair>>, Corruption> {
     if content.len() as u64 != expected.bytes {
-        return Err(format!("it has {} bytes, not {}", content.len(), expected.bytes));
+        return Err(Corruption::Length { found: content.len() as u64, expected: expected.bytes });
     }
     let (mut rest, mut blocks, mut total) = (content, Vec::new(), Hasher::new());
     while !rest.is_empty() {
         let at = expected.bytes - rest.len() as u64;
-        let damaged = || format!("the block at byte {at} differs from its checksum");
+        let damaged = || Corruption::Block { at };
         if rest.len() < HEAD_BYTES {
             return Err(damaged());
         }
@@ -145,7 +156,7 @@ pub(crate) fn parse(content: Bytes, expected: &DataFile) -> Result<Vec<Vec<Pair>
     }
     let count: u64 = blocks.iter().map(|pairs| pairs.len() as u64).sum();
     if total.finalize() != expected.checksum || count != expected.pairs {
-        return Err("it differs from the checksum in the manifest".to_owned());
+        return Err(Corruption::Checksum);
     }
     Ok(blocks)
 }

@@ -295,7 +295,7 @@ pub(crate) fn read(place: &Place, file: &DataFile) -> Result<Vec<Vec<Pair>>> {
         return Err(damaged(format!("it has {length} bytes, not {}", file.bytes)));
     }
     let content = place.read(&name).map_err(failed)?;
-    parse(content, file).map_err(damaged)
+    parse(content, file).map_err(|error| damaged(error.to_string()))
 }
 
 /// Fails if a data file of a backup is missing or has another length.

@@ -106,25 +106,25 @@ impl Lines<'_> {
                     batch.pairs.insert(key, value);
                     batch.lines += 1;
                 }
-                Err(reason) => return (batch, End::Malformed(reason)),
+                Err(reason) => return (batch, End::Malformed(reason.to_string())),
             }
         }
         (batch, End::Full)
     }
 
     /// Returns the next line, or `None` after the last one.
-    fn next_line(&mut self) -> Result<Option<Vec<u8>>, String> {
+    fn next_line(&mut self) -> Result<Option<Vec<u8>>, line::LineError> {
         let mut line = Vec::new();
         self.number += 1;
         let read = (&mut *self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
         match read {
-            Err(error) => Err(format!("it cannot be read: {error}")),
+            Err(error) => Err(error.into()),
             Ok(0) => {
                 self.number -= 1;
                 Ok(None)
             }
             Ok(length) if length as u64 == LINE_BYTES_MAX && !line.ends_with(b"\n") => {
-                Err(format!("it is longer than {} MiB", LINE_BYTES_MAX >> 20))
+                Err(line::LineError::TooLong { mib: LINE_BYTES_MAX >> 20 })
             }
             Ok(_) => Ok(Some(line)),
         }

@@ -45,27 +45,47 @@ pub(crate) fn write(out: &mut Vec<u8>, (key, value): &Pair) {
     out.push(b'\n');
 }
 
-/// Reads a line. The error is the reason.
-pub(crate) fn read(line: &[u8]) -> Result<Pair, String> {
-    let fields: Fields<'_> = serde_json::from_slice(line).map_err(|error| {
-        // The parser sees only this line, and always calls it the first one.
-        error.to_string().replace(" at line 1 column ", " at column ")
-    })?;
+/// Why a line cannot be imported.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LineError {
+    #[error("it cannot be read: {0}")]
+    Io(#[from] std::io::Error),
+    #[error("it is longer than {mib} MiB")]
+    TooLong { mib: u64 },
+    // The parser sees only this line, and always calls it the first one.
+    #[error("{}", .0.to_string().replace(" at line 1 column ", " at column "))]
+    Json(#[from] serde_json::Error),
+    #[error("it has both {0} and {0}_base64")]
+    BothForms(&'static str),
+    #[error("it has neither {0} nor {0}_base64")]
+    Missing(&'static str),
+    /// A key or a value is not base64, or the client refuses its size.
+    #[error("{0}")]
+    Invalid(Box<dyn std::error::Error>),
+}
+
+/// Reads a line.
+pub(crate) fn read(line: &[u8]) -> Result<Pair, LineError> {
+    let fields: Fields<'_> = serde_json::from_slice(line)?;
     let key = bytes("key", fields.key, fields.key_base64)?;
     let value = bytes("value", fields.value, fields.value_base64)?;
-    tinykv_client::check_pair(&key, &value).map_err(|cause| cause.to_string())?;
+    tinykv_client::check_pair(&key, &value).map_err(|cause| LineError::Invalid(cause.into()))?;
     Ok((key, value))
 }
 
 /// Returns the bytes of a field that has one of its two forms.
-fn bytes(name: &str, plain: Option<Cow<'_, str>>, base64: Option<String>) -> Result<Bytes, String> {
+fn bytes(
+    name: &'static str,
+    plain: Option<Cow<'_, str>>,
+    base64: Option<String>,
+) -> Result<Bytes, LineError> {
     match (plain, base64) {
         (Some(plain), None) => Ok(plain.into_owned().into()),
-        (None, Some(base64)) => {
-            text::decode_base64(&format!("{name}_base64"), base64).map(Bytes::from)
-        }
-        (Some(_), Some(_)) => Err(format!("it has both {name} and {name}_base64")),
-        (None, None) => Err(format!("it has neither {name} nor {name}_base64")),
+        (None, Some(base64)) => text::decode_base64(&format!("{name}_base64"), base64)
+            .map(Bytes::from)
+            .map_err(|error| LineError::Invalid(error.into())),
+        (Some(_), Some(_)) => Err(LineError::BothForms(name)),
+        (None, None) => Err(LineError::Missing(name)),
     }
 }
 
@@ -105,10 +125,10 @@ mod tests {
             ("{\"key\":\"a\",\"value_base64\":\"+\"}", "value_base64 is not URL-safe"),
         ];
         for (line, reason) in cases {
-            let error = read(line.as_bytes()).unwrap_err();
+            let error = read(line.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(reason), "{line}: {error}");
         }
-        let error = read(written(&[b'k'; 9000], b"").as_bytes()).unwrap_err();
+        let error = read(written(&[b'k'; 9000], b"").as_bytes()).unwrap_err().to_string();
         assert!(error.contains("the key has 9000 bytes"), "{error}");
     }
 
@@ -120,7 +140,7 @@ mod tests {
         ) {
             let line = written(&key, &value);
             prop_assert_eq!(line.matches('\n').count(), 1);
-            prop_assert_eq!(read(line.as_bytes()), Ok((key.into(), value.into())));
+            prop_assert_eq!(read(line.as_bytes()).unwrap(), (key.into(), value.into()));
         }
     }
 }
