@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::Place;
-use backup::place::{Entry, Files};
+use backup::Location;
+use backup::location::{Entry, Files};
 use backup::s3::{Bucket, explain};
 use object_store::aws::AmazonS3Builder;
 use util::clock::{Clock as _, SystemClock};
@@ -40,8 +40,8 @@ fn names(files: &dyn Files, folder: &Path) -> BTreeSet<String> {
 fn a_bucket_behaves_like_a_disk() {
     let (home, server) = (tempfile::tempdir().unwrap(), Server::start());
     let in_s3 = Arc::new(bucket(&server, BUCKET, SECRET));
-    for place in [Place::local(home.path()), Place::new(in_s3, format!("s3://{BUCKET}"))] {
-        let (files, folder) = (place.files(), place.path().join("monday"));
+    for location in [Location::local(home.path()), Location::new(in_s3, format!("s3://{BUCKET}"))] {
+        let (files, folder) = (location.files(), location.path().join("monday"));
         let path = |name: &str| folder.join(name);
         let kind = |error: std::io::Error| error.kind();
         files.create_folder(&folder).unwrap();
@@ -62,9 +62,9 @@ fn a_bucket_behaves_like_a_disk() {
             assert_eq!(missing.map_err(kind), Err(ErrorKind::NotFound));
         }
         assert_eq!(names(files, &folder), BTreeSet::from(["b c".to_owned()]));
-        assert_eq!(names(files, place.path()), BTreeSet::from(["monday/".to_owned()]));
+        assert_eq!(names(files, location.path()), BTreeSet::from(["monday/".to_owned()]));
         let dots = files.real_path(&folder.join(".")).unwrap();
-        assert_eq!(dots, files.real_path(place.path()).unwrap().join("monday"));
+        assert_eq!(dots, files.real_path(location.path()).unwrap().join("monday"));
 
         let lock = files.lock(&path("lock")).unwrap();
         assert_eq!(files.lock(&path("lock")).map(drop).map_err(kind), Err(ErrorKind::WouldBlock));
@@ -73,7 +73,7 @@ fn a_bucket_behaves_like_a_disk() {
         let _ = files.remove(&path("lock"));
         files.remove(&path("b c")).unwrap();
         files.remove_folder(&folder).unwrap();
-        assert_eq!(names(files, place.path()), BTreeSet::new());
+        assert_eq!(names(files, location.path()), BTreeSet::new());
     }
 }
 
@@ -134,7 +134,7 @@ fn errors_say_what_the_server_refuses() {
     let other = bucket(&server, BUCKET, SECRET).read(path("other").as_ref()).unwrap_err();
     assert_eq!(other.to_string(), "it is not in the bucket backups");
     for path in ["s3://", "s3://b/../c"] {
-        let refused = Place::open(path.as_ref()).unwrap_err().to_string();
+        let refused = Location::open(path.as_ref()).unwrap_err().to_string();
         assert!(refused.contains("the form s3://BUCKET/FOLDER"), "{refused}");
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
 use backup::{
-    Content, DataFile, Error, Manifest, Options, Place, Restored, mark, restore, resume, save,
+    Content, DataFile, Error, Location, Manifest, Options, Restored, mark, restore, resume, save,
 };
 use bytes::Bytes;
 use test_cluster::eventually;
@@ -53,11 +53,11 @@ async fn raise_safe_point(client: &Client) {
 }
 
 async fn save_to(client: &Client, path: &Path) -> backup::Result<Manifest> {
-    save(client, &Place::local(path), Content::Present, None, &mut |_| ()).await
+    save(client, &Location::local(path), Content::Present, None, &mut |_| ()).await
 }
 
 async fn restore_from(client: &Client, path: &Path, options: Options) -> backup::Result<Restored> {
-    restore(client, &Place::local(path), options, &mut |_| ()).await
+    restore(client, &Location::local(path), options, &mut |_| ()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -168,7 +168,7 @@ async fn raw_keys_are_found_and_restored() {
     let manifest = save_to(&client, &path).await.unwrap();
     assert_eq!((manifest.kind, manifest.pairs()), (backup::Kind::Raw, 100));
     let next = home.path().join("next");
-    let refused = save(&client, &Place::local(next), Content::Since(&path), None, &mut |_| ())
+    let refused = save(&client, &Location::local(next), Content::Since(&path), None, &mut |_| ())
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("only a full backup contains them"), "{refused}");
@@ -200,17 +200,18 @@ async fn an_earlier_state_is_saved_until_the_garbage_collection_removes_it() {
         txn.delete(key.clone()).unwrap();
     }
     txn.commit().await.unwrap();
-    let manifest =
-        save(&client, &Place::local(&path), Content::At(before), None, &mut |_| ()).await.unwrap();
+    let manifest = save(&client, &Location::local(&path), Content::At(before), None, &mut |_| ())
+        .await
+        .unwrap();
     assert_eq!((manifest.pairs(), manifest.timestamp), (3000, before.get()));
 
     raise_safe_point(&client).await;
-    let refused = save(&client, &Place::local(&late), Content::At(before), None, &mut |_| ())
+    let refused = save(&client, &Location::local(&late), Content::At(before), None, &mut |_| ())
         .await
         .unwrap_err();
     assert!(refused.to_string().contains("garbage collection has removed"), "{refused}");
     let refused =
-        save(&client, &Place::local(&late), Content::At(Timestamp::MAX), None, &mut |_| ())
+        save(&client, &Location::local(&late), Content::At(Timestamp::MAX), None, &mut |_| ())
             .await
             .unwrap_err();
     assert!(refused.to_string().contains("is in the future"), "{refused}");
@@ -274,12 +275,12 @@ async fn an_export_shows_one_moment_or_fails() {
 async fn an_interrupted_backup_continues_at_its_own_time() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
-    let place = Place::local(&path);
+    let location = Location::local(&path);
     let (_cluster, client) = start().await;
     let pairs = fill(&client).await;
     // At this rate, the smaller region takes a second, and the other one some more.
     let mut ignored = |_| ();
-    let slow = save(&client, &place, Content::Present, Some(500_000), &mut ignored);
+    let slow = save(&client, &location, Content::Present, Some(500_000), &mut ignored);
     let a_file = eventually("the first complete region", async || {
         let record = std::fs::read_to_string(path.join("manifest.incomplete")).ok()?;
         record.contains("checksum").then_some(())
@@ -294,10 +295,10 @@ async fn an_interrupted_backup_continues_at_its_own_time() {
 
     let mut told = Vec::new();
     let manifest =
-        resume(&client, &place, None, &mut |line| told.push(line.into_text())).await.unwrap();
+        resume(&client, &location, None, &mut |line| told.push(line.into_text())).await.unwrap();
     assert_eq!(told[0], "continuing after 1 files, 0 MiB");
     assert_eq!((manifest.pairs(), manifest.files.len()), (3000, 2));
-    let again = resume(&client, &place, None, &mut |_| ()).await.unwrap_err().to_string();
+    let again = resume(&client, &location, None, &mut |_| ()).await.unwrap_err().to_string();
     assert!(again.contains("contains a complete backup"), "{again}");
     let (_new, client) = start().await;
     restore_from(&client, &path, Options::default()).await.unwrap();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use backup::{Content, Error, Manifest, Options, Place, restore, save, save_and_keep};
+use backup::{Content, Error, Location, Manifest, Options, restore, save, save_and_keep};
 use bytes::Bytes;
 use test_cluster::eventually;
 use test_cluster::{Cluster, Settings};
@@ -96,7 +96,7 @@ async fn save_busy(client: &Client, path: &Path, content: Content<'_>) -> Manife
             writer.transact(write).await.unwrap();
         }
     });
-    let manifest = save(client, &Place::local(path), content, None, &mut |_| ()).await.unwrap();
+    let manifest = save(client, &Location::local(path), content, None, &mut |_| ()).await.unwrap();
     is_saved.store(true, Ordering::Relaxed);
     running.join_all().await;
     manifest
@@ -136,7 +136,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     scheduler.hold_safe_point(Timestamp::new(last.timestamp), Duration::ZERO).await.unwrap();
     collect_garbage(&client).await;
     let refused =
-        save(&client, &Place::local(path(4)), Content::Since(&path(3)), None, &mut |_| ()).await;
+        save(&client, &Location::local(path(4)), Content::Since(&path(3)), None, &mut |_| ()).await;
     let refused = refused.unwrap_err().to_string();
     assert!(refused.contains("make a full backup"), "{refused}");
     assert!(!path(4).exists());
@@ -147,7 +147,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     fs::write(&file, &intact[1..]).unwrap();
     let (_new, client) = start(1).await;
     let attempt = async |round| {
-        restore(&client, &Place::local(path(round)), Options::default(), &mut |_| ()).await
+        restore(&client, &Location::local(path(round)), Options::default(), &mut |_| ()).await
     };
     let error = attempt(3).await.unwrap_err();
     assert!(matches!(&error, Error::Damaged(damaged) if damaged.backup == "backup1"), "{error}");
@@ -158,7 +158,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     assert!(read(&client, now).await == saved[3].0);
 
     let (_new, client) = start(1).await;
-    restore(&client, &Place::local(path(2)), Options::default(), &mut |_| ()).await.unwrap();
+    restore(&client, &Location::local(path(2)), Options::default(), &mut |_| ()).await.unwrap();
     let now = client.scheduler().timestamp().await.unwrap();
     assert!(read(&client, now).await == saved[2].0);
 }
@@ -172,9 +172,10 @@ async fn a_series_begins_again_with_a_full_backup() {
         change(&client, folders.len()).await;
         let keep = NonZeroUsize::new(3).unwrap();
         let progress = &mut |line: backup::Report| told.push(line.into_text());
-        let saved = save_and_keep(&client, &Place::local(home.path()), keep, true, None, progress)
-            .await
-            .unwrap();
+        let saved =
+            save_and_keep(&client, &Location::local(home.path()), keep, true, None, progress)
+                .await
+                .unwrap();
         folders.push(saved.path);
         (saved.manifest.since.is_some(), saved.deleted)
     };
@@ -206,7 +207,7 @@ async fn backups_with_data_survive_the_loss_of_all_keys_and_a_damaged_one() {
     let (_cluster, client) = start(1).await;
     let save = async || {
         let keep = NonZeroUsize::new(2).unwrap();
-        save_and_keep(&client, &Place::local(home.path()), keep, true, None, &mut |_| ())
+        save_and_keep(&client, &Location::local(home.path()), keep, true, None, &mut |_| ())
             .await
             .unwrap()
     };

@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use backup::{Content, Damaged, Error, Manifest, Options, Place, Restored};
+use backup::{Content, Damaged, Error, Location, Manifest, Options, Restored};
 use clap::Args;
 use tinykv_client::Timestamp;
 use util::units::ByteSize;
@@ -83,7 +83,7 @@ pub(crate) async fn save(
     args: &Backup,
     progress: Progress<'_>,
 ) -> Result<Output> {
-    let place = Place::open(&args.dir)?;
+    let location = Location::open(&args.dir)?;
     let rate = args.rate.map(ByteSize::get);
     if rate.is_some_and(|rate| rate < RATE_MIN) {
         return Err(CtlError::usage(
@@ -91,7 +91,7 @@ pub(crate) async fn save(
         ));
     }
     if args.resume {
-        let manifest = backup::resume(&session.client, &place, rate, progress).await?;
+        let manifest = backup::resume(&session.client, &location, rate, progress).await?;
         return Ok(Output::Record(summary(&manifest)));
     }
     if let Some(keep) = args.keep {
@@ -102,7 +102,7 @@ pub(crate) async fn save(
         };
         let client = &session.client;
         let saved =
-            backup::save_and_keep(client, &place, keep, is_incremental, rate, progress).await?;
+            backup::save_and_keep(client, &location, keep, is_incremental, rate, progress).await?;
         let mut fields = vec![("folder", Cell::Text(saved.path.display().to_string()))];
         fields.extend(summary(&saved.manifest));
         fields.push(("deleted", Cell::Number(saved.deleted as u64)));
@@ -113,7 +113,7 @@ pub(crate) async fn save(
         (None, Some(at)) => Content::At(Timestamp::new(at)),
         (None, None) => Content::Present,
     };
-    let manifest = backup::save(&session.client, &place, content, rate, progress).await?;
+    let manifest = backup::save(&session.client, &location, content, rate, progress).await?;
     Ok(Output::Record(summary(&manifest)))
 }
 
@@ -124,8 +124,8 @@ pub(crate) async fn restore(
     progress: Progress<'_>,
 ) -> Result<Output> {
     let options = Options { skip_damaged: args.skip_damaged, into_existing: args.into_existing };
-    let place = Place::open(&args.dir)?;
-    let restored = backup::restore(&session.client, &place, options, progress).await?;
+    let location = Location::open(&args.dir)?;
+    let restored = backup::restore(&session.client, &location, options, progress).await?;
     let mut fields = chain_summary(&restored);
     if !restored.missing.is_empty() {
         fields.push(("missing", Cell::Table(list(&restored.missing, session.form))));
@@ -135,7 +135,7 @@ pub(crate) async fn restore(
 
 /// Verifies a backup without a cluster.
 pub(crate) fn check(args: &Restore, form: Form) -> Result<Output> {
-    let checked = backup::check(&Place::open(&args.dir)?)?;
+    let checked = backup::check(&Location::open(&args.dir)?)?;
     if checked.missing.is_empty() {
         return Ok(Output::Record(chain_summary(&checked)));
     }

@@ -229,7 +229,7 @@ impl Cluster {
     }
 
     /// Pauses a slow store for a moment. Returns how long it may run then, or `None` if it is not slow any more.
-    pub(crate) async fn hinder(&mut self, id: u64) -> Option<Duration> {
+    pub(crate) async fn stall(&mut self, id: u64) -> Option<Duration> {
         if !self.faults.has(id, Fault::Slow) {
             return None;
         }

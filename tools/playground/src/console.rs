@@ -85,9 +85,9 @@ pub(crate) async fn serve(
 }
 
 /// Pauses a slow store again and again.
-async fn hinder(cluster: Arc<Mutex<Cluster>>, store: u64) {
+async fn stall(cluster: Arc<Mutex<Cluster>>, store: u64) {
     loop {
-        let Some(run) = cluster.lock().await.hinder(store).await else { return };
+        let Some(run) = cluster.lock().await.stall(store).await else { return };
         sleep(run).await;
     }
 }
@@ -169,7 +169,7 @@ impl Actions for Buttons {
                 Action::Restart => cluster.restart(store).await,
                 Action::SlowDown => match cluster.slow_down(store) {
                     Ok(true) => {
-                        let slowing = hinder(Arc::clone(&self.cluster), store);
+                        let slowing = stall(Arc::clone(&self.cluster), store);
                         self.slowing.lock().await.spawn(slowing);
                         Ok(())
                     }

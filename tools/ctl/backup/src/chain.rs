@@ -9,14 +9,14 @@
 //! The folders of a chain are in the same parent folder, under any names. An incremental backup names the one before it
 //! by its id, which contains a checksum of everything in it. So a chain cannot be put together from wrong parts.
 
+use crate::location::Location;
 use crate::manifest::Base;
-use crate::place::Place;
 use crate::{Damaged, Error, Manifest, Result, folder};
 
 /// A backup of a chain.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     pub(crate) manifest: Manifest,
 }
 
@@ -24,22 +24,22 @@ impl Link {
     /// Returns how the next backup names this one.
     pub(crate) fn as_base(&self) -> Base {
         let Manifest { timestamp, .. } = self.manifest;
-        Base { folder: self.place.name(), timestamp, id: self.manifest.id() }
+        Base { folder: self.location.name(), timestamp, id: self.manifest.id() }
     }
 }
 
 /// Opens a backup and all that it continues, the full one first.
-pub(crate) fn open(place: &Place) -> Result<Vec<Link>> {
-    let manifest = folder::open(place)?;
+pub(crate) fn open(location: &Location) -> Result<Vec<Link>> {
+    let manifest = folder::open(location)?;
     // The path may be a link, or end with a dot. Only the real path shows the parent.
-    let place = place.real().map_err(|error| place.error("read", &error))?;
-    let mut links = vec![Link { place, manifest }];
+    let location = location.real().map_err(|error| location.error("read", &error))?;
+    let mut links = vec![Link { location, manifest }];
     while let Some(newer) = links.last()
         && let Some(base) = &newer.manifest.since
     {
-        let found = find(&newer.place, base)?;
+        let found = find(&newer.location, base)?;
         if found.manifest.timestamp >= newer.manifest.timestamp {
-            let what = format!("{} continues a newer backup", newer.place);
+            let what = format!("{} continues a newer backup", newer.location);
             return Err(Error::refused(what, "use another copy of the backup"));
         }
         links.push(found);
@@ -48,12 +48,12 @@ pub(crate) fn open(place: &Place) -> Result<Vec<Link>> {
     Ok(links)
 }
 
-/// Finds the backup that the one at `place` continues, in the same parent folder.
-pub(crate) fn find(place: &Place, base: &Base) -> Result<Link> {
-    let parent = place.parent();
-    let open = |place: Place| {
-        let manifest = folder::open(&place)?;
-        Ok::<_, Error>(Link { place, manifest })
+/// Finds the backup that the one at `location` continues, in the same parent folder.
+pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
+    let parent = location.parent();
+    let open = |location: Location| {
+        let manifest = folder::open(&location)?;
+        Ok::<_, Error>(Link { location, manifest })
     };
     // The folder has probably kept its name.
     let expected = open(parent.join(&base.folder));
@@ -65,7 +65,7 @@ pub(crate) fn find(place: &Place, base: &Base) -> Result<Link> {
     }
     let entries = parent.list().map_err(|error| parent.error("read", &error))?;
     let places = entries.iter().map(|entry| parent.join(&entry.name));
-    let found = places.filter_map(|place| open(place).ok()).find(is_base);
+    let found = places.filter_map(|location| open(location).ok()).find(is_base);
     found.ok_or_else(|| {
         let reason = match expected {
             Ok(_) => "there is another backup in its place".to_owned(),
@@ -75,7 +75,7 @@ pub(crate) fn find(place: &Place, base: &Base) -> Result<Link> {
             }
         };
         let what = format!(
-            "{place} contains only the changes since the backup {}, which is missing: {reason}",
+            "{location} contains only the changes since the backup {}, which is missing: {reason}",
             base.folder
         );
         let advice = format!("put a copy of {} into {parent}", base.folder);
@@ -84,8 +84,10 @@ pub(crate) fn find(place: &Place, base: &Base) -> Result<Link> {
 }
 
 /// Checks that a new backup would find the one that it continues.
-pub(crate) fn check_same_parent(new: &Place, base: &Place) -> Result<()> {
-    let real = |place: &Place| place.real().map_err(|error| place.error("read the folder", &error));
+pub(crate) fn check_same_parent(new: &Location, base: &Location) -> Result<()> {
+    let real = |location: &Location| {
+        location.real().map_err(|error| location.error("read the folder", &error))
+    };
     if real(base)?.path().parent() == Some(real(&new.parent())?.path()) {
         return Ok(());
     }
@@ -114,11 +116,11 @@ impl Restored {
 }
 
 /// Verifies all checksums of a backup and of those that it continues, without a cluster.
-pub fn check(place: &Place) -> Result<Restored> {
-    let links = open(place)?;
+pub fn check(location: &Location) -> Result<Restored> {
+    let links = open(location)?;
     let mut damaged = Vec::new();
     for link in &links {
-        damaged.extend(folder::damaged(&link.place, &link.manifest)?);
+        damaged.extend(folder::damaged(&link.location, &link.manifest)?);
     }
     Ok(Restored::new(links, damaged))
 }

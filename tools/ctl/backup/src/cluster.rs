@@ -147,16 +147,16 @@ pub(crate) struct Page {
 ///
 /// Regions that split later do no harm, because the ranges are only a division of the work.
 pub(crate) async fn ranges(client: &Client, kind: Kind) -> Result<Vec<(Bytes, Bytes)>> {
-    let (mut ranges, mut start, mut place) = (Vec::new(), Bytes::new(), Bytes::new());
+    let (mut ranges, mut start, mut location) = (Vec::new(), Bytes::new(), Bytes::new());
     loop {
-        let regions = client.scheduler().scan_regions(&place, b"", REGIONS_PAGE).await?;
+        let regions = client.scheduler().scan_regions(&location, b"", REGIONS_PAGE).await?;
         let ends = regions.iter().map(|found| &found.region.end_key);
         for end in ends.filter(|end| !end.is_empty()).filter_map(|end| kind.of_boundary(end)) {
             ranges.push((start, end.clone()));
             start = end;
         }
-        place = regions.last().map(|found| found.region.end_key.clone()).unwrap_or_default();
-        if place.is_empty() {
+        location = regions.last().map(|found| found.region.end_key.clone()).unwrap_or_default();
+        if location.is_empty() {
             ranges.push((start, Bytes::new()));
             return Ok(ranges);
         }

@@ -16,8 +16,8 @@ use std::io;
 use bytes::{Buf as _, Bytes};
 use crc32fast::Hasher;
 
+use crate::location::{Location, NewFile};
 use crate::manifest::{DataFile, Key};
-use crate::place::{NewFile, Place};
 
 /// The size at which a file ends. The last page of a store's response may exceed it.
 pub const FILE_BYTES: u64 = 64 << 20;
@@ -46,7 +46,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Creates the file with this number in a folder.
-    pub(crate) fn create(folder: &Place, number: u32) -> io::Result<Self> {
+    pub(crate) fn create(folder: &Location, number: u32) -> io::Result<Self> {
         let file = folder.create(&DataFile::name_of(number))?;
         let mut block = Vec::with_capacity(BLOCK_BYTES + BLOCK_BYTES / 4);
         block.resize(HEAD_BYTES, 0);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::place::{Entry, Files, Lock, NewFile};
+use crate::location::{Entry, Files, Lock, NewFile};
 
 /// The file systems of this machine.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ impl Files for Disk {
 
     fn create(&self, file: &Path) -> io::Result<Box<dyn NewFile>> {
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
-        Ok(Box::new(Growing { file, unsynced: 0 }))
+        Ok(Box::new(DiskFile { file, unsynced: 0 }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -100,13 +100,13 @@ impl Files for Disk {
 const UNSYNCED_MAX: usize = 4 << 20;
 
 /// A file that is being written.
-struct Growing {
+struct DiskFile {
     file: File,
     /// The number of bytes that may be in memory only.
     unsynced: usize,
 }
 
-impl Write for Growing {
+impl Write for DiskFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.unsynced += written;
@@ -122,7 +122,7 @@ impl Write for Growing {
     }
 }
 
-impl NewFile for Growing {
+impl NewFile for DiskFile {
     fn finish(self: Box<Self>) -> io::Result<()> {
         self.file.sync_all()
     }

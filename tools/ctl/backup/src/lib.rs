@@ -23,7 +23,7 @@
 //!
 //! # Modules
 //!
-//! [`place`] is the folder of a backup: on a disk of this machine (`disk`), or in S3 (the Cargo feature `s3`).
+//! [`location`] is the folder of a backup: on a disk of this machine (`disk`), or in S3 (the Cargo feature `s3`).
 //! `folder`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that an
 //! incremental one continues. `plan` determines what a backup reads, and keeps the garbage collection away from it.
 //! `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes them. [`series`] names
@@ -42,11 +42,10 @@ mod export;
 mod folder;
 mod import;
 mod line;
+pub mod location;
 pub mod manifest;
 pub mod mark;
-mod pace;
 mod pages;
-pub mod place;
 mod plan;
 mod restore;
 #[cfg(feature = "s3")]
@@ -56,14 +55,15 @@ pub mod series;
 mod target;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 pub use chain::{Restored, check};
 pub use cluster::Kind;
 pub use error::{Damaged, Error, Result};
 pub use export::export;
 pub use import::import;
+pub use location::Location;
 pub use manifest::{Base, DataFile, Manifest};
-pub use place::Place;
 pub use plan::Content;
 pub use restore::{Options, restore};
 pub use save::{resume, save};

@@ -43,9 +43,9 @@ pub struct Manifest {
     pub files: Vec<DataFile>,
 }
 
-/// A backup that is not complete.
+/// The state of a backup that is not complete.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Begun {
+pub(crate) struct Checkpoint {
     /// The manifest, with the files so far.
     pub(crate) manifest: Manifest,
     /// The ranges whose keys are in these files, in any order. An empty end is the end of the key space.
@@ -54,7 +54,7 @@ pub(crate) struct Begun {
     pub(crate) resumed: u32,
 }
 
-impl Begun {
+impl Checkpoint {
     /// Returns the text, which has the form of a manifest.
     pub(crate) fn to_text(&self) -> String {
         to_text(VERSION_BEGUN, self)
@@ -260,13 +260,13 @@ mod tests {
             let ranges: Vec<_> = ranges.iter().copied().map(range).collect();
             let done = done.iter().copied().map(range);
             let done = done.map(|(start, end)| (Key(start), Key(end))).collect();
-            let begun = Begun { manifest: manifest.clone(), done, resumed: 0 };
-            let text = begun.to_text();
-            assert_eq!(Begun::from_text(&text).as_ref(), Some(&begun));
-            assert_eq!(Begun::from_text(&text[..text.len() - 1]), None);
+            let checkpoint = Checkpoint { manifest: manifest.clone(), done, resumed: 0 };
+            let text = checkpoint.to_text();
+            assert_eq!(Checkpoint::from_text(&text).as_ref(), Some(&checkpoint));
+            assert_eq!(Checkpoint::from_text(&text[..text.len() - 1]), None);
             assert_eq!(Manifest::from_text(&text), Err(Unreadable::Damaged), "nobody restores it");
             let left: Vec<_> = left.iter().copied().map(range).collect();
-            assert_eq!(begun.left(ranges), left);
+            assert_eq!(checkpoint.left(ranges), left);
         }
     }
 }

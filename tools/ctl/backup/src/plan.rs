@@ -20,8 +20,8 @@ use std::time::Duration;
 use tinykv_client::{Client, Timestamp};
 
 use crate::cluster::Source;
+use crate::location::Location;
 use crate::manifest::Base;
-use crate::place::Place;
 use crate::{Error, Kind, Manifest, Progress, Report, Result, chain};
 
 /// How long after a timestamp the safe point is held there. A daily backup may fail twice, and the next one can still be
@@ -43,7 +43,7 @@ pub enum Content<'a> {
     Present,
     /// All keys, as they were at a timestamp. Raw keys have no earlier values.
     At(Timestamp),
-    /// What has changed since the backup in this folder, which is in the same place as the new one. Raw keys do not show
+    /// What has changed since the backup in this folder, which is in the same parent folder as the new one. Raw keys do not show
     /// when they have changed.
     Since(&'a Path),
 }
@@ -58,8 +58,12 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Checks that a backup into `place` is possible, and holds the safe point.
-    pub(crate) async fn new(client: &Client, place: &Place, content: Content<'_>) -> Result<Self> {
+    /// Checks that a backup into `location` is possible, and holds the safe point.
+    pub(crate) async fn new(
+        client: &Client,
+        location: &Location,
+        content: Content<'_>,
+    ) -> Result<Self> {
         let kind = Kind::find(client).await?.unwrap_or(Kind::Transactional);
         let now = client.scheduler().timestamp().await?;
         let (timestamp, since) = match content {
@@ -70,7 +74,7 @@ impl Plan {
             }
             Content::Since(path) => {
                 let cluster = client.scheduler().cluster_id();
-                (now, Some(find_base(&place.at(path), kind, cluster, now)?))
+                (now, Some(find_base(&location.at(path), kind, cluster, now)?))
             }
         };
         let plan = Plan { client: client.clone(), kind, timestamp, since };
@@ -79,14 +83,15 @@ impl Plan {
     }
 
     /// Checks that an interrupted backup can be continued, and holds the safe point again.
-    pub(crate) async fn again(client: &Client, begun: &Manifest) -> Result<Self> {
+    pub(crate) async fn resume(client: &Client, checkpoint: &Manifest) -> Result<Self> {
         let cluster = client.scheduler().cluster_id();
-        if begun.cluster != cluster {
-            let what = format!("the backup is of the cluster {}, not {cluster}", begun.cluster);
+        if checkpoint.cluster != cluster {
+            let what =
+                format!("the backup is of the cluster {}, not {cluster}", checkpoint.cluster);
             return Err(Error::refused(what, "name the scheduler of that cluster"));
         }
-        let (kind, since) = (begun.kind, begun.since.clone());
-        let timestamp = Timestamp::new(begun.timestamp);
+        let (kind, since) = (checkpoint.kind, checkpoint.since.clone());
+        let timestamp = Timestamp::new(checkpoint.timestamp);
         let plan = Plan { client: client.clone(), kind, timestamp, since };
         match plan.hold(client.scheduler().timestamp().await?).await {
             Err(Error::Refused { what, .. }) => {
@@ -208,12 +213,12 @@ fn check_timestamp(kind: Kind, at: Timestamp, now: Timestamp) -> Result<()> {
     }
 }
 
-/// Returns the backup at `place`, if a backup of this cluster can continue it.
-fn find_base(place: &Place, kind: Kind, cluster: u64, now: Timestamp) -> Result<Base> {
+/// Returns the backup at `location`, if a backup of this cluster can continue it.
+fn find_base(location: &Location, kind: Kind, cluster: u64, now: Timestamp) -> Result<Base> {
     const FULL: &str = "make a full backup: run the command without --since";
-    let links = chain::open(place)?;
+    let links = chain::open(location)?;
     let base = links.last().expect("a chain has a full backup");
-    let (folder, manifest) = (base.place.name(), &base.manifest);
+    let (folder, manifest) = (base.location.name(), &base.manifest);
     if Kind::Raw == kind || manifest.kind == Kind::Raw {
         let what =
             "raw keys do not show when they have changed, so only a full backup contains them";
@@ -248,7 +253,7 @@ mod tests {
     #[test]
     fn only_a_transactional_backup_of_the_same_cluster_is_continued() {
         let folder = tempfile::tempdir().unwrap();
-        let home = Place::local(folder.path());
+        let home = Location::local(folder.path());
         let write = |name: &str, kind| {
             let manifest = Manifest { kind, cluster: 1, timestamp: 7, since: None, files: vec![] };
             NewFolder::create(&home.join(name)).unwrap().complete(&manifest).unwrap();

@@ -9,8 +9,8 @@ use tinykv_client::Client;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::chain::{self, Link, Restored};
+use crate::location::Location;
 use crate::mark::Mark;
-use crate::place::Place;
 use crate::save::finished;
 use crate::target::Target;
 use crate::{Damaged, DataFile, Error, Kind, Progress, Report, Result, folder};
@@ -37,11 +37,11 @@ pub struct Options {
 /// continues if it is called again.
 pub async fn restore(
     client: &Client,
-    place: &Place,
+    location: &Location,
     options: Options,
     progress: Progress<'_>,
 ) -> Result<Restored> {
-    let links = chain::open(place)?;
+    let links = chain::open(location)?;
     let manifest = &links.last().expect("a chain has a full backup").manifest;
     if let Some(kind) = Kind::find(client).await?
         && kind != manifest.kind
@@ -87,8 +87,8 @@ impl Files {
             while running.len() < WRITERS
                 && let Some((index, file)) = files.next()
             {
-                let (target, place) = (self.target.clone(), link.place.clone());
-                running.spawn(async move { (index, restore_file(target, place, file).await) });
+                let (target, location) = (self.target.clone(), link.location.clone());
+                running.spawn(async move { (index, restore_file(target, location, file).await) });
             }
             let Some(done) = running.join_next().await else { break };
             match finished(done) {
@@ -125,9 +125,9 @@ impl Files {
 }
 
 /// Restores a file, after it has been verified.
-async fn restore_file(target: Target, place: Place, file: DataFile) -> Result<()> {
+async fn restore_file(target: Target, location: Location, file: DataFile) -> Result<()> {
     let is_deleted = file.is_deleted;
-    let read = spawn_blocking(move || folder::read(&place, &file));
+    let read = spawn_blocking(move || folder::read(&location, &file));
     let blocks = finished(read.await)?;
     let (mut blocks, mut running) = (blocks.into_iter(), JoinSet::new());
     loop {

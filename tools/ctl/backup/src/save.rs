@@ -16,11 +16,11 @@ use crate::chain::{self, check_same_parent};
 use crate::cluster::ranges;
 use crate::data_file::{FILE_BYTES, Pair, Writer};
 use crate::folder::{self, NewFolder, State};
-use crate::manifest::{Begun, DataFile, Key};
-use crate::pace::Pace;
+use crate::location::Location;
+use crate::manifest::{Checkpoint, DataFile, Key};
 use crate::pages::{PAGE_BYTES, Pages, explain, size_of};
-use crate::place::Place;
 use crate::plan::{Content, Plan};
+use crate::throttle::Throttle;
 use crate::{Error, Kind, Manifest, Progress, Report, Result, mark, series};
 
 /// After how many regions there is a line about the progress.
@@ -34,19 +34,19 @@ const RECORD_EVERY: Duration = Duration::from_secs(5);
 /// An incremental backup belongs into the same parent folder as the one that it continues.
 pub async fn save(
     client: &Client,
-    place: &Place,
+    location: &Location,
     content: Content<'_>,
     rate: Option<u64>,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
     if let Content::Since(base) = content {
-        check_same_parent(place, &place.at(base))?;
+        check_same_parent(location, &location.at(base))?;
     }
-    let plan = Plan::new(client, place, content).await?;
-    match begin(&plan, place).await {
+    let plan = Plan::new(client, location, content).await?;
+    match begin(&plan, location).await {
         Ok(parts) => {
-            let saved = fill(&plan, place, parts, rate, false, progress).await;
-            end(&plan, place, saved, progress).await
+            let saved = fill(&plan, location, parts, rate, false, progress).await;
+            end(&plan, location, saved, progress).await
         }
         Err(error) => {
             plan.end(false, false, progress).await;
@@ -58,39 +58,39 @@ pub async fn save(
 /// Continues a backup that was interrupted.
 pub async fn resume(
     client: &Client,
-    place: &Place,
+    location: &Location,
     rate: Option<u64>,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
-    let real = place.real().map_err(|error| place.error("use the folder", &error))?;
+    let real = location.real().map_err(|error| location.error("use the folder", &error))?;
     if series::is_name(&real.name()) {
-        let what = format!("{place} is one of the backups that --keep makes and deletes");
+        let what = format!("{location} is one of the backups that --keep makes and deletes");
         return Err(Error::refused(what, "run `backup --keep` again, which begins anew"));
     }
-    let (folder, begun) = NewFolder::reopen(place)?;
-    if let Some(base) = &begun.manifest.since {
+    let (folder, checkpoint) = NewFolder::reopen(location)?;
+    if let Some(base) = &checkpoint.manifest.since {
         chain::find(&real, base)?;
     }
-    let plan = Plan::again(client, &begun.manifest).await?;
-    folder.take_over(&begun)?;
-    let files = begun.manifest.files.len();
+    let plan = Plan::resume(client, &checkpoint.manifest).await?;
+    folder.take_over(&checkpoint)?;
+    let files = checkpoint.manifest.files.len();
     progress(Report::Notice(format!(
         "continuing after {files} files, {} MiB",
-        begun.manifest.bytes() >> 20
+        checkpoint.manifest.bytes() >> 20
     )));
-    let saved = fill(&plan, place, (folder, begun), rate, false, progress).await;
-    end(&plan, place, saved, progress).await
+    let saved = fill(&plan, location, (folder, checkpoint), rate, false, progress).await;
+    end(&plan, location, saved, progress).await
 }
 
 /// Ends the hold of the safe point. For a backup that can be continued, it lasts some hours more.
 async fn end(
     plan: &Plan,
-    place: &Place,
+    location: &Location,
     saved: Result<Manifest>,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
-    // If the place is out of reach now, the backup may be continued later.
-    let may_continue = || folder::state(place).map_or(true, |state| state == State::Incomplete);
+    // If the location is unreachable now, the backup may be continued later.
+    let may_continue = || folder::state(location).map_or(true, |state| state == State::Incomplete);
     if saved.is_err() && may_continue() {
         if plan.kind == Kind::Transactional {
             progress(Report::Notice(
@@ -105,57 +105,64 @@ async fn end(
 }
 
 /// A folder, and what is complete in it.
-type Parts = (NewFolder, Begun);
+type Parts = (NewFolder, Checkpoint);
 
 /// Creates the folder of a backup.
-async fn begin(plan: &Plan, place: &Place) -> Result<Parts> {
+async fn begin(plan: &Plan, location: &Location) -> Result<Parts> {
     // The backup would contain half of the data of an unfinished restore.
     mark::check_none(&plan.source()).await?;
-    let begun = Begun { manifest: plan.manifest(), done: Vec::new(), resumed: 0 };
-    Ok((NewFolder::create(place)?, begun))
+    let checkpoint = Checkpoint { manifest: plan.manifest(), done: Vec::new(), resumed: 0 };
+    Ok((NewFolder::create(location)?, checkpoint))
 }
 
 /// Writes a backup, and verifies it before it counts as complete.
 pub(crate) async fn write_verified(
     plan: &Plan,
-    place: &Place,
+    location: &Location,
     rate: Option<u64>,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
-    let parts = begin(plan, place).await?;
-    fill(plan, place, parts, rate, true, progress).await
+    let parts = begin(plan, location).await?;
+    fill(plan, location, parts, rate, true, progress).await
 }
 
 /// Writes everything that is missing in a folder. A backup that is verified is not continued after an interruption.
 async fn fill(
     plan: &Plan,
-    place: &Place,
-    (folder, mut begun): Parts,
+    location: &Location,
+    (folder, mut checkpoint): Parts,
     rate: Option<u64>,
     is_verified: bool,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
     let (client, folder) = (&plan.client, Arc::new(folder));
-    let record = |begun: &Begun| if is_verified { Ok(()) } else { folder.record(begun) };
+    let record =
+        |checkpoint: &Checkpoint| if is_verified { Ok(()) } else { folder.record(checkpoint) };
     let read = async {
-        read_all(plan, &folder, &mut begun, (&record, &Arc::new(Pace::new(rate))), progress)
-            .await?;
+        read_all(
+            plan,
+            &folder,
+            &mut checkpoint,
+            (&record, &Arc::new(Throttle::new(rate))),
+            progress,
+        )
+        .await?;
         // A restore may have begun in the meantime. Only a snapshot does not show its writes.
         mark::check_none(&plan.source()).await
     };
     let read = read.await;
-    let recorded = record(&begun);
+    let recorded = record(&checkpoint);
     if let Err(error) = read {
         return Err(explain(client, plan.oldest(), error, "backup").await);
     }
     recorded?;
-    let (place, mut manifest) = (place.clone(), begun.manifest);
+    let (location, mut manifest) = (location.clone(), checkpoint.manifest);
     manifest.files.sort_by(|left, right| left.first.cmp(&right.first));
     let complete = move || -> Result<Manifest> {
         if let Some(base) = &manifest.since {
             // Another program may have deleted it in the meantime.
-            let place = place.real().map_err(|error| place.error("read", &error))?;
-            chain::find(&place, base)?;
+            let location = location.real().map_err(|error| location.error("read", &error))?;
+            chain::find(&location, base)?;
         }
         if is_verified {
             folder.verify(&manifest)?;
@@ -171,42 +178,43 @@ async fn fill(
 }
 
 /// Records how far a backup has come, for its continuation.
-type Record<'a> = &'a (dyn Fn(&Begun) -> Result<()> + Sync);
+type Record<'a> = &'a (dyn Fn(&Checkpoint) -> Result<()> + Sync);
 
 /// Reads all ranges that are not done, and records them.
 async fn read_all(
     plan: &Plan,
     folder: &Arc<NewFolder>,
-    begun: &mut Begun,
-    (record, pace): (Record<'_>, &Arc<Pace>),
+    checkpoint: &mut Checkpoint,
+    (record, throttle): (Record<'_>, &Arc<Throttle>),
     progress: Progress<'_>,
 ) -> Result<()> {
-    let ranges = begun.left(ranges(&plan.client, plan.kind).await?);
+    let ranges = checkpoint.left(ranges(&plan.client, plan.kind).await?);
     let (total, mut done, mut recorded) = (ranges.len(), 0_usize, None::<Instant>);
-    record(begun)?;
+    record(checkpoint)?;
     let (mut ranges, mut running) = (ranges.into_iter(), JoinSet::new());
     // A store that looks for changes reads much more than it returns.
-    let least = if plan.since.is_some() { PAGE_BYTES } else { pace.page_bytes() };
+    let least = if plan.since.is_some() { PAGE_BYTES } else { throttle.page_bytes() };
     loop {
-        while running.len() < pace.readers()
+        while running.len() < throttle.readers()
             && let Some(range) = ranges.next()
         {
             let outputs = [false, true].map(|is_deleted| Output::new(folder, is_deleted));
-            let pages = Pages::new(plan.source(), range.clone(), pace.page_bytes());
-            let pace = Arc::clone(pace);
-            running.spawn(async move { (range, read_range(pages, &pace, least, outputs).await) });
+            let pages = Pages::new(plan.source(), range.clone(), throttle.page_bytes());
+            let throttle = Arc::clone(throttle);
+            running
+                .spawn(async move { (range, read_range(pages, &throttle, least, outputs).await) });
         }
         let Some(read) = running.join_next().await else { break };
         let ((start, end), files) = finished(read);
-        begun.manifest.files.extend(files?);
-        begun.done.push((Key(start), Key(end)));
+        checkpoint.manifest.files.extend(files?);
+        checkpoint.done.push((Key(start), Key(end)));
         done += 1;
-        if pace.is_limited() || recorded.is_none_or(|at| at.elapsed() >= RECORD_EVERY) {
-            record(begun)?;
+        if throttle.is_limited() || recorded.is_none_or(|at| at.elapsed() >= RECORD_EVERY) {
+            record(checkpoint)?;
             recorded = Some(Instant::now());
         }
         if done == total || done.is_multiple_of(PROGRESS_EVERY) {
-            let (pairs, mib) = (begun.manifest.pairs(), begun.manifest.bytes() >> 20);
+            let (pairs, mib) = (checkpoint.manifest.pairs(), checkpoint.manifest.bytes() >> 20);
             progress(Report::Status(format!("{done} of {total} regions: {pairs} keys, {mib} MiB")));
         }
     }
@@ -217,13 +225,13 @@ async fn read_all(
 /// least.
 async fn read_range(
     mut pages: Pages,
-    pace: &Pace,
+    throttle: &Throttle,
     least: usize,
     outputs: [Output; 2],
 ) -> Result<Vec<DataFile>> {
     let [mut written, mut deleted] = outputs;
     while let Some(page) = pages.next().await? {
-        pace.pay(least.max(size_of(&page.pairs))).await;
+        throttle.consume(least.max(size_of(&page.pairs))).await;
         let add = move || -> Result<(Output, Output)> {
             Ok((written.add(&page.pairs)?, deleted.add(&page.deleted)?))
         };

@@ -34,7 +34,7 @@ use tinykv_client::{Client, Timestamp};
 
 use crate::chain::Link;
 use crate::folder::{self, State};
-use crate::place::{Entry, Lock, Place};
+use crate::location::{Entry, Location, Lock};
 use crate::plan::{Plan, release};
 use crate::save::write_verified;
 use crate::{Content, Damaged, Error, Manifest, Progress, Report, Result, chain};
@@ -56,20 +56,20 @@ pub struct Saved {
     pub deleted: usize,
 }
 
-/// Makes a backup in a new folder inside `place`, and verifies it. Then deletes the oldest backups beyond `keep`, except
+/// Makes a backup in a new folder inside `location`, and verifies it. Then deletes the oldest backups beyond `keep`, except
 /// those that others continue.
 ///
 /// With `is_incremental`, the backup contains only the changes since the last one, if this is possible. `rate` limits the
 /// bytes per second.
 pub async fn save_and_keep(
     client: &Client,
-    place: &Place,
+    location: &Location,
     keep: NonZeroUsize,
     is_incremental: bool,
     rate: Option<u64>,
     progress: Progress<'_>,
 ) -> Result<Saved> {
-    let series = Series::open(place)?;
+    let series = Series::open(location)?;
     series.delete_incomplete(progress)?;
     let last = series.last(client.scheduler().cluster_id())?;
     let base = last.as_ref().filter(|last| is_incremental && may_continue(last, keep));
@@ -89,15 +89,15 @@ pub async fn save_and_keep(
     } else {
         series.delete_old(&name, manifest.cluster, keep, progress)?
     };
-    Ok(Saved { manifest, path: place.path().join(name), deleted })
+    Ok(Saved { manifest, path: location.path().join(name), deleted })
 }
 
 /// Returns whether the next backup may be incremental. Files that are missing or too short are found here, and other
 /// damage before the next deletion.
 fn may_continue(last: &Link, keep: NonZeroUsize) -> bool {
-    let Ok(links) = chain::open(&last.place) else { return false };
+    let Ok(links) = chain::open(&last.location) else { return false };
     links.len() < keep.get().min(FULL_EVERY)
-        && links.iter().all(|link| folder::check_lengths(&link.place, &link.manifest).is_ok())
+        && links.iter().all(|link| folder::check_lengths(&link.location, &link.manifest).is_ok())
 }
 
 /// Returns whether a cluster has no keys. A backup without keys may also mean that nothing has changed.
@@ -126,24 +126,24 @@ pub(crate) fn is_name(name: &str) -> bool {
 
 /// A folder of backups. No other process makes or deletes one of them at the same time.
 struct Series {
-    place: Place,
+    location: Location,
     lock: Box<dyn Lock>,
 }
 
 impl Series {
-    fn open(place: &Place) -> Result<Self> {
-        match place.lock(LOCK) {
-            Ok(lock) => Ok(Series { place: place.clone(), lock }),
+    fn open(location: &Location) -> Result<Self> {
+        match location.lock(LOCK) {
+            Ok(lock) => Ok(Series { location: location.clone(), lock }),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                let what = format!("another backup into {place} is running");
-                Err(Error::refused(what, place.advice(error.kind())))
+                let what = format!("another backup into {location} is running");
+                Err(Error::refused(what, location.advice(error.kind())))
             }
-            Err(error) => Err(place.join(LOCK).error("lock", &error)),
+            Err(error) => Err(location.join(LOCK).error("lock", &error)),
         }
     }
 
     fn list(&self) -> Result<Vec<Entry>> {
-        self.place.list().map_err(|error| self.place.error("read", &error))
+        self.location.list().map_err(|error| self.location.error("read", &error))
     }
 
     /// Returns the names of the folders that are named like a backup, oldest first.
@@ -158,10 +158,11 @@ impl Series {
     /// Deletes what interrupted backups have left. A failure does not prevent the new backup.
     fn delete_incomplete(&self, progress: Progress<'_>) -> Result<()> {
         for name in self.names()? {
-            let place = self.place.join(&name);
-            let is_incomplete = folder::state(&place).is_ok_and(|state| state == State::Incomplete);
+            let location = self.location.join(&name);
+            let is_incomplete =
+                folder::state(&location).is_ok_and(|state| state == State::Incomplete);
             if is_incomplete {
-                progress(Report::Notice(match folder::delete(&place) {
+                progress(Report::Notice(match folder::delete(&location) {
                     Ok(()) => format!("deleted the incomplete backup {name}"),
                     Err(error) => format!("cannot delete the incomplete backup {name}: {error}"),
                 }));
@@ -181,9 +182,10 @@ impl Series {
     ) -> Result<(String, Manifest)> {
         loop {
             let name = name_of(client.scheduler().timestamp().await?);
-            let new = self.place.join(&name);
-            let content = base.map_or(Content::Present, |base| Content::Since(base.place.path()));
-            let saved = match Plan::new(client, &self.place, content).await {
+            let new = self.location.join(&name);
+            let content =
+                base.map_or(Content::Present, |base| Content::Since(base.location.path()));
+            let saved = match Plan::new(client, &self.location, content).await {
                 Ok(plan) => {
                     let saved = write_verified(&plan, &new, rate, progress).await;
                     plan.end(saved.is_ok(), is_continued, progress).await;
@@ -207,17 +209,17 @@ impl Series {
     fn last(&self, cluster: u64) -> Result<Option<Link>> {
         let is_backup = |name: &&String| self.why_left_alone(name, cluster).is_none();
         let Some(name) = self.names()?.iter().rfind(is_backup).cloned() else { return Ok(None) };
-        let place = self.place.join(name);
-        let manifest = folder::open(&place)?;
-        Ok(Some(Link { place, manifest }))
+        let location = self.location.join(name);
+        let manifest = folder::open(&location)?;
+        Ok(Some(Link { location, manifest }))
     }
 
     /// Returns those of the `old` backups that no other backup continues, newest first.
     fn unneeded(&self, old: &[String]) -> Result<Vec<String>> {
-        let places = self.list()?.into_iter().map(|entry| self.place.join(entry.name));
-        let places: Vec<Place> = places.collect();
+        let places = self.list()?.into_iter().map(|entry| self.location.join(entry.name));
+        let places: Vec<Location> = places.collect();
         // Each manifest is read once: it must not be readable in one step, and unreadable in another.
-        let readable = |place: &Place| Some((place.name(), folder::open(place).ok()?));
+        let readable = |location: &Location| Some((location.name(), folder::open(location).ok()?));
         let readable: BTreeMap<String, Manifest> = places.iter().filter_map(readable).collect();
         let interrupted = places.iter().filter_map(folder::base_of_incomplete);
         let mut needed: BTreeSet<String> = interrupted.map(|base| base.id).collect();
@@ -242,9 +244,9 @@ impl Series {
 
     /// Verifies the backups that the new one continues. The new one has just been verified.
     fn damage_before(&self, new: &str) -> Result<Option<Damaged>> {
-        let links = chain::open(&self.place.join(new))?;
+        let links = chain::open(&self.location.join(new))?;
         for link in links.iter().take(links.len() - 1) {
-            if let Some(damaged) = folder::damaged(&link.place, &link.manifest)?.pop() {
+            if let Some(damaged) = folder::damaged(&link.location, &link.manifest)?.pop() {
                 return Ok(Some(damaged));
             }
         }
@@ -283,7 +285,7 @@ impl Series {
             return Ok(0);
         }
         for name in &unneeded {
-            folder::delete(&self.place.join(name)).map_err(|error| {
+            folder::delete(&self.location.join(name)).map_err(|error| {
                 let what = format!(
                     "the new backup {new} is complete, but {name} cannot be deleted: {error}"
                 );
@@ -296,9 +298,9 @@ impl Series {
 
     /// Returns why a folder neither counts as a backup of a cluster nor may be deleted, or `None` if it is one.
     fn why_left_alone(&self, name: &str, cluster: u64) -> Option<String> {
-        let place = self.place.join(name);
-        match folder::state(&place) {
-            Ok(State::Complete) => match folder::open(&place) {
+        let location = self.location.join(name);
+        match folder::state(&location) {
+            Ok(State::Complete) => match folder::open(&location) {
                 Ok(manifest) if manifest.cluster == cluster => None,
                 Ok(manifest) => Some(format!("it is of the cluster {}", manifest.cluster)),
                 Err(error) => Some(error.to_string()),
@@ -319,7 +321,7 @@ mod tests {
     use super::*;
     use crate::Kind;
     use crate::folder::NewFolder;
-    use crate::manifest::Begun;
+    use crate::manifest::Checkpoint;
 
     const NAMES: [&str; 4] = [
         "2026-12-20T02-00-00.000Z",
@@ -328,8 +330,8 @@ mod tests {
         "2026-12-23T02-00-00.000Z",
     ];
 
-    fn at(path: impl AsRef<Path>) -> Place {
-        Place::local(path.as_ref())
+    fn at(path: impl AsRef<Path>) -> Location {
+        Location::local(path.as_ref())
     }
 
     /// Writes a data file. Returns the folder, and the manifest of a full backup.
@@ -353,7 +355,7 @@ mod tests {
             let (folder, manifest) = begin(&home.join(name), 1);
             let manifest = Manifest { timestamp, since, ..manifest };
             folder.complete(&manifest).unwrap();
-            since = Some(Link { place: at(home.join(name)), manifest }.as_base());
+            since = Some(Link { location: at(home.join(name)), manifest }.as_base());
         }
     }
 
@@ -449,7 +451,7 @@ mod tests {
         let (folder, interrupted) = begin(&path("photos"), 1);
         let since = folder::open(&at(path(NAMES[3]))).unwrap().since;
         let manifest = Manifest { kind: Kind::Transactional, since, ..interrupted };
-        folder.record(&Begun { manifest, done: Vec::new(), resumed: 0 }).unwrap();
+        folder.record(&Checkpoint { manifest, done: Vec::new(), resumed: 0 }).unwrap();
         assert_eq!(left_after(home.path(), new, 1), [&NAMES[..3], &[new]].concat());
         fs::remove_dir_all(path("photos")).unwrap();
         // Nor does a new name hide it.

@@ -8,12 +8,12 @@ use proptest::prelude::*;
 
 use crate::data_file::Pair;
 use crate::folder::{NewFolder, open, read};
-use crate::manifest::{Begun, of_the_future};
-use crate::place::Place;
+use crate::location::Location;
+use crate::manifest::{Checkpoint, of_the_future};
 use crate::{Error, Kind, Manifest, Restored, chain, check};
 
-fn at(path: impl AsRef<Path>) -> Place {
-    Place::local(path.as_ref())
+fn at(path: impl AsRef<Path>) -> Location {
+    Location::local(path.as_ref())
 }
 
 /// Writes a backup with one file for each list of pairs.
@@ -100,16 +100,16 @@ fn only_the_last_process_completes_a_backup() {
     let path = home.path().join("backup");
     let (kind, cluster) = (Kind::Transactional, 1);
     let manifest = Manifest { kind, cluster, timestamp: 7, since: None, files: Vec::new() };
-    let begun = Begun { manifest: manifest.clone(), done: Vec::new(), resumed: 0 };
+    let checkpoint = Checkpoint { manifest: manifest.clone(), done: Vec::new(), resumed: 0 };
     let first = NewFolder::create(&at(&path)).unwrap();
-    first.record(&begun).unwrap();
+    first.record(&checkpoint).unwrap();
     // It was killed while it wrote the manifest.
     fs::write(path.join("manifest.new"), "tinykv-ba").unwrap();
     let (second, taken) = NewFolder::reopen(&at(&path)).unwrap();
     first.data_file().unwrap().add(&sample()[0]).unwrap();
     second.take_over(&taken).unwrap();
     assert!(!path.join("000001.data").exists());
-    for refused in [refusal(first.record(&begun)), refusal(first.complete(&manifest))] {
+    for refused in [refusal(first.record(&checkpoint)), refusal(first.complete(&manifest))] {
         assert!(refused.contains("another process continues"), "{refused}");
     }
     second.complete(&manifest).unwrap();
@@ -171,21 +171,21 @@ fn every_damaged_byte_is_found() {
     write(&path, &small);
     assert!(is_intact(&path));
     let names = prop::sample::select(vec!["manifest", "000001.data", "000002.data"]);
-    let place = any::<prop::sample::Index>();
+    let location = any::<prop::sample::Index>();
     let config = ProptestConfig::with_cases(512);
-    proptest!(config, |(name in names, place in place, change in any::<u8>())| {
+    proptest!(config, |(name in names, location in location, change in any::<u8>())| {
         let file = path.join(name);
         let intact = fs::read(&file).unwrap();
-        let place = place.index(intact.len());
+        let location = location.index(intact.len());
         let mut damaged = intact.clone();
-        damaged[place] ^= change;
+        damaged[location] ^= change;
         if change == 0 {
-            damaged.truncate(place);
+            damaged.truncate(location);
         }
         fs::write(&file, damaged).unwrap();
         let is_found = !is_intact(&path);
         fs::write(&file, intact).unwrap();
-        prop_assert!(is_found, "byte {place} of {name}");
+        prop_assert!(is_found, "byte {location} of {name}");
     });
 }
 
@@ -202,7 +202,7 @@ fn write_chain(home: &Path, names: [&str; 3]) -> Vec<Manifest> {
         let (kind, cluster, files) = (Kind::Transactional, 1, vec![file]);
         let manifest = Manifest { kind, cluster, timestamp, since, files };
         folder.complete(&manifest).unwrap();
-        since = Some(chain::Link { place: at(path), manifest: manifest.clone() }.as_base());
+        since = Some(chain::Link { location: at(path), manifest: manifest.clone() }.as_base());
         manifests.push(manifest);
     }
     manifests

@@ -20,8 +20,8 @@
 //! The proxy accepts connections also while a store is down, and then closes them. So a program cannot always see that
 //! its request was not sent: a raw write then has an unknown outcome.
 
-mod answers;
 mod command;
+mod responses;
 #[cfg(test)]
 mod tests;
 mod tunnels;
@@ -41,9 +41,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::{Error, Server};
 
-use answers::{Places, rewriter};
 pub use command::Proxy;
 pub(crate) use command::run;
+use responses::{Endpoints, rewriter};
 use tunnels::Tunnels;
 
 /// With this header a program permits compressed answers.
@@ -63,10 +63,10 @@ async fn serve(
         "other machines must not get the rights of the certificate"
     );
     let tunnels = Tunnels::new(address.ip(), security.connector(), log.clone());
-    let places = Arc::new(Places { scheduler: address, tunnels });
+    let endpoints = Arc::new(Endpoints { scheduler: address, tunnels });
     let serve = tower::service_fn(move |call| {
-        let (scheduler, places) = (scheduler.clone(), Arc::clone(&places));
-        async move { Ok::<_, Infallible>(forward(call, &scheduler, &places).await) }
+        let (scheduler, endpoints) = (scheduler.clone(), Arc::clone(&endpoints));
+        async move { Ok::<_, Infallible>(forward(call, &scheduler, &endpoints).await) }
     });
     let incoming = Incoming::new(
         listener,
@@ -80,13 +80,13 @@ async fn serve(
 async fn forward(
     mut call: Request<Body>,
     scheduler: &SchedulerClient,
-    places: &Places,
+    endpoints: &Endpoints,
 ) -> Response<Body> {
     let Some(rewriter) = rewriter(call.uri().path()) else {
         return scheduler.forward(call).await;
     };
     call.headers_mut().remove(ACCEPT_ENCODING);
     let response = scheduler.forward(call).await;
-    let rewritten = answers::rewrite(response, rewriter, places).await;
+    let rewritten = responses::rewrite(response, rewriter, endpoints).await;
     rewritten.unwrap_or_else(|error| Status::unavailable(format!("proxy: {error}")).into_http())
 }

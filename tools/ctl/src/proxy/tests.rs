@@ -13,7 +13,7 @@ use tinykv_client::Client;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::answers::framed;
+use super::responses::framed;
 use super::*;
 
 /// Returns the answer of a scheduler at `address`, which is its name. A follower refuses calls in the trailers, as it
@@ -63,10 +63,10 @@ async fn calls_follow_the_leader_of_the_schedulers() {
     let client = Client::connect(&addresses[0]).await.unwrap();
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let tunnels = Tunnels::new(ip, Security::default().connector(), log);
-    let places = Places { scheduler: (ip, 2379).into(), tunnels };
+    let endpoints = Endpoints { scheduler: (ip, 2379).into(), tunnels };
     let ask = async || {
         let call = Request::post("/schedulerpb.Scheduler/Tso").body(Body::empty()).unwrap();
-        let response = forward(call, client.scheduler(), &places).await;
+        let response = forward(call, client.scheduler(), &endpoints).await;
         response.into_body().collect().await.unwrap().to_bytes()
     };
     assert_eq!(ask().await, addresses[0]);

@@ -77,7 +77,7 @@ async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Log
         let Ok(program) = accepted else { continue };
         let (store, connector, log) = (store.clone(), connector.clone(), log.clone());
         connections.spawn(async move {
-            if let Err(error) = carry(program, &store, &connector).await {
+            if let Err(error) = relay(program, &store, &connector).await {
                 let address = store.authority().map(Authority::as_str);
                 warn!(log, "store cannot be reached"; "address" => address, "error" => %error);
             }
@@ -86,7 +86,7 @@ async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Log
 }
 
 /// Connects to a store, and carries bytes until both ends have closed. Returns an error if there is no connection.
-async fn carry(mut program: Connection, store: &Uri, connector: &Connector) -> io::Result<()> {
+async fn relay(mut program: Connection, store: &Uri, connector: &Connector) -> io::Result<()> {
     let connecting = timeout(CONNECT_MAX, connector.connect(store));
     let mut store = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     // A connection that breaks is an event for the program, which then connects again.

@@ -48,7 +48,7 @@ impl Lock {
     }
 }
 
-impl crate::place::Lock for Lock {
+impl crate::location::Lock for Lock {
     fn check(&self) -> io::Result<()> {
         match self.bucket.wait(self.object.own_version())? {
             Some(_) => Ok(()),

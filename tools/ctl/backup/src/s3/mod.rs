@@ -19,8 +19,8 @@ use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use crate::place::{Entry, Files, NewFile};
-use crate::{Error, Place};
+use crate::location::{Entry, Files, NewFile};
+use crate::{Error, Location};
 use bytes::Bytes;
 use object_store::Error::{AlreadyExists, NotFound, PermissionDenied};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
@@ -41,10 +41,10 @@ pub(crate) const ATTEMPTS: usize = 3;
 const METADATA: &str = "//169.254.169.254/";
 
 /// Opens a folder in S3. The environment contains the key, the region and the address.
-pub(crate) fn open(path: &Path) -> crate::Result<Place> {
+pub(crate) fn open(path: &Path) -> crate::Result<Location> {
     let opened = parse(path).and_then(|(name, _)| Bucket::new(AmazonS3Builder::from_env(), &name));
     match opened {
-        Ok(bucket) => Ok(Place::new(Arc::new(bucket), path)),
+        Ok(bucket) => Ok(Location::new(Arc::new(bucket), path)),
         Err(error) => Err(Error::Refused {
             what: format!("cannot use {}: {error}", path.display()),
             advice: advice(error.kind()).to_owned(),
@@ -175,7 +175,7 @@ impl Files for Bucket {
         Ok(())
     }
 
-    fn lock(&self, file: &Path) -> io::Result<Box<dyn crate::place::Lock>> {
+    fn lock(&self, file: &Path) -> io::Result<Box<dyn crate::location::Lock>> {
         Ok(Box::new(Lock::take(self.clone(), self.key(file)?)?))
     }
 

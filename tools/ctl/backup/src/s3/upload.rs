@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 use std::mem;
 
-use crate::place::NewFile;
+use crate::location::NewFile;
 use bytes::Bytes;
 use object_store::path::Path as Key;
 use object_store::{Error, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, PutMode};

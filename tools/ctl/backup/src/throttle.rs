@@ -15,16 +15,16 @@ const PAGE_MIN: usize = 64 << 10;
 
 /// How much is read at the same time, and how fast.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct Throttle {
     /// Bytes per second over all readers, or `None` without a limit.
     limit: Option<u64>,
     /// When the bytes that were read so far are paid for.
     free: Mutex<Instant>,
 }
 
-impl Pace {
+impl Throttle {
     pub(crate) fn new(limit: Option<u64>) -> Self {
-        Pace { limit: limit.filter(|limit| *limit > 0), free: Mutex::new(Instant::now()) }
+        Throttle { limit: limit.filter(|limit| *limit > 0), free: Mutex::new(Instant::now()) }
     }
 
     pub(crate) fn is_limited(&self) -> bool {
@@ -43,7 +43,7 @@ impl Pace {
     }
 
     /// Waits until some bytes have taken as long as they may.
-    pub(crate) async fn pay(&self, bytes: usize) {
+    pub(crate) async fn consume(&self, bytes: usize) {
         let Some(limit) = self.limit else { return };
         let price = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / limit);
         let until = {
@@ -61,11 +61,11 @@ mod tests {
 
     #[tokio::test]
     async fn all_readers_together_keep_the_rate() {
-        let (pace, start) = (Pace::new(Some(1000)), Instant::now());
-        tokio::join!(pace.pay(50), pace.pay(100), pace.pay(50));
+        let (throttle, start) = (Throttle::new(Some(1000)), Instant::now());
+        tokio::join!(throttle.consume(50), throttle.consume(100), throttle.consume(50));
         assert!(start.elapsed() >= Duration::from_millis(200), "{:?}", start.elapsed());
         for unlimited in [None, Some(0)] {
-            Pace::new(unlimited).pay(usize::MAX).await;
+            Throttle::new(unlimited).consume(usize::MAX).await;
         }
     }
 }

@@ -27,14 +27,14 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 const HEAD_BYTES: usize = 5;
 
 /// Where programs reach the servers of the cluster.
-pub(crate) struct Places {
+pub(crate) struct Endpoints {
     /// All schedulers.
     pub(crate) scheduler: SocketAddr,
     /// The stores.
     pub(crate) tunnels: Tunnels,
 }
 
-impl Places {
+impl Endpoints {
     fn urls(&self) -> Vec<String> {
         vec![format!("http://{}", self.scheduler)]
     }
@@ -48,36 +48,36 @@ impl Places {
 }
 
 /// Replaces the addresses in an encoded answer.
-pub(crate) type Rewriter = fn(&[u8], &Places) -> io::Result<Vec<u8>>;
+pub(crate) type Rewriter = fn(&[u8], &Endpoints) -> io::Result<Vec<u8>>;
 
 /// Returns the rewriter for the answers to a call. Returns `None` if they contain no addresses.
 pub(crate) fn rewriter(path: &str) -> Option<Rewriter> {
     let rewriter: Rewriter = match path {
-        "/schedulerpb.Scheduler/GetMembers" => |answer, places| {
+        "/schedulerpb.Scheduler/GetMembers" => |answer, endpoints| {
             change(answer, |GetMembersResponse { members, leader, etcd_leader, .. }| {
                 for member in members.iter_mut().chain(leader).chain(etcd_leader) {
-                    member.client_urls = places.urls();
+                    member.client_urls = endpoints.urls();
                 }
                 Ok(())
             })
         },
-        "/etcdserverpb.Cluster/MemberList" => |answer, places| {
+        "/etcdserverpb.Cluster/MemberList" => |answer, endpoints| {
             change(answer, |MemberListResponse { members, .. }| {
                 for member in members {
-                    member.client_urls = places.urls();
+                    member.client_urls = endpoints.urls();
                 }
                 Ok(())
             })
         },
-        "/schedulerpb.Scheduler/GetStore" => {
-            |answer, places| change(answer, |GetStoreResponse { store, .. }| places.replace(store))
-        }
-        "/schedulerpb.Scheduler/GetAllStores" => |answer, places| {
-            change(answer, |GetAllStoresResponse { stores, .. }| places.replace(stores))
+        "/schedulerpb.Scheduler/GetStore" => |answer, endpoints| {
+            change(answer, |GetStoreResponse { store, .. }| endpoints.replace(store))
         },
-        "/tinykvext.SchedulerExt/ListStores" => |answer, places| {
+        "/schedulerpb.Scheduler/GetAllStores" => |answer, endpoints| {
+            change(answer, |GetAllStoresResponse { stores, .. }| endpoints.replace(stores))
+        },
+        "/tinykvext.SchedulerExt/ListStores" => |answer, endpoints| {
             change(answer, |ListStoresResponse { stores, .. }| {
-                places.replace(stores.iter_mut().filter_map(|status| status.store.as_mut()))
+                endpoints.replace(stores.iter_mut().filter_map(|status| status.store.as_mut()))
             })
         },
         _ => return None,
@@ -104,7 +104,7 @@ pub(crate) fn framed(message: &[u8]) -> Bytes {
 pub(crate) async fn rewrite(
     response: Response<Body>,
     rewriter: Rewriter,
-    places: &Places,
+    endpoints: &Endpoints,
 ) -> io::Result<Response<Body>> {
     if response.headers().contains_key("grpc-status") {
         return Ok(response);
@@ -114,7 +114,7 @@ pub(crate) async fn rewrite(
     let trailers = body.trailers().cloned().map(Ok::<_, Infallible>);
     let mut bytes = body.to_bytes();
     if let Some(answer) = bytes.get(HEAD_BYTES..) {
-        bytes = framed(&rewriter(answer, places)?);
+        bytes = framed(&rewriter(answer, endpoints)?);
     }
     head.headers.remove(CONTENT_LENGTH);
     let body = Full::new(bytes).with_trailers(ready(trailers));
@@ -177,14 +177,14 @@ mod tests {
         assert_eq!(found, 5);
     }
 
-    fn places() -> Places {
+    fn endpoints() -> Endpoints {
         let (ip, log) = (IpAddr::V4(Ipv4Addr::LOCALHOST), Logger::root(Discard, o!()));
         let tunnels = Tunnels::new(ip, Security::default().connector(), log);
-        Places { scheduler: SocketAddr::new(ip, 2379), tunnels }
+        Endpoints { scheduler: SocketAddr::new(ip, 2379), tunnels }
     }
 
     /// Sends an answer through the rewriter of a call.
-    async fn rewritten<M: Message + Default>(path: &str, answer: &M, places: &Places) -> M {
+    async fn rewritten<M: Message + Default>(path: &str, answer: &M, endpoints: &Endpoints) -> M {
         let mut trailers = http::HeaderMap::new();
         trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
         let body = Full::new(framed(&answer.encode_to_vec())).with_trailers(ready(Some(Ok::<
@@ -194,7 +194,7 @@ mod tests {
             trailers.clone(),
         ))));
         let response = Response::new(Body::new(body));
-        let response = rewrite(response, rewriter(path).unwrap(), places).await.unwrap();
+        let response = rewrite(response, rewriter(path).unwrap(), endpoints).await.unwrap();
         let body = response.into_body().collect().await.unwrap();
         assert_eq!(body.trailers(), Some(&trailers));
         M::decode(&body.to_bytes()[HEAD_BYTES..]).unwrap()
@@ -204,14 +204,14 @@ mod tests {
     async fn a_store_is_reached_at_the_address_in_the_answer() {
         let store = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = store.local_addr().unwrap().to_string();
-        let places = places();
+        let endpoints = endpoints();
         let answer = GetStoreResponse {
             store: Some(Store { id: 4, address: address.clone(), ..Store::default() }),
             ..GetStoreResponse::default()
         };
         let path = "/schedulerpb.Scheduler/GetStore";
-        let local = rewritten(path, &answer, &places).await.store.unwrap();
-        assert_eq!(rewritten(path, &answer, &places).await.store.as_ref(), Some(&local));
+        let local = rewritten(path, &answer, &endpoints).await.store.unwrap();
+        assert_eq!(rewritten(path, &answer, &endpoints).await.store.as_ref(), Some(&local));
         assert!(local.id == 4 && local.address != address, "{local:?}");
 
         let mut program = TcpStream::connect(&local.address).await.unwrap();
@@ -239,7 +239,7 @@ mod tests {
             leader: Some(member("https://b:2")),
             ..GetMembersResponse::default()
         };
-        let answer = rewritten("/schedulerpb.Scheduler/GetMembers", &answer, &places()).await;
+        let answer = rewritten("/schedulerpb.Scheduler/GetMembers", &answer, &endpoints()).await;
         assert_eq!(answer.members, vec![member("http://127.0.0.1:2379"); 2]);
         assert_eq!(answer.leader, Some(member("http://127.0.0.1:2379")));
         assert_eq!(answer.etcd_leader, None);

@@ -1,8 +1,8 @@
-//! Where a backup is: in a folder of this machine, or in another place that can stand for one.
+//! Where a backup is: in a folder of this machine, or in a bucket.
 //!
 //! ```text
-//!   folder, chain, series ──► Place ──► Files ──► Disk                    this machine
-//!                                           └───► Bucket                  S3
+//!   folder, chain, series ──► Location ──► Files ──► Disk                    this machine
+//!                                              └───► Bucket                  S3
 //! ```
 //!
 //! The calls block, as those of a file system do. Their errors are errors of a file system too, so that the format needs
@@ -83,21 +83,21 @@ pub struct Entry {
 
 /// A folder, with the files that it is part of.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Location {
     files: Arc<dyn Files>,
     path: PathBuf,
 }
 
-impl Place {
+impl Location {
     /// Returns the folder at a path of these files.
     pub fn new(files: Arc<dyn Files>, path: impl Into<PathBuf>) -> Self {
-        Place { files, path: path.into() }
+        Location { files, path: path.into() }
     }
 
     /// Returns the folder that a user has named: `s3://BUCKET/FOLDER`, or a folder of this machine.
     pub fn open(path: &Path) -> crate::Result<Self> {
         if !path.as_os_str().as_encoded_bytes().starts_with(b"s3://") {
-            return Ok(Place::local(path));
+            return Ok(Location::local(path));
         }
         #[cfg(feature = "s3")]
         return crate::s3::open(path);
@@ -110,7 +110,7 @@ impl Place {
 
     /// Returns a folder of this machine.
     pub fn local(path: impl Into<PathBuf>) -> Self {
-        Place::new(Arc::new(Disk), path)
+        Location::new(Arc::new(Disk), path)
     }
 
     /// Returns the path.
@@ -129,16 +129,16 @@ impl Place {
     }
 
     /// Returns another folder of the same files.
-    pub(crate) fn at(&self, path: impl Into<PathBuf>) -> Place {
-        Place::new(Arc::clone(&self.files), path)
+    pub(crate) fn at(&self, path: impl Into<PathBuf>) -> Location {
+        Location::new(Arc::clone(&self.files), path)
     }
 
     /// Returns what has this name in the folder.
-    pub(crate) fn join(&self, name: impl AsRef<Path>) -> Place {
+    pub(crate) fn join(&self, name: impl AsRef<Path>) -> Location {
         self.at(self.path.join(name))
     }
 
-    pub(crate) fn parent(&self) -> Place {
+    pub(crate) fn parent(&self) -> Location {
         self.at(match self.path.parent() {
             Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
             Some(parent) => parent,
@@ -147,7 +147,7 @@ impl Place {
     }
 
     /// Returns the same folder with a path without links and dots.
-    pub(crate) fn real(&self) -> io::Result<Place> {
+    pub(crate) fn real(&self) -> io::Result<Location> {
         Ok(self.at(self.files.real_path(&self.path)?))
     }
 
@@ -201,7 +201,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.path.display().fmt(f)
     }
