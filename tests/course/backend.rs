@@ -1,7 +1,7 @@
 //! What a cluster runs on: threads and real disks, or simulated time.
 //!
 //! The tests know only [`Backend`]. What survives when a store goes down, its disks, the network and
-//! the scheduler, is the [`Ground`], which both backends share.
+//! the scheduler, is the [`Environment`], which both backends share.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -100,7 +100,7 @@ impl Disks {
 }
 
 /// What survives when a store goes down.
-pub(crate) struct Ground {
+pub(crate) struct Environment {
     pub(crate) config: Config,
     pub(crate) disks: Vec<Disks>,
     pub(crate) network: Arc<Network>,
@@ -114,9 +114,9 @@ pub(crate) struct Ground {
 /// The region that every store of a new cluster holds.
 const FIRST_REGION: u64 = 1;
 
-impl Ground {
-    /// `stores` founded stores that hold one region together, each with a peer of its own number.
-    pub(crate) fn found(
+impl Environment {
+    /// `stores` bootstrapped stores that hold one region together, each with a peer of its own number.
+    pub(crate) fn bootstrap(
         stores: u64,
         config: Config,
         folder: TempDir,
@@ -144,7 +144,7 @@ impl Ground {
         }
         let network = Arc::new(Network::new(rng.fork("network")));
         let scheduler = Arc::new(scheduler);
-        Ground { config, disks, network, scheduler, rng, log, _folder: folder }
+        Environment { config, disks, network, scheduler, rng, log, _folder: folder }
     }
 
     /// The disks of a store.

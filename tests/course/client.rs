@@ -17,8 +17,8 @@ use util::reply::Reply;
 
 use crate::cluster::{Cluster, millis};
 
-/// What a store said, if it said anything in time.
-pub(crate) type Said = Option<Result<CommandResponse, RegionError>>;
+/// The response of a store, or `None` after a timeout.
+pub(crate) type CallResult = Option<Result<CommandResponse, RegionError>>;
 
 /// A store that says nothing for so long is not waited for.
 const COMMAND_LIMIT: Duration = Duration::from_secs(1);
@@ -55,12 +55,12 @@ impl Cluster {
     }
 
     /// Sends a command to one store, and waits a while for what it says.
-    pub(crate) async fn ask(&self, store: StoreId, header: Header, command: Command) -> Said {
+    pub(crate) async fn ask(&self, store: StoreId, header: Header, command: Command) -> CallResult {
         let slot = Arc::new(Mutex::new(None));
-        let (answered, bell) = (Arc::clone(&slot), Arc::clone(&self.bell));
+        let (answered, notifier) = (Arc::clone(&slot), Arc::clone(&self.notifier));
         let reply = Reply::from_fn(move |CommandResult(result): CommandResult| {
             *answered.lock().expect(UNPOISONED) = Some(result);
-            bell.ring();
+            notifier.notify();
         });
         self.backend().command(store, header, command, reply);
         self.wait_until(self.now() + COMMAND_LIMIT, || slot.lock().expect(UNPOISONED).take()).await
@@ -73,14 +73,14 @@ impl Cluster {
         region: &Region,
         command: Command,
         limit: Duration,
-    ) -> Said {
+    ) -> CallResult {
         let until = self.now() + limit;
         let mut leader = self.leader(region.id).await;
         while self.now() < until {
             let header = header(region, leader);
-            let said = self.ask(leader.store_id.into(), header, command.clone()).await;
-            leader = match self.next_leader(region, leader, said) {
-                ControlFlow::Break(said) => return Some(said),
+            let result = self.ask(leader.store_id.into(), header, command.clone()).await;
+            leader = match self.next_leader(region, leader, result) {
+                ControlFlow::Break(result) => return Some(result),
                 ControlFlow::Continue(next) => next,
             };
             self.sleep(NEXT_STORE).await;
@@ -93,10 +93,10 @@ impl Cluster {
         &self,
         region: &Region,
         asked: Peer,
-        said: Said,
+        result: CallResult,
     ) -> ControlFlow<Result<CommandResponse, RegionError>, Peer> {
         let known = self.scheduler().leader(region.region_id()).unwrap_or(asked);
-        match said {
+        match result {
             None if known == asked => {
                 let any = self.chance(|rng| rng.pick(&region.peers).copied());
                 ControlFlow::Continue(any.unwrap_or(known))
@@ -105,7 +105,7 @@ impl Cluster {
             Some(Err(RegionError::NotLeader { leader, .. })) => {
                 ControlFlow::Continue(leader.unwrap_or(known))
             }
-            Some(said) => ControlFlow::Break(said),
+            Some(result) => ControlFlow::Break(result),
         }
     }
 
@@ -255,7 +255,7 @@ impl Cluster {
         let is_there =
             || self.scheduler().region_by_id(region)?.peers.contains(&peer).then_some(());
         let done = self.poll_within(limit, millis(10), is_there).await;
-        assert!(done.is_some(), "{peer:?} is not added to {:?}", self.told(region));
+        assert!(done.is_some(), "{peer:?} is not added to {:?}", self.scheduler_view(region));
     }
 
     /// Takes a peer from a region, for which there is so much time.
@@ -271,10 +271,10 @@ impl Cluster {
             (!known.peers.contains(&peer)).then_some(())
         };
         let done = self.poll_within(limit, millis(10), is_gone).await;
-        assert!(done.is_some(), "{peer:?} is not removed from {:?}", self.told(region));
+        assert!(done.is_some(), "{peer:?} is not removed from {:?}", self.scheduler_view(region));
     }
 
-    fn told(&self, region: RegionId) -> (Option<Region>, Option<Peer>) {
+    fn scheduler_view(&self, region: RegionId) -> (Option<Region>, Option<Peer>) {
         (self.scheduler().region_by_id(region), self.scheduler().leader(region))
     }
 }

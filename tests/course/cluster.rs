@@ -15,9 +15,9 @@ use sim::store::scheduler::Scripted;
 use util::Rng;
 use util::units::Period;
 
-use crate::backend::{Backend, Disks, Ground};
+use crate::backend::{Backend, Disks, Environment};
 use crate::network::Network;
-use crate::tasks::{Bell, Spawned, Tasks};
+use crate::tasks::{Notifier, Spawned, Tasks};
 
 /// The settings of the course's tests.
 pub(crate) fn settings() -> Config {
@@ -47,21 +47,21 @@ const DISK_LIMIT: Duration = Duration::from_secs(6);
 /// Stores, and whoever speaks to them.
 pub(crate) struct Cluster {
     backend: Box<dyn Backend>,
-    ground: Rc<Ground>,
+    env: Rc<Environment>,
     tasks: Tasks,
-    pub(super) bell: Arc<Bell>,
+    pub(super) notifier: Arc<Notifier>,
     rng: RefCell<Rng>,
 }
 
 impl Cluster {
-    /// A cluster on `ground` whose stores all run. The bell must ring for the backend, too.
+    /// A cluster on `env` whose stores all run. The backend must use the same notifier.
     pub(crate) fn start_all(
-        ground: Rc<Ground>,
+        env: Rc<Environment>,
         backend: Box<dyn Backend>,
-        bell: Arc<Bell>,
+        notifier: Arc<Notifier>,
     ) -> Rc<Self> {
-        let rng = RefCell::new(ground.rng.fork("test"));
-        let cluster = Cluster { backend, ground, tasks: Tasks::default(), bell, rng };
+        let rng = RefCell::new(env.rng.fork("test"));
+        let cluster = Cluster { backend, env, tasks: Tasks::default(), notifier, rng };
         for store in cluster.stores() {
             cluster.start(store);
         }
@@ -85,12 +85,12 @@ impl Cluster {
 
     /// The scheduler of all stores.
     pub(crate) fn scheduler(&self) -> &Scripted {
-        &self.ground.scheduler
+        &self.env.scheduler
     }
 
     /// The network between them.
     pub(crate) fn network(&self) -> &Network {
-        &self.ground.network
+        &self.env.network
     }
 
     pub(super) fn backend(&self) -> &dyn Backend {
@@ -99,12 +99,12 @@ impl Cluster {
 
     /// All stores, those that are down included.
     pub(crate) fn stores(&self) -> Vec<StoreId> {
-        self.ground.disks.iter().map(|disks| disks.store).collect()
+        self.env.disks.iter().map(|disks| disks.store).collect()
     }
 
     /// Where a store keeps its files.
     pub(crate) fn home(&self, store: u64) -> &Path {
-        self.ground.home(store.into())
+        self.env.home(store.into())
     }
 
     pub(crate) fn start(&self, store: StoreId) {
@@ -175,7 +175,7 @@ impl Cluster {
 
     /// The engines of a store, running or not.
     pub(crate) fn engines(&self, store: StoreId) -> Engines {
-        self.ground.disks(store).engines()
+        self.env.disks(store).engines()
     }
 
     fn value(&self, store: u64, cf: Cf, key: &str) -> Option<String> {
@@ -211,7 +211,7 @@ impl Cluster {
             let cut = state.truncated_state.unwrap_or_default();
             Some((disks.store, state.applied_index, (cut.index, cut.term)))
         };
-        self.ground.disks.iter().filter_map(known).collect()
+        self.env.disks.iter().filter_map(known).collect()
     }
 
     /// No replica of the region holds more than `most` applied entries.

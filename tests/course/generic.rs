@@ -20,7 +20,7 @@ use crate::world::run;
 /// What goes wrong, and for how many.
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "any of them may go with any other")]
-pub(crate) struct Trouble {
+pub(crate) struct Faults {
     pub(crate) clients: u64,
     /// Messages are lost; more and more of them, where nothing else clears the network.
     pub(crate) unreliable: bool,
@@ -46,12 +46,12 @@ const PATIENCE: Duration = Duration::from_secs(10);
 type Stop = Rc<Cell<bool>>;
 
 /// Runs the test.
-pub(crate) fn generic(trouble: Trouble) {
+pub(crate) fn generic(faults: Faults) {
     let mut config = settings();
-    if let Some(count) = trouble.max_log {
+    if let Some(count) = faults.max_log {
         config.log_gc_count = count;
     }
-    if trouble.split {
+    if faults.split {
         config = Config {
             region_size_max: ByteSize::new(300),
             region_size_split: ByteSize::new(200),
@@ -62,16 +62,16 @@ pub(crate) fn generic(trouble: Trouble) {
         cluster.sleep(millis(1000)).await;
         let regions_are_still = Stop::default();
         for _ in 0..ROUNDS {
-            let written = trouble.disturb(&cluster, &regions_are_still).await;
-            if trouble.crash {
+            let written = faults.disturb(&cluster, &regions_are_still).await;
+            if faults.crash {
                 restart(&cluster).await;
             }
             check_and_delete(&cluster, &written).await;
-            if let Some(count) = trouble.max_log.filter(|count| *count > 0) {
+            if let Some(count) = faults.max_log.filter(|count| *count > 0) {
                 cluster.sleep(millis(1000)).await;
                 check_logs(&cluster, 2 * count).await;
             }
-            if trouble.split {
+            if faults.split {
                 let first = cluster.region("").await;
                 assert!(!first.end_key.is_empty(), "the first region was not split: {first:?}");
             }
@@ -79,7 +79,7 @@ pub(crate) fn generic(trouble: Trouble) {
     });
 }
 
-impl Trouble {
+impl Faults {
     /// One round of writing while things go wrong. Answers how many keys each client has put.
     async fn disturb(self, cluster: &Rc<Cluster>, regions_are_still: &Stop) -> Vec<u64> {
         let stop = Stop::default();
@@ -138,15 +138,15 @@ async fn client(cluster: Rc<Cluster>, id: u64, stop: Stop) -> u64 {
 }
 
 /// Parts the stores and loses messages, always in new ways.
-async fn disturb_network(cluster: Rc<Cluster>, trouble: Trouble, stop: Stop) {
+async fn disturb_network(cluster: Rc<Cluster>, faults: Faults, stop: Stop) {
     while !stop.get() {
-        if trouble.partitions {
+        if faults.partitions {
             let is_here = |_: &StoreId| cluster.chance(|rng| rng.chance(1, 2));
             let (here, there): (Vec<_>, Vec<_>) = cluster.stores().into_iter().partition(is_here);
             cluster.network().clear_filters();
             cluster.network().add_filter(Filter::partition(here, there));
         }
-        if trouble.unreliable {
+        if faults.unreliable {
             cluster.network().add_filter(Filter::Lossy);
         }
         let pause = cluster.chance(|rng| rng.below(200));

@@ -1,7 +1,7 @@
 //! The course's tests of clusters: lessons 2B, 2C and 3B. `docs/course.md` says which test is which.
 //!
 //! Every test is written once and runs in two worlds, see [`world`]: in simulated time, where a
-//! minute of trouble takes a moment and can be had again from its seed, and on real threads and disks.
+//! minute of faults takes a moment and can be replayed from its seed, and on real threads and disks.
 //! A test is a future; [`tasks`] runs several of them side by side in one thread.
 //!
 //! Stricter than the original: scans read in all three ways that there are, through the log, by a proof

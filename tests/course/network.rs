@@ -21,22 +21,22 @@ use crate::filter::Filter;
 
 /// Where a store can be reached.
 #[derive(Clone)]
-struct Station {
+struct Endpoint {
     router: Router,
     snapshots: Arc<SnapManager>,
 }
 
 struct State {
-    stations: BTreeMap<StoreId, Station>,
+    endpoints: BTreeMap<StoreId, Endpoint>,
     filters: Vec<Filter>,
     rng: Rng,
     /// On their way, where nobody carries them at once.
     kept: Vec<RaftMessage>,
-    carrier: Carrier,
+    delivery: Delivery,
 }
 
-/// Who carries messages.
-pub(crate) enum Carrier {
+/// How messages are delivered.
+pub(crate) enum Delivery {
     /// The sender; only files go by this thread.
     Sender(Tasks<RaftMessage>),
     /// The backend, when it pleases.
@@ -49,28 +49,28 @@ pub(crate) struct Network(Mutex<State>);
 impl Network {
     pub(crate) fn new(rng: Rng) -> Self {
         let state = State {
-            stations: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
             filters: Vec::new(),
             rng,
             kept: Vec::new(),
-            carrier: Carrier::Backend,
+            delivery: Delivery::Backend,
         };
         Network(Mutex::new(state))
     }
 
     /// From now on messages are carried like this.
-    pub(crate) fn set_carrier(&self, carrier: Carrier) {
-        self.state().carrier = carrier;
+    pub(crate) fn set_delivery(&self, delivery: Delivery) {
+        self.state().delivery = delivery;
     }
 
     /// The store can be reached.
     pub(crate) fn connect(&self, router: Router, snapshots: Arc<SnapManager>) {
-        self.state().stations.insert(router.store(), Station { router, snapshots });
+        self.state().endpoints.insert(router.store(), Endpoint { router, snapshots });
     }
 
     /// The store is down.
     pub(crate) fn disconnect(&self, store: StoreId) {
-        self.state().stations.remove(&store);
+        self.state().endpoints.remove(&store);
     }
 
     /// Adds a filter to those that are there.
@@ -92,7 +92,7 @@ impl Network {
     pub(crate) fn deliver(&self, message: RaftMessage) {
         let (from, to) = ends(&message);
         let state = self.state();
-        let (from, to) = (state.stations.get(&from).cloned(), state.stations.get(&to).cloned());
+        let (from, to) = (state.endpoints.get(&from).cloned(), state.endpoints.get(&to).cloned());
         drop(state);
         let Some(to) = to else { return };
         let Some((key, data)) = announced(&message) else {
@@ -122,15 +122,15 @@ impl Transport for Network {
         if !state.filters.iter().all(|filter| filter.passes(from, to, &mut state.rng)) {
             return Err(Unsent { why: "a filter stopped it" });
         }
-        if !state.stations.contains_key(&to) {
+        if !state.endpoints.contains_key(&to) {
             return Err(Unsent { why: "the store is down" });
         }
-        match &state.carrier {
-            Carrier::Backend => state.kept.push(message),
-            Carrier::Sender(files) if announced(&message).is_some() => {
+        match &state.delivery {
+            Delivery::Backend => state.kept.push(message),
+            Delivery::Sender(files) if announced(&message).is_some() => {
                 files.try_send(message).map_err(|_| Unsent { why: "too many snapshots" })?;
             }
-            Carrier::Sender(_) => {
+            Delivery::Sender(_) => {
                 drop(guard);
                 self.deliver(message);
             }

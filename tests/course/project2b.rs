@@ -4,22 +4,22 @@ use proto::StoreId;
 
 use crate::cluster::settings;
 use crate::filter::Filter;
-use crate::generic::{Trouble, generic};
+use crate::generic::{Faults, generic};
 use crate::world::run;
 
 #[test]
 fn basic() {
-    generic(Trouble { clients: 1, ..Trouble::default() });
+    generic(Faults { clients: 1, ..Faults::default() });
 }
 
 #[test]
 fn concurrent() {
-    generic(Trouble { clients: 5, ..Trouble::default() });
+    generic(Faults { clients: 5, ..Faults::default() });
 }
 
 #[test]
 fn unreliable() {
-    generic(Trouble { clients: 5, unreliable: true, ..Trouble::default() });
+    generic(Faults { clients: 5, unreliable: true, ..Faults::default() });
 }
 
 #[test]
@@ -58,36 +58,36 @@ fn one_partition() {
 
 #[test]
 fn many_partitions_one_client() {
-    generic(Trouble { clients: 1, partitions: true, ..Trouble::default() });
+    generic(Faults { clients: 1, partitions: true, ..Faults::default() });
 }
 
 #[test]
 fn many_partitions_many_clients() {
-    generic(Trouble { clients: 5, partitions: true, ..Trouble::default() });
+    generic(Faults { clients: 5, partitions: true, ..Faults::default() });
 }
 
 #[test]
 fn persist_one_client() {
-    generic(Trouble { clients: 1, crash: true, ..Trouble::default() });
+    generic(Faults { clients: 1, crash: true, ..Faults::default() });
 }
 
 #[test]
 fn persist_concurrent() {
-    generic(Trouble { clients: 5, crash: true, ..Trouble::default() });
+    generic(Faults { clients: 5, crash: true, ..Faults::default() });
 }
 
 #[test]
 fn persist_concurrent_unreliable() {
-    generic(Trouble { clients: 5, unreliable: true, crash: true, ..Trouble::default() });
+    generic(Faults { clients: 5, unreliable: true, crash: true, ..Faults::default() });
 }
 
 #[test]
 fn persist_partition() {
-    generic(Trouble { clients: 5, crash: true, partitions: true, ..Trouble::default() });
+    generic(Faults { clients: 5, crash: true, partitions: true, ..Faults::default() });
 }
 
 #[test]
 fn persist_partition_unreliable() {
-    let all = Trouble { unreliable: true, crash: true, partitions: true, ..Trouble::default() };
-    generic(Trouble { clients: 5, ..all });
+    let all = Faults { unreliable: true, crash: true, partitions: true, ..Faults::default() };
+    generic(Faults { clients: 5, ..all });
 }

@@ -7,10 +7,10 @@ use raftstore::Config;
 
 use crate::cluster::{millis, settings};
 use crate::filter::Filter;
-use crate::generic::{Trouble, generic};
+use crate::generic::{Faults, generic};
 use crate::world::run;
 
-const SNAPSHOT: Trouble = Trouble {
+const SNAPSHOT: Faults = Faults {
     clients: 5,
     unreliable: false,
     crash: false,
@@ -58,25 +58,25 @@ fn one_snapshot() {
 
 #[test]
 fn snapshot_recover() {
-    generic(Trouble { clients: 1, crash: true, ..SNAPSHOT });
+    generic(Faults { clients: 1, crash: true, ..SNAPSHOT });
 }
 
 #[test]
 fn snapshot_recover_many_clients() {
-    generic(Trouble { clients: 20, crash: true, ..SNAPSHOT });
+    generic(Faults { clients: 20, crash: true, ..SNAPSHOT });
 }
 
 #[test]
 fn snapshot_unreliable() {
-    generic(Trouble { unreliable: true, ..SNAPSHOT });
+    generic(Faults { unreliable: true, ..SNAPSHOT });
 }
 
 #[test]
 fn snapshot_unreliable_recover() {
-    generic(Trouble { unreliable: true, crash: true, ..SNAPSHOT });
+    generic(Faults { unreliable: true, crash: true, ..SNAPSHOT });
 }
 
 #[test]
 fn snapshot_unreliable_recover_concurrent_partition() {
-    generic(Trouble { unreliable: true, crash: true, partitions: true, ..SNAPSHOT });
+    generic(Faults { unreliable: true, crash: true, partitions: true, ..SNAPSHOT });
 }

@@ -10,7 +10,7 @@ use util::units::ByteSize;
 use crate::client::get;
 use crate::cluster::{millis, settings};
 use crate::filter::Filter;
-use crate::generic::{Trouble, generic};
+use crate::generic::{Faults, generic};
 use crate::world::run;
 
 /// The peer of a number on the store of the same number.
@@ -103,7 +103,7 @@ fn conf_change_remove_leader() {
     });
 }
 
-const CONF_CHANGE: Trouble = Trouble {
+const CONF_CHANGE: Faults = Faults {
     clients: 5,
     unreliable: false,
     crash: false,
@@ -115,26 +115,26 @@ const CONF_CHANGE: Trouble = Trouble {
 
 #[test]
 fn conf_change_recover() {
-    generic(Trouble { clients: 1, crash: true, ..CONF_CHANGE });
+    generic(Faults { clients: 1, crash: true, ..CONF_CHANGE });
 }
 
 #[test]
 fn conf_change_recover_many_clients() {
-    generic(Trouble { clients: 20, crash: true, ..CONF_CHANGE });
+    generic(Faults { clients: 20, crash: true, ..CONF_CHANGE });
 }
 
 #[test]
 fn conf_change_unreliable() {
-    generic(Trouble { unreliable: true, ..CONF_CHANGE });
+    generic(Faults { unreliable: true, ..CONF_CHANGE });
 }
 
 #[test]
 fn conf_change_unreliable_recover() {
-    generic(Trouble { unreliable: true, crash: true, ..CONF_CHANGE });
+    generic(Faults { unreliable: true, crash: true, ..CONF_CHANGE });
 }
 
-const CONF_CHANGE_SNAPSHOT: Trouble =
-    Trouble { unreliable: true, crash: true, max_log: Some(100), ..CONF_CHANGE };
+const CONF_CHANGE_SNAPSHOT: Faults =
+    Faults { unreliable: true, crash: true, max_log: Some(100), ..CONF_CHANGE };
 
 #[test]
 fn conf_change_snapshot_unreliable_recover() {
@@ -143,7 +143,7 @@ fn conf_change_snapshot_unreliable_recover() {
 
 #[test]
 fn conf_change_snapshot_unreliable_recover_concurrent_partition() {
-    generic(Trouble { partitions: true, ..CONF_CHANGE_SNAPSHOT });
+    generic(Faults { partitions: true, ..CONF_CHANGE_SNAPSHOT });
 }
 
 #[test]
@@ -184,34 +184,34 @@ fn one_split() {
     });
 }
 
-const SPLIT: Trouble = Trouble { conf_change: false, split: true, ..CONF_CHANGE };
+const SPLIT: Faults = Faults { conf_change: false, split: true, ..CONF_CHANGE };
 
 #[test]
 fn split_recover() {
-    generic(Trouble { clients: 1, crash: true, ..SPLIT });
+    generic(Faults { clients: 1, crash: true, ..SPLIT });
 }
 
 #[test]
 fn split_recover_many_clients() {
-    generic(Trouble { clients: 20, crash: true, ..SPLIT });
+    generic(Faults { clients: 20, crash: true, ..SPLIT });
 }
 
 #[test]
 fn split_unreliable() {
-    generic(Trouble { unreliable: true, ..SPLIT });
+    generic(Faults { unreliable: true, ..SPLIT });
 }
 
 #[test]
 fn split_unreliable_recover() {
-    generic(Trouble { unreliable: true, crash: true, ..SPLIT });
+    generic(Faults { unreliable: true, crash: true, ..SPLIT });
 }
 
 #[test]
 fn split_conf_change_snapshot_unreliable_recover() {
-    generic(Trouble { split: true, ..CONF_CHANGE_SNAPSHOT });
+    generic(Faults { split: true, ..CONF_CHANGE_SNAPSHOT });
 }
 
 #[test]
 fn split_conf_change_snapshot_unreliable_recover_concurrent_partition() {
-    generic(Trouble { partitions: true, split: true, ..CONF_CHANGE_SNAPSHOT });
+    generic(Faults { partitions: true, split: true, ..CONF_CHANGE_SNAPSHOT });
 }

@@ -17,28 +17,28 @@ use util::reply::Reply;
 use util::units::ByteSize;
 use util::worker::{Alarm, Runner, Worker};
 
-use crate::backend::{Backend, Ground, Medium};
-use crate::network::{Carrier, Network};
-use crate::tasks::Bell;
+use crate::backend::{Backend, Environment, Medium};
+use crate::network::{Delivery, Network};
+use crate::tasks::Notifier;
 
 /// Stores with threads.
 pub(crate) struct Real {
-    ground: Rc<Ground>,
-    bell: Arc<Bell>,
+    env: Rc<Environment>,
+    notifier: Arc<Notifier>,
     nodes: RefCell<BTreeMap<StoreId, Node>>,
     /// How often each store was started.
     starts: RefCell<BTreeMap<StoreId, u64>>,
-    /// What a thread said that panicked.
+    /// The message of a thread that panicked.
     panicked: Arc<Mutex<Option<String>>>,
     alarm: Alarm,
-    courier: Option<Worker>,
+    snapshot_sender: Option<Worker>,
     began: Instant,
 }
 
 /// Copies the files of snapshots, so that no store waits for them.
-struct Courier(Arc<Network>);
+struct SnapshotSender(Arc<Network>);
 
-impl Runner for Courier {
+impl Runner for SnapshotSender {
     type Task = RaftMessage;
 
     fn run(&mut self, message: RaftMessage) {
@@ -64,25 +64,26 @@ pub(crate) fn open(home: &Path) -> Medium {
 
 impl Real {
     /// A cluster of which no store runs yet.
-    pub(crate) fn new(ground: Rc<Ground>, bell: Arc<Bell>) -> Self {
+    pub(crate) fn new(env: Rc<Environment>, notifier: Arc<Notifier>) -> Self {
         let panicked = Arc::new(Mutex::new(None));
-        let (told, rung) = (Arc::clone(&panicked), Arc::clone(&bell));
+        let (told, on_panic) = (Arc::clone(&panicked), Arc::clone(&notifier));
         let alarm = Alarm::new(move |panic| {
             told.lock().expect(UNPOISONED).get_or_insert(panic.to_string());
-            rung.ring();
+            on_panic.notify();
         });
-        let courier = Courier(Arc::clone(&ground.network));
-        let (files, courier) =
-            Worker::spawn("courier", FILES_WAITING, &alarm, courier).expect("a thread starts");
-        ground.network.set_carrier(Carrier::Sender(files));
+        let snapshot_sender = SnapshotSender(Arc::clone(&env.network));
+        let (files, snapshot_sender) =
+            Worker::spawn("snap-sender", FILES_WAITING, &alarm, snapshot_sender)
+                .expect("a thread starts");
+        env.network.set_delivery(Delivery::Sender(files));
         Real {
-            ground,
-            bell,
+            env,
+            notifier,
             nodes: RefCell::default(),
             starts: RefCell::default(),
             panicked,
             alarm,
-            courier: Some(courier),
+            snapshot_sender: Some(snapshot_sender),
             began: SystemClock.now(),
         }
     }
@@ -94,7 +95,7 @@ impl Backend for Real {
     }
 
     fn pass(&self, until: Duration) {
-        self.bell.wait(until.saturating_sub(self.now()));
+        self.notifier.wait(until.saturating_sub(self.now()));
         if let Some(panic) = self.panicked.lock().expect(UNPOISONED).take() {
             panic!("a store has panicked: {panic}");
         }
@@ -103,15 +104,15 @@ impl Backend for Real {
     fn start(&self, store: StoreId) {
         let turn =
             *self.starts.borrow_mut().entry(store).and_modify(|turn| *turn += 1).or_default();
-        let (setup, snapshots) = self.ground.setup(store, turn, Arc::new(SystemClock));
+        let (setup, snapshots) = self.env.setup(store, turn, Arc::new(SystemClock));
         let node =
             Node::start(setup, &self.alarm, &Metrics::new("unread")).expect("the store starts");
-        self.ground.connect(node.router(), snapshots);
+        self.env.connect(node.router(), snapshots);
         self.nodes.borrow_mut().insert(store, node);
     }
 
     fn stop(&self, store: StoreId) {
-        self.ground.disconnect(store);
+        self.env.disconnect(store);
         let node = self.nodes.borrow_mut().remove(&store).expect("it runs");
         node.stop().expect("a store stops without an error");
     }
@@ -135,12 +136,12 @@ impl Drop for Real {
     /// Also after a failure no thread is left, so that the folders can go.
     fn drop(&mut self) {
         for (store, node) in self.nodes.take() {
-            self.ground.disconnect(store);
+            self.env.disconnect(store);
             drop(node.stop());
         }
-        self.ground.network.set_carrier(Carrier::Backend);
-        if let Some(courier) = self.courier.take() {
-            drop(courier.join());
+        self.env.network.set_delivery(Delivery::Backend);
+        if let Some(snapshot_sender) = self.snapshot_sender.take() {
+            drop(snapshot_sender.join());
         }
     }
 }

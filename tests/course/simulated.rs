@@ -32,9 +32,9 @@ use util::clock::{Clock, ManualClock};
 use util::reply::Reply;
 use util::worker::Inline;
 
-use crate::backend::{Backend, Ground};
+use crate::backend::{Backend, Environment};
 use crate::network::ends;
-use crate::tasks::Bell;
+use crate::tasks::Notifier;
 
 /// How long things take, in microseconds: at least, and less than.
 mod takes {
@@ -60,7 +60,7 @@ enum Event {
 }
 
 /// A store whose parts are called by hand.
-struct Stepped {
+struct SimulatedStore {
     raft: RaftWorker,
     apply: Inline<ApplyWorker>,
     region: Inline<RegionWorker>,
@@ -71,19 +71,19 @@ struct Stepped {
 }
 
 /// An event, and for which store in which of its lives.
-struct Planned {
+struct ScheduledEvent {
     store: StoreId,
     start: u64,
     event: Event,
 }
 
 struct State {
-    stores: BTreeMap<StoreId, Stepped>,
+    stores: BTreeMap<StoreId, SimulatedStore>,
     /// How often each store was started.
     starts: BTreeMap<StoreId, u64>,
     /// By time, and in the order of planning.
     order: BinaryHeap<Reverse<(Duration, u64)>>,
-    planned: BTreeMap<u64, Planned>,
+    planned: BTreeMap<u64, ScheduledEvent>,
     number: u64,
     rng: Rng,
     /// When the last message of a link arrives: none overtakes another.
@@ -92,8 +92,8 @@ struct State {
 
 /// Stores without threads.
 pub(crate) struct Simulated {
-    ground: Rc<Ground>,
-    bell: Arc<Bell>,
+    env: Rc<Environment>,
+    notifier: Arc<Notifier>,
     clock: ManualClock,
     state: RefCell<State>,
 }
@@ -103,23 +103,23 @@ const QUEUE: usize = 4096;
 
 impl Simulated {
     /// A cluster of which no store runs yet.
-    pub(crate) fn new(ground: Rc<Ground>, bell: Arc<Bell>, clock: ManualClock) -> Self {
+    pub(crate) fn new(env: Rc<Environment>, notifier: Arc<Notifier>, clock: ManualClock) -> Self {
         let state = State {
             stores: BTreeMap::new(),
             starts: BTreeMap::new(),
             order: BinaryHeap::new(),
             planned: BTreeMap::new(),
             number: 0,
-            rng: ground.rng.fork("simulated"),
+            rng: env.rng.fork("simulated"),
             links: BTreeMap::new(),
         };
-        Simulated { ground, bell, clock, state: RefCell::new(state) }
+        Simulated { env, notifier, clock, state: RefCell::new(state) }
     }
 
-    fn happen(&self, planned: Planned) {
+    fn handle_event(&self, planned: ScheduledEvent) {
         let mut guard = self.state.borrow_mut();
         let state = &mut *guard;
-        let Planned { store, start, event } = planned;
+        let ScheduledEvent { store, start, event } = planned;
         // What was planned for an earlier life of the store is forgotten with it. That a reply is
         // dropped here answers it.
         if state.starts.get(&store) != Some(&start) {
@@ -130,7 +130,7 @@ impl Simulated {
         match event {
             Event::Tick => {
                 stepped.raft.tick(now).expect("the disk works");
-                let period = self.ground.config.tick.get();
+                let period = self.env.config.tick.get();
                 state.plan(self.now() + period, store, Event::Tick);
             }
             Event::Turn => {
@@ -149,7 +149,7 @@ impl Simulated {
                 stepped.due[3] = false;
                 stepped.scheduler.run_all();
             }
-            Event::Deliver(message) => self.ground.network.deliver(message),
+            Event::Deliver(message) => self.env.network.deliver(message),
             Event::Command(header, command, reply) => {
                 stepped.router.command(header, command, reply);
             }
@@ -160,7 +160,7 @@ impl Simulated {
     /// Plans what follows from what has just happened.
     fn follow_up(&self, state: &mut State) {
         let now = self.now();
-        for message in self.ground.network.take() {
+        for message in self.env.network.take() {
             let (from, to) = ends(&message);
             let arrives = now + state.some(takes::MESSAGE);
             let last = state.links.entry((from, to)).or_default();
@@ -179,7 +179,7 @@ impl Simulated {
             ];
             for (part, has_work) in has_work.into_iter().enumerate() {
                 if has_work && !state.stores[&store].due[part] {
-                    state.rouse(now, store, part);
+                    state.schedule_work(now, store, part);
                 }
             }
         }
@@ -190,12 +190,12 @@ impl State {
     fn plan(&mut self, at: Duration, store: StoreId, event: Event) {
         let start = self.starts.get(&store).copied().unwrap_or_default();
         self.number += 1;
-        self.planned.insert(self.number, Planned { store, start, event });
+        self.planned.insert(self.number, ScheduledEvent { store, start, event });
         self.order.push(Reverse((at, self.number)));
     }
 
     /// The next event, if it comes no later than `until`.
-    fn next(&mut self, until: Duration) -> Option<(Duration, Planned)> {
+    fn next(&mut self, until: Duration) -> Option<(Duration, ScheduledEvent)> {
         let Reverse((at, number)) = *self.order.peek()?;
         if at > until {
             return None;
@@ -209,7 +209,7 @@ impl State {
     }
 
     /// A part of a store has something to do: it begins a little later.
-    fn rouse(&mut self, now: Duration, store: StoreId, part: usize) {
+    fn schedule_work(&mut self, now: Duration, store: StoreId, part: usize) {
         let (takes, event) = match part {
             0 => (takes::TURN, Event::Turn),
             1 => (takes::APPLY, Event::Apply),
@@ -230,13 +230,13 @@ impl Backend for Simulated {
     }
 
     fn pass(&self, until: Duration) {
-        while !self.bell.has_rung() {
+        while !self.notifier.is_notified() {
             let next = self.state.borrow_mut().next(until);
             let Some((at, planned)) = next else {
                 return self.clock.advance(until.saturating_sub(self.now()));
             };
             self.clock.advance(at.saturating_sub(self.now()));
-            self.happen(planned);
+            self.handle_event(planned);
         }
     }
 
@@ -244,7 +244,7 @@ impl Backend for Simulated {
         let mut guard = self.state.borrow_mut();
         let state = &mut *guard;
         let turn = *state.starts.entry(store).and_modify(|turn| *turn += 1).or_default();
-        let (setup, snapshots) = self.ground.setup(store, turn, Arc::new(self.clock.clone()));
+        let (setup, snapshots) = self.env.setup(store, turn, Arc::new(self.clock.clone()));
         let StoreParts { router, apply, region, scheduler, raft } = setup.into_parts(true);
         let (apply_tasks, apply) = Inline::new(QUEUE, apply);
         let (region_tasks, region) = Inline::new(QUEUE, region);
@@ -252,22 +252,22 @@ impl Backend for Simulated {
         let workers =
             Workers { apply: apply_tasks, region: region_tasks, scheduler: scheduler_tasks };
         let raft = raft.build(workers).expect("the disks can be read");
-        self.ground.connect(&router, snapshots);
-        let stepped = Stepped { raft, apply, region, scheduler, router, due: [false; 4] };
+        self.env.connect(&router, snapshots);
+        let stepped = SimulatedStore { raft, apply, region, scheduler, router, due: [false; 4] };
         state.stores.insert(store, stepped);
-        let tick = u64::try_from(self.ground.config.tick.get().as_micros()).unwrap_or(u64::MAX);
+        let tick = u64::try_from(self.env.config.tick.get().as_micros()).unwrap_or(u64::MAX);
         let first = self.now() + state.some(1..tick);
         state.plan(first, store, Event::Tick);
         self.follow_up(state);
     }
 
     fn stop(&self, store: StoreId) {
-        self.ground.disconnect(store);
+        self.env.disconnect(store);
         let mut state = self.state.borrow_mut();
         let stepped = state.stores.remove(&store).expect("it runs");
         stepped.raft.check_invariants();
         drop(stepped);
-        self.ground.disks(store).lose_power(&mut state.rng);
+        self.env.disks(store).lose_power(&mut state.rng);
     }
 
     fn command(

@@ -91,30 +91,30 @@ impl<T> Future for Spawned<T> {
     }
 }
 
-/// Rings when something has happened that a task may wait for; from any thread.
+/// Signals an event that a task may wait for. Any thread can notify.
 #[derive(Default)]
-pub(crate) struct Bell {
-    has_rung: Mutex<bool>,
+pub(crate) struct Notifier {
+    is_notified: Mutex<bool>,
     changed: Condvar,
 }
 
-const UNPOISONED: &str = "no thread panics while it rings";
+const UNPOISONED: &str = "no thread panics while it notifies";
 
-impl Bell {
-    pub(crate) fn ring(&self) {
-        *self.has_rung.lock().expect(UNPOISONED) = true;
+impl Notifier {
+    pub(crate) fn notify(&self) {
+        *self.is_notified.lock().expect(UNPOISONED) = true;
         self.changed.notify_one();
     }
 
-    /// Whether it has rung since this was last asked.
-    pub(crate) fn has_rung(&self) -> bool {
-        std::mem::take(&mut *self.has_rung.lock().expect(UNPOISONED))
+    /// Whether there was a notification since the last call.
+    pub(crate) fn is_notified(&self) -> bool {
+        std::mem::take(&mut *self.is_notified.lock().expect(UNPOISONED))
     }
 
-    /// Waits until it rings, or for so long.
+    /// Waits for a notification, at most for `limit`.
     pub(crate) fn wait(&self, limit: Duration) {
-        let rung = self.has_rung.lock().expect(UNPOISONED);
-        let waited = self.changed.wait_timeout_while(rung, limit, |rung| !*rung);
+        let notified = self.is_notified.lock().expect(UNPOISONED);
+        let waited = self.changed.wait_timeout_while(notified, limit, |notified| !*notified);
         *waited.expect(UNPOISONED).0 = false;
     }
 }

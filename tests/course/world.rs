@@ -24,11 +24,11 @@ use util::Rng;
 use util::clock::{Clock, ManualClock, SystemClock};
 use util::log::{Capture, Level};
 
-use crate::backend::{Backend, Ground, Medium};
+use crate::backend::{Backend, Environment, Medium};
 use crate::cluster::Cluster;
 use crate::real::{self, Real};
 use crate::simulated::Simulated;
-use crate::tasks::Bell;
+use crate::tasks::Notifier;
 
 /// Runs a test in the world that the environment names, on so many stores.
 pub(crate) fn run(stores: u64, config: &Config, body: impl AsyncFn(Rc<Cluster>)) {
@@ -58,7 +58,7 @@ impl World {
         let (log, capture) =
             Capture::open(setting("LOG_LEVEL", Level::Info), setting("LINES", 40), self.clock());
         let run = AssertUnwindSafe(|| {
-            let cluster = self.found(stores, config.clone(), log);
+            let cluster = self.bootstrap(stores, config.clone(), log);
             let test = AssertUnwindSafe(|| cluster.run(body(Rc::clone(&cluster))));
             let result = catch_unwind(test);
             cluster.abandon_tasks();
@@ -71,21 +71,21 @@ impl World {
     }
 
     /// A new cluster whose stores run.
-    fn found(&self, stores: u64, config: Config, log: Logger) -> Rc<Cluster> {
+    fn bootstrap(&self, stores: u64, config: Config, log: Logger) -> Rc<Cluster> {
         let (seed, open): (u64, fn(&Path) -> Medium) = match self {
             World::Simulated { seed, .. } => (*seed, |_| Medium::memory()),
             World::Real => (0, real::open),
         };
         let folder = self.folder().expect("there is room for files");
-        let ground = Ground::found(stores, config, folder, (Rng::new(seed), log), open);
-        let (ground, bell) = (Rc::new(ground), Arc::new(Bell::default()));
+        let env = Environment::bootstrap(stores, config, folder, (Rng::new(seed), log), open);
+        let (env, notifier) = (Rc::new(env), Arc::new(Notifier::default()));
         let backend: Box<dyn Backend> = match self {
             World::Simulated { clock, .. } => {
-                Box::new(Simulated::new(Rc::clone(&ground), Arc::clone(&bell), clock.clone()))
+                Box::new(Simulated::new(Rc::clone(&env), Arc::clone(&notifier), clock.clone()))
             }
-            World::Real => Box::new(Real::new(Rc::clone(&ground), Arc::clone(&bell))),
+            World::Real => Box::new(Real::new(Rc::clone(&env), Arc::clone(&notifier))),
         };
-        Cluster::start_all(ground, backend, bell)
+        Cluster::start_all(env, backend, notifier)
     }
 
     fn clock(&self) -> Arc<dyn Clock> {

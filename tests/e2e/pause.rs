@@ -102,7 +102,7 @@ fn check(history: &[Operation]) -> Result<(), String> {
             Outcome::Refused(value) => registers.refused(*key, *value),
         }
     }
-    registers.judge().map_err(|violation| violation.detail)
+    registers.verify().map_err(|violation| violation.detail)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -111,7 +111,7 @@ async fn all_stores_restart_one_after_the_other_while_the_cluster_serves() {
         let address =
             eventually("the next store", async || std::fs::read_to_string(&asked).ok()).await;
         std::fs::remove_file(asked).unwrap();
-        let index = world.cluster.place_of(address.trim());
+        let index = world.cluster.index_of(address.trim());
         assert_eq!(leaders(&world, world.store_id(index).await).await, 0);
         world.cluster.stop_store(index);
         world.expect(&rows).await;

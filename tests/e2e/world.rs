@@ -74,7 +74,7 @@ impl World {
         })
         .await;
         let store = scheduler.store(leader.store_id).await.unwrap().expect("the leader's store");
-        self.cluster.place_of(&store.address)
+        self.cluster.index_of(&store.address)
     }
 
     /// Returns the number of peers of each store, by the id of the store.

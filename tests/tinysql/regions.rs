@@ -146,7 +146,7 @@ async fn after_a_leader_crash_stores_and_scheduler_name_the_new_leader() {
     .await;
     let request = GetStoreRequest { header: sql.header, store_id: leader.store_id };
     let store = sql.scheduler().get_store(request).await.unwrap().into_inner().store.unwrap();
-    cluster.kill_store(cluster.place_of(&store.address));
+    cluster.kill_store(cluster.index_of(&store.address));
 
     let key = Bytes::from_static(b"t1");
     let request = GetRequest { key, version: at, ..GetRequest::default() };

@@ -8,7 +8,7 @@
 //! compares the throughput during the attacks.
 
 mod attacks;
-mod tame;
+mod normal;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use tonic::transport::{Channel, Endpoint};
 use util::Rng;
 
 use attacks::Attack;
-use tame::Tame;
+use normal::NormalClients;
 
 /// The bound on the memory of a store, and of a scheduler, with default settings.
 const MEMORY_MAX: u64 = 1536 << 20;
@@ -111,9 +111,9 @@ async fn hostile_clients_take_neither_the_memory_nor_the_service_of_others() {
     let mut cluster = Cluster::start(1, &Settings::default());
     let target = Arc::new(Target::find(&cluster).await);
     target.fill().await;
-    let tame = Tame::start(&target).await;
+    let normal = NormalClients::start(&target).await;
     let processes = [cluster.store(0).id(), cluster.scheduler().id()];
-    let start = tame.rate(length).await;
+    let start = normal.rate(length).await;
     let mut problems = Vec::new();
     println!("{:16} {:>10} {:>10} {:>10} {:>14}", "", "requests/s", "", "memory", "");
     println!(
@@ -123,11 +123,11 @@ async fn hostile_clients_take_neither_the_memory_nor_the_service_of_others() {
     for attack in Attack::ALL.into_iter().filter(|attack| format!("{attack:?}").contains(&only)) {
         // The first half of the time is for the beginning of the attack: thousands of connections and calls.
         let half = length / 2;
-        let before = tame.rate(half).await;
+        let before = normal.rate(half).await;
         let (attackers, attacked) = (attackers(), Arc::clone(&target));
         attackers.spawn(async move { attack.run(&attacked).await });
         tokio::time::sleep(half).await;
-        let during = tame.rate(half).await;
+        let during = normal.rate(half).await;
         attackers.shutdown_background();
         let [store, scheduler] = processes.map(peak);
         let row = format!(
@@ -144,8 +144,8 @@ async fn hostile_clients_take_neither_the_memory_nor_the_service_of_others() {
     }
     assert!(problems.is_empty(), "too much memory, or too few requests:\n{}", problems.join("\n"));
     eventually("the same throughput as before", async || {
-        (tame.rate(length).await >= start * 0.7).then_some(())
+        (normal.rate(length).await >= start * 0.7).then_some(())
     })
     .await;
-    tame.stop().await;
+    normal.stop().await;
 }

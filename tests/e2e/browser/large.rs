@@ -31,7 +31,7 @@ const FIRST_PAINT_MAX: f64 = 1000.0;
 const FRAMES_MIN: f64 = 10.0;
 
 /// A cluster of which only the scheduler exists.
-struct MadeUp {
+struct FakeCluster {
     cluster: Cluster,
     /// The stream ends with this value.
     _reports: RegionHeartbeats,
@@ -39,7 +39,7 @@ struct MadeUp {
     _tasks: JoinSet<()>,
 }
 
-impl MadeUp {
+impl FakeCluster {
     async fn start() -> Self {
         // The scheduler would move regions, and nobody would execute that.
         let scheduler = vec![
@@ -69,7 +69,7 @@ impl MadeUp {
             report(&reports, &region(number, &stores)).await;
         }
         tasks.spawn(report_stores(client, stores));
-        MadeUp { cluster, _reports: reports, _tasks: tasks }
+        FakeCluster { cluster, _reports: reports, _tasks: tasks }
     }
 }
 
@@ -147,9 +147,9 @@ fn frames(browser: &Browser) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_thousand_regions_are_no_burden() {
-    let made_up = MadeUp::start().await;
+    let fake = FakeCluster::start().await;
     let mut gateway = std::process::Command::new(program("tinykv-gateway"));
-    let gateway = gateway.args(["-addr=127.0.0.1:0", "-scheduler", made_up.cluster.address()]);
+    let gateway = gateway.args(["-addr=127.0.0.1:0", "-scheduler", fake.cluster.address()]);
     let mut gateway = Process::start(gateway);
     let address = gateway.wait_until_serving();
     let browser = Browser::start();

@@ -105,7 +105,7 @@ async fn a_cluster_of_three_survives_the_loss_of_its_leader_and_of_everything() 
     // The test kills the leader. Another store takes over.
     let (_, leader) = client.region("k1").await.unwrap();
     let lost = client.scheduler.store(leader.store_id).await.unwrap().unwrap().address;
-    let lost = cluster.place_of(&lost);
+    let lost = cluster.index_of(&lost);
     cluster.kill_store(lost);
     client.put("k3", "v3").await;
     for (key, value) in [("k1", "v1"), ("k2", "v2"), ("k3", "v3")] {

@@ -148,7 +148,7 @@ impl Bank {
         self.wait_for("some locks are not resolved")?;
         self.environment.begin(run_audit(auditor), None);
         self.wait_for("the final audit has not ended")?;
-        self.judge()
+        self.verify()
     }
 
     /// Performs one event, and polls the clients.
@@ -203,11 +203,11 @@ impl Bank {
         }
     }
 
-    fn judge(&mut self) -> Verdict<Counts> {
+    fn verify(&mut self) -> Verdict<Counts> {
         let regions = self.simulation.newest()?;
         let records = Records::read(&self.simulation.world, regions.values())?;
         let history: History = self.environment.history.take();
-        let (committed, rolled_back) = records.judge(&history)?;
+        let (committed, rolled_back) = records.verify(&history)?;
         Ok(Counts { seeds: 1, committed, rolled_back, ..history.counts })
     }
 }

@@ -123,7 +123,7 @@ impl Records {
     }
 
     /// Checks all rules. Returns the number of committed and of uncommitted transactions.
-    pub(super) fn judge(mut self, history: &History) -> Verdict<(u64, u64)> {
+    pub(super) fn verify(mut self, history: &History) -> Verdict<(u64, u64)> {
         LEFT.require(self.locks.is_empty(), || format!("locks on {:?}", self.locks))?;
         LEFT.require(self.puts == self.values, || {
             let odd: Vec<_> = self.puts.symmetric_difference(&self.values).collect();

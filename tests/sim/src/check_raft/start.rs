@@ -41,9 +41,9 @@ impl Worlds {
             }
             Start::Joined => {
                 worlds.lead(&mut world)?;
-                worlds.happens(&mut world, 0, Event::Change(0))?;
+                worlds.apply_event(&mut world, 0, Event::Change(0))?;
                 worlds.exchange(&mut world, 0, |_| true, Machine::has_change)?;
-                worlds.happens(&mut world, 0, Event::Apply)?;
+                worlds.apply_event(&mut world, 0, Event::Apply)?;
             }
         }
         world.possible.left = scope.limits;
@@ -58,7 +58,7 @@ impl Worlds {
 
     /// Elects node 1, and delivers all messages.
     fn lead(&mut self, world: &mut World) -> Verdict {
-        self.happens(world, 0, Event::Campaign)?;
+        self.apply_event(world, 0, Event::Campaign)?;
         self.exchange(world, 0, |_| true, |_| false)?;
         world.possible.in_transit = MessageSet::default();
         Ok(())
@@ -70,18 +70,18 @@ impl Worlds {
         let id = NodeId::from(place) + 1;
         let is_leader = |machine: &Machine| machine.node.raft().is_leader();
         while !is_leader(self.machines.get(world.situation.machines[usize::from(place)])) {
-            self.happens(world, place, Event::Campaign)?;
+            self.apply_event(world, place, Event::Campaign)?;
             let is_between =
                 |message: &Message| [(id, 3), (3, id)].contains(&(message.from, message.to));
             self.exchange(world, place, is_between, is_leader)?;
         }
         world.possible.left.crashes = 1;
-        self.happens(world, place, Event::Crash)?;
+        self.apply_event(world, place, Event::Crash)?;
         world.possible.in_transit = MessageSet::default();
         Ok(())
     }
 
-    fn happens(&mut self, world: &mut World, place: u8, event: Event) -> Verdict {
+    fn apply_event(&mut self, world: &mut World, place: u8, event: Event) -> Verdict {
         let step = Step { place, event, is_cut_short: false };
         *world = self.after(world, step)?.unwrap_or(*world);
         Ok(())

@@ -10,7 +10,7 @@ impl Worlds {
     pub(crate) fn describe(&mut self, mut world: World, path: &[Step]) -> Vec<String> {
         let (mut trace, mut answers) = (Vec::new(), Vec::new());
         for step in path {
-            trace.push(self.words(*step));
+            trace.push(self.describe_step(*step));
             // The last step has violated a property, so it leads to no state.
             let Ok(Some(next)) = self.after(&world, *step) else { break };
             let before = std::mem::replace(&mut world, next);
@@ -18,7 +18,9 @@ impl Worlds {
             trace.push(format!("    {}", self.machines.get(machine).node.status()));
             let is_well = self.answer(&mut world, &before, step.place, &mut answers).is_ok();
             trace.extend(
-                answers.iter().map(|step| format!("  {}, and answers at once", self.words(*step))),
+                answers
+                    .iter()
+                    .map(|step| format!("  {}, and answers at once", self.describe_step(*step))),
             );
             if !is_well {
                 break;
@@ -27,7 +29,7 @@ impl Worlds {
         trace
     }
 
-    fn words(&self, step: Step) -> String {
+    fn describe_step(&self, step: Step) -> String {
         let what = match step.event {
             Event::Arrives(message_id) => format!("receives {}", self.messages.get(message_id)),
             Event::Campaign => "campaigns".into(),

@@ -13,10 +13,10 @@ use util::worker::Inline;
 use super::check::{STORES, Verdict, shown};
 use super::halt::StepFaults;
 use super::network::ends;
-use super::settings::{draw, some_while};
+use super::settings::{draw, random_duration};
 use super::slow::Progress;
 use super::snapshot_files::{self, Damage};
-use super::world::{Happened, World};
+use super::world::{EventOutcome, World};
 
 /// The delay before the raft thread repeats a task for which the queue of a worker was full.
 pub(super) const RETRY: Duration = Duration::from_millis(1);
@@ -66,11 +66,11 @@ impl Event {
 
 impl World {
     /// Performs the next event.
-    pub fn step(&mut self) -> Verdict<Happened> {
+    pub fn step(&mut self) -> Verdict<EventOutcome> {
         self.counts.events += 1;
         let Some(((at, _), event)) = self.queue.pop_first() else {
             self.now += RETRY;
-            return Ok(Happened::Nothing);
+            return Ok(EventOutcome::Nothing);
         };
         self.now = self.now.max(at);
         let paused_until =
@@ -79,14 +79,14 @@ impl World {
             && until > self.now
         {
             self.push(until, event);
-            return Ok(Happened::Nothing);
+            return Ok(EventOutcome::Nothing);
         }
         match event {
-            Event::Work { store, life, worker } if self.lives(store, life) => {
+            Event::Work { store, life, worker } if self.is_same_life(store, life) => {
                 self.work(store, worker)
             }
-            Event::Tick { store, life } if self.lives(store, life) => self.tick(store),
-            Event::Work { .. } | Event::Tick { .. } => Ok(Happened::Nothing),
+            Event::Tick { store, life } if self.is_same_life(store, life) => self.tick(store),
+            Event::Work { .. } | Event::Tick { .. } => Ok(EventOutcome::Nothing),
             Event::Message(message) => Ok(self.arrive(message)),
             Event::SnapshotFiles { message, life } => self.receive_files(message, life),
             Event::Command { store, header, admin } => {
@@ -97,13 +97,13 @@ impl World {
                     Command::Admin(admin),
                     Reply::from_fn(drop::<CommandResult>),
                 );
-                Ok(Happened::Nothing)
+                Ok(EventOutcome::Nothing)
             }
-            Event::Alarm(number) => Ok(Happened::Alarm(number)),
+            Event::Alarm(number) => Ok(EventOutcome::Alarm(number)),
         }
     }
 
-    fn lives(&self, store: u64, life: u64) -> bool {
+    fn is_same_life(&self, store: u64, life: u64) -> bool {
         let machine = &self.machines[&store];
         machine.life == life && machine.running.is_some()
     }
@@ -113,12 +113,12 @@ impl World {
         self.queue.insert((at, self.sequence), event);
     }
 
-    fn work(&mut self, store: u64, worker: Worker) -> Verdict<Happened> {
+    fn work(&mut self, store: u64, worker: Worker) -> Verdict<EventOutcome> {
         let now = self.now;
         let faults = self.faults_for(store, worker);
         let machine = self.machine(store);
         let clock = machine.clock_at(now);
-        let Some(running) = &mut machine.running else { return Ok(Happened::Nothing) };
+        let Some(running) = &mut machine.running else { return Ok(EventOutcome::Nothing) };
         running.is_due[worker as usize] = false;
         let mut result = Ok(());
         let (progress, happened) = match worker {
@@ -132,20 +132,22 @@ impl World {
                 let ended = running.raft.step(faults, turn);
                 let progress = if ended.is_some() { Progress::Work } else { Progress::Halt };
                 result = ended.unwrap_or(Ok(()));
-                (progress, Happened::Peers(store))
+                (progress, EventOutcome::Peers(store))
             }
             Worker::Apply => {
-                (running.apply.advance(faults, Inline::run_all), Happened::Data(store))
+                (running.apply.advance(faults, Inline::run_all), EventOutcome::Data(store))
             }
-            Worker::Region => (running.region.advance(faults, Inline::step), Happened::Data(store)),
+            Worker::Region => {
+                (running.region.advance(faults, Inline::step), EventOutcome::Data(store))
+            }
             Worker::Scheduler => {
-                (running.scheduler.advance(faults, Inline::step), Happened::Nothing)
+                (running.scheduler.advance(faults, Inline::step), EventOutcome::Nothing)
             }
         };
         let number = store << 3 | (progress as u64) << 2 | worker as u64;
         self.trace.event(number, || format!("store {store}: {worker:?}, {progress:?}"));
         // The caller has already checked the changes on the disks that are reported now.
-        let happened = if progress == Progress::Report { Happened::Nothing } else { happened };
+        let happened = if progress == Progress::Report { EventOutcome::Nothing } else { happened };
         self.after(store, result, happened)
     }
 
@@ -163,12 +165,12 @@ impl World {
         StepFaults { halts_after, read_fails_after: fault.map(|(_, after)| after) }
     }
 
-    fn tick(&mut self, store: u64) -> Verdict<Happened> {
+    fn tick(&mut self, store: u64) -> Verdict<EventOutcome> {
         let now = self.now;
         let faults = self.faults_for(store, Worker::Turn);
         let machine = self.machine(store);
         let clock = machine.clock_at(now);
-        let Some(running) = &mut machine.running else { return Ok(Happened::Nothing) };
+        let Some(running) = &mut machine.running else { return Ok(EventOutcome::Nothing) };
         let mut result = Ok(());
         if running.raft.idle().is_some() {
             let ended = running.raft.step(faults, move |raft| raft.tick(clock));
@@ -178,7 +180,7 @@ impl World {
         }
         self.trace.event(store, || format!("store {store}: tick"));
         self.plan_tick(store);
-        self.after(store, result, Happened::Peers(store))
+        self.after(store, result, EventOutcome::Peers(store))
     }
 
     /// Completes an event on a store. The store may have stopped, or may have messages to send and
@@ -187,8 +189,8 @@ impl World {
         &mut self,
         store: u64,
         result: raftstore::Result<()>,
-        happened: Happened,
-    ) -> Verdict<Happened> {
+        happened: EventOutcome,
+    ) -> Verdict<EventOutcome> {
         for line in self.log_lines.take() {
             self.trace.note(|| format!("    {line}"));
         }
@@ -205,7 +207,7 @@ impl World {
                 self.trace.note(|| format!("store {store} stops: {error}"));
                 self.counts.failed_disks += 1;
                 self.crash(store);
-                Ok(Happened::Crashed(store))
+                Ok(EventOutcome::Crashed(store))
             }
             Err(error) => Err(STORES.violated(format!("store {store} stops: {error}"))),
         }
@@ -256,7 +258,7 @@ impl World {
                 Worker::Scheduler => (&self.settings.scheduler, 1),
             };
             let mut delay = if is_halted[place] {
-                some_while(&mut self.rng, self.settings.halt)
+                random_duration(&mut self.rng, self.settings.halt)
             } else {
                 draw(&mut self.rng, range) * slowness
             };
@@ -306,7 +308,7 @@ impl World {
         }
     }
 
-    fn arrive(&mut self, message: Box<RaftMessage>) -> Happened {
+    fn arrive(&mut self, message: Box<RaftMessage>) -> EventOutcome {
         let (from, to) = ends(&message);
         let inner = message.message.as_ref();
         let (kind, index) = inner.map_or((0, 0), |inner| (inner.msg_type, inner.index));
@@ -323,25 +325,27 @@ impl World {
                 running.router.unreachable(RegionId::new(message.region_id), peer.id);
                 self.schedule_work(from);
             }
-            return Happened::Nothing;
+            return EventOutcome::Nothing;
         }
         self.counts.messages += 1;
         if let Some(running) = self.running(to) {
             running.router.raft_message(message);
         }
         self.schedule_work(to);
-        Happened::Nothing
+        EventOutcome::Nothing
     }
 
     /// Delivers the files of a snapshot, perhaps damaged or not at all.
-    fn receive_files(&mut self, message: Box<RaftMessage>, life: u64) -> Verdict<Happened> {
+    fn receive_files(&mut self, message: Box<RaftMessage>, life: u64) -> Verdict<EventOutcome> {
         let (from, to) = ends(&message);
         let damage = Damage::draw(&mut self.rng, self.settings.damage);
-        let Some((key, data)) = snapshot_files::of(&message) else { return Ok(Happened::Nothing) };
+        let Some((key, data)) = snapshot_files::of(&message) else {
+            return Ok(EventOutcome::Nothing);
+        };
         shown::check(&message, &data)?;
         let is_cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let managers = self.running(from).zip(self.running(to));
-        let managers = managers.filter(|_| !is_cut && self.lives(from, life));
+        let managers = managers.filter(|_| !is_cut && self.is_same_life(from, life));
         let has_arrived = managers.is_some_and(|(source, target)| {
             snapshot_files::transfer_files(
                 (&source.snapshots, &target.snapshots),
@@ -357,7 +361,7 @@ impl World {
         self.counts.snapshots_sent += 1;
         self.counts.snapshots_damaged += u64::from(damage != Damage::None);
         let (region, peer) = (RegionId::new(message.region_id), message.to_peer);
-        let sender = self.running(from).filter(|_| self.lives(from, life));
+        let sender = self.running(from).filter(|_| self.is_same_life(from, life));
         let sender = sender.map(|running| running.router.clone());
         // The sender receives the result when the receiver has verified the files, or when the
         // transfer has failed.
@@ -374,7 +378,7 @@ impl World {
             drop(taken);
             self.schedule_work(from);
         }
-        Ok(Happened::Nothing)
+        Ok(EventOutcome::Nothing)
     }
 }
 

@@ -49,11 +49,11 @@ pub(crate) struct HaltedStep<W> {
     go: Option<SyncSender<u64>>,
     /// The number of writes since the step began.
     written: usize,
-    news: Receiver<News<W>>,
+    news: Receiver<StepEvent<W>>,
     thread: Option<Thread>,
 }
 
-enum News<W> {
+enum StepEvent<W> {
     /// The thread has stopped after this number of writes.
     Halted(usize),
     /// The step is complete, with its result and the marks that it has reached.
@@ -155,7 +155,7 @@ impl<W: Send + 'static> WorkerSlot<W> {
         let step = match std::mem::replace(self, WorkerSlot::Empty) {
             WorkerSlot::Idle(worker) => HaltedStep::begin(worker, faults, work),
             WorkerSlot::Halted(step) => {
-                step.go_on(faults.halts_after.unwrap_or(u64::MAX));
+                step.continue_for(faults.halts_after.unwrap_or(u64::MAX));
                 step
             }
             WorkerSlot::Empty => unreachable!("a worker that has panicked does nothing more"),
@@ -174,12 +174,12 @@ impl<W: Send + 'static> WorkerSlot<W> {
 
     fn receive(&mut self, mut step: HaltedStep<W>) -> Option<Result<()>> {
         match step.news.recv().expect("a thread always sends its result") {
-            News::Halted(written) => {
+            StepEvent::Halted(written) => {
                 step.written = written;
                 *self = WorkerSlot::Halted(step);
                 None
             }
-            News::Done(ended, reached) => {
+            StepEvent::Done(ended, reached) => {
                 step.join();
                 mark::add(reached);
                 let (worker, done) = ended.unwrap_or_else(|panic| resume_unwind(panic));
@@ -201,7 +201,7 @@ impl<W: Send + 'static> HaltedStep<W> {
         let body = move || {
             let halted = sender.clone();
             let halt = move |written| {
-                halted.send(News::Halted(written)).ok()?;
+                halted.send(StepEvent::Halted(written)).ok()?;
                 may_go.recv().ok()
             };
             HALT_STATE.set(HaltState {
@@ -215,13 +215,13 @@ impl<W: Send + 'static> HaltedStep<W> {
                 (worker, done)
             }));
             // An error means that the store is down.
-            drop(sender.send(News::Done(ended, mark::take())));
+            drop(sender.send(StepEvent::Done(ended, mark::take())));
         };
         let thread = Thread::spawn("errand", &Alarm::ignored(), body).expect("a thread starts");
         HaltedStep { go: Some(go), written: 0, news, thread: Some(thread) }
     }
 
-    fn go_on(&self, calls: u64) {
+    fn continue_for(&self, calls: u64) {
         let go = self.go.as_ref().expect("it exists until the thread has ended");
         go.send(calls).expect("a stopped thread waits for this message");
     }

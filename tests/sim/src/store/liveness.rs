@@ -43,8 +43,8 @@ impl Simulation {
             Ok(simulation.leftover_file())
         })?;
         self.world.counts.silent = self.world.scheduler().removed();
-        self.checks.registers.judge()?;
-        self.checks.lists.judge(&self.workload.finally)
+        self.checks.registers.verify()?;
+        self.checks.lists.verify(&self.workload.finally)
     }
 
     fn wait_until(
@@ -52,7 +52,7 @@ impl Simulation {
         what: &str,
         mut unfinished: impl FnMut(&mut Self) -> Verdict<Option<String>>,
     ) -> Verdict {
-        let limit = self.patience();
+        let limit = self.recovery_timeout();
         let often = self.params.settings.config.tick.get() * 2;
         let end = self.world.now() + limit;
         loop {
@@ -69,7 +69,7 @@ impl Simulation {
         }
     }
 
-    fn patience(&self) -> Duration {
+    fn recovery_timeout(&self) -> Duration {
         let config = &self.params.settings.config;
         config.tick.get() * config.election_ticks * TIMEOUTS_MAX
     }
@@ -136,7 +136,9 @@ impl Simulation {
     fn leftover_file(&self) -> Option<String> {
         let mut stores = self.living_stores();
         // Some stores would delete their files long after the end of the run.
-        stores.retain(|store| self.world.settings().of(*store).snapshots.age <= self.patience());
+        stores.retain(|store| {
+            self.world.settings().of(*store).snapshots.age <= self.recovery_timeout()
+        });
         let file = stores.into_iter().find_map(|store| self.world.snapshot_file(store))?;
         Some(file.display().to_string())
     }
@@ -151,7 +153,7 @@ impl Simulation {
             let mut applied = BTreeMap::new();
             for peer in &region.peers {
                 let kv = self.world.engines(peer.store_id).kv;
-                let seen = self.checks.replicas.look(peer.store_id, &*kv, region)?;
+                let seen = self.checks.replicas.observe(peer.store_id, &*kv, region)?;
                 let Some(seen) = seen else {
                     return Ok(Some(format!("{peer:?} of {region:?} has no data")));
                 };

@@ -62,7 +62,7 @@ pub use network::Network;
 pub use pairs::Pairs;
 pub use real_scheduler::SchedulerCounts;
 pub use settings::{Settings, StoreSettings};
-pub use world::{Happened, World};
+pub use world::{EventOutcome, World};
 
 use simulation::Simulation;
 

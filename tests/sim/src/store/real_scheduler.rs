@@ -264,7 +264,7 @@ impl Simulation {
         let Some(mut real_scheduler) = self.real_scheduler.take() else { return Ok(()) };
         for store in self.stores() {
             if self.world.is_up(store) {
-                real_scheduler.majority.see(store, self.world.now());
+                real_scheduler.majority.record_alive(store, self.world.now());
             }
         }
         let now = real_scheduler.clock(self.world.now());

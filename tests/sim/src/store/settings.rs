@@ -82,7 +82,7 @@ pub(crate) fn whole_micros(duration: Duration) -> u64 {
 
 /// Returns a random duration below `most`. Short durations are as likely as long ones: a thousandth
 /// of `most` is as likely as a half.
-pub(crate) fn some_while(rng: &mut Rng, most: Duration) -> Duration {
+pub(crate) fn random_duration(rng: &mut Rng, most: Duration) -> Duration {
     let most = most / (1 << rng.below(11));
     draw(rng, &(Duration::ZERO..most))
 }

@@ -14,7 +14,7 @@ use super::real_scheduler::RealScheduler;
 use super::settings::draw;
 use super::trial::Malfunction;
 use super::workload::{APPENDS, Workload};
-use super::world::{Happened, World};
+use super::world::{EventOutcome, World};
 use super::{Counts, Kind, Verdict};
 
 /// The numbers of the alarms. Higher numbers belong to appends.
@@ -123,14 +123,14 @@ impl Simulation {
         self.deliver_reports()?;
         self.workload.collect(&mut self.world, &mut self.checks)?;
         match happened {
-            Happened::Peers(store) => self.check_peers(store),
-            Happened::Data(store) => self.check_disk(store),
-            Happened::Crashed(store) => {
+            EventOutcome::Peers(store) => self.check_peers(store),
+            EventOutcome::Data(store) => self.check_disk(store),
+            EventOutcome::Crashed(store) => {
                 self.schedule_restart(store);
                 self.workload.collect(&mut self.world, &mut self.checks)
             }
-            Happened::Alarm(number) => self.alarm(number),
-            Happened::Nothing => Ok(()),
+            EventOutcome::Alarm(number) => self.alarm(number),
+            EventOutcome::Nothing => Ok(()),
         }
     }
 
@@ -181,7 +181,7 @@ impl Simulation {
     fn check_peers(&mut self, store: u64) -> Verdict {
         let Some(peers) = self.world.peers(store) else { return Ok(()) };
         peers.check_invariants();
-        let elected = self.checks.leaders.look(peers)?;
+        let elected = self.checks.leaders.observe(peers)?;
         self.world.counts.elections += elected;
         self.check_leases(store)
     }
@@ -215,12 +215,12 @@ impl Simulation {
             return Ok(());
         }
         let kv = self.world.engines(store).kv;
-        let (buried, installed) = self.checks.records.look(store, &*kv)?;
+        let (buried, installed) = self.checks.records.observe(store, &*kv)?;
         self.world.counts.peers_removed += buried;
         self.world.counts.peers_created += installed;
         let regions = records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
         if let Some(region) = self.rng.pick(&regions) {
-            self.checks.replicas.look(store, &*kv, region)?;
+            self.checks.replicas.observe(store, &*kv, region)?;
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ const FREQUENT_HALTS: [u64; 4] = [100, 500, 500, 500];
 
 /// The effect of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Happened {
+pub enum EventOutcome {
     /// The peers of this store may have changed.
     Peers(u64),
     /// The data or the log of this store may have changed.
@@ -370,7 +370,7 @@ impl World {
     /// stores with a planned disk failure crash now.
     pub fn heal(&mut self) {
         self.calm();
-        self.scheduler.remove_the_silent();
+        self.scheduler.remove_down_peers();
     }
 
     /// Like `heal`, but the scheduler does not remove peers that have been down for long.

@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     /// Returns the index of the store with this address.
-    pub fn place_of(&self, address: &str) -> usize {
+    pub fn index_of(&self, address: &str) -> usize {
         let index = self.stores.iter().position(|store| store.address == address);
         index.expect("a store of this cluster")
     }

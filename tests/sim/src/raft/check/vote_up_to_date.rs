@@ -23,7 +23,7 @@ enum Kind {
 
 /// A request that the voter may grant.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Question {
+struct VoteRequest {
     kind: Kind,
     candidate: NodeId,
     term: Term,
@@ -32,7 +32,7 @@ struct Question {
 /// The requests that have reached each machine since its last start, and that it may grant.
 #[derive(Default)]
 pub(crate) struct VoteRequests {
-    may: [Vec<Question>; MACHINES_MAX],
+    may: [Vec<VoteRequest>; MACHINES_MAX],
 }
 
 /// The maximum number of requests. If the voter does not answer, the oldest requests are removed.
@@ -54,7 +54,7 @@ impl VoteRequests {
             if questions.len() == QUESTIONS_MAX {
                 questions.remove(0);
             }
-            questions.push(Question { kind, candidate: message.from, term: message.term });
+            questions.push(VoteRequest { kind, candidate: message.from, term: message.term });
         }
     }
 
@@ -67,7 +67,7 @@ impl VoteRequests {
         } else {
             return Ok(());
         };
-        let question = Question { kind, candidate: message.to, term: message.term };
+        let question = VoteRequest { kind, candidate: message.to, term: message.term };
         let questions = &mut self.may[slot(message.from)];
         let found = questions.iter().position(|known| *known == question);
         if let Some(place) = found {

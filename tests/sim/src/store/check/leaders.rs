@@ -27,7 +27,7 @@ pub(crate) struct Leaders {
 
 impl Leaders {
     /// Checks all peers of a store. Returns the number of new leaders.
-    pub(crate) fn look(&mut self, peers: &RaftWorker) -> Verdict<u64> {
+    pub(crate) fn observe(&mut self, peers: &RaftWorker) -> Verdict<u64> {
         let mut elected = 0;
         for (region, own, status) in peers.statuses() {
             if status.soft_state.role != StateRole::Leader {

@@ -53,7 +53,7 @@ impl Lists {
     }
 
     /// Checks all reads and appends against the lists at the end.
-    pub(crate) fn judge(&self, finally: &BTreeMap<usize, Vec<u64>>) -> Verdict {
+    pub(crate) fn verify(&self, finally: &BTreeMap<usize, Vec<u64>>) -> Verdict {
         for (key, list) in finally {
             let distinct: BTreeSet<_> = list.iter().collect();
             PROPERTY.require(distinct.len() == list.len(), || {
@@ -89,8 +89,8 @@ mod tests {
             |one: &[u64], other: &[u64]| BTreeMap::from([(1, one.into()), (3, other.into())]);
         assert!(lists.read(&state(&[1], &[1])).is_ok());
         assert!(lists.read(&state(&[1], &[])).is_err());
-        assert!(lists.judge(&state(&[1, 2], &[1])).is_ok());
-        assert!(lists.judge(&state(&[2], &[1])).is_err(), "1 is lost");
-        assert!(lists.judge(&state(&[1, 1], &[1])).is_err(), "1 is there twice");
+        assert!(lists.verify(&state(&[1, 2], &[1])).is_ok());
+        assert!(lists.verify(&state(&[2], &[1])).is_err(), "1 is lost");
+        assert!(lists.verify(&state(&[1, 1], &[1])).is_err(), "1 is there twice");
     }
 }

@@ -20,12 +20,12 @@ pub(crate) struct Majority {
 
 impl Majority {
     /// Records that the store is running.
-    pub(crate) fn see(&mut self, store: u64, now: Duration) {
+    pub(crate) fn record_alive(&mut self, store: u64, now: Duration) {
         self.seen.insert(store, now);
     }
 
     /// Checks a command of the scheduler that removes `gone`. The scheduler cannot detect a failure
-    /// at once, so a store counts as running if it ran within `patience`. A peer counts only if it
+    /// at once, so a store counts as running if it ran within `recovery_timeout`. A peer counts only if it
     /// has data, which it does not lose again.
     pub(crate) fn check(
         &self,
@@ -60,8 +60,8 @@ mod tests {
         let region = Region::new(1.into(), "", "").with_peers(peers.iter().copied());
         let [second, patience] = [1, 5].map(Duration::from_secs);
         let mut checks = Majority::default();
-        (1..=3).for_each(|store| checks.see(store, second));
-        checks.see(3, 9 * second);
+        (1..=3).for_each(|store| checks.record_alive(store, second));
+        checks.record_alive(3, 9 * second);
         let check = |now: u32, empty: u64| {
             let has_data = |peer: &Peer| Ok(peer.id != empty);
             checks.check((&region, &peers[0]), (now * second, patience), has_data).is_ok()

@@ -49,7 +49,7 @@ pub(crate) fn living(kv: &dyn Engine) -> raftstore::Result<Vec<Region>> {
 impl Records {
     /// Checks the disk of a store. Returns the number of new tombstones since the last check, and
     /// the number of new peers.
-    pub(crate) fn look(&mut self, store: u64, kv: &dyn Engine) -> Verdict<(u64, u64)> {
+    pub(crate) fn observe(&mut self, store: u64, kv: &dyn Engine) -> Verdict<(u64, u64)> {
         let states =
             state::region_states(kv).map_err(|error| super::STORES.violated(error.to_string()))?;
         check_overlap(store, &states)?;

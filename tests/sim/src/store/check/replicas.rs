@@ -35,13 +35,13 @@ pub(crate) struct Replicas {
 impl Replicas {
     /// Compares the data of a region on a store with other replicas in the same state. Returns the
     /// observed state, or `None` if a snapshot is about to replace the data.
-    pub(crate) fn look(
+    pub(crate) fn observe(
         &mut self,
         store: u64,
         kv: &dyn Engine,
         region: &Region,
     ) -> Verdict<Option<Seen>> {
-        let seen = look(store, kv, region)
+        let seen = observe(store, kv, region)
             .map_err(|error| STORES.violated(format!("store {store}: {error}")))?;
         let Some(seen) = seen else { return Ok(None) };
         let of_region = self.seen.entry(region.region_id()).or_default();
@@ -59,7 +59,7 @@ impl Replicas {
     }
 }
 
-fn look(store: u64, kv: &dyn Engine, region: &Region) -> raftstore::Result<Option<Seen>> {
+fn observe(store: u64, kv: &dyn Engine, region: &Region) -> raftstore::Result<Option<Seen>> {
     let id = region.region_id();
     if kv.get(Cf::Local, &keys::install_marker(id))?.is_some() {
         return Ok(None);

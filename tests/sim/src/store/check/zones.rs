@@ -91,15 +91,15 @@ impl Registers {
     }
 
     /// Checks the whole history.
-    pub fn judge(&self) -> Verdict {
-        self.keys.iter().try_for_each(|(key, values)| judge(*key, values))
+    pub fn verify(&self) -> Verdict {
+        self.keys.iter().try_for_each(|(key, values)| verify(*key, values))
     }
 }
 
 /// The beginning and the end of a zone, and its value.
 type Zone = (Moment, Moment, u64);
 
-fn judge(key: usize, values: &BTreeMap<u64, Cluster>) -> Verdict {
+fn verify(key: usize, values: &BTreeMap<u64, Cluster>) -> Verdict {
     let (mut forward, mut backward) = (Vec::<Zone>::new(), Vec::<Zone>::new());
     for (value, cluster) in values {
         PROPERTY.require(!(cluster.is_refused && cluster.is_read), || {
@@ -156,7 +156,7 @@ mod tests {
                 _ => {}
             }
         }
-        registers.judge()
+        registers.verify()
     }
 
     #[test]

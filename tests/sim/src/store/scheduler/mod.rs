@@ -28,7 +28,7 @@ use util::reply::Reply;
 
 use super::real_scheduler::Report;
 pub use operator::Operator;
-use regions::{Regions, Wrong};
+use regions::{InvalidReport, Regions};
 
 /// Receives the command of an operator for the region in the header.
 pub type Handler = Arc<dyn Fn(Header, Admin) + Send + Sync>;
@@ -98,7 +98,7 @@ impl Scripted {
 
     /// From now on removes peers that their leader reports as down, in addition to the operators.
     /// With the real scheduler, this has no effect.
-    pub fn remove_the_silent(&self) {
+    pub fn remove_down_peers(&self) {
         let mut state = self.state();
         state.removes_the_silent = state.reports.is_none();
     }
@@ -174,10 +174,10 @@ impl Scripted {
 
 impl State {
     /// Handles a report. Returns the command of the region's operator, and the handler for it.
-    fn hear(
+    fn handle_heartbeat(
         &mut self,
         heartbeat: &RegionHeartbeat,
-    ) -> Result<Option<(Handler, Header, Admin)>, Wrong> {
+    ) -> Result<Option<(Handler, Header, Admin)>, InvalidReport> {
         let RegionHeartbeat { region, leader, term, down_peers, pending_peers, .. } = heartbeat;
         // A deposed leader may report late. The leader with the highest term counts.
         let known = self.leaders.get(&region.id).map_or(0, |(term, _)| *term);
@@ -188,7 +188,7 @@ impl State {
                 && other != *leader
             {
                 let what = format!("{other:?} and {leader:?} lead {} in term {term}", region.id);
-                return Err(Wrong::Contradiction(what));
+                return Err(InvalidReport::Contradiction(what));
             }
         }
         self.regions.report(region)?;
@@ -232,7 +232,9 @@ impl SchedulerClient for Scripted {
         state.stores.insert(store.id, store.clone());
         match state.regions.report(region) {
             Ok(()) => Ok(true),
-            Err(Wrong::Stale(why) | Wrong::Contradiction(why)) => Err(SchedulerError(why)),
+            Err(InvalidReport::Stale(why) | InvalidReport::Contradiction(why)) => {
+                Err(SchedulerError(why))
+            }
         }
     }
 
@@ -250,11 +252,11 @@ impl SchedulerClient for Scripted {
 
     fn region_heartbeat(&self, heartbeat: RegionHeartbeat) -> Result<(), SchedulerError> {
         let mut state = self.state();
-        let heard = state.hear(&heartbeat);
+        let heard = state.handle_heartbeat(&heartbeat);
         if let Some(reports) = &mut state.reports {
             reports.push(Report::Region(Box::new(heartbeat)));
         }
-        if let Err(Wrong::Contradiction(what)) = &heard {
+        if let Err(InvalidReport::Contradiction(what)) = &heard {
             state.violations.push(what.clone());
         }
         // The handler may call the scheduler again, so it is called without the lock.
@@ -262,7 +264,9 @@ impl SchedulerClient for Scripted {
         match heard {
             Ok(Some((handler, header, admin))) => handler(header, admin),
             Ok(None) => {}
-            Err(Wrong::Stale(why) | Wrong::Contradiction(why)) => return Err(SchedulerError(why)),
+            Err(InvalidReport::Stale(why) | InvalidReport::Contradiction(why)) => {
+                return Err(SchedulerError(why));
+            }
         }
         Ok(())
     }

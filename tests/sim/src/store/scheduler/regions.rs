@@ -11,7 +11,7 @@ use proto::metapb::Region;
 
 /// The reason why a report is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Wrong {
+pub(super) enum InvalidReport {
     /// The report is older than the known state. This occurs in normal operation.
     Stale(String),
     /// The report contradicts the known state: two leaders in one epoch, or an impossible change.
@@ -44,7 +44,7 @@ impl Regions {
     }
 
     /// Handles a report.
-    pub(super) fn report(&mut self, region: &Region) -> Result<(), Wrong> {
+    pub(super) fn report(&mut self, region: &Region) -> Result<(), InvalidReport> {
         self.check_range(region)?;
         self.check_peers(region)?;
         let ids: Vec<u64> = self.overlapping(region).map(|other| other.id).collect();
@@ -59,7 +59,7 @@ impl Regions {
     }
 
     /// Checks that a report is newer than the regions that it replaces.
-    fn check_range(&self, region: &Region) -> Result<(), Wrong> {
+    fn check_range(&self, region: &Region) -> Result<(), InvalidReport> {
         for other in self.overlapping(region) {
             let is_same = other.start_key == region.start_key && other.end_key == region.end_key;
             let (new, old) = (region.epoch(), other.epoch());
@@ -69,12 +69,14 @@ impl Regions {
                 new.version <= old.version
             };
             if is_stale {
-                return Err(Wrong::Stale(format!("{region:?} is not newer than {other:?}")));
+                return Err(InvalidReport::Stale(format!(
+                    "{region:?} is not newer than {other:?}"
+                )));
             }
         }
         match self.get(region.id) {
             Some(known) if region.epoch().is_older_than(&known.epoch()) => {
-                Err(Wrong::Stale(format!("{region:?} is older than {known:?}")))
+                Err(InvalidReport::Stale(format!("{region:?} is older than {known:?}")))
             }
             Some(_) | None => Ok(()),
         }
@@ -82,7 +84,7 @@ impl Regions {
 
     /// Checks the peers. Between two reports of a region, each step of `conf_ver` adds or removes
     /// one peer.
-    fn check_peers(&self, region: &Region) -> Result<(), Wrong> {
+    fn check_peers(&self, region: &Region) -> Result<(), InvalidReport> {
         let Some(known) = self.get(region.id) else { return Ok(()) };
         let steps = region.epoch().conf_ver - known.epoch().conf_ver;
         let lacks = |region: &Region, peer| !region.peers.contains(peer);
@@ -92,7 +94,7 @@ impl Regions {
         if changed > steps || !(steps - changed).is_multiple_of(2) {
             let what =
                 format!("{changed} peers changed in {steps} steps: {known:?} became {region:?}");
-            return Err(Wrong::Contradiction(what));
+            return Err(InvalidReport::Contradiction(what));
         }
         Ok(())
     }
@@ -125,7 +127,7 @@ mod tests {
             for part in order {
                 regions.report(&parts[part]).unwrap();
             }
-            assert!(matches!(regions.report(&whole), Err(Wrong::Stale(_))));
+            assert!(matches!(regions.report(&whole), Err(InvalidReport::Stale(_))));
             assert_eq!(regions.iter().collect::<Vec<_>>(), parts.iter().collect::<Vec<_>>());
             assert_eq!(regions.holder(b"n").map(|region| region.id), Some(2));
         }
@@ -136,9 +138,12 @@ mod tests {
         let mut regions = Regions::default();
         regions.report(&region(1, ("", ""), (1, 1))).unwrap();
         regions.report(&region(1, ("", ""), (3, 1))).unwrap();
-        assert!(matches!(regions.report(&region(1, ("", ""), (2, 1))), Err(Wrong::Stale(_))));
+        assert!(matches!(
+            regions.report(&region(1, ("", ""), (2, 1))),
+            Err(InvalidReport::Stale(_))
+        ));
         let mut same_epoch = region(1, ("", ""), (3, 1));
         same_epoch.peers.pop();
-        assert!(matches!(regions.report(&same_epoch), Err(Wrong::Contradiction(_))));
+        assert!(matches!(regions.report(&same_epoch), Err(InvalidReport::Contradiction(_))));
     }
 }

@@ -60,7 +60,7 @@ impl Workload {
             return Ok(());
         }
         let key = self.some_key();
-        let Some(target) = self.aim(world, &name(key)) else { return Ok(()) };
+        let Some(target) = self.pick_target(world, &name(key)) else { return Ok(()) };
         let mut place = self.rng.below(self.rates.weights.iter().sum());
         let kind = self.rates.weights.iter().position(|weight| {
             let is_here = place < *weight;
@@ -72,7 +72,7 @@ impl Workload {
             Some(1) => return self.read(world, checks, &target, ReadMethod::Local),
             Some(2) => return self.read(world, checks, &target, ReadMethod::Index),
             Some(3) => return self.read(world, checks, &target, ReadMethod::Log),
-            Some(4) => self.look(world, &target),
+            Some(4) => self.begin_append(world, &target),
             Some(_) | None => self.scratch(world, &target),
         }
         Ok(())
@@ -83,7 +83,7 @@ impl Workload {
     }
 
     /// Returns a target for a key, which is usually correct.
-    fn aim(&mut self, world: &World, key: &[u8]) -> Option<Target> {
+    fn pick_target(&mut self, world: &World, key: &[u8]) -> Option<Target> {
         let scheduler = world.scheduler();
         let known = scheduler.region_by_key(key).and_then(|region| {
             let leader = scheduler.leader(region.region_id())?;
@@ -233,7 +233,7 @@ impl Workload {
         Some(format!("key {key}"))
     }
 
-    fn look(&mut self, world: &mut World, target: &Target) {
+    fn begin_append(&mut self, world: &mut World, target: &Target) {
         let Target { store, region, header } = target;
         let mut keys = self.keys_of(region, 2, is_list);
         keys.retain(|key| !self.latches.contains(&(*store, *key)));

@@ -24,13 +24,13 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Some clients that send one request after the other.
-pub(crate) struct Tame {
+pub(crate) struct NormalClients {
     clients: JoinSet<()>,
     answered: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
 }
 
-impl Tame {
+impl NormalClients {
     pub(crate) async fn start(target: &Target) -> Self {
         let (answered, is_over) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
         let mut clients = JoinSet::new();
@@ -59,7 +59,7 @@ impl Tame {
                 }
             }
         });
-        Tame { clients, answered, is_over }
+        NormalClients { clients, answered, is_over }
     }
 
     /// Returns the number of responses a second, measured for this time.
