@@ -12,7 +12,7 @@ use util::shutdown::Stopping;
 use util::worker::{Alarm, Thread};
 
 use crate::config::Config;
-use crate::node::NodeError;
+use crate::error::NodeError;
 
 /// Opens the port, unless the settings disable it. A scheduler runs without its console if another program uses the
 /// default port. The thread ends when the process is asked to stop.

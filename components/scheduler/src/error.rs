@@ -1,6 +1,11 @@
 //! The errors of the scheduler. Each variant exists because callers handle it differently.
 
+use std::io;
+
 use proto::metapb::RegionEpoch;
+use security::Unusable;
+use server_common::ListenError;
+use util::worker::Panicked;
 
 /// The result of a request to the scheduler.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -53,5 +58,54 @@ impl Error {
     /// Returns the error for an invalid request.
     pub fn invalid(reason: impl Into<String>) -> Self {
         Error::Invalid(reason.into())
+    }
+}
+
+/// The reason why a scheduler cannot serve.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The data cannot be used.
+    #[error(transparent)]
+    Scheduler(#[from] Error),
+    /// The data directory belongs to another cluster, or its metadata is elsewhere.
+    #[error(
+        "the data directory belongs to {found}, not to {wanted}; choose another one with \
+         -data-dir, or start with the settings that it was created with"
+    )]
+    Foreign {
+        /// The cluster that owns the directory.
+        found: String,
+        /// The cluster that the settings require.
+        wanted: String,
+    },
+    /// An address cannot be used.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Certificates(#[from] Unusable),
+    /// Other machines would reach a port without encryption.
+    #[error("{0}")]
+    Exposed(String),
+    /// The system refused a thread or a signal handler.
+    #[error("the process cannot run: {0}")]
+    System(#[from] io::Error),
+    /// The external etcd cannot be used.
+    #[error("the etcd behind --etcd-endpoints cannot be used: {0}")]
+    Etcd(String),
+    /// An error while serving, after which the state would be uncertain.
+    #[error("the scheduler had to stop: {0}")]
+    Failed(String),
+    /// A thread has panicked.
+    #[error(transparent)]
+    Panicked(#[from] Panicked),
+    /// The transport failed.
+    #[error("serving failed: {0}")]
+    Transport(#[from] tonic::transport::Error),
+}
+
+impl From<engine::Error> for NodeError {
+    fn from(error: engine::Error) -> Self {
+        NodeError::Scheduler(error.into())
     }
 }

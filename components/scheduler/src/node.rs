@@ -1,6 +1,5 @@
 //! Starts, runs and stops a scheduler.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -12,7 +11,7 @@ use security::{CredentialsError, ExpiryMeter, Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{LimitMeters, peer_layer};
 use server_common::pages::Pages;
-use server_common::{About, Failure, ListenError, LiveSettings, listen};
+use server_common::{About, Failure, LiveSettings, listen};
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -21,12 +20,12 @@ use util::Rng;
 use util::clock::Clock;
 use util::metrics::Metrics;
 use util::shutdown::Stopping;
-use util::worker::{Alarm, Panicked, Tasks, Worker};
+use util::worker::{Alarm, Tasks, Worker};
 
 use crate::config::Config;
 use crate::core::Core;
 use crate::endpoints::Endpoints;
-use crate::error::Error;
+use crate::error::NodeError;
 use crate::external_etcd::{Candidate, EtcdClient, EtcdRecords, GrpcEtcd};
 use crate::member::{Lease, Membership, own_member};
 use crate::meta::worker::KeySpaceWorker;

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
 use util::units::ByteSize;
 
-use crate::node::MESSAGE_BYTES_MAX;
+/// Maximum size of a gRPC message: the largest value with its key and the other fields. Go TinyKV has the
+/// same limit.
+pub const MESSAGE_BYTES_MAX: usize = 10 << 20;
 
 /// The settings of a node. Every field is a setting of the same name in kebab case.
 #[expect(clippy::struct_excessive_bools, reason = "each is a setting of its own")]

@@ -23,6 +23,7 @@
 
 mod address;
 pub mod config;
+pub mod error;
 mod member;
 pub mod meters;
 pub mod node;

@@ -26,8 +26,8 @@ use util::reply::Reply;
 use util::worker::Alarm;
 
 use crate::config::Config;
+use crate::error::NodeError;
 use crate::meters::StreamMeters;
-use crate::node::NodeError;
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,7 @@ use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
 use server_common::{
-    About, Failure, ListenError, LiveSettings, async_runtime, listen, listen_to_signals,
-    stop_on_panic,
+    About, Failure, LiveSettings, async_runtime, listen, listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
 use storage::{Kv, Replicated, Standalone, Storage};
@@ -24,20 +22,17 @@ use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 use util::clock::SystemClock;
 use util::metrics::Metrics;
 use util::shutdown::{Stop, Stopping};
-use util::worker::{Alarm, Panicked, Worker};
+use util::worker::{Alarm, Worker};
 
 use crate::address;
 use crate::config::Config;
+use crate::error::NodeError;
 use crate::member::{ClusterContext, Member};
 use crate::reserve::Reserve;
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::{Service, StoreHandle, bounded};
 use crate::standalone;
 use crate::status::{self, NodeStatus};
-
-/// Maximum size of a gRPC message: the largest value with its key and the other fields. Go TinyKV has the
-/// same limit.
-pub const MESSAGE_BYTES_MAX: usize = 10 << 20;
 
 /// Maximum number of concurrent calls on a connection. Further calls wait in the client.
 const CALLS_PER_CONNECTION: u32 = 1024;

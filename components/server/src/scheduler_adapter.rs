@@ -27,7 +27,7 @@ use util::Rng;
 use util::clock::{Clock, SystemClock};
 use util::reply::Reply;
 
-use crate::node::NodeError;
+use crate::error::NodeError;
 use crate::transport::{AddressFuture, CutOff, Resolver};
 
 /// The pause between two attempts to connect to the scheduler.

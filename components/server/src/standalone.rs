@@ -9,7 +9,7 @@ use util::metrics::Metrics;
 use util::worker::{Alarm, Worker};
 
 use crate::config::Config;
-use crate::node::NodeError;
+use crate::error::NodeError;
 use crate::status;
 
 /// Maximum number of writes that wait for a sync. Further writes are refused as *busy*.

@@ -13,7 +13,8 @@ use proto::schedulerpb::{
     TsoRequest,
 };
 use scheduler::config::Config;
-use scheduler::node::{Environment, NodeError, Running};
+use scheduler::error::NodeError;
+use scheduler::node::{Environment, Running};
 use server_common::{About, Failure};
 use slog::{Discard, Logger, o};
 use tokio::sync::mpsc;

@@ -46,7 +46,7 @@ use util::reply::Reply;
 use super::batch::Responses;
 use super::limiter::bounded;
 use super::{CallResult, Service, TOO_MANY_CALLS, context};
-use crate::node::MESSAGE_BYTES_MAX;
+use crate::config::MESSAGE_BYTES_MAX;
 use crate::respond::{
     ErrorFields, admin_error_fields, busy, data_loss, lock_info, region_error, status_only,
 };

@@ -33,7 +33,7 @@ use tonic::{Request, Response, Status, Streaming};
 use util::clock::{Clock, SystemClock};
 use util::metrics::{Labelled, Latency, Metrics};
 
-use crate::node::MESSAGE_BYTES_MAX;
+use crate::config::MESSAGE_BYTES_MAX;
 use crate::respond::{ErrorFields, busy, error_fields, standalone};
 
 use self::coprocessor::Slots;

@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 use util::Mutant;
 
 use super::{CLUSTER_KEY, Shared};
-use crate::node::MESSAGE_BYTES_MAX;
+use crate::config::MESSAGE_BYTES_MAX;
 
 /// Maximum number of messages in the queue. Further messages are dropped.
 const QUEUE_MESSAGES: usize = 8192;

@@ -1,0 +1,56 @@
+//! The errors that stop a node.
+
+use std::io;
+use std::path::PathBuf;
+
+use security::Unusable;
+use server_common::ListenError;
+use util::worker::Panicked;
+
+/// Why a node stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The engine cannot open the data.
+    #[error(transparent)]
+    Engine(#[from] engine::Error),
+    /// The node cannot listen on an address.
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Certificates(#[from] Unusable),
+    /// Other machines would reach a port without encryption.
+    #[error("{0}")]
+    Exposed(String),
+    /// There is no address at which other machines reach the store.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The data belongs to a store of a cluster.
+    #[error(
+        "{} belongs to a store of a cluster; start it without --standalone, or choose another \
+         directory with -path",
+        path.display()
+    )]
+    BelongsToCluster {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The regions cannot start.
+    #[error(transparent)]
+    Regions(#[from] raftstore::Error),
+    /// The system refused to start a thread or to handle signals.
+    #[error("the process cannot run: {0}")]
+    System(#[from] io::Error),
+    /// The storage cannot start.
+    #[error(transparent)]
+    Storage(#[from] storage::Error),
+    /// An internal error stopped the node.
+    #[error("the node had to stop: {0}")]
+    Failed(String),
+    /// A thread panicked.
+    #[error(transparent)]
+    Panicked(#[from] Panicked),
+    /// The gRPC server failed.
+    #[error("serving failed: {0}")]
+    Transport(#[from] tonic::transport::Error),
+}
