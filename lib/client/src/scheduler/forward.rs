@@ -13,7 +13,7 @@ use tonic::body::Body;
 use tonic::codegen::Service as _;
 
 use super::SchedulerClient;
-use super::members::NoLeader;
+use super::members::AttemptError;
 use crate::dial::with_sources;
 
 /// The status `UNAVAILABLE`, as gRPC sends it.
@@ -25,10 +25,10 @@ impl SchedulerClient {
     pub async fn forward(&self, call: Request<Body>) -> Response<Body> {
         let leader = match self.members.leader().await {
             Ok(leader) => leader,
-            Err(NoLeader::Unknown(target, reason)) => {
+            Err(AttemptError::Again(target, reason)) => {
                 return Status::unavailable(format!("{target}: {reason}")).into_http();
             }
-            Err(NoLeader::Final(cause)) => {
+            Err(AttemptError::Final(cause)) => {
                 return Status::unavailable(cause.to_string()).into_http();
             }
         };

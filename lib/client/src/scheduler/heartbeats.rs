@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use util::Rng;
 
-use super::members::{Leader, Members, NoLeader};
+use super::members::{AttemptError, Leader, Members};
 use super::{describe, is_foreign};
 use crate::backoff::{Backoff, Reason};
 use crate::error::{Attempts, Cause, Error, Result};
@@ -94,8 +94,8 @@ impl<H: FnMut(Result<RegionHeartbeatResponse>) + Send> Task<H> {
     async fn run_stream(&mut self) -> End {
         let leader = match self.members.leader().await {
             Ok(leader) => leader,
-            Err(NoLeader::Unknown(target, reason)) => return End::Broken(target, reason),
-            Err(NoLeader::Final(cause)) => {
+            Err(AttemptError::Again(target, reason)) => return End::Broken(target, reason),
+            Err(AttemptError::Final(cause)) => {
                 return End::Broken("the scheduler".to_owned(), cause.to_string());
             }
         };

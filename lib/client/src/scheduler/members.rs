@@ -58,11 +58,11 @@ struct Known {
     found: u64,
 }
 
-/// Why there is no leader.
-pub(crate) enum NoLeader {
-    /// No member knows a leader. The fields are the last address and its error.
-    Unknown(String, String),
-    /// The search must not continue.
+/// Why an attempt failed.
+pub(crate) enum AttemptError {
+    /// Another attempt may succeed. The fields are the scheduler's address and the error.
+    Again(String, String),
+    /// The call fails.
     Final(Cause),
 }
 
@@ -83,12 +83,12 @@ impl Members {
     }
 
     /// Returns the leader, and searches it if necessary.
-    pub(crate) async fn leader(&self) -> Result<Leader, NoLeader> {
+    pub(crate) async fn leader(&self) -> Result<Leader, AttemptError> {
         let mut known = self.known.lock().await;
         if let Some(leader) = &known.leader {
             return Ok(leader.clone());
         }
-        let mut last = NoLeader::Unknown("the scheduler".to_owned(), "no address".to_owned());
+        let mut last = AttemptError::Again("the scheduler".to_owned(), "no address".to_owned());
         let advertised = known.advertised.clone();
         let others = self.initial.iter().filter(|url| !advertised.contains(url));
         for url in advertised.iter().chain(others) {
@@ -97,8 +97,8 @@ impl Members {
                     known.leader = Some(leader.clone());
                     return Ok(leader);
                 }
-                Err(failed @ NoLeader::Unknown(..)) => last = failed,
-                Err(failed @ NoLeader::Final(_)) => return Err(failed),
+                Err(failed @ AttemptError::Again(..)) => last = failed,
+                Err(failed @ AttemptError::Final(_)) => return Err(failed),
             }
         }
         Err(last)
@@ -113,8 +113,8 @@ impl Members {
     }
 
     /// Asks a member for the leader, and connects to it.
-    async fn find_leader(&self, member: &str, known: &mut Known) -> Result<Leader, NoLeader> {
-        let unknown = |reason: String| NoLeader::Unknown(member.to_owned(), reason);
+    async fn find_leader(&self, member: &str, known: &mut Known) -> Result<Leader, AttemptError> {
+        let unknown = |reason: String| AttemptError::Again(member.to_owned(), reason);
         let channel = dial(member, &self.config).await.map_err(unknown)?;
         let mut stub = Stub::new(channel.clone());
         let asked = stub.get_members(GetMembersRequest::default());
@@ -146,16 +146,20 @@ impl Members {
     }
 
     /// Returns the cluster id of a member, or an error if the member belongs to another cluster.
-    fn check_cluster(&self, member: &str, answer: &GetMembersResponse) -> Result<u64, NoLeader> {
+    fn check_cluster(
+        &self,
+        member: &str,
+        answer: &GetMembersResponse,
+    ) -> Result<u64, AttemptError> {
         let Some(header) = &answer.header else {
             let reason = "its answer has no header".to_owned();
-            return Err(NoLeader::Unknown(member.to_owned(), reason));
+            return Err(AttemptError::Again(member.to_owned(), reason));
         };
         let ours = *self.cluster.get_or_init(|| header.cluster_id);
         if ours != header.cluster_id {
             let theirs = header.cluster_id;
             let reason = format!("{member} belongs to cluster {theirs}, not to {ours}");
-            return Err(NoLeader::Final(Cause::ForeignCluster(reason)));
+            return Err(AttemptError::Final(Cause::ForeignCluster(reason)));
         }
         Ok(ours)
     }

@@ -39,7 +39,7 @@ use tonic::{Code, Response, Status};
 use util::Rng;
 
 use self::heartbeats::RegionHeartbeats;
-use self::members::{Leader, Members, NoLeader};
+use self::members::{AttemptError, Leader, Members};
 use self::timestamps::Timestamps;
 use crate::backoff::{Backoff, Reason};
 use crate::config::Config;
@@ -125,8 +125,8 @@ impl SchedulerClient {
         loop {
             match self.members.leader().await {
                 Ok(_) => return Ok(()),
-                Err(NoLeader::Final(cause)) => return Err(cause),
-                Err(NoLeader::Unknown(target, reason)) => attempts.add(target, reason),
+                Err(AttemptError::Final(cause)) => return Err(cause),
+                Err(AttemptError::Again(target, reason)) => attempts.add(target, reason),
             }
             sleep(backoff.pause(Reason::Scheduler)).await;
         }
@@ -179,14 +179,8 @@ impl SchedulerClient {
         T: HasHeader,
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let leader = match self.members.leader().await {
-            Ok(leader) => leader,
-            Err(NoLeader::Unknown(target, reason)) => {
-                return Err(AttemptError::Again(target, reason));
-            }
-            Err(NoLeader::Final(cause)) => return Err(AttemptError::Final(cause)),
-        };
-        let failed =
+        let leader = self.members.leader().await?;
+        let reason =
             match timeout(self.members.config().scheduler_attempt, send(leader.clone())).await {
                 Ok(Ok(response)) => {
                     let answer = response.into_inner();
@@ -195,25 +189,15 @@ impl SchedulerClient {
                         Some(cause) => Err(AttemptError::Final(cause)),
                     };
                 }
-                Ok(Err(status)) => final_cause(&status),
-                Err(_) => Err("no answer in time".to_owned()),
+                Ok(Err(status)) => match final_cause(&status) {
+                    Some(cause) => return Err(AttemptError::Final(cause)),
+                    None => describe(&status),
+                },
+                Err(_) => "no answer in time".to_owned(),
             };
-        match failed {
-            Ok(cause) => Err(AttemptError::Final(cause)),
-            Err(reason) => {
-                self.members.forget(&leader).await;
-                Err(AttemptError::Again(leader.url, reason))
-            }
-        }
+        self.members.forget(&leader).await;
+        Err(AttemptError::Again(leader.url, reason))
     }
-}
-
-/// Why an attempt failed.
-enum AttemptError {
-    /// Another attempt may succeed. The fields are the scheduler's address and the error.
-    Again(String, String),
-    /// The call fails.
-    Final(Cause),
 }
 
 /// A response with a header.
@@ -237,19 +221,18 @@ fn header_error(header: Option<&ResponseHeader>) -> Option<Cause> {
     }
 }
 
-/// Returns the error of the call if another attempt is useless, and otherwise the text for the list of
-/// attempts.
-fn final_cause(status: &Status) -> Result<Cause, String> {
+/// Returns the error of the call if another attempt is useless.
+fn final_cause(status: &Status) -> Option<Cause> {
     let message = status.message().to_owned();
     match status.code() {
-        Code::FailedPrecondition if is_foreign(&message) => Ok(Cause::ForeignCluster(message)),
-        Code::NotFound => Ok(Cause::NotFound(message)),
+        Code::FailedPrecondition if is_foreign(&message) => Some(Cause::ForeignCluster(message)),
+        Code::NotFound => Some(Cause::NotFound(message)),
         Code::Unavailable
         | Code::DeadlineExceeded
         | Code::Cancelled
         | Code::Unknown
         | Code::Internal
-        | Code::ResourceExhausted => Err(describe(status)),
+        | Code::ResourceExhausted => None,
         Code::Ok
         | Code::InvalidArgument
         | Code::AlreadyExists
@@ -259,7 +242,7 @@ fn final_cause(status: &Status) -> Result<Cause, String> {
         | Code::OutOfRange
         | Code::Unimplemented
         | Code::DataLoss
-        | Code::Unauthenticated => Ok(Cause::Refused(message)),
+        | Code::Unauthenticated => Some(Cause::Refused(message)),
     }
 }
 
@@ -314,15 +297,15 @@ mod tests {
             Code::ResourceExhausted,
         ];
         for code in (0..=16).map(Code::from) {
-            let judged = final_cause(&Status::new(code, "why"));
-            assert_eq!(judged.is_err(), again.contains(&code), "{code:?}");
+            let cause = final_cause(&Status::new(code, "why"));
+            assert_eq!(cause.is_none(), again.contains(&code), "{code:?}");
         }
         let not_found = final_cause(&Status::not_found("no store"));
-        assert_eq!(not_found, Ok(Cause::NotFound("no store".to_owned())));
+        assert_eq!(not_found, Some(Cause::NotFound("no store".to_owned())));
         let text = "mismatch cluster id, need 1 but got 2";
         let foreign = final_cause(&Status::failed_precondition(text));
-        assert_eq!(foreign, Ok(Cause::ForeignCluster(text.to_owned())));
+        assert_eq!(foreign, Some(Cause::ForeignCluster(text.to_owned())));
         let other = final_cause(&Status::failed_precondition("too early"));
-        assert_eq!(other, Ok(Cause::Refused("too early".to_owned())));
+        assert_eq!(other, Some(Cause::Refused("too early".to_owned())));
     }
 }

@@ -22,11 +22,11 @@ use parking_lot::Mutex;
 use proto::schedulerpb::{TsoRequest, TsoResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
-use tonic::Streaming;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
 use util::Rng;
 
-use super::members::{Leader, Members, NoLeader};
+use super::members::{AttemptError, Leader, Members};
 use super::{describe, is_foreign};
 use crate::backoff::{Backoff, Reason};
 use crate::error::Cause;
@@ -95,14 +95,6 @@ struct Stream {
     responses: Streaming<TsoResponse>,
 }
 
-/// Why a request failed.
-enum RequestError {
-    /// Another attempt may succeed. The fields are the scheduler's address and the error.
-    Again(String, String),
-    /// All callers get this error.
-    Final(Cause),
-}
-
 impl Task {
     async fn run(mut self) {
         while let Some(caller) = self.queue.recv().await {
@@ -130,12 +122,12 @@ impl Task {
                     let _ = caller.send(Ok(Timestamp::new(number)));
                 }
             }
-            Err(RequestError::Final(cause)) => {
+            Err(AttemptError::Final(cause)) => {
                 for caller in callers.drain(..) {
                     let _ = caller.send(Err(cause.clone()));
                 }
             }
-            Err(RequestError::Again(target, reason)) => {
+            Err(AttemptError::Again(target, reason)) => {
                 *self.last_error.lock() = (target, reason);
                 sleep(self.backoff.pause(Reason::Scheduler)).await;
                 callers.retain(|caller| !caller.is_closed());
@@ -144,7 +136,7 @@ impl Task {
     }
 
     /// Gets `count` consecutive timestamps, and returns the last one.
-    async fn ask(&mut self, count: u32) -> Result<Timestamp, RequestError> {
+    async fn ask(&mut self, count: u32) -> Result<Timestamp, AttemptError> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => self.open().await?,
@@ -153,7 +145,7 @@ impl Task {
         let last = match timeout(limit, stream.exchange(count)).await {
             Ok(Ok(last)) if last.get() - u64::from(count - 1) > self.latest.get() => Ok(last),
             Ok(Ok(_)) => Err("time went back".to_owned()),
-            Ok(Err(outcome)) => Err(outcome),
+            Ok(Err(status)) => Err(describe(&status)),
             Err(_) => Err("no timestamp in time".to_owned()),
         };
         match last {
@@ -163,20 +155,17 @@ impl Task {
                 Ok(last)
             }
             Err(outcome) if is_foreign(&outcome) => {
-                Err(RequestError::Final(Cause::ForeignCluster(outcome)))
+                Err(AttemptError::Final(Cause::ForeignCluster(outcome)))
             }
             Err(outcome) => {
                 self.members.forget(&stream.leader).await;
-                Err(RequestError::Again(stream.leader.url, outcome))
+                Err(AttemptError::Again(stream.leader.url, outcome))
             }
         }
     }
 
-    async fn open(&self) -> Result<Stream, RequestError> {
-        let leader = self.members.leader().await.map_err(|error| match error {
-            NoLeader::Unknown(target, reason) => RequestError::Again(target, reason),
-            NoLeader::Final(cause) => RequestError::Final(cause),
-        })?;
+    async fn open(&self) -> Result<Stream, AttemptError> {
+        let leader = self.members.leader().await?;
         // Only one request is in flight, so the channel never has more than one.
         let (requests, receiver) = mpsc::channel(1);
         let mut stub = leader.stub.clone();
@@ -189,21 +178,22 @@ impl Task {
             Err(_) => "no stream in time".to_owned(),
         };
         self.members.forget(&leader).await;
-        Err(RequestError::Again(leader.url, reason))
+        Err(AttemptError::Again(leader.url, reason))
     }
 }
 
 impl Stream {
     /// Sends a request, and returns the last timestamp of the response.
-    async fn exchange(&mut self, count: u32) -> Result<Timestamp, String> {
+    async fn exchange(&mut self, count: u32) -> Result<Timestamp, Status> {
         let request = TsoRequest { header: self.leader.header, count };
-        self.requests.send(request).await.map_err(|_| "the stream is closed".to_owned())?;
-        let response = match self.responses.message().await {
-            Ok(Some(response)) => response,
-            Ok(None) => return Err("the stream has ended".to_owned()),
-            Err(status) => return Err(describe(&status)),
-        };
-        last_of(&response, count).ok_or_else(|| format!("{response:?} is no answer to {count}"))
+        self.requests
+            .send(request)
+            .await
+            .map_err(|_| Status::unavailable("the stream is closed"))?;
+        let response = self.responses.message().await?;
+        let response = response.ok_or_else(|| Status::unavailable("the stream has ended"))?;
+        last_of(&response, count)
+            .ok_or_else(|| Status::internal(format!("{response:?} is no answer to {count}")))
     }
 }
 
