@@ -17,6 +17,8 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Code, Status};
 
+use crate::error::NodeError;
+
 /// Timeout for a new connection, and interval and timeout of keepalive pings.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,12 +39,11 @@ impl Endpoints {
         urls: &[String],
         security: &Security,
         timeout: Option<Duration>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, NodeError> {
         let member = |url: &String| {
-            let endpoint =
-                Endpoint::try_from(url.clone()).map_err(|error| format!("{url}: {error}"))?;
-            let endpoint = endpoint.connect_timeout(CONNECTION_TIMEOUT);
-            let endpoint = endpoint
+            let endpoint = Endpoint::try_from(url.clone())
+                .map_err(|error| NodeError::Etcd(format!("{url}: {error}")))?
+                .connect_timeout(CONNECTION_TIMEOUT)
                 .http2_keep_alive_interval(CONNECTION_TIMEOUT)
                 .keep_alive_timeout(CONNECTION_TIMEOUT);
             let endpoint = match timeout {
@@ -51,7 +52,7 @@ impl Endpoints {
             };
             Ok(endpoint.connect_with_connector_lazy(security.connector_to_etcd()))
         };
-        let members = urls.iter().map(member).collect::<Result<Vec<_>, String>>()?;
+        let members = urls.iter().map(member).collect::<Result<Vec<_>, NodeError>>()?;
         assert!(!members.is_empty(), "without an etcd, everything is kept here");
         Ok(Endpoints { members, chosen: 0, current: Arc::default() })
     }

@@ -253,12 +253,10 @@ impl Metadata {
                 external: None,
             });
         }
-        let ours = Endpoints::new(endpoints, security, Some(ETCD_TIMEOUT));
-        let ours = ours.map_err(NodeError::Etcd)?;
-        let clients = Endpoints::new(endpoints, security, None).map_err(NodeError::Etcd)?;
+        let ours = Endpoints::new(endpoints, security, Some(ETCD_TIMEOUT))?;
+        let clients = Endpoints::new(endpoints, security, None)?;
         let ours = GrpcEtcd::new(ours, tokio::runtime::Handle::current());
-        let opened = EtcdClient::open(ours, chosen.max(1), &environment.logger).await;
-        let (etcd, cluster_id) = opened.map_err(NodeError::Etcd)?;
+        let (etcd, cluster_id) = EtcdClient::open(ours, chosen.max(1), &environment.logger).await?;
         if config.cluster_id != 0 && config.cluster_id != cluster_id {
             let found = format!("cluster {cluster_id}");
             return Err(NodeError::Foreign { found, wanted: format!("cluster {chosen}") });

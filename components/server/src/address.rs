@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 use slog::{Logger, warn};
 
 use crate::config::Config;
+use crate::error::NodeError;
 
 /// Returns the address to register. `bound` is the address on which the store listens.
 ///
@@ -14,7 +15,7 @@ pub(crate) fn registered(
     config: &Config,
     bound: SocketAddr,
     logger: &Logger,
-) -> Result<String, String> {
+) -> Result<String, NodeError> {
     if !config.advertise_addr.is_empty() {
         return Ok(config.advertise_addr.clone());
     }
@@ -22,11 +23,11 @@ pub(crate) fn registered(
         return Ok(bound.to_string());
     }
     let ip = local_ip(&config.scheduler, bound.ip()).ok_or_else(|| {
-        format!(
+        NodeError::Unreachable(format!(
             "the store listens on {bound}, and no address of this machine leads to the scheduler {}; set \
              advertise-addr to the address at which other machines reach the store",
             config.scheduler
-        )
+        ))
     })?;
     let address = SocketAddr::new(ip, bound.port());
     if ip.is_loopback() {
@@ -80,7 +81,7 @@ mod tests {
         assert_eq!(address("[::]:1", "", scheduler).unwrap(), "127.0.0.1:1");
         assert_eq!(address("0.0.0.0:1", "", "nowhere, 127.0.0.1:2379").unwrap(), "127.0.0.1:1");
         for scheduler in ["nowhere", "[::1]:2379"] {
-            let refused = address("0.0.0.0:1", "", scheduler).unwrap_err();
+            let refused = address("0.0.0.0:1", "", scheduler).unwrap_err().to_string();
             assert!(refused.contains("set advertise-addr"), "{refused}");
         }
     }

@@ -142,7 +142,7 @@ fn run_until(
     // The port opens first, because other processes wait for the address in the log. Clients that connect now
     // wait until the node serves.
     let (listener, bound) = runtime.block_on(listen(addr, "-addr"))?;
-    let address = address::registered(config, bound, logger).map_err(NodeError::Unreachable)?;
+    let address = address::registered(config, bound, logger)?;
     let metrics = Metrics::new("tinykv");
     let limiter = Limiter::new(config.limits.calls as usize, config.limits.bytes.as_usize());
     let certificate = ExpiryMeter::new(security.clone(), &metrics);

@@ -28,7 +28,7 @@ use util::clock::{Clock, SystemClock};
 use util::reply::Reply;
 
 use crate::error::NodeError;
-use crate::transport::{AddressFuture, CutOff, Resolver};
+use crate::transport::{AddressFuture, CutOff, Resolver, TransportError};
 
 /// The pause between two attempts to connect to the scheduler.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -261,12 +261,8 @@ impl Resolver for SchedulerAdapter {
         // The connections of the client belong to the runtime of this adapter.
         let store = self.runtime.spawn(async move { client.store(store.get()).await });
         Box::pin(async move {
-            match store.await {
-                Ok(Ok(Some(store))) => Ok(store.address),
-                Ok(Ok(None)) => Err("the scheduler does not know the store".to_owned()),
-                Ok(Err(error)) => Err(error.to_string()),
-                Err(error) => Err(error.to_string()),
-            }
+            let store = store.await?.map_err(|error| TransportError::Scheduler(Box::new(error)))?;
+            store.map(|store| store.address).ok_or(TransportError::UnknownStore)
         })
     }
 }

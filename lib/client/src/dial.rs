@@ -14,7 +14,7 @@ use crate::config::Config;
 /// The client sends a ping on an idle connection, and closes the connection if the server does not answer. A
 /// machine that lost its power does not close its connections.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEPALIVE_PATIENCE: Duration = Duration::from_secs(3);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How many bytes the server may send on a stream or connection before the client has read them.
 const WINDOW_BYTES: u32 = 8 << 20;
@@ -22,17 +22,38 @@ const WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum number of addresses in a list.
 const ADDRESSES_MAX: usize = 64;
 
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    /// An address cannot be used. The fields are the address and the reason.
+    #[error("{0}: {1}")]
+    Address(String, String),
+    /// The list of addresses is empty.
+    #[error("there is no address")]
+    NoAddress,
+    /// The list of addresses is too long.
+    #[error("there are {0} addresses, the limit is {ADDRESSES_MAX}")]
+    TooManyAddresses(usize),
+    /// The server did not answer in time.
+    #[error("no connection within {0:?}")]
+    Timeout(Duration),
+    /// The transport failed. The text includes the sources of its error.
+    #[error("{0}")]
+    Transport(String),
+}
+
 /// Returns the addresses of a list as URLs. An item may contain several addresses, separated by commas. An address
 /// with `https` is refused if the client `encrypts` no connections.
 pub(crate) fn urls<'a>(
     list: impl IntoIterator<Item = &'a str>,
     encrypts: bool,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, DialError> {
     let parts = list.into_iter().flat_map(|item| item.split(',')).map(str::trim);
     let mut urls = Vec::new();
     for part in parts.filter(|part| !part.is_empty()) {
         if part.starts_with("https://") && !encrypts {
-            return Err(format!("{part}: encryption needs an authority, a certificate and a key"));
+            let reason = "encryption needs an authority, a certificate and a key";
+            return Err(DialError::Address(part.to_owned(), reason.to_owned()));
         }
         let url = url(part)?;
         if !urls.contains(&url) {
@@ -40,27 +61,28 @@ pub(crate) fn urls<'a>(
         }
     }
     if urls.is_empty() {
-        return Err("there is no address".to_owned());
+        return Err(DialError::NoAddress);
     }
     if urls.len() > ADDRESSES_MAX {
-        return Err(format!("there are {} addresses, the limit is {ADDRESSES_MAX}", urls.len()));
+        return Err(DialError::TooManyAddresses(urls.len()));
     }
     Ok(urls)
 }
 
 /// Returns an address as a URL. The scheme is optional and has no effect: the settings decide about encryption.
-pub(crate) fn url(address: &str) -> Result<String, String> {
+pub(crate) fn url(address: &str) -> Result<String, DialError> {
     let address = address.trim_end_matches('/');
+    let invalid = |reason: String| DialError::Address(address.to_owned(), reason);
     let host = match address.split_once("://") {
         None => address,
         Some(("http" | "https", host)) => host,
-        Some((scheme, _)) => return Err(format!("{address}: {scheme} is not http")),
+        Some((scheme, _)) => return Err(invalid(format!("{scheme} is not http"))),
     };
     let url = format!("http://{host}");
     match Endpoint::from_shared(url.clone()) {
         Ok(endpoint) if endpoint.uri().port().is_some() => Ok(url),
-        Ok(_) => Err(format!("{address}: the port is missing, as in {host}:2379")),
-        Err(error) => Err(format!("{address}: {error}")),
+        Ok(_) => Err(invalid(format!("the port is missing, as in {host}:2379"))),
+        Err(error) => Err(invalid(error.to_string())),
     }
 }
 
@@ -68,33 +90,33 @@ pub(crate) fn url(address: &str) -> Result<String, String> {
 pub type Connection = Bearer<Channel>;
 
 /// The future of a connection. It is boxed, so that the code of the transport is compiled only in this crate.
-type Dialling<'a> = Pin<Box<dyn Future<Output = Result<Connection, String>> + Send + 'a>>;
+type DialFuture<'a> = Pin<Box<dyn Future<Output = Result<Connection, DialError>> + Send + 'a>>;
 
 /// Connects as the settings say. If the connection breaks later, the next call connects again.
-pub(crate) fn dial<'a>(url: &'a str, config: &'a Config) -> Dialling<'a> {
+pub(crate) fn dial<'a>(url: &'a str, config: &'a Config) -> DialFuture<'a> {
     Box::pin(connect(url, config.connect, KEEPALIVE_INTERVAL, &config.security))
 }
 
-/// Connects within `patience`. After `keepalive_interval` without data, the client sends a ping.
+/// Connects within `timeout`. After `keepalive_interval` without data, the client sends a ping.
 pub async fn connect(
     url: &str,
-    patience: Duration,
+    timeout: Duration,
     keepalive_interval: Duration,
     security: &Security,
-) -> Result<Connection, String> {
-    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|error| error.to_string())?;
-    let endpoint = endpoint
-        .connect_timeout(patience)
+) -> Result<Connection, DialError> {
+    let endpoint = Endpoint::from_shared(url.to_owned())
+        .map_err(|error| DialError::Transport(error.to_string()))?
+        .connect_timeout(timeout)
         .http2_keep_alive_interval(keepalive_interval)
-        .keep_alive_timeout(KEEPALIVE_PATIENCE)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES);
     // The timeout of the endpoint covers only the TCP connection. The server might not speak HTTP/2.
     let connected =
-        tokio::time::timeout(patience, endpoint.connect_with_connector(security.connector())).await;
-    let connected = connected.map_err(|_| format!("no connection within {patience:?}"))?;
-    let channel = connected.map_err(|error| with_sources(&error))?;
+        tokio::time::timeout(timeout, endpoint.connect_with_connector(security.connector())).await;
+    let connected = connected.map_err(|_| DialError::Timeout(timeout))?;
+    let channel = connected.map_err(|error| DialError::Transport(with_sources(&error)))?;
     Ok(Bearer::new(channel, security))
 }
 
@@ -132,7 +154,7 @@ mod tests {
             (&["", ","], Err("there is no address")),
         ];
         for (list, expected) in cases {
-            let urls = urls(list.iter().copied(), false);
+            let urls = urls(list.iter().copied(), false).map_err(|error| error.to_string());
             let expected = expected
                 .map(|urls| urls.into_iter().map(str::to_owned).collect::<Vec<_>>())
                 .map_err(str::to_owned);

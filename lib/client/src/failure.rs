@@ -35,7 +35,7 @@ use tonic::{Code, ConnectError, Status};
 use util::Mutant;
 
 use crate::backoff::Reason;
-use crate::dial::with_sources;
+use crate::dial::{DialError, with_sources};
 use crate::error::{Cause, Conflict};
 use crate::timestamp::Timestamp;
 
@@ -109,6 +109,12 @@ pub enum CacheUpdate {
     ForgetStore,
     /// The store does not respond. It may have another address, and the region may have another leader.
     ForgetStoreAndNextPeer,
+}
+
+impl From<DialError> for Failure {
+    fn from(error: DialError) -> Self {
+        Failure::Unreachable(error.to_string())
+    }
 }
 
 impl Failure {

@@ -76,8 +76,8 @@ impl Stores {
         let store = found.map_err(|error| Failure::NotLocated(error.to_string()))?;
         let store = store.filter(|store| store.state() != StoreState::Tombstone);
         let store = store.ok_or_else(|| Failure::NotLocated(format!("there is no store {id}")))?;
-        let url = url(&store.address).map_err(Failure::Unreachable)?;
-        let channel = dial(&url, &self.config).await.map_err(Failure::Unreachable)?;
+        let url = url(&store.address)?;
+        let channel = dial(&url, &self.config).await?;
         let kv = TinyKvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
         let ext = TinyKvExtClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
         let batches = self.config.batched.then(|| (OnceLock::new(), self.config.store_attempt));

@@ -51,6 +51,7 @@ use proto::tinykvext::Token;
 use slog::{Logger, warn};
 use tonic::Status;
 
+use crate::error::NodeError;
 use crate::records::TOKENS;
 
 pub use candidate::Candidate;
@@ -153,7 +154,7 @@ impl<E: Etcd> EtcdClient<E> {
 
     /// Reads the cluster id, or writes the offered id if there is none. Repeats that until etcd responds,
     /// because etcd may start later than the scheduler.
-    pub async fn open(etcd: E, offered: u64, logger: &Logger) -> Result<(Self, u64), String> {
+    pub async fn open(etcd: E, offered: u64, logger: &Logger) -> Result<(Self, u64), NodeError> {
         let request = TxnRequest {
             compare: vec![created_at(CLUSTER_ID, 0)],
             success: vec![put(CLUSTER_ID, Bytes::copy_from_slice(&offered.to_be_bytes()), 0)],
@@ -163,7 +164,7 @@ impl<E: Etcd> EtcdClient<E> {
         let response = loop {
             match etcd.txn(request.clone()).await {
                 Ok(response) => break response,
-                Err(error) if tries == 60 => return Err(error.to_string()),
+                Err(error) if tries == 60 => return Err(NodeError::Etcd(error.to_string())),
                 Err(error) => {
                     warn!(logger, "etcd does not answer yet"; "error" => %error);
                     tries += 1;
@@ -176,7 +177,7 @@ impl<E: Etcd> EtcdClient<E> {
             (&range.kvs.first()?.value[..]).try_get_u64().ok()
         };
         let id = if response.succeeded { Some(offered) } else { known() };
-        let id = id.ok_or_else(|| format!("{CLUSTER_ID} is no id"))?;
+        let id = id.ok_or_else(|| NodeError::Etcd(format!("{CLUSTER_ID} is no id")))?;
         Ok((EtcdClient::new(etcd, id), id))
     }
 

@@ -76,8 +76,8 @@ impl Service {
         let mut response = PrewriteResponse::default();
         let mutations = match mutations(request.mutations) {
             Ok(mutations) => mutations,
-            Err(text) => {
-                response.errors = vec![abort(&text)];
+            Err(error) => {
+                response.errors = vec![abort(&error.to_string())];
                 return Ok(response);
             }
         };
@@ -185,16 +185,24 @@ fn pair(row: Row) -> KvPair {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum InvalidOp {
+    #[error("a prewrite cannot roll back")]
+    Rollback,
+    #[error("there is no operation {0}")]
+    Unknown(i32),
+}
+
 /// Translates the mutations of a prewrite. An invalid operation is an error.
-fn mutations(mutations: Vec<kvrpcpb::Mutation>) -> Result<Vec<Mutation>, String> {
+fn mutations(mutations: Vec<kvrpcpb::Mutation>) -> Result<Vec<Mutation>, InvalidOp> {
     mutations
         .into_iter()
         .map(|mutation| match Op::try_from(mutation.op) {
             Ok(Op::Put) => Ok(Mutation::Put(mutation.key, mutation.value)),
             Ok(Op::Del) => Ok(Mutation::Delete(mutation.key)),
             Ok(Op::Lock) => Ok(Mutation::Lock(mutation.key)),
-            Ok(Op::Rollback) => Err("a prewrite cannot roll back".to_owned()),
-            Err(_) => Err(format!("there is no operation {}", mutation.op)),
+            Ok(Op::Rollback) => Err(InvalidOp::Rollback),
+            Err(_) => Err(InvalidOp::Unknown(mutation.op)),
         })
         .collect()
 }

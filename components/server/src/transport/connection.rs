@@ -18,7 +18,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 use util::Mutant;
 
-use super::{CLUSTER_KEY, Shared};
+use super::{CLUSTER_KEY, Shared, TransportError};
 use crate::config::MESSAGE_BYTES_MAX;
 
 /// Maximum number of messages in the queue. Further messages are dropped.
@@ -108,7 +108,7 @@ impl Task {
                 }
                 Err(error) => {
                     debug!(self.shared.log, "a store cannot be reached";
-                        "to" => self.store.get(), "error" => error);
+                        "to" => self.store.get(), "error" => %error);
                 }
             }
             self.drop_queued();
@@ -118,7 +118,7 @@ impl Task {
         }
     }
 
-    async fn connect(&self) -> Result<TinyKvClient, String> {
+    async fn connect(&self) -> Result<TinyKvClient, TransportError> {
         let address = self.shared.resolver.resolve(self.store).await?;
         let channel = self.shared.connect(&address).await?;
         Ok(TinyKvClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX))
@@ -161,11 +161,11 @@ impl Shared {
     pub(super) async fn connect(
         &self,
         address: &str,
-    ) -> Result<tinykv_client::dial::Connection, String> {
+    ) -> Result<tinykv_client::dial::Connection, TransportError> {
         let url = format!("http://{address}");
         let connecting =
             tinykv_client::dial::connect(&url, CONNECT_TIMEOUT, KEEPALIVE_INTERVAL, &self.security);
-        connecting.await.map_err(|error| format!("{address}: {error}"))
+        connecting.await.map_err(|error| TransportError::Connect(address.to_owned(), error))
     }
 }
 

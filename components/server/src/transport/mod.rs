@@ -20,6 +20,7 @@ mod snapshot;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use proto::StoreId;
 use proto::raft_serverpb::RaftMessage;
@@ -40,8 +41,35 @@ pub use record::Record;
 /// The key of the cluster id in the metadata of a stream between stores.
 pub const CLUSTER_KEY: &str = "tinykv-cluster-id";
 
+/// Why a store was not reached, or a snapshot was not sent.
+#[derive(Debug, thiserror::Error)]
+pub enum TransportError {
+    /// The store has no address.
+    #[error("the scheduler does not know the store")]
+    UnknownStore,
+    /// The call to the scheduler failed.
+    #[error("{0}")]
+    Scheduler(Box<tinykv_client::Error>),
+    /// There is no connection to this address.
+    #[error("{0}: {1}")]
+    Connect(String, tinykv_client::dial::DialError),
+    /// The files of the snapshot cannot be read.
+    #[error(transparent)]
+    Snapshot(#[from] raftstore::snapshot::Error),
+    /// The stream ended early.
+    #[error("{0}")]
+    Stream(String),
+    /// The snapshot did not arrive in time.
+    #[error("it took longer than {0:?}")]
+    Timeout(Duration),
+    /// A task panicked or was cancelled.
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
 /// The future of an address, or of the reason why it is unknown.
-pub type AddressFuture<'a> = Pin<Box<dyn Future<Output = Result<String, String>> + Send + 'a>>;
+pub type AddressFuture<'a> =
+    Pin<Box<dyn Future<Output = Result<String, TransportError>> + Send + 'a>>;
 
 /// Finds the addresses of stores.
 pub trait Resolver: Send + Sync {

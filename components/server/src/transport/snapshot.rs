@@ -15,8 +15,8 @@ use tokio::sync::mpsc::{Sender, channel};
 use tokio::time::Instant;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
-use super::Shared;
 use super::connection::with_cluster;
+use super::{Shared, TransportError};
 
 /// Maximum number of chunks that are read from disk and not sent yet.
 const CHUNKS_WAITING: usize = 4;
@@ -24,7 +24,7 @@ const CHUNKS_WAITING: usize = 4;
 /// How long it may take to send a snapshot. After that, the leader sends a new one.
 const SEND_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// How often the leader hears that a snapshot is on its way.
+/// How often the transport reports the progress of a snapshot to the leader.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the snapshot of a Raft message, and reports the result to its region.
@@ -42,17 +42,15 @@ pub(super) async fn send(
     let data = RaftSnapshotData::decode(snapshot.data.clone()).unwrap_or_default();
     let progress = || router.snapshot_progress(region, to);
     let sending = send_files(&shared, store, message, key, data, progress);
-    let sent = match tokio::time::timeout(SEND_TIMEOUT, sending).await {
-        Ok(sent) => sent,
-        Err(_) => Err(format!("it took longer than {SEND_TIMEOUT:?}")),
-    };
+    let sent = tokio::time::timeout(SEND_TIMEOUT, sending).await;
+    let sent = sent.unwrap_or(Err(TransportError::Timeout(SEND_TIMEOUT)));
     let meters = &shared.meters;
     if sent.is_ok() { &meters.snapshots_sent } else { &meters.snapshots_not_sent }.inc();
     match &sent {
         Ok(()) => info!(shared.log, "snapshot sent";
             "region" => region.get(), "to" => store.get(), "index" => key.index),
         Err(error) => warn!(shared.log, "a snapshot was not sent";
-            "region" => region.get(), "to" => store.get(), "error" => error),
+            "region" => region.get(), "to" => store.get(), "error" => %error),
     }
     router.snapshot_sent(region, to, key, sent.is_ok());
 }
@@ -64,10 +62,9 @@ async fn send_files(
     key: SnapKey,
     data: RaftSnapshotData,
     report_progress: impl Fn(),
-) -> Result<(), String> {
-    // Opening the files takes one of the places for sending, so it comes before the connection.
-    let files = Outgoing::open(&shared.snapshots, key, &data, CHUNK_BYTES);
-    let files = files.map_err(|error| error.to_string())?;
+) -> Result<(), TransportError> {
+    // Opening the files takes one of the slots for sending, so it comes before the connection.
+    let files = Outgoing::open(&shared.snapshots, key, &data, CHUNK_BYTES)?;
     let address = shared.resolver.resolve(store).await?;
     let mut client = TinyKvClient::new(shared.connect(&address).await?);
     let (from_disk, mut chunks) = channel::<SnapshotChunk>(CHUNKS_WAITING);
@@ -94,8 +91,8 @@ async fn send_files(
     let request = with_cluster(ReceiverStream::new(body), shared.cluster);
     let (response, ()) = tokio::join!(client.snapshot(request), forwarding);
     // If reading failed, that is the cause, and the other store only reports an incomplete snapshot.
-    reading.await.map_err(|error| error.to_string())??;
-    response.map(drop).map_err(|status| status.message().to_owned())
+    reading.await??;
+    response.map(drop).map_err(|status| TransportError::Stream(status.message().to_owned()))
 }
 
 /// Reads the files, and waits while too many chunks are not sent.
@@ -103,12 +100,12 @@ fn read(
     files: Outgoing,
     message: RaftMessage,
     chunks: &Sender<SnapshotChunk>,
-) -> Result<(), String> {
+) -> Result<(), TransportError> {
     let first = SnapshotChunk { message: Some(message), data: Bytes::new() };
     let closed = "the other store ended the transfer";
-    chunks.blocking_send(first).map_err(|_| closed.to_owned())?;
+    chunks.blocking_send(first).map_err(|_| TransportError::Stream(closed.to_owned()))?;
     for chunk in files {
-        let chunk = SnapshotChunk { message: None, data: chunk.map_err(|e| e.to_string())? };
+        let chunk = SnapshotChunk { message: None, data: chunk? };
         if chunks.blocking_send(chunk).is_err() {
             // The other store may have the snapshot already; its response says whether it does.
             return Ok(());

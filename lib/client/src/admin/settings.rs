@@ -35,8 +35,8 @@ impl Admin {
         address: &str,
         ask: impl AsyncFnOnce(SettingsClient) -> Result<Response<T>, Status>,
     ) -> Result<T, Failure> {
-        let (config, url) = (&self.requests.config, url(address).map_err(Failure::Unreachable)?);
-        let channel = dial(&url, config).await.map_err(Failure::Unreachable)?;
+        let (config, url) = (&self.requests.config, url(address)?);
+        let channel = dial(&url, config).await?;
         let answer = timeout(config.store_attempt, ask(SettingsClient::new(channel))).await;
         let answer = answer.map_err(|_| Failure::from_timeout(config.store_attempt))?;
         Ok(answer.map_err(|status| Failure::from_status(&status))?.into_inner())

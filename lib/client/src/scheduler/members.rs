@@ -115,7 +115,8 @@ impl Members {
     /// Asks a member for the leader, and connects to it.
     async fn find_leader(&self, member: &str, known: &mut Known) -> Result<Leader, AttemptError> {
         let unknown = |reason: String| AttemptError::Again(member.to_owned(), reason);
-        let channel = dial(member, &self.config).await.map_err(unknown)?;
+        let channel =
+            dial(member, &self.config).await.map_err(|error| unknown(error.to_string()))?;
         let mut stub = Stub::new(channel.clone());
         let asked = stub.get_members(GetMembersRequest::default());
         let answer = timeout(self.config.scheduler_attempt, asked).await;
