@@ -37,11 +37,17 @@ pub fn encode_base64(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }
 
+/// A field or parameter is not URL-safe base64.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{name} is not URL-safe base64: {reason}; use the letters A-Z a-z 0-9 - _")]
+pub struct Base64Error {
+    name: String,
+    reason: base64::DecodeError,
+}
+
 /// Reads URL-safe base64. `name` is the field or parameter, for the error, which is a sentence for the user.
-pub fn decode_base64(name: &str, text: impl AsRef<[u8]>) -> Result<Vec<u8>, String> {
-    BASE64.decode(text).map_err(|error| {
-        format!("{name} is not URL-safe base64: {error}; use the letters A-Z a-z 0-9 - _")
-    })
+pub fn decode_base64(name: &str, text: impl AsRef<[u8]>) -> Result<Vec<u8>, Base64Error> {
+    BASE64.decode(text).map_err(|reason| Base64Error { name: name.to_owned(), reason })
 }
 
 #[cfg(test)]
@@ -55,7 +61,7 @@ mod tests {
         for text in ["_w==", "_w"] {
             assert_eq!(decode_base64("key_base64", text), Ok(vec![0xff]));
         }
-        let error = decode_base64("key_base64", "+").unwrap_err();
+        let error = decode_base64("key_base64", "+").unwrap_err().to_string();
         assert!(error.starts_with("key_base64 is not URL-safe base64: "), "{error}");
     }
 }

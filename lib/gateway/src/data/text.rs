@@ -16,7 +16,7 @@ use crate::problem::Problem;
 
 /// Reads URL-safe base64. `name` is the field or parameter, for the error.
 pub(crate) fn decode(name: &str, text: impl AsRef<[u8]>) -> Result<Bytes, Problem> {
-    decode_base64(name, text).map(Bytes::from).map_err(Problem::invalid)
+    decode_base64(name, text).map(Bytes::from).map_err(|error| Problem::invalid(error.to_string()))
 }
 
 /// Replaces each `%` and two hexadecimal digits by the byte that they stand for.
