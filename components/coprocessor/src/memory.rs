@@ -46,7 +46,7 @@ impl<'a> Memory<'a> {
     }
 
     /// Stops counting bytes that the request does not keep any more.
-    pub(crate) fn give_back(&mut self, bytes: usize) {
+    pub(crate) fn release(&mut self, bytes: usize) {
         self.used = self.used.saturating_sub(bytes);
     }
 }

@@ -215,7 +215,7 @@ struct Parts {
     workers: Vec<Worker>,
 }
 
-/// The place of the metadata: the scheduler's own engine, or an external etcd.
+/// The backend of the metadata: the scheduler's own engine, or an external etcd.
 struct Metadata {
     cluster_id: u64,
     records: Arc<dyn Records>,
@@ -468,7 +468,7 @@ pub fn transport() -> Server {
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
 }
 
-/// The places of the metadata, as a data directory records them.
+/// The backends of the metadata, as a data directory records them.
 const EMBEDDED: &str = "itself";
 const EXTERNAL: &str = "a real etcd";
 
@@ -477,17 +477,17 @@ const EXTERNAL: &str = "a real etcd";
 fn check_owner(
     storage: &EngineRecords,
     wanted: u64,
-    place: &str,
+    backend: &str,
     any: bool,
 ) -> Result<u64, NodeError> {
-    let name = |id: u64, place: &str| format!("cluster {id}, whose metadata is in {place}");
+    let name = |id: u64, backend: &str| format!("cluster {id}, whose metadata is in {backend}");
     let Some((id, found)) = storage.owner()? else {
-        storage.set_owner(wanted, place)?;
+        storage.set_owner(wanted, backend)?;
         return Ok(wanted);
     };
-    if found == place && (any || id == wanted) {
+    if found == backend && (any || id == wanted) {
         return Ok(id);
     }
-    let wanted = name(if any { id } else { wanted }, place);
+    let wanted = name(if any { id } else { wanted }, backend);
     Err(NodeError::Foreign { found: name(id, &found), wanted })
 }

@@ -131,7 +131,7 @@ impl Loaded {
     }
 }
 
-/// A place where records are stored.
+/// A backend where records are stored.
 pub trait Records: Send + Sync {
     /// Reads all records.
     fn load(&self) -> Result<Loaded>;
@@ -150,7 +150,7 @@ const CF: Cf = Cf::Local;
 /// The name of the record with the cluster id.
 const CLUSTER_ID: &str = "cluster_id";
 /// The name of the record that says where the metadata is: in this directory, or in an external etcd.
-const PLACE: &str = "place";
+const BACKEND: &str = "place";
 
 /// Records in the scheduler's own engine.
 #[derive(Clone)]
@@ -169,16 +169,16 @@ impl EngineRecords {
     pub fn owner(&self) -> Result<Option<(u64, String)>> {
         let Some(mut id) = self.engine.get(CF, &key(CLUSTER_ID))? else { return Ok(None) };
         let bad = || Error::Records("the cluster's id cannot be read".to_owned());
-        let place = self.engine.get(CF, &key(PLACE))?.ok_or_else(bad)?;
-        let place = String::from_utf8(place.to_vec()).map_err(|_| bad())?;
-        Ok(Some((id.try_get_u64().map_err(|_| bad())?, place)))
+        let backend = self.engine.get(CF, &key(BACKEND))?.ok_or_else(bad)?;
+        let backend = String::from_utf8(backend.to_vec()).map_err(|_| bad())?;
+        Ok(Some((id.try_get_u64().map_err(|_| bad())?, backend)))
     }
 
     /// Assigns this directory to a cluster.
-    pub fn set_owner(&self, cluster: u64, place: &str) -> Result<()> {
+    pub fn set_owner(&self, cluster: u64, backend: &str) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.put(CF, key(CLUSTER_ID), cluster.to_be_bytes().to_vec());
-        batch.put(CF, key(PLACE), place.as_bytes().to_vec());
+        batch.put(CF, key(BACKEND), backend.as_bytes().to_vec());
         Ok(self.engine.write(&batch, Durability::Synced)?)
     }
 

@@ -91,7 +91,7 @@ impl Kv {
             let page = request.find(&self.view(&*reader, &Unlimited))?;
             drop(reader);
             request.done(self.perform(context.into(), &page).await?);
-            if request.is_through() {
+            if request.is_finished() {
                 return Ok(request);
             }
             YieldNow::default().await;

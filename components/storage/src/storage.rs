@@ -1,4 +1,4 @@
-//! The interface between the commands and the place of the data.
+//! The interface between the commands and the storage backends.
 //!
 //! A command gets a [`Reader`], computes, and returns [`Changes`]. The storage writes them to an
 //! engine, or to the log of a Raft group. Both calls are asynchronous, and both can fail with the

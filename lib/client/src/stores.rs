@@ -38,8 +38,8 @@ pub(crate) struct Stub {
 impl Stub {
     /// Returns the stream of batches, if the settings and the store allow it.
     pub(crate) fn batches(&self) -> Option<&Batches> {
-        let (stream, patience) = self.batches.as_ref()?;
-        let batches = stream.get_or_init(|| Batches::start(self.ext.clone(), *patience));
+        let (stream, timeout) = self.batches.as_ref()?;
+        let batches = stream.get_or_init(|| Batches::start(self.ext.clone(), *timeout));
         batches.is_supported().then_some(batches)
     }
 }

@@ -105,10 +105,10 @@ impl Clock for SystemClock {
 ///
 /// Clones share the same time, so a test can keep one and pass on the other.
 #[derive(Clone, Debug)]
-pub struct ManualClock(Arc<Mutex<Hands>>);
+pub struct ManualClock(Arc<Mutex<Times>>);
 
 #[derive(Debug)]
-struct Hands {
+struct Times {
     now: Instant,
     wall: Duration,
 }
@@ -117,28 +117,28 @@ impl ManualClock {
     /// Creates a clock whose wall-clock time is a billion seconds after the beginning of 1970.
     pub fn new() -> Self {
         let wall = Duration::from_secs(1_000_000_000);
-        ManualClock(Arc::new(Mutex::new(Hands { now: Instant::default(), wall })))
+        ManualClock(Arc::new(Mutex::new(Times { now: Instant::default(), wall })))
     }
 
     /// Advances both times.
     pub fn advance(&self, distance: Duration) {
-        let mut hands = self.hands();
-        hands.now = hands.now + distance;
-        hands.wall += distance;
+        let mut times = self.times();
+        times.now = times.now + distance;
+        times.wall += distance;
     }
 
     /// Advances only the monotonic time, as if the wall clock were slow.
     pub fn advance_steady(&self, distance: Duration) {
-        let mut hands = self.hands();
-        hands.now = hands.now + distance;
+        let mut times = self.times();
+        times.now = times.now + distance;
     }
 
     /// Sets the wall-clock time, like an administrator. The monotonic time does not change.
     pub fn set_wall(&self, since_1970: Duration) {
-        self.hands().wall = since_1970;
+        self.times().wall = since_1970;
     }
 
-    fn hands(&self) -> MutexGuard<'_, Hands> {
+    fn times(&self) -> MutexGuard<'_, Times> {
         // Each change is a single assignment, so the state is consistent even after a panic in
         // another thread.
         self.0.lock()
@@ -153,11 +153,11 @@ impl Default for ManualClock {
 
 impl Clock for ManualClock {
     fn now(&self) -> Instant {
-        self.hands().now
+        self.times().now
     }
 
     fn wall(&self) -> Duration {
-        self.hands().wall
+        self.times().wall
     }
 }
 

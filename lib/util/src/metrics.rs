@@ -63,7 +63,7 @@ pub enum Unit {
 
 impl Unit {
     /// Returns the unit in the metric's name.
-    fn in_a_name(self) -> Option<registry::Unit> {
+    fn suffix(self) -> Option<registry::Unit> {
         match self {
             Unit::Count => None,
             Unit::Bytes => Some(registry::Unit::Bytes),
@@ -182,7 +182,7 @@ impl Metrics {
         let mut declared = self.lock();
         assert!(declared.names.insert(name.clone()), "the metric {name} is declared twice");
         let (registry, handle) = (&mut declared.registry, metric.clone());
-        match unit.in_a_name() {
+        match unit.suffix() {
             Some(unit) => registry.register_with_unit(name, help, unit, metric),
             None => registry.register(name, help, metric),
         }

@@ -178,7 +178,7 @@ impl Settings {
     /// Returns the settings as the type of the program. An error contains the name and the origin
     /// of the invalid value.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, SettingsError> {
-        self.table.clone().try_into().map_err(|error| self.blame::<T>(&error.to_string()))
+        self.table.clone().try_into().map_err(|error| self.locate_error::<T>(&error.to_string()))
     }
 
     /// Returns the effective settings as a configuration file, with the origin of each value.
@@ -202,29 +202,29 @@ impl Settings {
     }
 
     fn set_value(&mut self, name: &str, value: Value, origin: Origin) -> Result<(), SettingsError> {
-        let Some(place) = self.place(name) else {
+        let Some(slot) = self.value_mut(name) else {
             let nearest = nearest(name, &self.names());
             return Err(SettingsError::Unknown { name: name.to_owned(), origin, nearest });
         };
-        *place = value;
+        *slot = value;
         self.origins.insert(name.to_owned(), origin);
         Ok(())
     }
 
-    fn place(&mut self, name: &str) -> Option<&mut Value> {
+    fn value_mut(&mut self, name: &str) -> Option<&mut Value> {
         let mut parts = name.split('.');
         let first = self.table.get_mut(parts.next()?)?;
-        let place = parts.try_fold(first, |value, part| value.as_table_mut()?.get_mut(part))?;
-        (!place.is_table()).then_some(place)
+        let slot = parts.try_fold(first, |value, part| value.as_table_mut()?.get_mut(part))?;
+        (!slot.is_table()).then_some(slot)
     }
 
     /// Finds the invalid value: together with only the defaults, it still causes the error.
-    fn blame<T: DeserializeOwned>(&self, reason: &str) -> SettingsError {
+    fn locate_error<T: DeserializeOwned>(&self, reason: &str) -> SettingsError {
         let reason = reason.trim().to_owned();
         for (name, origin) in &self.origins {
             let mut alone = Settings { table: self.defaults.clone(), ..self.clone() };
             let value = self.get(name).expect("a setting with an origin was set").clone();
-            *alone.place(name).expect("it has a default") = value.clone();
+            *alone.value_mut(name).expect("it has a default") = value.clone();
             if alone.table.try_into::<T>().is_err() {
                 let (name, value) = (name.clone(), value.to_string());
                 return SettingsError::Unfit { name, value, origin: origin.clone(), reason };

@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, watch};
 #[derive(Debug)]
 #[must_use = "dropping it asks everything to stop"]
 pub struct Stop {
-    asking: AskWhenDropped,
+    asking: TriggerOnDrop,
     /// The original of all `Stopping`s.
     stopping: Stopping,
     /// Closed when the last `Stopping` is dropped.
@@ -36,9 +36,9 @@ pub struct Stop {
 }
 
 #[derive(Debug)]
-struct AskWhenDropped(Trigger);
+struct TriggerOnDrop(Trigger);
 
-impl Drop for AskWhenDropped {
+impl Drop for TriggerOnDrop {
     fn drop(&mut self) {
         self.0.ask();
     }
@@ -46,10 +46,10 @@ impl Drop for AskWhenDropped {
 
 /// Asks everything to stop, from any thread, and any number of times. Dropping it does nothing.
 #[derive(Clone, Debug)]
-pub struct Trigger(Arc<Asking>);
+pub struct Trigger(Arc<TriggerState>);
 
 #[derive(Debug)]
-struct Asking {
+struct TriggerState {
     /// True after the request. Tasks wait for the change.
     flag: watch::Sender<bool>,
     /// Dropped by the request, which disconnects the channels of threads.
@@ -70,9 +70,9 @@ impl Stop {
         let (flag, watched) = watch::channel(false);
         let (sender, channel) = bounded(0);
         let (alive, gone) = mpsc::channel(1);
-        let trigger = Trigger(Arc::new(Asking { flag, sender: Mutex::new(Some(sender)) }));
+        let trigger = Trigger(Arc::new(TriggerState { flag, sender: Mutex::new(Some(sender)) }));
         let stopping = Stopping { flag: watched, channel, _alive: alive };
-        Stop { asking: AskWhenDropped(trigger), stopping, gone }
+        Stop { asking: TriggerOnDrop(trigger), stopping, gone }
     }
 
     /// Returns the part for one more thread or task. If the request was made before, the new part
@@ -94,15 +94,15 @@ impl Stop {
     /// Asks everything to stop, and blocks until it has. Not for async tasks.
     pub fn join(self) {
         // Nothing can be sent on this channel; it can only be closed.
-        self.ask_and_let_go().blocking_recv();
+        self.ask_and_release().blocking_recv();
     }
 
     /// Asks everything to stop, and waits until it has.
     pub async fn joined(self) {
-        self.ask_and_let_go().recv().await;
+        self.ask_and_release().recv().await;
     }
 
-    fn ask_and_let_go(self) -> mpsc::Receiver<Infallible> {
+    fn ask_and_release(self) -> mpsc::Receiver<Infallible> {
         let Stop { asking, stopping, gone } = self;
         drop(asking);
         drop(stopping);

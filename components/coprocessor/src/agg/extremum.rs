@@ -37,7 +37,7 @@ impl Extremum {
             }
             let best = &mut self.best[group];
             if *best == Datum::Null || value.compare(&best.lend()) == self.better {
-                memory.give_back(best.lend().size_bytes());
+                memory.release(best.lend().size_bytes());
                 memory.take(value.size_bytes()).map_err(|error| (row, error))?;
                 best.assign(value);
             }

@@ -24,7 +24,7 @@ pub(crate) struct Collector {
     total_size: i64,
     distinct: DistinctSketch,
     counts: Option<CountSketch>,
-    dice: Dice,
+    rng: SampleRng,
     /// A buffer for the second encoding of a value.
     room: Vec<u8>,
 }
@@ -47,7 +47,7 @@ impl Collector {
             total_size: 0,
             distinct: DistinctSketch::new(hashes_max),
             counts: counts.transpose()?,
-            dice: Dice(0),
+            rng: SampleRng(0),
             room: Vec::new(),
         })
     }
@@ -73,11 +73,11 @@ impl Collector {
         if (self.samples.len() as u64) < self.samples_max {
             memory.take(SAMPLE_BYTES + value.len())?;
             self.samples.push(value.to_vec());
-        } else if self.samples_max > 0 && self.dice.below(self.count) < self.samples_max {
-            let place = self.dice.below(self.samples_max);
-            let place = usize::try_from(place).expect("it is below the number of samples");
-            let mut sample = self.samples.remove(place);
-            memory.give_back(sample.len());
+        } else if self.samples_max > 0 && self.rng.below(self.count) < self.samples_max {
+            let position = self.rng.below(self.samples_max);
+            let position = usize::try_from(position).expect("it is below the number of samples");
+            let mut sample = self.samples.remove(position);
+            memory.release(sample.len());
             memory.take(value.len())?;
             sample.clear();
             sample.extend_from_slice(value);
@@ -102,9 +102,9 @@ impl Collector {
 /// Random numbers that are the same in every run (`SplitMix64`), so that the result depends only on
 /// the data.
 #[derive(Debug)]
-struct Dice(u64);
+struct SampleRng(u64);
 
-impl Dice {
+impl SampleRng {
     /// Returns a number below `bound`, which must not be zero. It is not exactly uniform, which
     /// does not matter here.
     fn below(&mut self, bound: u64) -> u64 {

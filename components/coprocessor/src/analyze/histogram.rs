@@ -69,7 +69,7 @@ impl Histogram {
         if !has_room {
             return self.open(count, value, memory);
         }
-        memory.give_back(last.upper.len());
+        memory.release(last.upper.len());
         memory.take(value.len())?;
         last.upper.clear();
         last.upper.extend_from_slice(value);
@@ -95,7 +95,7 @@ impl Histogram {
     fn merge(&mut self, memory: &mut Memory<'_>) {
         let merge = |pair: &mut [Bucket]| match pair {
             [first, second] => {
-                memory.give_back(BUCKET_BYTES + first.upper.len() + second.lower.len());
+                memory.release(BUCKET_BYTES + first.upper.len() + second.lower.len());
                 let lower = std::mem::take(&mut first.lower);
                 Bucket { lower, upper: std::mem::take(&mut second.upper), ..*second }
             }

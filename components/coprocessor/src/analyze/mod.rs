@@ -109,13 +109,13 @@ fn columns(
     loop {
         let filled = source.fill(ROWS_MAX)?;
         let batch = source.batch();
-        for (place, (column, vector)) in scan.columns.iter().zip(&batch.columns).enumerate() {
+        for (position, (column, vector)) in scan.columns.iter().zip(&batch.columns).enumerate() {
             for row in 0..batch.rows {
                 encoded.clear();
                 vector.at(row, column.ty.reads_unsigned()).encode_value(&mut encoded);
-                match (&mut histogram, place) {
+                match (&mut histogram, position) {
                     (Some(histogram), 0) => histogram.push(&encoded, memory)?,
-                    _ => collectors[place - skipped].push(&encoded, memory)?,
+                    _ => collectors[position - skipped].push(&encoded, memory)?,
                 }
             }
         }

@@ -41,7 +41,7 @@ impl DistinctSketch {
             self.mask = self.mask << 1 | 1;
             let before = self.hashes.len();
             self.hashes.retain(|hash| hash & self.mask == 0);
-            memory.give_back(HASH_BYTES * (before - self.hashes.len()));
+            memory.release(HASH_BYTES * (before - self.hashes.len()));
         }
         Ok(())
     }
@@ -86,9 +86,9 @@ impl CountSketch {
         let (mut hash, step) = hash128(value);
         for row in &mut self.rows {
             let width = row.len() as u64;
-            if let Some(place) = hash.checked_rem(width) {
-                let place = usize::try_from(place).expect("it is below the length of a row");
-                row[place] = row[place].wrapping_add(1);
+            if let Some(position) = hash.checked_rem(width) {
+                let position = usize::try_from(position).expect("it is below the length of a row");
+                row[position] = row[position].wrapping_add(1);
             }
             hash = hash.wrapping_add(step);
         }
@@ -144,8 +144,8 @@ mod tests {
             (sketch.mask + 1) * sketch.hashset.len() as u64
         };
         let odd = |i: i64| {
-            let place = i - 1000;
-            i + i64::from(place % 3 == 0) + 2 * i64::from(place % 5 == 0)
+            let position = i - 1000;
+            i + i64::from(position % 3 == 0) + 2 * i64::from(position % 5 == 0)
         };
         assert_eq!(of(1000, &mut (1000..10_000).map(odd)), 6232);
         assert_eq!(of(1000, &mut (0..100_000)), 100_480);

@@ -85,27 +85,27 @@ impl<'a> Decoder<'a> {
 impl<'a> TableDecoder<'a> {
     /// Creates a decoder for the columns that the plan uses.
     pub(crate) fn new(columns: &'a [Column], used: &[bool]) -> Self {
-        let places = || columns.iter().enumerate().filter(|(place, _)| used[*place]);
-        let stored = places().filter(|(_, column)| !column.is_handle);
-        let handles = places().filter(|(_, column)| column.is_handle);
+        let used_columns = || columns.iter().enumerate().filter(|(position, _)| used[*position]);
+        let stored = used_columns().filter(|(_, column)| !column.is_handle);
+        let handles = used_columns().filter(|(_, column)| column.is_handle);
         TableDecoder {
-            stored: stored.map(|(place, column)| (place, column, 0)).collect(),
-            handles: handles.map(|(place, _)| place).collect(),
+            stored: stored.map(|(position, column)| (position, column, 0)).collect(),
+            handles: handles.map(|(position, _)| position).collect(),
         }
     }
 
     fn push(&mut self, key: &[u8], value: &[u8], batch: &mut Batch) -> Result<usize> {
         let handle = handle_of(key)?;
-        for &place in &self.handles {
-            push_int(&mut batch.columns[place], handle)?;
+        for &position in &self.handles {
+            push_int(&mut batch.columns[position], handle)?;
         }
         let mut size = key.len();
         if self.stored.is_empty() {
             return Ok(size);
         }
         let row = Row::parse(value)?;
-        for (place, column, hint) in &mut self.stored {
-            let vector = &mut batch.columns[*place];
+        for (position, column, hint) in &mut self.stored {
+            let vector = &mut batch.columns[*position];
             let bytes = match (row.get(column.id, hint)?, &column.default) {
                 (Cell::Value(bytes), _) => bytes,
                 (Cell::Missing, Some(default)) => default,
@@ -128,14 +128,14 @@ impl<'a> TableDecoder<'a> {
 impl IndexDecoder<'_> {
     fn push(&mut self, key: &[u8], value: &[u8], batch: &mut Batch) -> Result<()> {
         let mut rest = key.get(RECORD_KEY_LEN..).ok_or(Error::SHORT)?;
-        for (place, (column, is_used)) in self.indexed[..self.depth].iter().enumerate() {
+        for (position, (column, is_used)) in self.indexed[..self.depth].iter().enumerate() {
             if *is_used {
-                push_datum(&mut batch.columns[place], column, &mut rest)?;
+                push_datum(&mut batch.columns[position], column, &mut rest)?;
             } else {
                 Datum::cut(&mut rest)?;
             }
         }
-        let Some(place) = self.handle else { return Ok(()) };
+        let Some(position) = self.handle else { return Ok(()) };
         let handle = if rest.is_empty() {
             number::decode_u64(&mut &*value)?.cast_signed()
         } else {
@@ -147,7 +147,7 @@ impl IndexDecoder<'_> {
                 }
             }
         };
-        push_int(&mut batch.columns[place], handle)
+        push_int(&mut batch.columns[position], handle)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::memory::Memory;
 
 /// The initial size of the hash table, a power of two.
-const PLACES_MIN: usize = 64;
+const SLOTS_MIN: usize = 64;
 
 /// An empty slot of the hash table.
 const FREE: u32 = u32::MAX;
@@ -25,15 +25,15 @@ pub(crate) struct Groups {
     ends: Vec<usize>,
     hashes: Vec<u64>,
     /// The hash table, at most half full.
-    places: Vec<u32>,
+    slots: Vec<u32>,
     /// The size of the states of a group.
     state_bytes: usize,
 }
 
 impl Groups {
     pub(super) fn new(state_bytes: usize) -> Self {
-        let places = vec![FREE; PLACES_MIN];
-        Groups { keys: Vec::new(), ends: Vec::new(), hashes: Vec::new(), places, state_bytes }
+        let slots = vec![FREE; SLOTS_MIN];
+        Groups { keys: Vec::new(), ends: Vec::new(), hashes: Vec::new(), slots, state_bytes }
     }
 
     /// Returns the number of groups.
@@ -50,41 +50,41 @@ impl Groups {
     /// Returns the number of the group with this key. If there is none, it creates one.
     pub(super) fn number_of(&mut self, key: &[u8], memory: &mut Memory<'_>) -> Result<usize> {
         let hash = hash64(key);
-        let mut place = self.first_place(hash);
-        while self.places[place] != FREE {
-            let group = self.places[place] as usize;
+        let mut slot = self.first_slot(hash);
+        while self.slots[slot] != FREE {
+            let group = self.slots[slot] as usize;
             if self.hashes[group] == hash && self.key(group) == key {
                 return Ok(group);
             }
-            place = (place + 1) & (self.places.len() - 1);
+            slot = (slot + 1) & (self.slots.len() - 1);
         }
         memory.take(key.len() + GROUP_BYTES + self.state_bytes)?;
         let group = self.len();
         self.keys.extend_from_slice(key);
         self.ends.push(self.keys.len());
         self.hashes.push(hash);
-        self.places[place] = number(group);
-        if self.len() * 2 > self.places.len() {
-            self.spread();
+        self.slots[slot] = number(group);
+        if self.len() * 2 > self.slots.len() {
+            self.grow();
         }
         Ok(group)
     }
 
     /// Doubles the size of the hash table.
-    fn spread(&mut self) {
-        self.places = vec![FREE; self.places.len() * 2];
+    fn grow(&mut self) {
+        self.slots = vec![FREE; self.slots.len() * 2];
         for (group, hash) in self.hashes.iter().enumerate() {
-            let mut place = self.first_place(*hash);
-            while self.places[place] != FREE {
-                place = (place + 1) & (self.places.len() - 1);
+            let mut slot = self.first_slot(*hash);
+            while self.slots[slot] != FREE {
+                slot = (slot + 1) & (self.slots.len() - 1);
             }
-            self.places[place] = number(group);
+            self.slots[slot] = number(group);
         }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "only the low bits are used")]
-    fn first_place(&self, hash: u64) -> usize {
-        hash as usize & (self.places.len() - 1)
+    fn first_slot(&self, hash: u64) -> usize {
+        hash as usize & (self.slots.len() - 1)
     }
 }
 

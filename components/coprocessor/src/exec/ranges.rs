@@ -20,7 +20,7 @@ use crate::error::{Error, Interrupt, Result, decimal_list};
 use crate::table::{RECORD_KEY_LEN, is_point};
 
 /// The number of keys or ranges between two checks of the cancellation.
-const PAIRS_PER_LOOK: usize = 256;
+const PAIRS_PER_CHECK: usize = 256;
 
 /// The snapshot to read, and when to stop.
 #[derive(Clone, Copy)]
@@ -66,7 +66,7 @@ pub(crate) struct Ranges<'a> {
     keys_only: bool,
     lookup: MvccReader<'a>,
     scanner: Option<Scanner<'a>>,
-    since_look: usize,
+    since_check: usize,
 }
 
 impl<'a> Ranges<'a> {
@@ -86,7 +86,7 @@ impl<'a> Ranges<'a> {
             keys_only: false,
             lookup: MvccReader::new(view.reader),
             scanner: None,
-            since_look: 0,
+            since_check: 0,
         })
     }
 
@@ -112,22 +112,22 @@ impl<'a> Ranges<'a> {
         self
     }
 
-    /// Passes references to the next key and value to `look_at`. Returns `None` at the end.
-    pub(crate) fn next<T>(&mut self, look_at: impl FnOnce(&[u8], &[u8]) -> T) -> Result<Option<T>> {
+    /// Passes references to the next key and value to `visit`. Returns `None` at the end.
+    pub(crate) fn next<T>(&mut self, visit: impl FnOnce(&[u8], &[u8]) -> T) -> Result<Option<T>> {
         loop {
-            self.look()?;
+            self.check_cancelled()?;
             if let Some(scanner) = &mut self.scanner {
                 match scanner.step_ref()? {
-                    StepRef::Row { key, value } => return Ok(Some(look_at(key, value))),
+                    StepRef::Row { key, value } => return Ok(Some(visit(key, value))),
                     StepRef::Locked(locked) => {
                         let key = locked.key.clone();
                         self.refuse(locked)?;
                         if let Some(value) = self.lookup.value(&key, self.view.version)? {
-                            return Ok(Some(look_at(&key, &value)));
+                            return Ok(Some(visit(&key, &value)));
                         }
                     }
                     // The scan has not found anything for a while, so the cancellation is checked.
-                    StepRef::Pause => self.since_look = 0,
+                    StepRef::Pause => self.since_check = 0,
                     StepRef::End => self.scanner = None,
                 }
                 continue;
@@ -135,7 +135,7 @@ impl<'a> Ranges<'a> {
             let Some(range) = self.rest.pop() else { return Ok(None) };
             if self.is_looked_up(range) {
                 if let Some(value) = self.look_up(&range.start)? {
-                    return Ok(Some(look_at(&range.start, &value)));
+                    return Ok(Some(visit(&range.start, &value)));
                 }
                 continue;
             }
@@ -172,13 +172,13 @@ impl<'a> Ranges<'a> {
     }
 
     /// Checks regularly whether the request is cancelled.
-    fn look(&mut self) -> Result<()> {
-        if self.since_look == 0
+    fn check_cancelled(&mut self) -> Result<()> {
+        if self.since_check == 0
             && let Some(interrupt) = self.view.cancellation.is_over()
         {
             return Err(interrupt.into());
         }
-        self.since_look = (self.since_look + 1) % PAIRS_PER_LOOK;
+        self.since_check = (self.since_check + 1) % PAIRS_PER_CHECK;
         Ok(())
     }
 }

@@ -98,7 +98,7 @@ impl<'p> Sink<'p> {
         session: &mut Session,
         memory: &mut Memory<'_>,
     ) -> Result<Outcome> {
-        self.take_in(batch, rows, session, memory, false)
+        self.consume(batch, rows, session, memory, false)
     }
 
     /// Adds a single row.
@@ -109,12 +109,12 @@ impl<'p> Sink<'p> {
         session: &mut Session,
         memory: &mut Memory<'_>,
     ) -> Result<()> {
-        let outcome = self.take_in(batch, &[row], session, memory, true)?;
+        let outcome = self.consume(batch, &[row], session, memory, true)?;
         assert_eq!(outcome, Outcome::Done, "a single row has no order");
         Ok(())
     }
 
-    fn take_in(
+    fn consume(
         &mut self,
         batch: &Batch,
         rows: &[usize],

@@ -74,7 +74,7 @@ impl Top {
             }
             let last = self.heap.swap_remove(0);
             self.sift_down();
-            memory.give_back(last.size_bytes());
+            memory.release(last.size_bytes());
             last
         };
         memory.take(keys.iter().map(|key| key.at(row).size_bytes()).sum())?;

@@ -5,7 +5,7 @@
 
 pub mod heartbeat;
 pub mod holds;
-pub mod life;
+pub mod lifecycle;
 pub mod majority;
 pub mod region;
 pub mod regions;

@@ -24,14 +24,14 @@
 //!
 //! # Structure
 //!
-//! All calls go through the trait [`Etcd`]. The process implements it with gRPC ([`wire`]). The tests implement
+//! All calls go through the trait [`Etcd`]. The process implements it with gRPC ([`grpc`]). The tests implement
 //! it with a simulation that loses calls and responses, lets leases expire, and serves several schedulers at
 //! once.
 
 pub mod candidate;
-pub mod closed;
+pub mod grpc;
 pub mod records;
-pub mod wire;
+pub mod reserved_keys;
 
 use std::future::Future;
 use std::time::Duration;
@@ -55,8 +55,8 @@ use crate::error::NodeError;
 use crate::records::TOKENS;
 
 pub use candidate::Candidate;
+pub use grpc::GrpcEtcd;
 pub use records::EtcdRecords;
-pub use wire::GrpcEtcd;
 
 /// Pause between two attempts to reach etcd at the start.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -296,9 +296,9 @@ impl fmt::Display for Operator {
         let RegionEpoch { conf_ver, version } = self.epoch;
         write!(f, "{} (kind {}, region {}", self.desc, self.kind, self.region)?;
         write!(f, " at {version}.{conf_ver}):")?;
-        for (place, step) in self.steps.iter().enumerate() {
-            write!(f, "{} {step}", if place == 0 { "" } else { "," })?;
-            f.write_str(if place < self.current { " (done)" } else { "" })?;
+        for (position, step) in self.steps.iter().enumerate() {
+            write!(f, "{} {step}", if position == 0 { "" } else { "," })?;
+            f.write_str(if position < self.current { " (done)" } else { "" })?;
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ impl Context<'_> {
     /// Returns an operator that repairs the region, or `None` if the region is healthy.
     pub fn repair(&mut self, region: &RegionInfo) -> Option<Operator> {
         let replicas = self.view.cluster.replicas();
-        // A peer on an unknown store cannot be judged.
+        // The health of a peer on an unknown store is unknown.
         let is_known = |store: u64| self.view.cluster.stores.get(store).is_some();
         if !region.stores().all(is_known) {
             return None;
@@ -129,11 +129,11 @@ impl Context<'_> {
             let followers = region.follower_stores();
             // A region with a single peer has no follower. The new peer then becomes the leader once it has
             // caught up.
-            let (place, to) = match self.view.first_healthy(followers, region) {
+            let (position, to) = match self.view.first_healthy(followers, region) {
                 Some(follower) => (0, follower),
                 None => (1, to),
             };
-            steps.insert(place, Step::TransferLeader { from, to });
+            steps.insert(position, Step::TransferLeader { from, to });
             kind = kind.union(Kind::LEADER);
         }
         Operator::new("replace-offline-replica", region, kind, steps)

@@ -35,18 +35,18 @@ use util::worker::Tasks;
 use super::respond::{Answer, meta_status};
 use super::{ANSWER_QUEUE, ResponseStream, STREAM_QUEUE, ask, watches};
 use crate::endpoints::Endpoints;
-use crate::external_etcd::closed::{Forwarded as _, is_record};
+use crate::external_etcd::reserved_keys::{Forwarded as _, is_record};
 use crate::meta::worker::Task;
 use crate::meta::{MetaError, Outcome};
 use crate::state::{Message, State};
 
 /// Why a request to an external etcd is refused.
-const RECORDS_ARE_CLOSED: &str = "the keys that begin with /pd/ belong to the scheduler";
+const RECORDS_ARE_RESERVED: &str = "the keys that begin with /pd/ belong to the scheduler";
 
 /// Maximum size of a request: etcd's limit and its overhead.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 
-/// The place of the keys.
+/// Where the keys are stored.
 #[derive(Clone)]
 pub enum Backend {
     /// The scheduler's own key space.
@@ -134,7 +134,7 @@ macro_rules! arms {
                         }
                         Backend::External(endpoints) => {
                             if request.get_ref().changes_records() {
-                                return Err(Status::permission_denied(RECORDS_ARE_CLOSED));
+                                return Err(Status::permission_denied(RECORDS_ARE_RESERVED));
                             }
                             let mut client = $tinykv_client::new(endpoints.clone())
                                 .max_decoding_message_size(usize::MAX);
@@ -176,7 +176,7 @@ arms! { Lease for LeaseClient {
                 let mut client = LeaseClient::new(endpoints.clone());
                 let request = request.into_inner();
                 if holds_records(&mut client, request.id).await? {
-                    return Err(Status::permission_denied(RECORDS_ARE_CLOSED));
+                    return Err(Status::permission_denied(RECORDS_ARE_RESERVED));
                 }
                 client.lease_revoke(request).await
             }

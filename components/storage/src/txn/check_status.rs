@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::rollback::{put_rollback, rollback_lock};
-use super::{Command, Outcome, View, check_given};
+use super::{Command, Outcome, View, check_write_ts};
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
@@ -51,7 +51,7 @@ impl Command for CheckStatus {
     type Answer = TxnStatus;
 
     fn check(&self, limits: &Limits) -> Result<()> {
-        check_given(self.lock_ts)?;
+        check_write_ts(self.lock_ts)?;
         limits.check_key(&self.primary)
     }
 

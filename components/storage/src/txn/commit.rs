@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Command, KEYS_PER_TURN, Outcome, View, check_given};
+use super::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
 use crate::error::{Abort, Error, KeyError, Result, Retryable};
 use crate::limits::Limits;
 use crate::mvcc::{MvccTxn, Write, WriteKind, encode_user_key};
@@ -47,8 +47,8 @@ impl Command for Commit {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);
         // The search for a record can take long, and a request may repeat a key.
         let mut checked = BTreeSet::new();
-        for (place, key) in (1..).zip(&self.keys) {
-            if place % KEYS_PER_TURN == 0 {
+        for (count, key) in (1..).zip(&self.keys) {
+            if count % KEYS_PER_TURN == 0 {
                 YieldNow::default().await;
             }
             view.reader.check(&encode_user_key(key))?;
@@ -108,7 +108,7 @@ pub(super) fn check_timestamps(start_ts: u64, commit_ts: u64) -> Result<()> {
         let reason = format!("commit version {commit_ts} is not above start version {start_ts}");
         return Err(Error::invalid(reason));
     }
-    check_given(commit_ts)
+    check_write_ts(commit_ts)
 }
 
 /// Replaces the transaction's own lock on a key by a commit record.

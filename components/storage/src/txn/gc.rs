@@ -145,7 +145,7 @@ impl Paged for CollectGarbage {
         }
     }
 
-    fn is_through(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.stage == Stage::Through
     }
 }

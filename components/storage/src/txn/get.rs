@@ -33,7 +33,7 @@ impl Query for Get {
         let mut reader = MvccReader::new(view.reader);
         if let Some(lock) = reader.lock(&self.key)?
             && lock.blocks_read_at(self.version)
-            && !self.may_overlook(&lock.primary)
+            && !self.may_bypass_lock(&lock.primary)
         {
             return Err(KeyError::Locked(Locked { key: self.key.clone(), lock }).into());
         }
@@ -46,7 +46,7 @@ impl Get {
     /// the maximum timestamp ignores the lock on the primary key itself: while this lock exists,
     /// the transaction is not committed. It does not ignore a lock on another key, because then the
     /// transaction may already be committed.
-    fn may_overlook(&self, primary: &Bytes) -> bool {
+    fn may_bypass_lock(&self, primary: &Bytes) -> bool {
         self.version == TS_MAX && *primary == self.key
     }
 }

@@ -139,14 +139,14 @@ impl Queues {
     /// Removes a command from one queue. Returns the waker of the next command if it can run now.
     fn leave_queue(&mut self, command: u64, key: &Bytes) -> Option<Waker> {
         let queue = self.by_key.get_mut(key).expect("L1: a command is in the queues of its keys");
-        let place = queue.iter().position(|waiting| *waiting == command);
-        let place = place.expect("L1: a command is in the queues of its keys");
-        queue.remove(place);
+        let position = queue.iter().position(|waiting| *waiting == command);
+        let position = position.expect("L1: a command is in the queues of its keys");
+        queue.remove(position);
         let next = queue.front().copied();
         if next.is_none() {
             self.by_key.remove(key);
         }
-        if place > 0 {
+        if position > 0 {
             return None; // the first command stays the same
         }
         let next =

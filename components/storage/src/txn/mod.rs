@@ -94,7 +94,7 @@ impl View<'_> {
 /// Refuses the maximum timestamp for writes. Clients use it to read the newest version, so no
 /// transaction has it. A record with this timestamp would be newer than all later ones, and GC
 /// would never delete it.
-pub(crate) fn check_given(ts: u64) -> Result<()> {
+pub(crate) fn check_write_ts(ts: u64) -> Result<()> {
     if ts == TS_MAX {
         return Err(Error::invalid(format!("timestamp {ts} is not given to transactions")));
     }
@@ -155,7 +155,7 @@ pub trait Paged: Send {
     fn done(&mut self, answer: <Self::Page as Command>::Answer);
 
     /// Returns whether there are no more pages.
-    fn is_through(&self) -> bool;
+    fn is_finished(&self) -> bool;
 }
 
 /// The result of a command.

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Command, KEYS_PER_TURN, Outcome, View, check_given};
+use super::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
 use crate::budget::Reservation;
 use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
@@ -74,7 +74,7 @@ impl Command for Prewrite {
     fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_key(&self.primary)?;
         limits.check_count(self.mutations.len())?;
-        check_given(self.start_ts)?;
+        check_write_ts(self.start_ts)?;
         let mut keys = BTreeSet::new();
         let mut bytes = 0;
         for mutation in &self.mutations {
@@ -109,8 +109,8 @@ impl Command for Prewrite {
         let mut size = ResponseSize::new(&view.limits, view.budget);
         // Each lock repeats the primary key, so a small request can become a large write.
         let (mut locks, mut memory) = (0, Reservation::new(view.budget));
-        for (place, mutation) in (1..).zip(&self.mutations) {
-            if place % KEYS_PER_TURN == 0 {
+        for (count, mutation) in (1..).zip(&self.mutations) {
+            if count % KEYS_PER_TURN == 0 {
                 YieldNow::default().await;
             }
             // The locks of other transactions can be much larger than the request.
@@ -119,14 +119,14 @@ impl Command for Prewrite {
                 break;
             }
             view.reader.check(&encode_user_key(mutation.key()))?;
-            match self.look(&mut txn, mutation.key())? {
-                Ok(Finding::Free) => {
+            match self.check_conflict(&mut txn, mutation.key())? {
+                KeyState::Free => {
                     locks += mutation.key().len() + self.primary.len();
                     memory.grow_to(locks)?;
                     self.put(&mut txn, mutation);
                 }
-                Ok(Finding::Ours) => {}
-                Err(error) => {
+                KeyState::Duplicate => {}
+                KeyState::Refused(error) => {
                     let (key, primary) = error.keys();
                     size.add(key, primary)?;
                     refused.push(error);
@@ -140,57 +140,54 @@ impl Command for Prewrite {
     }
 }
 
-/// The state of a key without a conflict.
-enum Finding {
+/// The result of checking a key for conflicts.
+enum KeyState {
     /// The key can be locked.
     Free,
     /// An earlier copy of this request has already locked the key.
-    Ours,
+    Duplicate,
+    /// The key has a lock of another transaction, or a write conflict.
+    Refused(KeyError),
 }
 
 impl Prewrite {
-    fn look(
-        &self,
-        txn: &mut MvccTxn<'_>,
-        key: &Bytes,
-    ) -> Result<std::result::Result<Finding, KeyError>> {
+    fn check_conflict(&self, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<KeyState> {
         if let Some(lock) = txn.get_lock(key)? {
             if lock.ts == self.start_ts {
-                return Ok(Ok(Finding::Ours));
+                return Ok(KeyState::Duplicate);
             }
-            return Ok(Err(KeyError::Locked(Locked { key: key.clone(), lock })));
+            return Ok(KeyState::Refused(KeyError::Locked(Locked { key: key.clone(), lock })));
         }
-        let found = txn.reader().walk(key, TS_MAX, |write, ts| self.judge(write, ts))?;
-        Ok(match found {
-            None | Some(Verdict::Free) => Ok(Finding::Free),
-            Some(Verdict::Ours) => Ok(Finding::Ours),
-            Some(Verdict::Conflict { conflict_ts }) => Err(KeyError::Conflict(Conflict {
-                start_ts: self.start_ts,
-                conflict_ts,
-                key: key.clone(),
-                primary: self.primary.clone(),
-            })),
-        })
+        let found = txn.reader().walk(key, TS_MAX, |write, ts| self.check_write(key, write, ts))?;
+        Ok(found.unwrap_or(KeyState::Free))
     }
 
     /// Checks one record of the key. The caller starts with the newest one.
-    fn judge(&self, write: Write, ts: u64) -> ControlFlow<Verdict> {
+    fn check_write(&self, key: &Bytes, write: Write, ts: u64) -> ControlFlow<KeyState> {
+        let conflict = || {
+            KeyState::Refused(KeyError::Conflict(Conflict {
+                start_ts: self.start_ts,
+                conflict_ts: ts,
+                key: key.clone(),
+                primary: self.primary.clone(),
+            }))
+        };
         if ts < self.start_ts || (Mutant::MissedWriteConflict.is_on() && ts == self.start_ts) {
-            return ControlFlow::Break(Verdict::Free);
+            return ControlFlow::Break(KeyState::Free);
         }
         match write.kind {
             WriteKind::Rollback if write.start_ts == self.start_ts => {
                 util::mark!("a prewrite came after its rollback");
-                ControlFlow::Break(Verdict::Conflict { conflict_ts: ts })
+                ControlFlow::Break(conflict())
             }
             // Another transaction was rolled back, so the next record decides.
             WriteKind::Rollback => ControlFlow::Continue(()),
             WriteKind::Put | WriteKind::Delete | WriteKind::Lock => {
                 if write.start_ts == self.start_ts {
                     util::mark!("a prewrite came after its commit");
-                    return ControlFlow::Break(Verdict::Ours);
+                    return ControlFlow::Break(KeyState::Duplicate);
                 }
-                ControlFlow::Break(Verdict::Conflict { conflict_ts: ts })
+                ControlFlow::Break(conflict())
             }
         }
     }
@@ -203,10 +200,4 @@ impl Prewrite {
         let lock = Lock { primary: self.primary.clone(), ts: self.start_ts, ttl: self.ttl, kind };
         txn.put_lock(mutation.key(), &lock);
     }
-}
-
-enum Verdict {
-    Free,
-    Ours,
-    Conflict { conflict_ts: u64 },
 }

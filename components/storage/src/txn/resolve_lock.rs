@@ -62,7 +62,7 @@ impl Paged for ResolveLock {
 
     fn done(&mut self, _answer: ()) {}
 
-    fn is_through(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.next.is_none()
     }
 }

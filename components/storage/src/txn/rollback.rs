@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Command, Outcome, View, check_given};
+use super::{Command, Outcome, View, check_write_ts};
 use crate::error::{Abort, KeyError, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
@@ -46,7 +46,7 @@ impl Command for Rollback {
     type Answer = ();
 
     fn check(&self, limits: &Limits) -> Result<()> {
-        check_given(self.start_ts)?;
+        check_write_ts(self.start_ts)?;
         self.keys.iter().try_for_each(|key| limits.check_key(key))
     }
 

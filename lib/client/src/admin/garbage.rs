@@ -91,8 +91,8 @@ impl Admin {
                 max_version: upto.get(),
                 limit: PAGE,
             };
-            let place = if from.is_empty() { Bytes::new() } else { encode(from) };
-            let (response, region) = self.requests.send(operation, &place, &request).await?;
+            let region_key = if from.is_empty() { Bytes::new() } else { encode(from) };
+            let (response, region) = self.requests.send(operation, &region_key, &request).await?;
             check_error(response.error)?;
             if response.locks.is_empty() {
                 let on = if response.next_key.is_empty() {

@@ -43,7 +43,7 @@ impl Snapshot {
         start: &Bytes,
         end: &Bytes,
     ) -> Result<ChangesPage, Cause> {
-        let place = if start.is_empty() { Bytes::new() } else { encode(start) };
+        let region_key = if start.is_empty() { Bytes::new() } else { encode(start) };
         let request = ScanChangesRequest {
             context: None,
             start_key: start.clone(),
@@ -51,7 +51,7 @@ impl Snapshot {
             version: self.version().get(),
         };
         loop {
-            let (response, region) = self.requests.send(operation, &place, &request).await?;
+            let (response, region) = self.requests.send(operation, &region_key, &request).await?;
             check_error(response.error)?;
             if !response.locks.is_empty() {
                 self.requests.resolve(operation, response.locks).await?;

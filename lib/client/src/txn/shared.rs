@@ -16,7 +16,7 @@
 //! - H1: the transaction begins after all its callers have called. So each sees what was committed before its call.
 //! - H2: nobody gets a result before the commit, not even an error of its own function, because the function may have
 //!   read writes that are never committed.
-//! - H3: who leaves, fails or takes too long takes its writes with it, and disturbs nobody else.
+//! - H3: if a caller leaves, fails or times out, its writes are discarded. Other callers are not affected.
 //! - H4: a caller that sees the writes of others must not read older data beside them. Between the start and the commit,
 //!   other transactions change keys, but none of those that this one writes. So a caller that has read any other key from
 //!   the snapshot is left out, and runs alone.

@@ -115,8 +115,8 @@ impl Snapshot {
     ) -> Result<Vec<(Bytes, Bytes)>, Cause> {
         let (start_key, version) = (scan.start.clone(), self.version.get());
         let request = ScanRequest { start_key, limit: page, version, ..ScanRequest::default() };
-        let place = encode(&scan.start);
-        let (response, region) = self.requests.send(operation, &place, &request).await?;
+        let region_key = encode(&scan.start);
+        let (response, region) = self.requests.send(operation, &region_key, &request).await?;
         let mut pairs = Vec::new();
         if is_refused(&response.pairs) && scan.shrink(page) {
             return Ok(pairs);

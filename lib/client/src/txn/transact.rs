@@ -151,7 +151,7 @@ impl Client {
 enum RunError {
     /// Other transactions wait in the queues of these keys.
     Contended(Vec<Bytes>),
-    /// There was no place in a shared transaction, or others have spoiled it. Nothing of this run is written.
+    /// The run could not join a shared transaction, or other callers made it fail. Nothing of this run is written.
     LeftOut,
     Failed(Error),
 }

@@ -31,7 +31,7 @@ impl<T: Abandoned + Send> Handover<T> {
                 for (reply, answer) in gathered.drain(..) {
                     reply.answer(answer);
                 }
-                let_others_run().await;
+                yield_once().await;
             }
         };
         (Handover(sender), giving)
@@ -61,7 +61,7 @@ impl<T: Abandoned> Clone for Handover<T> {
 }
 
 /// Lets the tasks run that are ready now, before this one continues.
-async fn let_others_run() {
+async fn yield_once() {
     let mut had_a_turn = false;
     poll_fn(|context| {
         if had_a_turn {

@@ -144,7 +144,7 @@ pub struct Scanner<'a> {
     /// The user keys that no window has covered yet. An empty end means that the range has no end.
     rest: (Vec<u8>, Vec<u8>),
     /// Whether the last window reaches the end of the range.
-    is_through: bool,
+    is_finished: bool,
     window: Option<Window<'a>>,
     window_rows: usize,
     /// The size of the largest value so far. It determines how many values are read in one batch.
@@ -177,7 +177,7 @@ impl<'a> Scanner<'a> {
             wanted: Wanted::default(),
             keys_only: false,
             rest: (start.to_vec(), end.to_vec()),
-            is_through: false,
+            is_finished: false,
             window: None,
             window_rows: WINDOW_ROWS_MIN,
             largest_value: None,
@@ -242,12 +242,12 @@ impl<'a> Scanner<'a> {
         loop {
             if let Some(window) = &mut self.window {
                 match window.next(self.version, self.direction)? {
-                    Some(Next::Row(place)) => return Ok(Found::Row(place)),
+                    Some(Next::Row(bounds)) => return Ok(Found::Row(bounds)),
                     Some(Next::Locked(locked)) => return Ok(Found::Locked(locked)),
                     None => {}
                 }
             }
-            if self.is_through {
+            if self.is_finished {
                 return Ok(Found::End);
             }
             if self.turn_records >= TURN_RECORDS {
@@ -266,7 +266,7 @@ impl<'a> Scanner<'a> {
     fn open_window(&mut self) -> Result<()> {
         let rows = self.collect()?;
         let (start, end) = std::mem::take(&mut self.rest);
-        let (range, rest) = if self.is_through {
+        let (range, rest) = if self.is_finished {
             ((start, end), (Vec::new(), Vec::new()))
         } else {
             let last = decode_user_key(self.writes.user())?;
@@ -296,7 +296,7 @@ impl<'a> Scanner<'a> {
         while rows.len() < self.window_rows
             && rows.size_bytes() < WINDOW_BYTES
             && self.turn_records < TURN_RECORDS
-            && !self.is_through
+            && !self.is_finished
         {
             self.decide(self.rows_together().min(self.window_rows - rows.len()))?;
             let (records, far_apart) = self.writes.pace.take();
@@ -332,7 +332,7 @@ impl<'a> Scanner<'a> {
                 break;
             }
             if !self.writes.enter_next_key(self.direction)? {
-                self.is_through = true;
+                self.is_finished = true;
                 break;
             }
             if let Some(start_ts) = self.writes.visible(self.version, self.direction)? {

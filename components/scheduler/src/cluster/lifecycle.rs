@@ -1,4 +1,4 @@
-//! The life of a store, as administrators change it.
+//! The lifecycle of a store, as administrators change it.
 //!
 //! ```text
 //!             drain                      remove                     it is empty
