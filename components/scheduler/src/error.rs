@@ -3,7 +3,7 @@
 use std::io;
 
 use proto::metapb::RegionEpoch;
-use security::Unusable;
+use security::CredentialsError;
 use server_common::ListenError;
 use util::worker::Panicked;
 
@@ -83,10 +83,10 @@ pub enum NodeError {
     Listen(#[from] ListenError),
     /// The certificates cannot be used.
     #[error(transparent)]
-    Certificates(#[from] Unusable),
+    Certificates(#[from] CredentialsError),
     /// Other machines would reach a port without encryption.
     #[error("{0}")]
-    Exposed(String),
+    Exposed(security::ExposureError),
     /// The system refused a thread or a signal handler.
     #[error("the process cannot run: {0}")]
     System(#[from] io::Error),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use engine::Engine;
 use proto::schedulerpb::Member;
-use security::{CredentialsError, ExpiryMeter, Guard, Security};
+use security::{ExpiryMeter, Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{LimitMeters, peer_layer};
 use server_common::pages::Pages;
@@ -75,55 +75,6 @@ const CORE_TICK: Duration = Duration::from_millis(10);
 
 /// Timeout of the scheduler's own calls to an external etcd.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The reason why a scheduler cannot serve.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// The data cannot be used.
-    #[error(transparent)]
-    Scheduler(#[from] Error),
-    /// The data directory belongs to another cluster, or its metadata is elsewhere.
-    #[error(
-        "the data directory belongs to {found}, not to {wanted}; choose another one with \
-         -data-dir, or start with the settings that it was created with"
-    )]
-    Foreign {
-        /// The cluster that owns the directory.
-        found: String,
-        /// The cluster that the settings require.
-        wanted: String,
-    },
-    /// An address cannot be used.
-    #[error(transparent)]
-    Listen(#[from] ListenError),
-    /// The certificates cannot be used.
-    #[error(transparent)]
-    Certificates(#[from] CredentialsError),
-    /// Other machines would reach a port without encryption.
-    #[error("{0}")]
-    Exposed(security::ExposureError),
-    /// The system refused a thread or a signal handler.
-    #[error("the process cannot run: {0}")]
-    System(#[from] io::Error),
-    /// The external etcd cannot be used.
-    #[error("the etcd behind --etcd-endpoints cannot be used: {0}")]
-    Etcd(String),
-    /// An error while serving, after which the state would be uncertain.
-    #[error("the scheduler had to stop: {0}")]
-    Failed(String),
-    /// A thread has panicked.
-    #[error(transparent)]
-    Panicked(#[from] Panicked),
-    /// The transport failed.
-    #[error("serving failed: {0}")]
-    Transport(#[from] tonic::transport::Error),
-}
-
-impl From<engine::Error> for NodeError {
-    fn from(error: engine::Error) -> Self {
-        NodeError::Scheduler(error.into())
-    }
-}
 
 /// Runs a scheduler until the process is asked to stop.
 #[cfg(feature = "rocksdb")]

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use security::Unusable;
+use security::CredentialsError;
 use server_common::ListenError;
 use util::worker::Panicked;
 
@@ -18,10 +18,10 @@ pub enum NodeError {
     Listen(#[from] ListenError),
     /// The certificates cannot be used.
     #[error(transparent)]
-    Certificates(#[from] Unusable),
+    Certificates(#[from] CredentialsError),
     /// Other machines would reach a port without encryption.
     #[error("{0}")]
-    Exposed(String),
+    Exposed(security::ExposureError),
     /// There is no address at which other machines reach the store.
     #[error("{0}")]
     Unreachable(String),

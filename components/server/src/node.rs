@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use security::{CredentialsError, ExpiryMeter, Guard, Security};
+use security::{ExpiryMeter, Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
@@ -56,54 +56,6 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the calls in progress may take after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Why a node stopped.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// The engine cannot open the data.
-    #[error(transparent)]
-    Engine(#[from] engine::Error),
-    /// The node cannot listen on an address.
-    #[error(transparent)]
-    Listen(#[from] ListenError),
-    /// The certificates cannot be used.
-    #[error(transparent)]
-    Certificates(#[from] CredentialsError),
-    /// Other machines would reach a port without encryption.
-    #[error("{0}")]
-    Exposed(security::ExposureError),
-    /// There is no address at which other machines reach the store.
-    #[error("{0}")]
-    Unreachable(String),
-    /// The data belongs to a store of a cluster.
-    #[error(
-        "{} belongs to a store of a cluster; start it without --standalone, or choose another \
-         directory with -path",
-        path.display()
-    )]
-    BelongsToCluster {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// The regions cannot start.
-    #[error(transparent)]
-    Regions(#[from] raftstore::Error),
-    /// The system refused to start a thread or to handle signals.
-    #[error("the process cannot run: {0}")]
-    System(#[from] io::Error),
-    /// The storage cannot start.
-    #[error(transparent)]
-    Storage(#[from] storage::Error),
-    /// An internal error stopped the node.
-    #[error("the node had to stop: {0}")]
-    Failed(String),
-    /// A thread panicked.
-    #[error(transparent)]
-    Panicked(#[from] Panicked),
-    /// The gRPC server failed.
-    #[error("serving failed: {0}")]
-    Transport(#[from] tonic::transport::Error),
-}
 
 /// Runs a node until a signal or an error stops it.
 pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeError> {

@@ -14,7 +14,7 @@
 
 use std::fmt;
 use std::ops::Add;
-use std::panic::RefUnwindSafe;
+use std::panic::{AssertUnwindSafe, RefUnwindSafe};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -105,7 +105,7 @@ impl Clock for SystemClock {
 ///
 /// Clones share the same time, so a test can keep one and pass on the other.
 #[derive(Clone, Debug)]
-pub struct ManualClock(Arc<Mutex<Times>>);
+pub struct ManualClock(Arc<AssertUnwindSafe<Mutex<Times>>>);
 
 #[derive(Debug)]
 struct Times {
@@ -117,7 +117,7 @@ impl ManualClock {
     /// Creates a clock whose wall-clock time is a billion seconds after the beginning of 1970.
     pub fn new() -> Self {
         let wall = Duration::from_secs(1_000_000_000);
-        ManualClock(Arc::new(Mutex::new(Times { now: Instant::default(), wall })))
+        ManualClock(Arc::new(AssertUnwindSafe(Mutex::new(Times { now: Instant::default(), wall }))))
     }
 
     /// Advances both times.

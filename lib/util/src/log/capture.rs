@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -17,7 +18,7 @@ use crate::clock::{Clock, Instant};
 pub struct Capture {
     clock: Arc<dyn Clock>,
     limit: usize,
-    entries: Arc<Mutex<VecDeque<Entry>>>,
+    entries: Arc<AssertUnwindSafe<Mutex<VecDeque<Entry>>>>,
 }
 
 /// One log message.

@@ -15,6 +15,7 @@
 //! administrator who enables *debug* or *trace* wants all messages.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ pub(super) struct Repeats<D> {
     drain: D,
     limit: RepeatLimit,
     clock: Arc<dyn Clock>,
-    call_sites: Mutex<CallSites>,
+    call_sites: AssertUnwindSafe<Mutex<CallSites>>,
 }
 
 /// The counters of all statements. There are at most as many as statements in the code.
@@ -72,7 +73,7 @@ struct Count {
 
 impl<D> Repeats<D> {
     pub(super) fn new(limit: RepeatLimit, clock: Arc<dyn Clock>, drain: D) -> Self {
-        Repeats { drain, limit, clock, call_sites: Mutex::default() }
+        Repeats { drain, limit, clock, call_sites: AssertUnwindSafe::default() }
     }
 
     /// Returns the next step.
