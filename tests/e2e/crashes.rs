@@ -52,7 +52,9 @@ async fn stores_stop_in_time_after_the_scheduler() {
     world.cluster.stop_scheduler();
     let start = SystemClock.now();
     let stores = (0..3).map(|index| world.cluster.take_store(index)).collect::<Vec<_>>();
-    stores.iter().for_each(|store| store.terminate());
+    for store in &stores {
+        store.terminate();
+    }
     for store in stores {
         let (status, log) = store.finish();
         assert!(status.success(), "{log:?}");

@@ -4,7 +4,7 @@
 
 use proto::eraftpb::{ConfState, EntryType, HardState};
 use slog::Logger;
-use util_core::{Mutant, Rng, mark};
+use util_core::{Rng, mark};
 
 use crate::error::{Result, StorageError};
 use crate::log::RaftLog;
@@ -86,7 +86,7 @@ impl<S: Storage> Core<S> {
         let (hard_state, conf_state) = storage.initial_state()?;
         let members = if config.peers.is_empty() { conf_state.nodes } else { config.peers.clone() };
         let HardState { term, vote, commit } = hard_state;
-        let vote = (vote != 0 && !Mutant::ForgottenVote.is_on()).then_some(vote);
+        let vote = (vote != 0).then_some(vote);
         // The state machine may be ahead of the saved commit index, which is written without a
         // sync.
         let committed = commit.max(config.applied).max(storage.first_index() - 1);
@@ -102,11 +102,7 @@ impl<S: Storage> Core<S> {
             log: RaftLog::new(storage, committed, &config),
             outbox: Vec::new(),
             read_states: Vec::new(),
-            lease_ticks: if Mutant::VoteAfterRestart.is_on() {
-                0
-            } else {
-                config.restart_wait_ticks
-            },
+            lease_ticks: config.restart_wait_ticks,
             rng,
             logger,
             config,
@@ -148,8 +144,7 @@ impl<S: Storage> Core<S> {
 
     /// Returns the state that must survive a restart.
     pub(crate) fn hard_state(&self) -> HardState {
-        let vote = if Mutant::UnsavedVote.is_on() { 0 } else { self.vote.unwrap_or(0) };
-        HardState { term: self.term, vote, commit: self.log.committed }
+        HardState { term: self.term, vote: self.vote.unwrap_or(0), commit: self.log.committed }
     }
 
     /// Returns a random election timeout from `[n, 2n)` ticks, where `n` is `election_ticks`.
@@ -211,8 +206,7 @@ impl<S: Storage> Core<S> {
     /// Answers whether this node would vote for `candidate` in the later term `term`. The answer
     /// does not bind this node, so it may grant pre-votes to several candidates.
     pub(crate) fn pre_vote(&mut self, candidate: NodeId, term: Term, last: Position) -> Result<()> {
-        let granted =
-            term > self.term && (Mutant::UncheckedPreVote.is_on() || last >= self.log.last()?);
+        let granted = term > self.term && last >= self.log.last()?;
         // A granted pre-vote carries the requested term. A refusal carries the term of this node,
         // so that a candidate with an older term learns of it.
         let term = if granted { term } else { self.term };
@@ -230,10 +224,10 @@ impl<S: Storage> Core<S> {
         if self.is_in_lease() && !forced {
             return Ok(Some(Obstacle::InLease));
         }
-        if self.log.is_installing_snapshot() && !Mutant::CampaignDuringSnapshot.is_on() {
+        if self.log.is_installing_snapshot() {
             return Ok(Some(Obstacle::Installing));
         }
-        if !Mutant::UnappliedConfChange.is_on() && self.has_unapplied_change()? {
+        if self.has_unapplied_change()? {
             return Ok(Some(Obstacle::UnappliedChange));
         }
         Ok(None)

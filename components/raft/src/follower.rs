@@ -1,7 +1,7 @@
 //! The follower: replicates the leader's log, votes, and campaigns after an election timeout.
 
 use proto::eraftpb::{Entry, Snapshot};
-use util_core::{Mutant, mark};
+use util_core::mark;
 
 use crate::core::{CampaignReason, Core, Transition};
 use crate::error::Result;
@@ -190,7 +190,7 @@ pub(crate) fn restore(
     let covered = Position::of_snapshot(&snapshot);
     let nodes = snapshot.metadata.as_ref().and_then(|metadata| metadata.conf_state.as_ref());
     let nodes = nodes.map(|conf_state| conf_state.nodes.clone()).unwrap_or_default();
-    if covered.index <= core.log.committed && !Mutant::OldSnapshot.is_on() {
+    if covered.index <= core.log.committed {
         mark!("snapshot older than the commit index");
     } else if core.log.matches(covered)? {
         // The log has these entries already, and may have later ones that must not be lost.

@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use proto::eraftpb::{ConfChange, Entry, EntryType};
-use util_core::{Mutant, mark};
+use util_core::mark;
 
 use crate::core::{Core, Transition};
 use crate::error::Result;
@@ -232,8 +232,7 @@ impl Leader {
             *slot = progress.match_index;
         }
         let index = quorum::quorum_value(matches);
-        if index > core.log.committed && (index >= self.term_start || Mutant::OldTermCommit.is_on())
-        {
+        if index > core.log.committed && index >= self.term_start {
             core.log.commit_to(index);
             self.is_dirty = true;
         }
@@ -398,11 +397,7 @@ impl Leader {
             self.progress.iter().filter(|other| other.id != core.id && other.round >= round);
         let shortest =
             others.map(|other| other.lease_duration).chain([core.config.lease_duration]).min();
-        if Mutant::LeaseOfOwnTimeout.is_on() {
-            core.config.lease_duration
-        } else {
-            shortest.unwrap_or_default()
-        }
+        shortest.unwrap_or_default()
     }
 
     /// Starts a leader transfer to `transferee` (thesis, section 3.10). From now on the leader

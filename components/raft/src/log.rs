@@ -28,7 +28,7 @@
 use std::collections::VecDeque;
 
 use proto::eraftpb::{Entry, Snapshot};
-use util_core::{Mutant, mark};
+use util_core::mark;
 
 use crate::error::{Result, StorageError};
 use crate::message::Position;
@@ -162,7 +162,7 @@ impl<S: Storage> RaftLog<S> {
         }
         let match_index = base.index + entries.len() as Index;
         let known = self.count_matching(base, &entries)?;
-        if known < entries.len() || Mutant::TruncatingAppend.is_on() {
+        if known < entries.len() {
             let from = base.index + 1 + known as Index;
             assert!(from > self.committed, "L5: entry {from} is committed and must not change");
             if from <= self.last_index() {

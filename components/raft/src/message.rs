@@ -10,7 +10,6 @@ use std::fmt;
 
 use bytes::Bytes;
 use proto::eraftpb::{ConfChange, Entry, EntryType, Snapshot};
-use util_core::Mutant;
 
 /// The id of a node, unique in its group and never used again. Zero is not a valid id.
 pub type NodeId = u64;
@@ -201,8 +200,8 @@ impl Body {
     /// committed when a majority of the disks has it, which need not include the leader's disk.
     pub fn waits_for_disk(&self) -> bool {
         match self {
-            Body::AppendAccept { .. } => !Mutant::EarlyAppendAck.is_on(),
-            Body::RequestVote { .. }
+            Body::AppendAccept { .. }
+            | Body::RequestVote { .. }
             | Body::VoteResponse { .. }
             | Body::HeartbeatResponse { .. } => true,
             Body::Campaign

@@ -11,7 +11,6 @@ use proto::eraftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Snapshot,
 };
 use slog::Logger;
-use util_core::Mutant;
 
 use crate::error::Result;
 use crate::message::{Body, Message, Position};
@@ -323,8 +322,7 @@ impl<S: Storage> RawNode<S> {
         Ok(Ready {
             number: self.number,
             soft_state: changed(&mut self.soft_state, soft_state),
-            hard_state: (has_changed || (must_sync && !Mutant::MissingHardState.is_on()))
-                .then_some(hard_state),
+            hard_state: (has_changed || must_sync).then_some(hard_state),
             entries,
             snapshot,
             committed_entries,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use util::Mutant;
 use util::units::{ByteSize, Period};
 
 /// The settings of a store.
@@ -190,11 +189,7 @@ impl Config {
         let entry = self.entry_size_max;
         require(entry >= ByteSize::kib(1), "entry-size-max", "at least 1KiB");
         // A leader would send a larger entry forever, and each time the stream for all regions would break.
-        require(
-            entry <= ByteSize::mib(9) || Mutant::OversizedEntry.is_on(),
-            "entry-size-max",
-            "at most 9MiB",
-        );
+        require(entry <= ByteSize::mib(9), "entry-size-max", "at most 9MiB");
         require(self.region_size_split.get() > 0, "region-size-split", "more than nothing");
         require(
             self.region_size_split < self.region_size_max,

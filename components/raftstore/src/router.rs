@@ -29,7 +29,6 @@ use engine::Engine;
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::RaftMessage;
 use proto::{RegionId, StoreId};
-use util::Mutant;
 use util::clock::{Clock, Instant};
 use util::reply::Reply;
 use util::worker::Tasks;
@@ -199,10 +198,6 @@ impl Router {
     /// read the files. Until then, the leader sends nothing else to the peer.
     pub fn snapshot_arrived(&self, message: Box<RaftMessage>, taken: Reply<SnapshotAccepted>) {
         let region = RegionId::new(message.region_id);
-        if Mutant::EarlySnapshotReport.is_on() {
-            taken.answer(SnapshotAccepted(true));
-            return self.raft_message(message);
-        }
         // If there is no peer, or the queue is full, dropping the reply answers that the snapshot was not
         // accepted.
         if self.slot(region).is_some() {
@@ -321,9 +316,7 @@ impl Router {
 /// right error.
 fn is_meant_for(header: &Header, view: &RegionView) -> bool {
     let is_peer = header.peer.is_none_or(|peer| peer.id == 0 || peer.id == view.peer.id);
-    is_peer
-        && (Mutant::UncheckedReadEpoch.is_on()
-            || header.epoch.is_same_range_as(&view.region.epoch()))
+    is_peer && header.epoch.is_same_range_as(&view.region.epoch())
 }
 
 impl CommandResponse {

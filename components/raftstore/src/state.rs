@@ -14,7 +14,6 @@ use proto::raft_serverpb::{
     PeerState, RaftApplyState, RaftLocalState, RaftTruncatedState, RegionLocalState, StoreIdent,
 };
 use proto::{RegionId, StoreId};
-use util::Mutant;
 
 use crate::error::{Error, Result};
 use crate::keys;
@@ -148,9 +147,7 @@ pub(crate) fn removal(kv: &dyn Engine, id: RegionId, tombstone: &Region) -> Resu
         clear_data(&mut batch, &marker.clear_start, &marker.clear_end);
         batch.delete(Cf::Local, keys::install_marker(id));
     }
-    if !Mutant::MissingTombstone.is_on() {
-        put_tombstone(&mut batch, tombstone);
-    }
+    put_tombstone(&mut batch, tombstone);
     batch.delete(Cf::Local, keys::apply_state(id));
     Ok(batch)
 }

@@ -78,17 +78,17 @@ impl Membership {
 
     /// Returns the known members.
     pub fn members(&self) -> Vec<Member> {
-        self.read().members.clone()
+        self.state.read().members.clone()
     }
 
     /// Returns the leader, if it is known.
     pub fn leader(&self) -> Option<Member> {
-        self.read().leader.clone()
+        self.state.read().leader.clone()
     }
 
     /// Returns whether this scheduler is the leader at `now`.
     pub fn is_leader(&self, now: Instant) -> bool {
-        match self.read().lease {
+        match self.state.read().lease {
             Lease::None => false,
             Lease::Until(end) => now < end,
             Lease::Unlimited => true,
@@ -97,29 +97,21 @@ impl Membership {
 
     /// Makes this scheduler the leader, or renews its lease.
     pub fn become_leader(&self, lease: Lease) {
-        let mut state = self.write();
+        let mut state = self.state.write();
         state.lease = lease;
         state.leader = (lease != Lease::None).then(|| self.me.clone());
     }
 
     /// Makes this scheduler a follower.
     pub fn become_follower(&self, leader: Option<Member>) {
-        let mut state = self.write();
+        let mut state = self.state.write();
         state.lease = Lease::None;
         state.leader = leader;
     }
 
     /// Sets the members.
     pub fn set_members(&self, members: Vec<Member>) {
-        self.write().members = members;
-    }
-
-    fn read(&self) -> std::sync::RwLockReadGuard<'_, State> {
-        self.state.read()
-    }
-
-    fn write(&self) -> std::sync::RwLockWriteGuard<'_, State> {
-        self.state.write()
+        self.state.write().members = members;
     }
 }
 

@@ -11,7 +11,6 @@ use proto::metapb::{Cluster, Store};
 use proto::tinykvext::{StoreChange, Token};
 use server_common::Failure;
 use slog::{Logger, info, warn};
-use util::Mutant;
 use util::reply::{Abandoned, Reply};
 use util::worker::Runner;
 
@@ -128,12 +127,7 @@ impl Recorder {
     }
 
     fn save(&self, records: &[Record]) -> Result<()> {
-        // This mutant does not save the window of timestamps.
-        let is_forgotten = |record: &&Record| {
-            Mutant::UnsavedTimestampWindow.is_on() && matches!(record, Record::Timestamp(_))
-        };
-        let kept: Vec<Record> = records.iter().filter(|r| !is_forgotten(r)).cloned().collect();
-        self.records.save(&kept).inspect_err(|error| {
+        self.records.save(records).inspect_err(|error| {
             if let Error::Engine(error) = error
                 && error.is_poisoned()
             {
@@ -220,7 +214,7 @@ impl Recorder {
             return Ok(known);
         }
         // The safe point never decreases, and older transactions cannot continue.
-        if !self.state.tso().is_past(wanted, self.time()) && !Mutant::FutureSafePoint.is_on() {
+        if !self.state.tso().is_past(wanted, self.time()) {
             return Err(Error::invalid(format!("the safe point {wanted} is in the future")));
         }
         if held <= known {

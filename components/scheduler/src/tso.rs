@@ -42,7 +42,6 @@
 use std::time::Duration;
 
 use proto::schedulerpb::Timestamp;
-use util::Mutant;
 use util::clock::{Clock, Instant};
 
 /// Number of bits of the logical part.
@@ -212,10 +211,7 @@ impl Window {
             return Err(TsoError::Exhausted);
         }
         if self.logical + count > LOGICAL_MAX {
-            if count > SMALL_REQUEST_MAX
-                && self.physical >= is.saturating_add(AHEAD_MS_MAX)
-                && !Mutant::UnboundedTimestampBurst.is_on()
-            {
+            if count > SMALL_REQUEST_MAX && self.physical >= is.saturating_add(AHEAD_MS_MAX) {
                 return Err(TsoError::TooFast);
             }
             if self.physical + 1 >= self.end {

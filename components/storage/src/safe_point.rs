@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use engine::{Cf, Durability, Engine, WriteBatch};
-use util::Mutant;
 
 use crate::error::{Error, Result};
 
@@ -24,7 +23,7 @@ const LOGICAL_BITS: u32 = 18;
 /// never decreases, so a wrong one would prevent all writes forever.
 pub fn check_safe_point(safe_point: u64, wall: Duration) -> Result<()> {
     let physical = Duration::from_millis(safe_point >> LOGICAL_BITS);
-    if physical <= wall + AHEAD_MAX || Mutant::FutureStoreSafePoint.is_on() {
+    if physical <= wall + AHEAD_MAX {
         return Ok(());
     }
     let text = "lies more than a day ahead of the clock of this machine";

@@ -32,7 +32,6 @@ use proto::kvrpcpb::{KeyError, LockInfo};
 use proto::metapb::{Peer, Region};
 use proto::tinykvext;
 use tonic::{Code, ConnectError, Status};
-use util::Mutant;
 
 use crate::backoff::Reason;
 use crate::dial::{DialError, with_sources};
@@ -253,7 +252,7 @@ fn was_not_sent(status: &Status) -> bool {
 
 /// Returns whether the store itself says that it has not executed the call.
 pub(crate) fn is_marked_not_done(status: &Status) -> bool {
-    status.metadata().contains_key(proto::NOT_DONE) && !Mutant::BusyAsUndetermined.is_on()
+    status.metadata().contains_key(proto::NOT_DONE)
 }
 
 /// Why a request failed that the store executed.

@@ -5,7 +5,6 @@
 //! response, so the scan skips no key.
 
 use bytes::Bytes;
-use util::Mutant;
 
 use crate::request::after;
 
@@ -57,7 +56,7 @@ impl PagedScan {
     /// try again.
     pub(crate) fn shrink(&mut self, pairs: u32) -> bool {
         self.page = (pairs / 4).max(1);
-        pairs > 1 && !Mutant::UnsplitLargePage.is_on()
+        pairs > 1
     }
 
     /// Continues after a page with this last key. A page that is not full was the last one of its region.

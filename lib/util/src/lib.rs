@@ -16,7 +16,7 @@
 //! | log | [`Log`](log::Log) writes lines | [`Capture`](log::Capture) keeps messages |
 //!
 //! The following need no replacement, because no decision depends on them: [`metrics`],
-//! [`settings`], [`units`], [marks](mod@mark), [planted bugs](Mutant) and the
+//! [`settings`], [`units`], [marks](mod@mark) and the
 //! [`Stop`](shutdown::Stop) of a process.
 //!
 //! There are no globals. A type that needs one of these takes it in its constructor.
@@ -33,7 +33,7 @@ pub mod ticker;
 pub mod units;
 pub mod worker;
 
-pub use util_core::{Mutant, Rng, mark};
+pub use util_core::{Rng, mark};
 
 #[cfg(test)]
 mod tests;

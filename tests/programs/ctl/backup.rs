@@ -1,7 +1,6 @@
 //! Runs `backup` and `restore` of the program on real clusters.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 

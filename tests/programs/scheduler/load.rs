@@ -70,7 +70,7 @@ impl Load {
     }
 
     /// Returns a client for one of the schedulers.
-    pub(crate) fn client(&self, place: usize) -> Client {
+    pub(crate) fn client(&self, place: usize) -> SchedulerClient {
         SchedulerClient::new(self.shared.channels[place].clone())
     }
 

@@ -9,7 +9,6 @@ use proto::eraftpb::{ConfChange, ConfChangeType, Entry};
 use proto::metapb::{Peer, Region};
 use proto::raft_cmdpb::RaftCmdRequest;
 use proto::{PeerId, StoreId};
-use util::Mutant;
 
 use super::{Applier, ApplyContext, Executed, malformed};
 use crate::error::RegionError;
@@ -48,11 +47,7 @@ impl Applier {
     /// Writes the tombstone, and deletes the data.
     fn destroy(&mut self, after: &Region, context: &mut ApplyContext) {
         let tombstone = state::tombstone_region(after, self.peer, after.epoch());
-        if Mutant::MissingTombstone.is_on() {
-            context.batch.delete(engine::Cf::Local, keys::region_state(self.region_id()));
-        } else {
-            state::put_tombstone(&mut context.batch, &tombstone);
-        }
+        state::put_tombstone(&mut context.batch, &tombstone);
         context.batch.delete(engine::Cf::Local, keys::apply_state(self.region_id()));
         state::clear_data(&mut context.batch, &self.region.start_key, &self.region.end_key);
         self.is_destroyed = true;

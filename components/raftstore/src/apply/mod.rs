@@ -30,7 +30,6 @@ use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::{AdminCmdType, RaftCmdRequest};
 use proto::raft_serverpb::RaftApplyState;
 use proto::{RegionId, StoreId};
-use util::Mutant;
 
 pub(crate) use conf_change::changed;
 pub(crate) use entry::{HEAD_BYTES_MAX, changes_region, encode_admin, encode_change_peer};
@@ -186,7 +185,7 @@ impl Applier {
 
     /// Checks a command on keys: the region must have the same range as when the client sent the command.
     fn check_version(&self, version: u64) -> Result<(), RegionError> {
-        if !Mutant::UncheckedApplyEpoch.is_on() && version != self.region.epoch().version {
+        if version != self.region.epoch().version {
             util::mark!("a command that met another epoch than it was proposed in");
             return Err(self.epoch_not_match());
         }
@@ -195,7 +194,7 @@ impl Applier {
 
     /// Checks a change of the region: neither range nor peers may have changed since the client sent the command.
     fn check_epoch(&self, epoch: RegionEpoch) -> Result<(), RegionError> {
-        if !Mutant::UncheckedApplyEpoch.is_on() && epoch != self.region.epoch() {
+        if epoch != self.region.epoch() {
             return Err(self.epoch_not_match());
         }
         Ok(())

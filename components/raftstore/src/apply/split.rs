@@ -13,7 +13,6 @@ use engine::Engine;
 use proto::RegionId;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::SplitRequest;
-use util::Mutant;
 
 use super::{Applier, ApplyContext, Executed, KEY_TOO_LONG};
 use crate::error::{Error, RegionError, Result};
@@ -65,7 +64,7 @@ impl Applier {
 
 /// Returns both parts of a region, or the reason to refuse the split.
 fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), RegionError> {
-    if !Mutant::UncheckedSplitKey.is_on() && !region.contains_inside(&request.split_key) {
+    if !region.contains_inside(&request.split_key) {
         return Err(RegionError::key_not_in_region(&request.split_key, region));
     }
     if request.split_key.len() > engine::MAX_KEY_BYTES {

@@ -7,7 +7,6 @@
 use engine::{Cf, Op, WriteBatch};
 use proto::metapb::{Region, RegionEpoch};
 use raft::Storage as _;
-use util::Mutant;
 
 use super::Peer;
 use crate::apply;
@@ -37,7 +36,7 @@ impl Peer {
         if !self.is_leader() {
             return Err(RegionError::NotLeader { region, leader: self.leader() });
         }
-        if header.term != 0 && header.term != self.term() && !Mutant::StaleTermWrite.is_on() {
+        if header.term != 0 && header.term != self.term() {
             util::mark!("a write that was computed in another term");
             return Err(RegionError::Busy("leadership has changed since the command was computed"));
         }
@@ -47,8 +46,9 @@ impl Peer {
     fn admit_epoch(&self, asked: RegionEpoch, command: &Command) -> Result<(), RegionError> {
         let current = self.region().epoch();
         let matches = match command {
-            Command::Write(_) | Command::LogRead { .. } => asked.is_same_range_as(&current),
-            Command::Read => Mutant::UncheckedReadEpoch.is_on() || asked.is_same_range_as(&current),
+            Command::Write(_) | Command::LogRead { .. } | Command::Read => {
+                asked.is_same_range_as(&current)
+            }
             Command::Admin(Admin::CompactLog { .. }) => true,
             Command::Admin(
                 Admin::ChangePeer { .. }
@@ -69,7 +69,7 @@ impl Peer {
                 apply::changed(self.region(), *change, *peer).map(drop)
             }
             Admin::Split { key, .. } => {
-                if !Mutant::UncheckedSplitKey.is_on() && !self.region().contains_inside(key) {
+                if !self.region().contains_inside(key) {
                     return Err(RegionError::key_not_in_region(key, self.region()));
                 }
                 Ok(())

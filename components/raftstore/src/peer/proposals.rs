@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use util::Mutant;
 use util::clock::Instant;
 
 use crate::message::Proposal;
@@ -38,8 +37,7 @@ impl Proposals {
         {
             while entries.next_if(|entry| entry.index < proposal.index).is_some() {}
             let is_there = |entry: &&proto::eraftpb::Entry| {
-                entry.index == proposal.index
-                    && (entry.term == proposal.term || Mutant::ReplyToWrongTerm.is_on())
+                entry.index == proposal.index && entry.term == proposal.term
             };
             if entries.peek().is_some_and(is_there) {
                 taken.push(proposal);
@@ -61,9 +59,7 @@ impl Proposals {
     /// earlier term will never be committed. The log may reach their indexes only much later, so their
     /// clients must not wait for that.
     fn forget_before(&mut self, term: u64) {
-        let is_lost = |(proposal, _): &mut (Proposal, _)| {
-            proposal.term < term && !Mutant::ReplyToWrongTerm.is_on()
-        };
+        let is_lost = |(proposal, _): &mut (Proposal, _)| proposal.term < term;
         while self.0.pop_front_if(is_lost).is_some() {
             util::mark!("a proposal that a later term has cut off");
         }

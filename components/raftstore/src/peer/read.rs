@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use util::Mutant;
 use util::clock::Instant;
 use util::reply::Reply;
 
@@ -184,17 +183,15 @@ impl Peer {
         let lease = self.node.lease();
         let has_applied_own = self.storage().applied_term() == self.term();
         // The followers have promised this region not to elect another leader, but not the right part of a split.
-        let is_split = self.pending_split.is_some() && !Mutant::LeaseDuringSplit.is_on();
+        let is_split = self.pending_split.is_some();
         if !context.config.lease_reads || !self.is_leader() || !has_applied_own || is_split {
             self.leases.until = None;
             return None;
         }
         let Some(lease) = lease else {
             // A leader transfer is in progress, or the leadership was never confirmed.
-            if !Mutant::LeaseDuringTransfer.is_on() {
-                self.leases.until = None;
-            }
-            return self.leases.until;
+            self.leases.until = None;
+            return None;
         };
         if let Some(sent) = self.leases.sent_at(lease.round) {
             // The shortest promise of the followers counts, because stores may have different settings.

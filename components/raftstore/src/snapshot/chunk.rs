@@ -74,7 +74,7 @@ impl Outgoing {
             if source.kind() == io::ErrorKind::UnexpectedEof {
                 return Error::damaged(&path, "it became shorter");
             }
-            Error::unreadable(&path, source)
+            Error::unreadable(&path, &source)
         })?;
         open.checksum.update(&chunk);
         open.left -= length as u64;

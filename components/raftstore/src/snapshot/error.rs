@@ -3,8 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use util::Mutant;
-
 use super::key::SnapId;
 
 /// The result of most functions of this module.
@@ -79,10 +77,7 @@ impl Error {
 
     /// Returns the error for an unreadable file. A bad sector costs only this snapshot, so the store
     /// continues.
-    pub(super) fn unreadable(file: &Path, source: io::Error) -> Self {
-        if Mutant::FatalSnapshotRead.is_on() {
-            return Self::io(file, "reading a snapshot file", source);
-        }
+    pub(super) fn unreadable(file: &Path, source: &io::Error) -> Self {
         Self::damaged(file, format!("it cannot be read: {source}"))
     }
 

@@ -107,7 +107,7 @@ impl Folder {
                 return Error::damaged(&path, "it is missing");
             }
             if source.raw_os_error() == Some(EIO) {
-                return Error::unreadable(&path, source);
+                return Error::unreadable(&path, &source);
             }
             Error::io(&path, "opening a snapshot file", source)
         };
@@ -126,7 +126,7 @@ impl Folder {
         let mut content = Vec::new();
         file.take(META_BYTES_MAX)
             .read_to_end(&mut content)
-            .map_err(|source| Error::unreadable(&path, source))?;
+            .map_err(|source| Error::unreadable(&path, &source))?;
         Ok(content)
     }
 
@@ -144,7 +144,7 @@ impl Folder {
                     size += count as u64;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(source) => return Err(Error::unreadable(&self.path(name), source)),
+                Err(source) => return Err(Error::unreadable(&self.path(name), &source)),
             }
         }
     }

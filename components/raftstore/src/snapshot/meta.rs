@@ -10,7 +10,6 @@ use engine::Cf;
 use prost::Message as _;
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftSnapshotData, SnapshotCfFile, SnapshotMeta};
-use util::Mutant;
 
 use super::error::{Error, Result};
 use super::key::SnapKey;
@@ -38,7 +37,7 @@ impl FileMeta {
             let why = format!("it has {size} bytes instead of {}", self.size);
             return Err(Error::damaged(path, why));
         }
-        if checksum != self.checksum && !Mutant::IgnoredChecksum.is_on() {
+        if checksum != self.checksum {
             let why = format!("its checksum is {checksum:08x} instead of {:08x}", self.checksum);
             return Err(Error::damaged(path, why));
         }

@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use util::Mutant;
 use util::clock::Instant;
 
 use super::error::{Error, Result};
@@ -155,7 +154,7 @@ impl Registry {
             return Err(busy(reason));
         }
         let is_over_half = self.offered_bytes() >= self.limits.space_bytes.div_ceil(2);
-        if id.side == Side::Built && is_over_half && !Mutant::StarvedSnapshotReceipt.is_on() {
+        if id.side == Side::Built && is_over_half {
             return Err(busy("enough of them wait to be sent"));
         }
         if self.entries.len() >= SNAPSHOTS_MAX {

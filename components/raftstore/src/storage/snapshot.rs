@@ -24,7 +24,6 @@ use proto::eraftpb::{HardState, Snapshot};
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftLocalState, RaftSnapshotData, RaftTruncatedState};
 use raft::{Ready, StorageError};
-use util::Mutant;
 
 use super::PeerStorage;
 use crate::error::{Error, Result};
@@ -90,10 +89,7 @@ impl PeerStorage {
         self.snapshot.idle_ticks = 0;
         let now = self.region.epoch();
         self.snapshot.built = snapshot.filter(|(snapshot, _)| {
-            let is_as_now = region_of(snapshot).map(|region| region.epoch()).is_some_and(|then| {
-                then == now
-                    || (Mutant::SnapshotBeforeSplit.is_on() && then.conf_ver == now.conf_ver)
-            });
+            let is_as_now = region_of(snapshot).is_some_and(|region| region.epoch() == now);
             if !is_as_now {
                 util::mark!("a snapshot of an earlier epoch");
             }
@@ -116,7 +112,7 @@ impl PeerStorage {
     pub(crate) fn tick_snapshot(&mut self, is_being_sent: bool, ticks_max: u32) {
         let request = &mut self.snapshot;
         request.idle_ticks = if is_being_sent { 0 } else { request.idle_ticks + 1 };
-        if request.idle_ticks >= ticks_max && !Mutant::RetainedSnapshot.is_on() {
+        if request.idle_ticks >= ticks_max {
             request.built = None;
         }
     }
@@ -140,17 +136,12 @@ impl PeerStorage {
 
     /// Step 3: replaces the log by the snapshot of `ready`. `marker` is on disk, so the data will follow.
     pub(crate) fn accept_snapshot(&mut self, ready: &Ready, marker: &InstallMarker) -> Result<()> {
-        if Mutant::BlockedRaftThread.is_on() {
-            self.engines.kv.sync()?;
-        }
         self.replace_log(marker)?;
         // Entries after the snapshot are written like all entries, together with the new hard state.
         let mut batch = WriteBatch::new();
         let mut after = self.append(&ready.entries, &mut batch);
         if !batch.is_empty() {
-            if !Mutant::SnapshotCommitIndex.is_on() {
-                after.hard_state = ready.hard_state.or(after.hard_state);
-            }
+            after.hard_state = ready.hard_state.or(after.hard_state);
             state::put_raft_state(&mut batch, self.region_id(), &after);
             self.engines.raft.write(&batch, Durability::Synced)?;
             self.raft_state = after;

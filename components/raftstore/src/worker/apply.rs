@@ -19,7 +19,6 @@ use proto::RegionId;
 use proto::eraftpb::Entry;
 use proto::metapb::Region;
 use slog::{Logger, error, info};
-use util::Mutant;
 use util::reply::Reply;
 use util::worker::{Runner, Tasks};
 
@@ -134,7 +133,7 @@ impl ApplyWorker {
                     // The entry may delete the data that an earlier entry is to read.
                     util::mark!("written before an entry that changes the region");
                     self.write()?;
-                } else if self.begins_term(region, entry) && !Mutant::ReadOfLaterTerm.is_on() {
+                } else if self.begins_term(region, entry) {
                     // A read of an earlier term must not return what a later leader has written. That leader may
                     // serve reads under its lease as soon as it has applied this entry, and may not have applied
                     // its own writes yet. Then the next client would read an older value.
@@ -152,8 +151,7 @@ impl ApplyWorker {
                 self.touched.push(region);
             }
             let is_for = |proposal: &&mut Proposal| {
-                proposal.index == entry.index
-                    && (proposal.term == entry.term || Mutant::ReplyToWrongTerm.is_on())
+                proposal.index == entry.index && proposal.term == entry.term
             };
             if let Some(proposal) = proposals.next_if(is_for) {
                 self.has_reads |= matches!(executed, Executed::Read);
@@ -223,15 +221,10 @@ impl ApplyWorker {
             return Ok(());
         }
         let batch = &mut self.context.batch;
-        let mut applied_indexes = WriteBatch::new();
         let mut reports = Vec::with_capacity(self.touched.len());
         for region in self.touched.drain(..) {
             let Some(applier) = self.appliers.get_mut(&region) else { continue };
-            applier.save(if Mutant::SeparateAppliedIndex.is_on() {
-                &mut applied_indexes
-            } else {
-                batch
-            });
+            applier.save(batch);
             let (index, term) = applier.applied();
             let (effects, bytes_written) = applier.take_effects();
             for effect in &effects {
@@ -246,9 +239,6 @@ impl ApplyWorker {
         self.kv.write(batch, durability(self.context.must_sync))?;
         batch.clear();
         self.context.must_sync = false;
-        if !applied_indexes.is_empty() {
-            self.kv.write(&applied_indexes, Durability::Unsynced)?;
-        }
         let written = self.meters.written();
         // The report comes before the answers: when a client has its answer, the peer must know the result.
         self.report(Completion::Applied(reports));
@@ -298,9 +288,6 @@ impl ApplyWorker {
         };
         error!(self.log, "applying failed, the store stops"; "error" => &error);
         self.has_failed = true;
-        if Mutant::EarlyUnknownOutcome.is_on() {
-            self.waiting.clear();
-        }
         self.report(Completion::Failed(error));
     }
 }
@@ -333,11 +320,7 @@ impl Runner for ApplyWorker {
 
 /// A batch that changes the state of a region must be on disk before anything depends on it.
 fn durability(must_sync: bool) -> Durability {
-    if must_sync && !Mutant::UnsyncedRegionState.is_on() {
-        Durability::Synced
-    } else {
-        Durability::Unsynced
-    }
+    if must_sync { Durability::Synced } else { Durability::Unsynced }
 }
 
 fn answer(executed: Executed, region: &Region, term: u64) -> Answer {

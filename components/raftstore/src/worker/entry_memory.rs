@@ -4,7 +4,6 @@
 //! of all its regions send it their entries at the same time. So once a tick, each region that needs memory gets an equal
 //! share of the store's.
 
-use util::Mutant;
 use util::units::ByteSize;
 
 use super::raft::RaftWorker;
@@ -19,9 +18,6 @@ const APPENDS: u64 = 16;
 impl RaftWorker {
     /// Divides the memory between the regions that need it now.
     pub(super) fn share_entry_memory(&mut self) {
-        if Mutant::UnboundedEntryCaches.is_on() {
-            return;
-        }
         self.share_cache();
         self.share_in_flight();
     }

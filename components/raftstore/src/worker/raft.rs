@@ -21,7 +21,6 @@ use proto::metapb::{Peer as PeerRecord, Region};
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::schedulerpb::StoreStats;
 use slog::{debug, info};
-use util::Mutant;
 use util::busy::Activity;
 use util::clock::Instant;
 use util::reply::Reply;
@@ -458,7 +457,7 @@ impl RaftWorker {
         let config = &self.context.config;
         let (tick, own) = (config.tick.get(), config.election_timeout());
         let known = state::promise(&*self.context.engines.raft)?;
-        let longest = if Mutant::RestartForgetsPromise.is_on() { own } else { known.max(own) };
+        let longest = known.max(own);
         let ticks = longest.as_nanos().div_ceil(tick.as_nanos());
         self.context.restart_wait_ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         if longest > own {
@@ -579,7 +578,7 @@ impl RaftWorker {
                         // If the files are intact, the leader sends the same snapshot again: the receiver may
                         // have had no space for it.
                         let is_intact = self.context.snapshots.exists(key, Side::Built);
-                        if !is_intact || Mutant::RebuiltSnapshot.is_on() {
+                        if !is_intact {
                             peer.node.storage_mut().forget_snapshot();
                         }
                     }
@@ -807,11 +806,7 @@ impl RaftWorker {
         // leader's heartbeat, which promises not to vote for a while, and the new peer does not remember
         // that. So it waits like a restarted peer. A peer that has responded to any message has written its
         // term, so it has a raft state, also after a restart.
-        let has_promised = if Mutant::SplitForgetsPromise.is_on() {
-            self.peers.get(&id).is_some_and(|known| known.node.raft().leader().is_some())
-        } else {
-            state::raft_state(&*self.context.engines.raft, id)?.is_some()
-        };
+        let has_promised = state::raft_state(&*self.context.engines.raft, id)?.is_some();
         let storage = PeerStorage::load(self.context.engines.clone(), right.clone())?;
         let mut peer = Peer::new(&self.context, own, storage, Stage::Active, has_promised)?;
         peer.set_written_before_split(written);

@@ -10,7 +10,6 @@ use proto::eraftpb::{ConfState, Entry, Snapshot};
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftMessage, RaftSnapshotData, RegionLocalState};
 use slog::{Logger, debug, error, warn};
-use util::Mutant;
 use util::clock::Clock;
 use util::worker::{Runner, Tasks};
 
@@ -184,12 +183,7 @@ impl RegionWorker {
 
         let mut batch = WriteBatch::new();
         finish_install(marker, &mut batch);
-        let durability = if Mutant::UnsyncedRegionState.is_on() {
-            Durability::Unsynced
-        } else {
-            Durability::Synced
-        };
-        self.engines.kv.write(&batch, durability)?;
+        self.engines.kv.write(&batch, Durability::Synced)?;
         self.retire(key);
         Ok(())
     }
@@ -225,9 +219,7 @@ impl RegionWorker {
         if self.log_gc_ends.is_empty() {
             return Ok(());
         }
-        if !Mutant::EarlyLogDeletion.is_on() {
-            self.engines.kv.sync()?;
-        }
+        self.engines.kv.sync()?;
         let mut batch = WriteBatch::new();
         for (region, end) in std::mem::take(&mut self.log_gc_ends) {
             let (from, to) = (keys::raft_log(region, 0), keys::raft_log(region, end));

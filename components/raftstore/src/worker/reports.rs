@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use proto::RegionId;
-use util::Mutant;
 use util::worker::Tasks;
 
 use crate::task::SchedulerTask;
@@ -59,9 +58,6 @@ impl Reports {
                 break;
             }
             self.order.pop_front();
-        }
-        if Mutant::DroppedReports.is_on() {
-            *self = Reports::default();
         }
     }
 }

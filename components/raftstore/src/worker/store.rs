@@ -9,7 +9,6 @@ use proto::metapb::{Peer as PeerRecord, Region, RegionEpoch};
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::{RegionId, StoreId};
 use slog::{debug, info};
-use util::Mutant;
 
 use super::raft::RaftWorker;
 use crate::error::Result;
@@ -132,8 +131,7 @@ impl RaftWorker {
             return false;
         }
         let range = peer.storage().cleared_by(&region);
-        if self.index.is_taken(id, &range.start, &range.end) && !Mutant::OverlappingSnapshot.is_on()
-        {
+        if self.index.is_taken(id, &range.start, &range.end) {
             util::mark!("a snapshot that overlaps another region");
             debug!(self.context.log, "a snapshot has to wait for its range"; "region" => id.get());
             return false;

@@ -28,7 +28,6 @@ use std::sync::Arc;
 use super::Cluster;
 use super::region::RegionInfo;
 use crate::error::{Error, Result};
-use util::Mutant;
 
 /// The effect of a heartbeat.
 #[derive(Debug)]
@@ -67,7 +66,7 @@ impl Cluster {
         let refuse_if_newer = |known: &RegionInfo| {
             let (epoch, id) = (known.epoch(), region.id());
             let is_stale = reported.version < epoch.version || reported.conf_ver < epoch.conf_ver;
-            if is_stale && !Mutant::StaleHeartbeat.is_on() {
+            if is_stale {
                 return Err(Error::Stale { region: id, reported, known: epoch });
             }
             Ok(())

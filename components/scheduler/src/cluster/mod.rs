@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::metapb::{self, Region, StoreState};
-use util::Mutant;
 use util::clock::Instant;
 
 use crate::error::{Error, Result};
@@ -99,7 +98,7 @@ impl Cluster {
         }
         let enough = |collected: u64, all: u64| collected * 100 >= all * PREPARED_PERCENT;
         let prepared = &self.prepared;
-        let is_collected = (self.regions.covers_all_keys() || Mutant::IncompleteRegions.is_on())
+        let is_collected = self.regions.covers_all_keys()
             && enough(prepared.regions, self.regions.len() as u64)
             && self.stores.iter().filter(|store| store.is_up()).all(|store| {
                 let collected = prepared.by_store.get(&store.id()).copied().unwrap_or_default();
@@ -127,7 +126,7 @@ impl Cluster {
         let is_unnamed = self.regions.load(store.id()).regions == 0;
         let says_so = store.stats.as_ref().is_some_and(|stats| stats.region_count == 0);
         let is_known = self.regions.is_complete() && (says_so || store.is_disconnected(now));
-        is_unnamed && (is_known || Mutant::IncompleteRegions.is_on())
+        is_unnamed && is_known
     }
 
     /// Returns the record of a store that has been emptied.

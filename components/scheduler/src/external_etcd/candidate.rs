@@ -12,7 +12,6 @@ use proto::etcdserverpb::{
 use proto::schedulerpb::Member;
 use slog::{Logger, info, warn};
 use tonic::Status;
-use util::Mutant;
 use util::clock::Instant;
 use util::shutdown::Stopping;
 use util::worker::Tasks;
@@ -46,9 +45,6 @@ pub struct Candidate<E> {
 /// Returns how long a lease lasts for which etcd granted this number of seconds. etcd grants only whole
 /// seconds.
 fn granted(seconds: i64, wanted: Duration) -> Duration {
-    if Mutant::OverlongSchedulerLease.is_on() {
-        return wanted;
-    }
     wanted.min(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)))
 }
 
@@ -153,10 +149,7 @@ impl<E: Etcd> Candidate<E> {
     /// Creates the leader key, unless it exists. If it exists, the scheduler that it names is the leader.
     async fn campaign(&self, session: &mut Session, me: &Bytes) -> Answer<()> {
         let (name, term) = (self.client.leader_key(), self.client.term_key());
-        let mut compare = vec![created_at(&name, 0)];
-        if !Mutant::DeletedLeaderKey.is_on() {
-            compare.push(created_at(&term, 0));
-        }
+        let compare = vec![created_at(&name, 0), created_at(&term, 0)];
         let success = [&name, &term].map(|key| put(key, me.clone(), session.lease)).into();
         let request = TxnRequest { compare, success, failure: vec![get(&name)] };
         let response = self.client.etcd.txn(request).await?;

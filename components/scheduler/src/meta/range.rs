@@ -7,7 +7,6 @@ use bytes::Bytes;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
-use util::Mutant;
 
 use super::error::MetaError;
 use super::key_range::KeyRange;
@@ -89,7 +88,6 @@ pub fn keys_max(request: &RangeRequest) -> usize {
     match limit {
         0 => usize::MAX,
         _ if is_sorted || has_bounds(request) => usize::MAX,
-        _ if Mutant::UnsortedLimit.is_on() => limit,
         _ => limit.saturating_add(1),
     }
 }

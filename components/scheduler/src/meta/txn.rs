@@ -16,8 +16,8 @@ use proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use proto::mvccpb::KeyValue;
+use util::Rng;
 use util::clock::Instant;
-use util::{Mutant, Rng};
 
 use super::error::MetaError;
 use super::key_range::KeyRange;
@@ -63,16 +63,10 @@ impl KeySpace {
             succeeded = succeeded && self.holds(compare)?;
         }
         let chosen = if succeeded { request.success } else { request.failure };
-        let (mut txn, mut checked) = (self.begin(), Vec::with_capacity(chosen.len()));
-        let mut responses = Vec::with_capacity(chosen.len());
-        for operation in chosen {
-            checked.push(self.check_now(operation)?);
-            // This mutant executes each operation before it checks the next one.
-            if Mutant::PartialTxnCheck.is_on() {
-                responses.extend(checked.drain(..).map(|one| self.execute(&mut txn, one)));
-            }
-        }
-        responses.extend(checked.into_iter().map(|one| self.execute(&mut txn, one)));
+        let checked = chosen.into_iter().map(|operation| self.check_now(operation));
+        let checked = checked.collect::<Result<Vec<_>, _>>()?;
+        let mut txn = self.begin();
+        let responses = checked.into_iter().map(|one| self.execute(&mut txn, one)).collect();
         Ok(TxnResponse { header: Some(self.header()), succeeded, responses })
     }
 

@@ -136,7 +136,7 @@ macro_rules! arms {
                             if request.get_ref().changes_records() {
                                 return Err(Status::permission_denied(RECORDS_ARE_RESERVED));
                             }
-                            let mut client = $tinykv_client::new(endpoints.clone())
+                            let mut client = $client::new(endpoints.clone())
                                 .max_decoding_message_size(usize::MAX);
                             client.$name(request.into_inner()).await
                         }

@@ -1,26 +1,19 @@
 //! Several schedulers over a real etcd, and changes of their leader.
 
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest};
-use proto::schedulerpb::scheduler_client::SchedulerClient;
-use proto::schedulerpb::{
-    AllocIdRequest, BootstrapRequest, GetGcSafePointRequest, GetMembersRequest, TsoRequest,
-    UpdateGcSafePointRequest,
-};
+use proto::schedulerpb::{AllocIdRequest, GetMembersRequest, TsoRequest};
 use scheduler::config::Config;
 use scheduler::endpoints::Endpoints;
 use scheduler::tso::compose;
 use security::Security;
+use tonic::Code;
 use tonic::codegen::tokio_stream;
 use tonic::transport::Endpoint;
-use tonic::{Code, Status};
-use util::clock::{Clock, SystemClock};
+use util::clock::SystemClock;
 use util::units::Period;
 
 use crate::fixture::{Fixture, config, eventually, store};

@@ -16,7 +16,6 @@ use tokio::task::AbortHandle;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
-use util::Mutant;
 
 use super::{CLUSTER_KEY, Shared, TransportError};
 use crate::config::MESSAGE_BYTES_MAX;
@@ -48,11 +47,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn start(runtime: &Handle, shared: Arc<Shared>, store: StoreId) -> Self {
-        let (queue, messages) = channel(if Mutant::UnboundedSendQueue.is_on() {
-            100 * QUEUE_MESSAGES
-        } else {
-            QUEUE_MESSAGES
-        });
+        let (queue, messages) = channel(QUEUE_MESSAGES);
         let queued_bytes = Arc::default();
         let task = Task { shared, store, queue: messages, queued_bytes: Arc::clone(&queued_bytes) };
         let task = runtime.spawn(task.run()).abort_handle();
@@ -61,12 +56,12 @@ impl Connection {
 
     pub(super) fn send(&self, message: RaftMessage) -> Result<(), Unsent> {
         let bytes = message.encoded_len();
-        if bytes > MESSAGE_BYTES_MAX && !Mutant::FatalOversizedMessage.is_on() {
+        if bytes > MESSAGE_BYTES_MAX {
             // The receiver would end the stream, which also has the messages of other regions.
             return Err(Unsent { why: "the message is larger than a store takes" });
         }
         let before = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let sent = if before + bytes > QUEUE_BYTES && !Mutant::UnboundedSendQueue.is_on() {
+        let sent = if before + bytes > QUEUE_BYTES {
             Err(Unsent { why: "too many bytes wait for the store" })
         } else {
             let refused = |_| Unsent { why: "too many messages wait for the store" };

@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use super::write::WriteKind;
 use crate::error::{Error, Result};
-use util::Mutant;
 
 /// The number of low bits in a timestamp that are a counter within a millisecond.
 pub const LOGICAL_BITS: u32 = 18;
@@ -71,7 +70,7 @@ impl Lock {
     /// If the transaction has started after `version`, its commit is also later, so the read never
     /// sees it. If it only locks the key, the value does not change.
     pub fn blocks_read_at(&self, version: u64) -> bool {
-        self.ts <= version && self.kind != WriteKind::Lock && !Mutant::IgnoredLocks.is_on()
+        self.ts <= version && self.kind != WriteKind::Lock
     }
 
     /// Returns whether other clients may roll the transaction back at `now`, which is the case from

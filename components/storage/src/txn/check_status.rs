@@ -11,7 +11,6 @@ use super::{Command, Outcome, View, check_write_ts};
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
-use util::Mutant;
 
 /// Checks the status of a transaction at its primary key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +55,7 @@ impl Command for CheckStatus {
     }
 
     fn keys(&self) -> Vec<Bytes> {
-        if Mutant::UnlatchedStatusCheck.is_on() { Vec::new() } else { vec![self.primary.clone()] }
+        vec![self.primary.clone()]
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<TxnStatus>> {

@@ -19,7 +19,6 @@ use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
 use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
 use crate::yield_now::YieldNow;
-use util::Mutant;
 
 /// The size at which the response with conflicts is full. The client resolves these locks and tries
 /// again, so it finds the other conflicts later.
@@ -172,7 +171,7 @@ impl Prewrite {
                 primary: self.primary.clone(),
             }))
         };
-        if ts < self.start_ts || (Mutant::MissedWriteConflict.is_on() && ts == self.start_ts) {
+        if ts < self.start_ts {
             return ControlFlow::Break(KeyState::Free);
         }
         match write.kind {

@@ -12,7 +12,6 @@ use super::{Command, Outcome, View, check_write_ts};
 use crate::error::{Abort, KeyError, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
-use util::Mutant;
 
 /// The maximum number of keys in one write.
 pub const ROLLBACK_PAGE_KEYS: usize = 256;
@@ -89,9 +88,6 @@ pub(super) fn rollback_lock(txn: &mut MvccTxn<'_>, key: &Bytes, lock: &Lock) -> 
 
 /// Writes a record that prevents a later prewrite of the transaction.
 pub(super) fn put_rollback(txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<()> {
-    if Mutant::MissingRollbackRecord.is_on() {
-        return Ok(());
-    }
     let start_ts = txn.start_ts();
     if let Some(taken) = txn.reader().write_at(key, start_ts)?
         && taken.start_ts != start_ts

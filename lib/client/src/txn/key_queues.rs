@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(turn.len(), 1);
         drop(turn);
         assert!(third.as_mut().poll(&mut context).is_ready());
-        assert!(key_queues.queues.lock().unwrap().is_empty());
+        assert!(key_queues.queues.lock().is_empty());
     }
 
     #[tokio::test]
@@ -142,6 +142,6 @@ mod tests {
         let taken = key_queues.wait(&keys("a b c"), Duration::ZERO).await;
         assert_eq!(taken.len(), 1, "the ticket for c comes after the blocked one for b");
         drop((stuck, taken));
-        assert!(key_queues.queues.lock().unwrap().is_empty());
+        assert!(key_queues.queues.lock().is_empty());
     }
 }

@@ -23,7 +23,6 @@ use proto::kvrpcpb::{
     Mutation, PrewriteRequest, PrewriteResponse,
 };
 use tokio::task::JoinSet;
-use util::Mutant;
 
 use super::encode;
 use crate::backoff::Reason;
@@ -94,12 +93,11 @@ impl Phase for Prewrite {
 
     /// Every lock contains the primary key, which may be longer than the rest.
     fn size(&self, item: &Mutation) -> usize {
-        let primary = if Mutant::UncountedPrimaryKey.is_on() { 0 } else { self.primary.len() };
-        item.key.len() + item.value.len() + primary + KEY_BYTES
+        item.key.len() + item.value.len() + self.primary.len() + KEY_BYTES
     }
 
     fn is_alone(&self, item: &Mutation) -> bool {
-        item.key == self.primary && !Mutant::EarlySecondaryLocks.is_on()
+        item.key == self.primary
     }
 
     fn request(&self, items: &[Mutation]) -> PrewriteRequest {

@@ -219,7 +219,6 @@ impl Turn {
             Vec::new()
         };
         let reads = self.txn.reads.take().map(Mutex::into_inner);
-        let reads = reads.map(|reads| reads);
         let is_consistent = reads.is_none_or(|reads| reads.are_protected_by(&self.txn.buffer));
         is_consistent.then_some((result, written))
     }

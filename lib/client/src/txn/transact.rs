@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use util::Mutant;
 
 use super::key_queues::QUEUE_TIMEOUT;
 use super::{Transaction, shared};
@@ -66,14 +65,13 @@ impl Client {
         let start = clock.now();
         let mut backoff = Backoff::new(self.requests.new_rng());
         let (mut contested, mut tickets) = (BTreeSet::new(), Vec::new());
-        let has_queues = !Mutant::RetryWithoutQueue.is_on();
-        let mut may_share = has_queues;
+        let mut may_share = true;
         loop {
             let shared = contested.first().filter(|_| may_share && contested.len() == 1);
             let run = if let Some(key) = shared {
                 self.run_with_others(work.clone(), key).await
             } else {
-                if has_queues && tickets.len() < contested.len() {
+                if tickets.len() < contested.len() {
                     tickets.clear();
                     tickets = key_queues.wait(&contested, QUEUE_TIMEOUT).await;
                 }
@@ -88,9 +86,7 @@ impl Client {
                 }
                 Err(RunError::Failed(error)) => {
                     let is_late = clock.now().since(start) >= config.transact_total;
-                    let may_begin_again = error.is_retryable()
-                        || (error.is_undetermined() && Mutant::RetryAfterPossibleCommit.is_on());
-                    if is_late || !may_begin_again {
+                    if is_late || !error.is_retryable() {
                         return Err(error);
                     }
                     conflicting_key(&error).into_iter().collect()
@@ -98,7 +94,7 @@ impl Client {
             };
             let known = contested.len();
             contested.extend(keys.into_iter().take(KEYS_MAX.saturating_sub(known)));
-            if contested.len() == known || !has_queues {
+            if contested.len() == known {
                 // This transaction was the first in the queues, so the conflict came from another process.
                 sleep(backoff.pause(Reason::Conflict)).await;
             }

@@ -3,8 +3,6 @@
 //! `raft` uses only this part, so it builds without threads, settings and metrics. All other crates use it through `util`.
 
 pub mod mark;
-pub mod mutant;
 pub mod rng;
 
-pub use mutant::Mutant;
 pub use rng::Rng;

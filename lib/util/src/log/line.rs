@@ -10,8 +10,6 @@ use std::io::{self, Write};
 use slog::{OwnedKVList, Record};
 use slog_term::{Decorator, RecordDecorator};
 
-use crate::Mutant;
-
 /// Writes the parts of messages to another decorator.
 pub(super) struct Lines<D>(pub(super) D);
 
@@ -34,9 +32,7 @@ struct Line<'a> {
 
 impl Write for Line<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let is_plain = |byte: &&u8| {
-            !self.is_message || !byte.is_ascii_control() || Mutant::LogLineBreak.is_on()
-        };
+        let is_plain = |byte: &&u8| !self.is_message || !byte.is_ascii_control();
         let plain = bytes.iter().take_while(is_plain);
         match (plain.count(), bytes.first()) {
             (0, Some(byte)) => write!(self.inner, "{}", byte.escape_ascii()).map(|()| 1),

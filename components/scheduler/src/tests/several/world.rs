@@ -47,6 +47,9 @@ const CLUSTER: u64 = 7;
 #[derive(Clone)]
 pub(super) struct World(Arc<Mutex<Inner>>);
 
+// A clock must say so. A panic ends the test, so nobody sees the state afterwards.
+impl std::panic::RefUnwindSafe for World {}
+
 struct Inner {
     rng: Rng,
     now: Duration,
