@@ -74,7 +74,7 @@ project4: compiler
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-all test-long e2e browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-all test-long test-docs e2e browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
@@ -93,17 +93,20 @@ audit:
 
 test: packages etcd ## unit tests, the course, some seeds, real clusters
 	@scripts/first-build "$(TARGET_DIR)" "10 to 25"
-	$(TEST) --no-fail-fast
-	@echo "make test-all adds long simulations, clusters under more faults, S3, the console in a browser, and hostile clients."
+	@# Twice as many tests at a time as there are cores, because many of them wait for servers.
+	$(TEST) --no-fail-fast -- --test-threads $$((2 * $$(getconf _NPROCESSORS_ONLN)))
+	@echo "make test-all adds long simulations, the tutorial, clusters under more faults, S3, a browser, and hostile clients."
 
 # These measure times, or fill all cores, so they never run at the same time.
 .NOTPARALLEL:
 E2E := $(TEST) --release --features e2e --test e2e
-test-all: test test-long e2e browser abuse check-http ## test, and those of the next two lines
-test-long e2e: packages ## long simulations; real clusters under faults, S3
+test-all: test test-long test-docs e2e browser abuse check-http ## test, and those of the next two lines
+test-long test-docs e2e: packages ## many seeds; the tutorial; real faults and S3
 test-long:
 	$(TEST) --release --test long
 	$(CARGO) run --release --bin simulate -- raft --seconds $(or $(SECONDS),60)
+test-docs:
+	$(TEST) --test docs
 e2e:
 	$(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(E2E) $(ONLY) -- --test-threads 2 --skip abuse:: --skip browser:: \
 		$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")

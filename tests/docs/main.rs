@@ -1,4 +1,4 @@
-//! Does what README.md and docs/tutorial.md tell a newcomer to do, and compares what the programs print with the text.
+//! Does what docs/client.md and docs/tutorial.md tell a newcomer to do, and compares what the programs print with the text.
 //!
 //! The tests take commands, programs and output from the fenced blocks of the documents. They change one thing: the
 //! address of the scheduler, because each test has a cluster of its own on free ports.
@@ -11,11 +11,11 @@ use newcomer::{Newcomer, blocks};
 use playground::Playground;
 
 #[test]
-fn the_first_program_of_the_readme_runs_as_it_is_written() {
+fn the_first_program_runs_as_it_is_written() {
     let playground = Playground::start(&["--stores", "1"]);
     let newcomer = Newcomer::new(playground.address());
-    let readme = newcomer.read("README.md");
-    let [create, program, run, output] = blocks(&readme, "Write a program");
+    let page = newcomer.read("docs/client.md");
+    let [create, program, run, output] = blocks(&page, "Write a program");
     newcomer.run(&newcomer.repository(), create);
     let project = newcomer.directory("fruits");
     newcomer.write(&project.join("src/main.rs"), program);

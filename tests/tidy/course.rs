@@ -71,28 +71,28 @@ fn tests(source: &str) -> Vec<&str> {
 
 /// The files in which a test may be: that of its module, or, where the module is a part of a file, that
 /// of a module around it.
-fn places(ours: &str) -> Vec<String> {
+fn paths(ours: &str) -> Vec<String> {
     let mut modules: Vec<&str> = ours.split("::").collect();
     modules.pop();
     let folder = match modules.remove(0) {
-        "course" => "tests/course".to_owned(),
-        "served" => "tests/programs/scheduler".to_owned(),
+        name @ ("course" | "programs") => format!("tests/{name}"),
+        "served" => "components/scheduler/tests/served".to_owned(),
         name => format!("components/{name}/src"),
     };
-    let mut places = Vec::new();
+    let mut paths = Vec::new();
     while !modules.is_empty() {
         let path = format!("{folder}/{}", modules.join("/"));
-        places.extend([format!("{path}.rs"), format!("{path}/mod.rs")]);
+        paths.extend([format!("{path}.rs"), format!("{path}/mod.rs")]);
         modules.pop();
     }
-    places.extend([format!("{folder}/lib.rs"), format!("{folder}/main.rs")]);
-    places
+    paths.extend([format!("{folder}/lib.rs"), format!("{folder}/main.rs")]);
+    paths
 }
 
 fn check_exists(row: &Row<'_>, sources: &BTreeMap<&str, &str>) -> Option<String> {
     let name = row.ours.rsplit("::").next().unwrap_or_default();
-    let is_there = places(row.ours).iter().any(|place| {
-        let text = sources.get(place.as_str()).copied().unwrap_or_default();
+    let is_there = paths(row.ours).iter().any(|path| {
+        let text = sources.get(path.as_str()).copied().unwrap_or_default();
         text.contains(&format!("fn {name}("))
     });
     (!is_there).then(|| format!("docs/course.md: there is no test {}", row.ours))

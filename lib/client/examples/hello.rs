@@ -3,7 +3,7 @@
 //! Start a cluster with `make playground`, and then run this from another shell:
 //!
 //! ```text
-//! cargo run --release -p client --example hello
+//! cargo run -p tinykv-client --example hello
 //! ```
 
 #![expect(clippy::print_stdout, reason = "a first program prints")]

@@ -4,7 +4,7 @@
 //! processes must stay below the bound of `docs/configuration.md`, and after the attacks everything must be as before.
 //! The table shows the throughput of the well-behaved clients in the second half of each attack.
 //!
-//! The test is short, so that it can run with all others. `make abuse` gives each attack more time, and then also
+//! Without the variable `ABUSE` the attacks are short. `make abuse` gives each attack more time, and then also
 //! compares the throughput during the attacks.
 
 mod attacks;

@@ -16,5 +16,3 @@ pub mod outcome;
 pub mod raft;
 pub mod store;
 pub mod swarm;
-#[cfg(test)]
-mod tests;

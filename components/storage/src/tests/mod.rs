@@ -2,7 +2,7 @@
 //! golden scripts, and models.
 //!
 //! The tests of the course keep their names, with one module for each `make` target. `make project4a`
-//! runs `cargo test --release -p storage --no-default-features --lib project4a`. The tests that the
+//! runs `cargo test -p storage --no-default-features --lib project4a`. The tests that the
 //! course runs without a label are in `unlabelled`.
 
 mod budget;

@@ -9,12 +9,11 @@ use bytes::Bytes;
 use proto::kvrpcpb::Context;
 use proto::metapb::Region;
 use raftstore::{Admin, Command, CommandResult, Config, Header, SchedulerClient as _};
+use sim::store::{Settings, World};
 use storage::mvcc::{TS_MAX, encode_user_key};
 use storage::txn::{CheckStatus, Get, Mutation, Prewrite, ResolveLock, ScanLocks, TxnStatus};
 use storage::{KeyError, Kv, Limits, Replicated};
 use util::reply::Reply;
-
-use crate::store::{Settings, World};
 
 /// Lets time pass until a request is answered.
 fn wait<T>(world: &mut World, request: impl Future<Output = T>) -> T {

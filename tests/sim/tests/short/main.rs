@@ -1,4 +1,6 @@
 //! Short runs of the simulations. `tests/long/` has the long ones.
 
+#![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
+
 mod locks;
 mod seeds;

@@ -1,9 +1,9 @@
 //! Every seed that has failed before, and a few new ones. A failure says how to replay its seed.
 
-use crate::outcome::Failure;
-use crate::store::{Kind, LINES};
-use crate::swarm::{listed, new_seed};
-use crate::{bank, raft, store};
+use sim::outcome::Failure;
+use sim::store::{Kind, LINES};
+use sim::swarm::{listed, new_seed};
+use sim::{bank, raft, store};
 
 const HARD: Kind = Kind { is_hard: true, has_real_scheduler: false };
 const SCHEDULED: Kind = Kind { is_hard: false, has_real_scheduler: true };
