@@ -246,7 +246,11 @@ impl Storage for PeerStorage {
             if bytes > bytes_max && !entries.is_empty() {
                 break;
             }
-            entries.push(Entry::decode(value).map_err(Self::failed)?);
+            let entry = Entry::decode(value).map_err(Self::failed)?;
+            if entry.index != index {
+                return Err(Self::failed(format!("entry {index} has the index {}", entry.index)));
+            }
+            entries.push(entry);
             is_valid = cursor.next().map_err(Self::failed)?;
         }
         Ok(entries)

@@ -500,6 +500,10 @@ impl RaftWorker {
                 let why = "it has no peer on this store";
                 return Err(Error::corrupt("region state", id.get(), why));
             };
+            if let Some(other) = self.index.overlapping(&region.start_key, &region.end_key).next() {
+                let why = format!("its range overlaps region {}", other.id);
+                return Err(Error::corrupt("region state", id.get(), why));
+            }
             let storage = PeerStorage::load(self.context.engines.clone(), region.clone())?;
             let peer = Peer::new(&self.context, own, storage, Stage::Active, true)?;
             self.out.apply.push(peer.registration());
