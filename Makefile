@@ -157,7 +157,7 @@ LAYERS := bench-coprocessor bench-engine bench-raftstore bench-scheduler bench-s
 .PHONY: bench bench-cluster bench-trials bench-micro bench-raft $(LAYERS)
 bench: bench-micro bench-raft $(LAYERS) bench-cluster bench-trials ## all benchmarks
 bench-cluster bench-trials: ## three stores beside etcd; crashes and long load
-# SECONDS and ROUNDS of each run; what bench-raftstore says of the bare disks is the ceiling of all of these.
+# SECONDS and ROUNDS of each run; the raw disk rates that bench-raftstore reports are the upper bound.
 LOAD = bin/tinykv-bench --playground 3 --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
 	--rounds $(or $(ROUNDS),3) --note "commit $$(git rev-parse --short HEAD 2>/dev/null || echo unknown)"
 bench-cluster: build etcd redis

@@ -1,4 +1,4 @@
-//! How clients speak to a cluster: they find a region and its leader, ask, and try again.
+//! The test client: it finds a region and its leader, sends a command, and retries.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
@@ -20,16 +20,16 @@ use crate::cluster::{Cluster, millis};
 /// The response of a store, or `None` after a timeout.
 pub(crate) type CallResult = Option<Result<CommandResponse, RegionError>>;
 
-/// A store that says nothing for so long is not waited for.
+/// Timeout of one request to a store.
 const COMMAND_LIMIT: Duration = Duration::from_secs(1);
 
-/// How long a client goes on trying.
+/// How long a client retries.
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
-/// What a client pauses before it asks another store, so that it cannot keep a core busy.
+/// Pause before a client tries another store, so that it cannot keep a core busy.
 const NEXT_STORE: Duration = millis(1);
 
-/// What a client pauses before it looks for the region anew.
+/// Pause before a client looks up the region again.
 const NEXT_TRY: Duration = millis(100);
 
 const UNPOISONED: &str = "no thread panics while it answers";
@@ -40,21 +40,21 @@ impl Cluster {
         self.find_region(key).await.unwrap_or_else(|| panic!("no region has {key:?}"))
     }
 
-    /// The same, if any region has the key: a part that was split off has none to report it while it
-    /// has no leader, and with a bad network that may be long.
+    /// The same, or `None`. The scheduler learns of a new region only after that region has elected a
+    /// leader, which can take long on an unreliable network.
     async fn find_region(&self, key: &str) -> Option<Region> {
         let look = || self.scheduler().region_by_key(key.as_bytes());
         self.poll_within(millis(2000), millis(20), look).await
     }
 
-    /// Who leads a region, as the scheduler knows it.
+    /// The leader of a region, as the scheduler knows it.
     pub(crate) async fn leader(&self, region: u64) -> Peer {
         let look = || self.scheduler().leader(region.into());
         let found = self.poll_within(REQUEST_LIMIT, millis(10), look);
         found.await.unwrap_or_else(|| panic!("region {region} has no leader"))
     }
 
-    /// Sends a command to one store, and waits a while for what it says.
+    /// Sends a command to one store, and waits for the response until the timeout.
     pub(crate) async fn ask(&self, store: StoreId, header: Header, command: Command) -> CallResult {
         let slot = Arc::new(Mutex::new(None));
         let (answered, notifier) = (Arc::clone(&slot), Arc::clone(&self.notifier));
@@ -66,8 +66,8 @@ impl Cluster {
         self.wait_until(self.now() + COMMAND_LIMIT, || slot.lock().expect(UNPOISONED).take()).await
     }
 
-    /// Asks the leader of a region, wherever it may have gone, for so long. The region is what the
-    /// caller takes it for: that it has become another is an answer.
+    /// Sends a command to the leader of a region, and follows leader changes until the time limit. An epoch
+    /// mismatch is returned to the caller.
     pub(crate) async fn ask_leader(
         &self,
         region: &Region,
@@ -88,7 +88,7 @@ impl Cluster {
         None
     }
 
-    /// Whom to ask next, or the answer.
+    /// Returns the peer to try next, or the response.
     fn next_leader(
         &self,
         region: &Region,
@@ -228,7 +228,7 @@ impl Cluster {
         }
     }
 
-    /// Lets this peer lead.
+    /// Transfers the leadership to this peer.
     pub(crate) async fn must_transfer_leader(&self, region: u64, to: Peer) {
         let region = RegionId::new(region);
         let until = self.now() + REQUEST_LIMIT;
@@ -239,17 +239,17 @@ impl Cluster {
         }
     }
 
-    /// Gives a region a peer.
+    /// Adds a peer to a region.
     pub(crate) async fn must_add_peer(&self, region: u64, peer: Peer) {
         self.must_add_peer_within(REQUEST_LIMIT, region.into(), peer).await;
     }
 
-    /// Takes a peer from a region.
+    /// Removes a peer from a region.
     pub(crate) async fn must_remove_peer(&self, region: u64, peer: Peer) {
         self.must_remove_peer_within(REQUEST_LIMIT, region.into(), peer).await;
     }
 
-    /// Gives a region a peer, for which there is so much time.
+    /// Adds a peer to a region, within a time limit.
     pub(crate) async fn must_add_peer_within(&self, limit: Duration, region: RegionId, peer: Peer) {
         self.scheduler().set_operator(region, Operator::AddPeer(peer));
         let is_there =
@@ -258,7 +258,7 @@ impl Cluster {
         assert!(done.is_some(), "{peer:?} is not added to {:?}", self.scheduler_view(region));
     }
 
-    /// Takes a peer from a region, for which there is so much time.
+    /// Removes a peer from a region, within a time limit.
     pub(crate) async fn must_remove_peer_within(
         &self,
         limit: Duration,

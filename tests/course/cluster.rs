@@ -1,4 +1,4 @@
-//! A cluster under test: stores that are started and stopped, time that passes, and a look at disks.
+//! A cluster under test. A test starts and stops stores, advances the time, and inspects the engines.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -38,13 +38,13 @@ pub(crate) const fn millis(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
-/// A test that takes longer is stuck; that of the course is ended at the same time.
+/// A test that takes longer is stuck. The course uses the same limit.
 const LIMIT: Duration = Duration::from_mins(10);
 
-/// What was written, or deleted, is so on every disk that it concerns after this time.
+/// Time limit for a write or a delete to reach the disk of a replica.
 const DISK_LIMIT: Duration = Duration::from_secs(6);
 
-/// Stores, and whoever speaks to them.
+/// The stores and their clients.
 pub(crate) struct Cluster {
     backend: Box<dyn Backend>,
     env: Rc<Environment>,
@@ -115,7 +115,7 @@ impl Cluster {
         self.backend.stop(store);
     }
 
-    /// Chance that belongs to the test; nothing of it may be kept over an await.
+    /// The test's random number generator. Do not hold it across an await.
     pub(crate) fn chance<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         draw(&mut self.rng.borrow_mut())
     }
@@ -154,7 +154,7 @@ impl Cluster {
         .await
     }
 
-    /// Asks again and again, `pause` apart, until there is an answer or so much time has passed.
+    /// Polls every `pause` until there is a result or the time limit is reached.
     pub(crate) async fn poll_within<T>(
         &self,
         limit: Duration,

@@ -8,18 +8,18 @@ use util::Rng;
 /// A reason for a message to be lost. Clients and the scheduler reach every store all the time.
 #[derive(Clone, Debug)]
 pub(crate) enum Filter {
-    /// Nothing passes between a store of the one side and one of the other. A store that is on neither
-    /// side hears everybody.
+    /// Drops all messages between the two sides. A store that is on neither
+    /// side reaches all stores.
     Partition(BTreeSet<StoreId>, BTreeSet<StoreId>),
-    /// About a tenth is lost, whoever sends it.
+    /// Drops about a tenth of all messages.
     Lossy,
 }
 
-/// Of a thousand messages so many are lost.
+/// Dropped messages per thousand.
 const LOST_PER_MILLE: u64 = 101;
 
 impl Filter {
-    /// Parts stores from stores.
+    /// Creates a partition between two sets of stores.
     pub(crate) fn partition(
         one: impl IntoIterator<Item = StoreId>,
         other: impl IntoIterator<Item = StoreId>,

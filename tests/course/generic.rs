@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, millis, settings};
 use crate::filter::Filter;
 use crate::world::run;
 
-/// What goes wrong, and for how many.
+/// The faults to inject, and the number of clients.
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "any of them may go with any other")]
 pub(crate) struct Faults {
@@ -26,9 +26,9 @@ pub(crate) struct Faults {
     pub(crate) unreliable: bool,
     /// All stores are stopped and started after each round.
     pub(crate) crash: bool,
-    /// The stores are parted in two, again and again.
+    /// The network is partitioned repeatedly.
     pub(crate) partitions: bool,
-    /// The log is cut at so many entries.
+    /// The log is compacted at this number of entries.
     pub(crate) max_log: Option<u64>,
     /// Peers come and go, in the first round.
     pub(crate) conf_change: bool,
@@ -121,7 +121,7 @@ fn value(client: u64, number: u64) -> String {
     format!("x {client} {number} y")
 }
 
-/// Puts and scans keys of its own until it is told to stop; answers how many it has put.
+/// Puts and scans its own keys until it is stopped. Returns the number of puts.
 async fn client(cluster: Rc<Cluster>, id: u64, stop: Stop) -> u64 {
     let (mut count, mut all) = (0, String::new());
     while !stop.get() {
@@ -137,7 +137,7 @@ async fn client(cluster: Rc<Cluster>, id: u64, stop: Stop) -> u64 {
     count
 }
 
-/// Parts the stores and loses messages, always in new ways.
+/// Injects random partitions and message loss.
 async fn disturb_network(cluster: Rc<Cluster>, faults: Faults, stop: Stop) {
     while !stop.get() {
         if faults.partitions {

@@ -4,15 +4,13 @@
 //! minute of faults takes a moment and can be replayed from its seed, and on real threads and disks.
 //! A test is a future; [`tasks`] runs several of them side by side in one thread.
 //!
-//! Stricter than the original: scans read in all three ways that there are, through the log, by a proof
-//! of leadership and under a lease; contradictions that the scheduler is told fail a test; and in
-//! simulated time a crash also forgets what was written without a sync.
+//! Stricter than the original: scans use log reads, read index and lease reads. Contradictory reports
+//! to the scheduler fail a test. In simulated time, a crash also loses unsynced writes.
 //!
-//! Looser: a client that meets a region that has changed looks for it anew, instead of asking for five
-//! seconds with what it knew, and takes a breath before it asks the next store; a part of a split that
-//! nobody has reported yet is looked for as long as any answer is; a change of peers that begins on a bad
-//! network has five more seconds, those after it is whole again; and the keys of several clients are
-//! deleted side by side.
+//! Looser: after an epoch mismatch, a client looks up the region again instead of retrying for five
+//! seconds. A client pauses before it tries the next store, and waits for the report of a new region as
+//! long as for a response. A membership change that begins on an unreliable network gets five more
+//! seconds after the network has healed. The keys of several clients are deleted concurrently.
 
 mod backend;
 mod client;

@@ -1,7 +1,7 @@
-//! The way between the stores of one process.
+//! The network between the stores of one process.
 //!
 //! A message passes all filters or is lost; then it is handed to the router of its store. A snapshot's
-//! files go before its message. Who carries the messages is the backend's: with threads they arrive at
+//! files go before its message. Delivery depends on the backend: with threads, messages arrive at
 //! once, and files are copied by a thread of their own; with simulated time they are kept here until
 //! the backend takes and delivers them.
 
@@ -30,16 +30,16 @@ struct State {
     endpoints: BTreeMap<StoreId, Endpoint>,
     filters: Vec<Filter>,
     rng: Rng,
-    /// On their way, where nobody carries them at once.
+    /// Messages in flight, if delivery is deferred.
     kept: Vec<RaftMessage>,
     delivery: Delivery,
 }
 
 /// How messages are delivered.
 pub(crate) enum Delivery {
-    /// The sender; only files go by this thread.
+    /// The sender delivers messages at once; this thread copies snapshot files.
     Sender(Tasks<RaftMessage>),
-    /// The backend, when it pleases.
+    /// The backend delivers messages later.
     Backend,
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn ends(message: &RaftMessage) -> (StoreId, StoreId) {
     (store(message.from_peer), store(message.to_peer))
 }
 
-/// The snapshot of which a message speaks.
+/// The snapshot that a message refers to.
 fn announced(message: &RaftMessage) -> Option<(SnapKey, RaftSnapshotData)> {
     let snapshot = message.message.as_ref()?.snapshot.as_ref()?;
     let data = RaftSnapshotData::decode(snapshot.data.clone()).ok()?;

@@ -1,4 +1,4 @@
-//! The course's tests of lesson 2C that need a cluster: logs are cut, and whoever missed something gets
+//! The course's tests of lesson 2C that need a cluster: logs are compacted, and a lagging follower gets
 //! a snapshot. The others of this lesson are about Raft alone.
 
 use engine::Cf;

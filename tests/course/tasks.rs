@@ -9,8 +9,8 @@
 //! between   the cluster goes on, until an answer is there or the earliest of these times has come
 //! ```
 //!
-//! Nobody is woken by name: a round asks every task. That would be slow with thousands of them; here
-//! are twenty.
+//! Tasks are not woken individually: a round polls every task. That is fast enough, because there
+//! are only about twenty.
 
 use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
@@ -30,7 +30,7 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// Starts a task; the answer is what it comes to, for whoever wants to wait for it.
+    /// Spawns a task, and returns a handle for its result.
     pub(crate) fn spawn<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> Spawned<T> {
         let result = Rc::new(Cell::new(None));
         let slot = Rc::clone(&result);
@@ -39,7 +39,7 @@ impl Tasks {
         Spawned(result)
     }
 
-    /// Says that somebody waits for a time.
+    /// Registers the wake-up time of a task.
     pub(crate) fn note_deadline(&self, at: Duration) {
         let known = self.deadline.get();
         self.deadline.set(Some(known.map_or(at, |known| known.min(at))));
@@ -80,7 +80,7 @@ impl Tasks {
     }
 }
 
-/// What a task will come to. It runs whether somebody waits for it or not.
+/// A handle for the result of a task. The task also runs if the handle is not awaited.
 pub(crate) struct Spawned<T>(Rc<Cell<Option<T>>>);
 
 impl<T> Future for Spawned<T> {

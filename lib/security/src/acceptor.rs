@@ -146,7 +146,7 @@ impl Acceptor {
 
 type Authenticated = (Stream, Identity);
 
-/// A client that is refused, what it is told, and what the log is told.
+/// A refused connection, with the response for the client and the reason for the log.
 struct Refused {
     stream: TcpStream,
     response: Vec<u8>,

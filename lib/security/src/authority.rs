@@ -49,13 +49,13 @@ const DAY: Duration = Duration::from_hours(24);
 const AUTHORITY_PERIOD: Duration = Duration::from_hours(24 * 3650);
 const CERTIFICATE_PERIOD: Duration = Duration::from_hours(24 * 365);
 
-/// Certificates are valid from so long before they are made on, for machines whose clocks are behind.
+/// Certificates are backdated by this duration, for machines whose clocks are behind.
 const CLOCK_DIFFERENCE_MAX: Duration = DAY;
 
 /// The longest name of a cluster that the standard for certificates permits.
 const CLUSTER_NAME_MAX: usize = 64;
 
-/// Who may read a file, as Unix writes it.
+/// Unix file modes.
 const BY_OWNER: u32 = 0o600;
 const BY_ALL: u32 = 0o644;
 

@@ -9,7 +9,7 @@ use crate::explain::rounded;
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// From so long before the end on, the end is a warning.
+/// A certificate that expires within this duration causes a warning.
 const WARNING_DISTANCE: Duration = Duration::from_hours(30 * 24);
 
 /// How often the warning is logged.
