@@ -6,13 +6,14 @@ CARGO ?= cargo
 export CARGO
 
 PROGRAMS := tinykv-server tinyscheduler-server tinykv-ctl tinykv-playground tinykv-gateway tinykv-bench
+CLUSTER := $(filter-out tinykv-gateway tinykv-bench,$(PROGRAMS))
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 TEST := scripts/run-tests
 
 # Builds the programs $(1) with the options $(2). A program that runs can be replaced.
 define programs
 @scripts/first-build "$(TARGET_DIR)" "5 to 17"
-$(CARGO) build --release -p tinykv $(2)
+$(CARGO) build --release -p tinykv $(1:%=--bin %) $(2)
 @mkdir -p bin
 @for program in $(1); do cp -f "$(TARGET_DIR)/release/$$program" bin/ && echo "bin/$$program" || exit 1; done
 endef
@@ -21,7 +22,7 @@ endef
 
 .PHONY: playground build s3 package deb image
 playground: packages ## a cluster with a prompt; STORES=3 TLS=1
-	$(call programs,$(filter-out tinykv-bench,$(PROGRAMS)),--no-default-features --features jemalloc)
+	$(call programs,$(CLUSTER),--no-default-features --features jemalloc)
 	@bin/tinykv-playground --stores $(or $(STORES),3) $(if $(TLS),--tls)
 build s3: packages ## all programs into bin/; s3 adds backups in S3
 	$(call programs,$(PROGRAMS),$(if $(filter s3,$@),--features s3))
