@@ -1,10 +1,10 @@
 //! Runs many clients, all in one thread, so that they use at most one core.
 
-use std::io::{IsTerminal as _, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use indicatif::ProgressBar;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use util::Rng;
 use util::clock::{Clock, Instant};
@@ -36,10 +36,6 @@ pub(crate) enum DriveError {
 }
 
 type Shared = Arc<Mutex<Recorder>>;
-
-fn lock(recorder: &Shared) -> MutexGuard<'_, Recorder> {
-    recorder.lock()
-}
 
 /// Runs a load with one client for each session. `title` is shown with the progress.
 pub(crate) async fn run<S: Perform>(
@@ -87,8 +83,7 @@ pub(crate) async fn run<S: Perform>(
         result = work => result?,
         () = show_progress(&recorder, clock.as_ref(), measured_from, title) => {}
     }
-    clear_line();
-    let mut recorder = lock(&recorder);
+    let mut recorder = recorder.lock();
     if let Some(schedule) = schedule {
         recorder.record_not_started(schedule.not_started());
     }
@@ -112,7 +107,7 @@ impl<S: Perform> Client<S> {
         while let Some(due) = self.pace.next(self.clock.as_ref()).await {
             let (kind, operation) = self.generator.next(&mut rng);
             let ended = self.session.perform(operation, &mut rng).await;
-            let mut recorder = lock(&self.recorder);
+            let mut recorder = self.recorder.lock();
             recorder.record(kind, due, self.clock.now(), ended);
             if recorder.wrong().is_some() {
                 return;
@@ -123,12 +118,14 @@ impl<S: Perform> Client<S> {
 
 /// Prints the progress every second, if the standard error stream is a terminal. Never returns.
 async fn show_progress(recorder: &Shared, clock: &dyn Clock, begin: Instant, title: &str) {
+    // It clears its line when this future is dropped.
+    let line = ProgressBar::new_spinner();
     loop {
         tokio::time::sleep(SLICE).await;
-        let (now, is_terminal) = (clock.now(), std::io::stderr().is_terminal());
-        let slice = lock(recorder).latest(now).filter(|_| is_terminal);
+        let now = clock.now();
+        let slice = recorder.lock().latest(now);
         if let Some(slice) = slice {
-            replace_line(&progress(title, now.since(begin), slice));
+            line.set_message(progress(title, now.since(begin), slice));
         }
     }
 }
@@ -141,20 +138,6 @@ fn progress(title: &str, elapsed: Duration, slice: Slice) -> String {
         slice.p50_us / 1e3,
         slice.p99_us / 1e3,
     )
-}
-
-/// Replaces the previous line on the terminal.
-fn replace_line(line: &str) {
-    let mut terminal = std::io::stderr().lock();
-    // An error is not worth stopping the run: the results are printed at the end.
-    let _ = write!(terminal, "\r{line}\x1b[K");
-    let _ = terminal.flush();
-}
-
-fn clear_line() {
-    if std::io::stderr().is_terminal() {
-        replace_line("");
-    }
 }
 
 #[cfg(test)]
