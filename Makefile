@@ -12,7 +12,7 @@ TEST := scripts/run-tests
 
 # Builds the programs $(1) with the options $(2). A program that runs can be replaced.
 define programs
-@scripts/first-build "$(TARGET_DIR)" "5 to 17"
+@scripts/first-build "$(TARGET_DIR)" "9 to 18"
 $(CARGO) build --release -p tinykv $(1:%=--bin %) $(2)
 @mkdir -p bin
 @for program in $(1); do cp -f "$(TARGET_DIR)/release/$$program" bin/ && echo "bin/$$program" || exit 1; done
@@ -46,7 +46,7 @@ image:
 COURSE := $(TEST) --test course
 one_test = $(if $(ONLY),tests::$@::$(ONLY) -- --exact,$@)
 define cluster_lesson
-	@scripts/first-build "$(TARGET_DIR)" "3 to 10"
+	@scripts/first-build "$(TARGET_DIR)" "6 to 12"
 	$(if $(filter-out 0,$(or $(SEEDS),5)),SEEDS=$(or $(SEEDS),5) $(COURSE) $@$(if $(ONLY),::$(ONLY) -- --exact))
 	$(if $(filter-out 0,$(or $(REAL),1)),BACKEND=real $(COURSE) $@$(if $(ONLY),::$(ONLY)) -- --test-threads 2 $(if $(ONLY),--exact))
 endef
@@ -81,7 +81,7 @@ lint: packages
 	$(CARGO) fmt --all --check
 	scripts/mutants --check
 	$(CARGO) clippy --all-targets --features e2e,criterion --test '*' -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --no-deps --lib --features s3 --document-private-items
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --keep-going --no-deps --lib --features s3 --document-private-items
 	$(TEST) --test tidy
 fix: packages
 	$(CARGO) clippy --all-targets --features e2e,criterion --fix --allow-dirty --allow-staged
@@ -93,7 +93,7 @@ audit:
 	else echo "Left out: the list of known weaknesses cannot be reached."; fi
 
 test: packages etcd ## unit tests, the course, some seeds, real clusters
-	@scripts/first-build "$(TARGET_DIR)" "10 to 25"
+	@scripts/first-build "$(TARGET_DIR)" "15 to 30"
 	@# Twice as many tests at a time as there are cores, because many of them wait for servers.
 	$(TEST) --no-fail-fast -- --test-threads $$((2 * $$(getconf _NPROCESSORS_ONLN)))
 	@echo "make test-all adds long simulations, the tutorial, clusters under more faults, S3, a browser, and hostile clients."

@@ -213,7 +213,7 @@ impl Cluster {
         self.process(id).map(Process::pause)
     }
 
-    /// Makes a store slow. Returns whether it was not: then the caller has to [hinder](Self::hinder) it.
+    /// Makes a store slow. Returns whether it was not: then the caller has to call [`Self::stall`].
     pub(crate) fn slow_down(&mut self, id: u64) -> Result<bool, PlaygroundError> {
         self.process(id)?;
         let is_new = !self.faults.has(id, Fault::Slow);
