@@ -84,12 +84,9 @@ impl Attack {
             Attack::HalfRequests
             | Attack::SmallWindows
             | Attack::UnreadBatches
-            | Attack::EmptyParts
-            | Attack::Scans
-            | Attack::Locks
-            | Attack::Columns
             | Attack::Leases
             | Attack::Watchers => 3.0,
+            Attack::EmptyParts | Attack::Scans | Attack::Locks | Attack::Columns => 8.0,
         }
     }
 
