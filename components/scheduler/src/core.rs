@@ -39,8 +39,10 @@ pub struct Core {
 impl Core {
     /// Creates a core that knows nothing. It issues ids only after the caller has set `ids`.
     pub fn new(config: Config, rng: Rng, now: Instant) -> Self {
+        let mut cluster = Cluster::new(now);
+        cluster.stores.set_disconnected_after(config.max_store_disconnect_time.get());
         Core {
-            cluster: Cluster::new(now),
+            cluster,
             controller: Controller::default(),
             coordinator: Coordinator::new(&config, now),
             ids: Ids::after(0),
@@ -58,6 +60,7 @@ impl Core {
     /// Changes the limits and intervals of the schedulers. All schedulers run in the next tick.
     pub fn set_config(&mut self, config: Config, now: Instant) {
         self.coordinator.end_pauses(&config, now);
+        self.cluster.stores.set_disconnected_after(config.max_store_disconnect_time.get());
         self.config = config;
     }
 

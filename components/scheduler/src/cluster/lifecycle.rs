@@ -26,7 +26,7 @@ use util::clock::Instant;
 
 use super::Cluster;
 use super::region::RegionInfo;
-use super::stores::{DISCONNECTED_AFTER, Store};
+use super::stores::Store;
 use crate::error::{Error, Result};
 
 impl Cluster {
@@ -146,7 +146,7 @@ impl Cluster {
     fn check_loss(&self, store: &Store, now: Instant) -> Result<()> {
         let (id, silence) = (store.id(), store.down_time(now));
         if !store.is_disconnected(now) {
-            let (seconds, least) = (silence.as_secs(), DISCONNECTED_AFTER.as_secs());
+            let (seconds, least) = (silence.as_secs(), store.disconnected_after.as_secs());
             return Err(refuse(format!(
                 "store {id} is not down: it has been silent for {seconds} s, and {least} s are necessary; remove a \
                  running store instead"
@@ -171,7 +171,7 @@ impl Cluster {
             // if the leader has sent it when the store was already down.
             let is_recent = region.reported.is_some_and(|reported| {
                 let age = now.since(reported);
-                age <= DISCONNECTED_AFTER && age + DISCONNECTED_AFTER < silence
+                age <= store.disconnected_after && age + store.disconnected_after < silence
             });
             if !is_recent || region.leader_store() == Some(id) {
                 return Err(refuse(format!(

@@ -12,6 +12,7 @@ use super::regions::Load;
 use crate::error::{Error, Result};
 
 /// A store is disconnected after this time without a heartbeat. Stores send one every ten seconds.
+/// This is the default of `schedule.max-store-disconnect-time`.
 pub const DISCONNECTED_AFTER: Duration = Duration::from_secs(20);
 
 /// A disk with so much free space has room for more regions, whatever its size.
@@ -35,6 +36,8 @@ pub struct Store {
     pub is_blocked: bool,
     /// The load, from the heartbeats of the regions.
     pub load: Load,
+    /// The time without a heartbeat after which the store is disconnected.
+    pub disconnected_after: Duration,
 }
 
 impl Store {
@@ -47,6 +50,7 @@ impl Store {
             known_since: now,
             is_blocked: false,
             load: Load::default(),
+            disconnected_after: DISCONNECTED_AFTER,
         }
     }
 
@@ -91,9 +95,9 @@ impl Store {
         now.since(self.last_heartbeat.unwrap_or(self.known_since))
     }
 
-    /// Returns whether the last two heartbeats are missing.
+    /// Returns whether the last heartbeats are missing.
     pub fn is_disconnected(&self, now: Instant) -> bool {
-        self.down_time(now) > DISCONNECTED_AFTER
+        self.down_time(now) > self.disconnected_after
     }
 
     /// Returns whether there was a heartbeat in the last seconds. After a start of the scheduler that is not
@@ -104,38 +108,55 @@ impl Store {
 }
 
 /// All stores. Removed stores are included, because their ids cannot be used again.
-#[derive(Debug, Default)]
-pub struct Stores(BTreeMap<u64, Store>);
+#[derive(Debug)]
+pub struct Stores {
+    by_id: BTreeMap<u64, Store>,
+    disconnected_after: Duration,
+}
+
+impl Default for Stores {
+    fn default() -> Self {
+        Stores { by_id: BTreeMap::new(), disconnected_after: DISCONNECTED_AFTER }
+    }
+}
 
 impl Stores {
+    /// Sets the time without a heartbeat after which a store is disconnected.
+    pub fn set_disconnected_after(&mut self, silence: Duration) {
+        self.disconnected_after = silence;
+        for store in self.by_id.values_mut() {
+            store.disconnected_after = silence;
+        }
+    }
+
     /// Returns the store with this id.
     pub fn get(&self, id: u64) -> Option<&Store> {
-        self.0.get(&id)
+        self.by_id.get(&id)
     }
 
     /// Returns the store with this id, for changes.
     pub fn get_mut(&mut self, id: u64) -> Option<&mut Store> {
-        self.0.get_mut(&id)
+        self.by_id.get_mut(&id)
     }
 
     /// Returns all stores, in the order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = &Store> {
-        self.0.values()
+        self.by_id.values()
     }
 
     /// Returns the number of stores.
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.by_id.len()
     }
 
     /// Returns whether there are no stores.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_id.is_empty()
     }
 
     /// Adds a store, or replaces the record of a known store.
     pub fn put(&mut self, meta: metapb::Store, now: Instant) {
-        match self.0.get_mut(&meta.id) {
+        match self.by_id.get_mut(&meta.id) {
             Some(store) => {
                 // Its last report may be older than a peer that it has just got.
                 if meta.state() == StoreState::Offline && store.is_up() {
@@ -151,14 +172,15 @@ impl Stores {
                 store.meta = meta;
             }
             None => {
-                self.0.insert(meta.id, Store::new(meta, now));
+                let disconnected_after = self.disconnected_after;
+                self.by_id.insert(meta.id, Store { disconnected_after, ..Store::new(meta, now) });
             }
         }
     }
 
     /// Makes the balance-leader scheduler ignore a store, until a call of [`unblock`](Stores::unblock).
     pub fn block(&mut self, id: u64) -> Result<()> {
-        let store = self.0.get_mut(&id).ok_or(Error::StoreNotFound(id))?;
+        let store = self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?;
         if store.is_blocked {
             return Err(Error::invalid(format!("store {id} is blocked already")));
         }
@@ -168,7 +190,7 @@ impl Stores {
 
     /// Ends the effect of [`block`](Stores::block).
     pub fn unblock(&mut self, id: u64) -> Result<()> {
-        self.0.get_mut(&id).ok_or(Error::StoreNotFound(id))?.is_blocked = false;
+        self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?.is_blocked = false;
         Ok(())
     }
 

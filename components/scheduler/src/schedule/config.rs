@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use util::units::Period;
 
+use crate::cluster::stores::DISCONNECTED_AFTER;
+
 /// The limits and intervals of the schedulers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
@@ -17,6 +19,9 @@ pub struct Config {
     pub region_schedule_limit: u64,
     /// Maximum number of regions that are repaired at a time. `0` disables repair.
     pub replica_schedule_limit: u64,
+    /// Time without a heartbeat after which a store is shown as down, gets no peers or leaders, and can be forgotten.
+    /// Choose at least twice the heartbeat periods of the stores.
+    pub max_store_disconnect_time: Period,
     /// Time without a heartbeat after which a store counts as lost and its peers are replaced.
     pub max_store_down_time: Period,
     /// How often the scheduler checks the next regions for missing and surplus peers.
@@ -34,6 +39,7 @@ impl Default for Config {
             leader_tolerance: 1,
             region_schedule_limit: 16,
             replica_schedule_limit: 64,
+            max_store_disconnect_time: DISCONNECTED_AFTER.into(),
             max_store_down_time: Period::secs(30 * 60),
             patrol_region_interval: Period::millis(100),
             min_interval: Period::millis(10),
@@ -56,6 +62,10 @@ impl Config {
         require(
             self.max_store_down_time >= Period::secs(30),
             "max-store-down-time must be at least 30s",
+        );
+        require(
+            (Period::secs(1)..=self.max_store_down_time).contains(&self.max_store_disconnect_time),
+            "max-store-disconnect-time must be between 1s and max-store-down-time",
         );
         require(self.patrol_region_interval > zero, "patrol-region-interval must not be zero");
         require(self.min_interval > zero, "min-interval must not be zero");
