@@ -75,7 +75,7 @@ project4: compiler
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-all test-long test-docs e2e browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-all test-long test-docs e2e model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
@@ -101,7 +101,7 @@ test: packages etcd ## unit tests, the course, some seeds, real clusters
 # These measure times, or fill all cores, so they never run at the same time.
 .NOTPARALLEL:
 E2E := $(TEST) --release --features e2e --test e2e
-test-all: test test-long test-docs e2e browser abuse check-http ## test, and those of the next two lines
+test-all: test test-long test-docs e2e model browser abuse check-http ## test, and those of the next three lines
 test-long test-docs e2e: packages ## many seeds; the tutorial; real faults and S3
 test-long:
 	$(TEST) --release --test long
@@ -111,6 +111,8 @@ test-docs:
 e2e:
 	$(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(E2E) $(ONLY) -- --test-threads 2 --skip abuse:: --skip browser:: \
 		$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
+model: packages ## random commands of an administrator; SEEDS=100 SEED=n
+	SEEDS=$(or $(SEEDS),$(if $(SEED),1,100)) $(TEST) --release --features e2e --test model new_seeds
 browser abuse check-http: packages ## the console; hostile clients; the HTTP interface
 browser:
 	@scripts/system-packages chromium:chromium chromedriver:chromium-driver

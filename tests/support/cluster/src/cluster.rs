@@ -9,12 +9,19 @@
 //! The tests number the stores from 0 on. The scheduler gives other ids to the stores; the address of a store connects
 //! both. All functions that start a server wait until it serves.
 
-use std::path::PathBuf;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use launcher::Server;
+use rustix::fs::{StatVfs, statvfs};
 use tempfile::TempDir;
 
 use crate::process::{Process, at_default_level, wait_for};
+
+/// A file system in memory, and the free bytes that it needs. In a container it is often tiny.
+const MEMORY: &str = "/dev/shm";
+const MEMORY_MIN: u64 = 1 << 30;
 
 /// Settings that differ from the defaults, in the form of `--set`.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +34,9 @@ pub struct Settings {
     pub environment: Vec<(&'static str, PathBuf)>,
     /// The folder with the programs, unless they are those of this build.
     pub programs: Option<PathBuf>,
+    /// Whether many clusters run side by side. Each server then has an IP address of its own, so that no other process
+    /// takes its port while it is stopped. The data is in memory, if there is room.
+    pub is_one_of_many: bool,
 }
 
 /// A scheduler and its stores. All processes are killed when this value is dropped.
@@ -40,7 +50,10 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a scheduler and this number of stores.
     pub fn start(stores: usize, settings: &Settings) -> Self {
-        let home = TempDir::new().expect("a directory for the data");
+        let has_room = |it: StatVfs| it.f_bavail * it.f_frsize >= MEMORY_MIN;
+        let is_in_memory = settings.is_one_of_many && statvfs(MEMORY).is_ok_and(has_room);
+        let home = if is_in_memory { TempDir::new_in(MEMORY) } else { TempDir::new() };
+        let home = home.expect("a directory for the data");
         let scheduler = Server::scheduler(home.path(), &settings.scheduler);
         let scheduler = scheduler.expect("Cargo has built the programs");
         let settings = settings.clone();
@@ -55,6 +68,19 @@ impl Cluster {
     /// Returns the scheduler's address, such as `127.0.0.1:1234`.
     pub fn address(&self) -> &str {
         &self.scheduler.address
+    }
+
+    /// Returns the temporary directory that contains the data of all servers.
+    pub fn home(&self) -> &Path {
+        self.home.path()
+    }
+
+    /// Returns the name and the whole log of each server.
+    pub fn logs(&self) -> impl Iterator<Item = (&str, String)> {
+        let servers = std::iter::once(&self.scheduler).chain(&self.stores);
+        servers.map(|server| {
+            (server.name.as_str(), std::fs::read_to_string(&server.log).unwrap_or_default())
+        })
     }
 
     /// Replaces the variables for all programs that are started from now on.
@@ -161,6 +187,9 @@ impl Cluster {
 
 fn start(server: &mut Server, settings: &Settings) {
     assert!(server.process.is_none(), "the server runs");
+    if settings.is_one_of_many && server.address.ends_with(":0") {
+        server.address = format!("{}:0", next_loopback());
+    }
     if let Some(folder) = &settings.programs {
         server.use_program_in(folder);
     }
@@ -169,6 +198,14 @@ fn start(server: &mut Server, settings: &Settings) {
     started.expect("the program can be started");
     wait_for(server.process.as_mut().expect("the server was started"), 0, "serving");
     assert!(server.is_serving(), "the line names the address");
+}
+
+/// Returns another address of this machine at each call. Test programs differ in its second byte.
+fn next_loopback() -> Ipv4Addr {
+    static NEXT: AtomicU16 = AtomicU16::new(1);
+    let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    let program = u8::try_from(1 + std::process::id() % 254).expect("it is less than 255");
+    Ipv4Addr::new(127, program, high, low)
 }
 
 fn take(server: &mut Server) -> Process {

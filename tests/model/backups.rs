@@ -1,0 +1,293 @@
+//! The steps that make, damage and restore backups.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::ctl::Ctl;
+use crate::model::Pairs;
+use crate::world::World;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    Full,
+    At,
+    Since,
+    Resume,
+    /// `--keep`.
+    Series,
+    /// `--keep` with `--since last`.
+    Nightly,
+}
+
+/// What happens while a backup runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fault {
+    None,
+    Kill,
+    /// Writes, and a split or garbage collection.
+    Writes,
+}
+
+/// A backup that has reported success.
+struct Complete {
+    timestamp: u64,
+    /// The name of the backup that this one continues.
+    base: Option<String>,
+    content: Pairs,
+    is_damaged: bool,
+}
+
+/// A backup that has begun.
+struct Begun {
+    name: String,
+    /// The number of the model's changes at the beginning.
+    changes: usize,
+    has_seen_loss: bool,
+}
+
+/// The backups of a run. All of them are in one folder, so each may continue any other.
+pub(crate) struct Backups {
+    folder: PathBuf,
+    /// The backups by their names, including deleted ones.
+    complete: BTreeMap<String, Complete>,
+    interrupted: Option<Begun>,
+    begun: usize,
+}
+
+impl Backups {
+    pub(crate) fn new(home: &Path) -> Self {
+        let folder = home.join("backups");
+        fs::create_dir(&folder).unwrap();
+        Backups { folder, complete: BTreeMap::new(), interrupted: None, begun: 0 }
+    }
+
+    pub(crate) fn note_loss(&mut self) {
+        if let Some(begun) = &mut self.interrupted {
+            begun.has_seen_loss = true;
+        }
+    }
+
+    fn exists(&self, name: &str) -> bool {
+        self.folder.join(name).join("manifest").exists()
+    }
+
+    fn existing(&self) -> Vec<String> {
+        self.complete.keys().filter(|name| self.exists(name)).cloned().collect()
+    }
+
+    /// Returns whether a backup and all that it continues have reported success, and have no flipped bit.
+    fn is_intact(&self, name: &str) -> bool {
+        self.complete.get(name).is_some_and(|backup| {
+            !backup.is_damaged && backup.base.as_ref().is_none_or(|base| self.is_intact(base))
+        })
+    }
+
+    fn files(&self) -> usize {
+        list(&self.folder).iter().map(|backup| list(backup).len()).sum()
+    }
+}
+
+/// Lists a folder, which another process may be deleting.
+fn list(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    paths.sort();
+    paths
+}
+
+impl World<'_> {
+    pub(crate) async fn any_backup(&mut self) {
+        let form = self.choose(&[Form::Full, Form::At, Form::Since, Form::Series, Form::Nightly]);
+        let fault = self.choose(&[Fault::None, Fault::None, Fault::Kill, Fault::Writes]);
+        self.backup(form, fault).await;
+        if fault == Fault::Kill && self.rng.chance(1, 2) {
+            self.write().await;
+            self.backup(Form::Resume, Fault::None).await;
+        }
+    }
+
+    pub(crate) async fn backup(&mut self, form: Form, fault: Fault) {
+        let begun = if form == Form::Resume {
+            let Some(begun) = self.backups.interrupted.take() else { return };
+            begun
+        } else {
+            self.backups.begun += 1;
+            let name = format!("backup{}", self.backups.begun);
+            Begun { name, changes: self.model.changes(), has_seen_loss: false }
+        };
+        let before = self.backups.existing();
+        let (line, may_fail) = self.backup_line(form, &begun.name);
+        if let Some(output) = self.run_backup(&line, fault).await {
+            self.check_backup(&begun, &output).await;
+            let is_at = form == Form::At;
+            assert!(!is_at || line.ends_with(&output["timestamp"].to_string()), "M1: {output}");
+            self.history.count("backup: at a timestamp", is_at);
+            self.history.count("backup: resumed", form == Form::Resume);
+            self.history.count("backup: resumed after a loss", begun.has_seen_loss);
+            self.history.count("backup: during writes", fault == Fault::Writes);
+        } else if fault == Fault::Kill {
+            self.history.count("backup: killed", true);
+            if self.backups.folder.join(&begun.name).exists() {
+                self.backups.interrupted = Some(begun);
+            }
+        } else {
+            assert!(may_fail, "`{line}` has no reason to fail");
+        }
+        if before.iter().any(|name| !self.backups.exists(name)) {
+            self.history.count("backup: deletes others", true);
+            self.check_remaining().await;
+        }
+    }
+
+    /// Returns a command, and whether it has a reason to fail.
+    fn backup_line(&mut self, form: Form, name: &str) -> (String, bool) {
+        let full = format!("backup backups/{name}");
+        match form {
+            Form::Full => (full, false),
+            Form::At => {
+                let at = *self.rng.pick(&self.timestamps).unwrap();
+                (format!("{full} --at {at}"), at < self.safe_point)
+            }
+            Form::Since => {
+                let existing = self.backups.existing();
+                let Some(base) = self.rng.pick(&existing) else { return (full, false) };
+                let is_old = self.backups.complete[base].timestamp < self.safe_point;
+                (format!("{full} --since backups/{base}"), is_old || !self.backups.is_intact(base))
+            }
+            // The backup may have been killed before its first record, or after its last one.
+            Form::Resume => (format!("{full} --resume"), true),
+            Form::Series => (format!("backup backups --keep {}", self.rng.range(1..3)), false),
+            Form::Nightly => {
+                (format!("backup backups --keep {} --since last", self.rng.range(2..6)), false)
+            }
+        }
+    }
+
+    async fn run_backup(&mut self, line: &str, fault: Fault) -> Option<Value> {
+        if fault == Fault::None {
+            return self.ctl(line).finish().await;
+        }
+        // At these rates, each region takes some hundredths of a second.
+        let rate = if line.contains("--since") { "128MiB" } else { "2MiB" };
+        let files = self.backups.files() + self.choose(&[1, 2, 3, 4]);
+        let mut command = self.ctl(&format!("{line} --rate {rate}"));
+        command.wait_for(async || self.backups.files() >= files).await;
+        if fault == Fault::Kill {
+            return command.kill().await;
+        }
+        self.write().await;
+        if self.rng.chance(1, 2) {
+            self.split().await;
+        } else {
+            self.collect_garbage().await;
+        }
+        command.finish().await
+    }
+
+    /// M1: restores a backup that has just reported success.
+    async fn check_backup(&mut self, begun: &Begun, output: &Value) {
+        let folder = output["folder"].as_str().unwrap_or(&begun.name);
+        let name = folder.rsplit('/').next().unwrap();
+        let timestamp = output["timestamp"].as_u64().unwrap();
+        let content = self.restore(name, false).await.expect("M1: a new backup can be restored");
+        let expected = self.model.backup(timestamp, begun.changes, &content);
+        assert_eq!(content, expected, "M1: {name} (left) differs from the model");
+        let base = output["since"].as_str().map(str::to_owned);
+        self.history.count("backup: incremental", base.is_some());
+        let backup = Complete { timestamp, base, content, is_damaged: false };
+        self.backups.complete.insert(name.to_owned(), backup);
+    }
+
+    /// M2: checks what a deletion has left.
+    async fn check_remaining(&self) {
+        let mut intact = self.backups.existing();
+        intact.retain(|name| self.backups.is_intact(name));
+        for base in intact.iter().filter_map(|name| self.backups.complete[name].base.as_ref()) {
+            assert!(self.backups.exists(base), "M2: {base} is deleted, but another one needs it");
+        }
+        // A backup that was killed may be complete, too.
+        let folders = list(&self.backups.folder);
+        for name in folders.iter().rev().filter_map(|path| path.file_name()?.to_str()) {
+            let is_in_series = !name.starts_with("backup");
+            if is_in_series && self.restore(name, false).await.is_some() {
+                return;
+            }
+        }
+        panic!("M2: no backup of the series can be restored: {folders:?}");
+    }
+
+    /// Flips a bit in a backup, and lets the next backup meet the damage.
+    pub(crate) async fn damage_backup(&mut self) {
+        let mut names = self.backups.existing();
+        if self.rng.chance(2, 3) {
+            // The next nightly backup depends on the newest full one of the series.
+            let is_full = |name: &String| self.backups.complete[name].base.is_none();
+            names.retain(|name| !name.starts_with("backup") && is_full(name));
+            names = names.pop().into_iter().collect();
+        } else {
+            names.extend(self.backups.interrupted.iter().map(|begun| begun.name.clone()));
+        }
+        let Some(name) = self.rng.pick(&names) else { return };
+        // Timing decides which range is in which file. Damage to all data files is the same in each replay.
+        let mut files = list(&self.backups.folder.join(name));
+        if self.rng.chance(1, 2) {
+            files.retain(|path| path.extension().is_some_and(|extension| extension == "data"));
+        } else {
+            files = self.rng.pick(&files).cloned().into_iter().collect();
+        }
+        let (place, bit) = (usize::try_from(self.rng.below(1 << 30)).unwrap(), self.rng.below(8));
+        for path in files {
+            let mut bytes = fs::read(&path).unwrap();
+            let Some(byte) = place.checked_rem(bytes.len()) else { continue };
+            bytes[byte] ^= 1 << bit;
+            fs::write(&path, bytes).unwrap();
+            self.history.note(&format!("flipped bit {bit} of byte {byte} in {}", path.display()));
+        }
+        if let Some(backup) = self.backups.complete.get_mut(name) {
+            backup.is_damaged = true;
+            self.restore_again(name, false).await;
+        }
+        self.backup(Form::Nightly, Fault::None).await;
+        self.history.count("backup: after damage", true);
+    }
+
+    pub(crate) async fn restore_any(&mut self) {
+        let (names, is_killed) = (self.backups.existing(), self.rng.chance(2, 3));
+        if let Some(name) = self.rng.pick(&names) {
+            self.restore_again(name, is_killed).await;
+        }
+    }
+
+    async fn restore_again(&self, name: &str, is_killed: bool) {
+        if let Some(found) = self.restore(name, is_killed).await {
+            assert_eq!(found, self.backups.complete[name].content, "M1: {name} has changed");
+        } else {
+            assert!(!self.backups.is_intact(name), "M1: {name} can no longer be restored");
+            self.history.count("restore: refuses damage", true);
+        }
+    }
+
+    /// Returns the keys that a restore gives, if it succeeds. With `is_killed`, a first attempt is interrupted.
+    async fn restore(&self, name: &str, is_killed: bool) -> Option<Pairs> {
+        let start = |options: &str| {
+            let line = format!("restore backups/{name} {options}");
+            Ctl::start(self.spare.cluster.address(), self.main.cluster.home(), &line, self.history)
+        };
+        let mut command = start("");
+        if is_killed {
+            command.wait_for(async || !self.spare.read().await.is_empty()).await;
+            self.history.count("restore: killed", command.kill().await.is_none());
+            // The first attempt may have written everything.
+            command = start("--into-existing");
+        }
+        let output = command.finish().await;
+        let found = self.spare.read().await;
+        assert!(output.is_some() || found.is_empty(), "a refused restore has written {found:?}");
+        let deletes: Vec<_> = found.keys().map(|key| (key.clone(), None)).collect();
+        self.spare.write(&deletes).await;
+        output.map(|_| found)
+    }
+}

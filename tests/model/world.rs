@@ -1,0 +1,193 @@
+//! The clusters of a run, and the steps that write and read keys.
+
+use std::collections::BTreeMap;
+
+use proto::metapb::Region;
+use test_cluster::{Cluster, Settings};
+use tinykv_client::{Client, Config};
+use util::Rng;
+
+use crate::backups::Backups;
+use crate::ctl::{Ctl, TIMEOUT, until};
+use crate::history::History;
+use crate::model::{Key, Model, Pairs};
+use crate::stores::{State, Store};
+
+/// RocksDB allocates the space of a write buffer in advance for each log.
+const ENGINE: [&str; 3] =
+    ["engine.block-cache=1MiB", "engine.kv.write-buffer=256KiB", "engine.raft.write-buffer=256KiB"];
+
+/// Only the commands of the run move replicas.
+const SCHEDULER: [&str; 4] = [
+    "schedule.leader-schedule-limit=0",
+    "schedule.region-schedule-limit=0",
+    "schedule.replica-schedule-limit=0",
+    "schedule.max-store-disconnect-time=1s",
+];
+
+const STORE: [&str; 7] = [
+    "raftstore.tick=50ms",
+    "raftstore.election-ticks=8",
+    "raftstore.region-heartbeat-period=400ms",
+    "raftstore.store-heartbeat-period=300ms",
+    "raftstore.leader-missing-period=2s",
+    "raftstore.inbox-size=1024",
+    "log.queue=512",
+];
+
+/// The number of lines of each server's log in the report of a failure.
+const LOG_LINES: usize = 12;
+
+/// A cluster with its client.
+pub(crate) struct Site {
+    pub(crate) cluster: Cluster,
+    pub(crate) client: Client,
+}
+
+impl Site {
+    async fn start(stores: usize) -> Self {
+        let scheduler = [&ENGINE[..], &SCHEDULER[..]].concat();
+        let store = [&ENGINE[..], &STORE[..]].concat();
+        let settings = Settings { scheduler, store, is_one_of_many: true, ..Settings::default() };
+        let cluster = Cluster::start(stores, &settings);
+        // A raw write that the client has given up could overtake the next one.
+        let config = Config { store_attempt: TIMEOUT, ..Config::default() };
+        let connect = async || Ok(Client::connect_with(cluster.address(), config.clone()).await?);
+        let client = until("the scheduler", connect).await;
+        Site { cluster, client }
+    }
+
+    /// Reads all keys. This also resolves all locks.
+    pub(crate) async fn read(&self) -> Pairs {
+        let text = |bytes: &[u8]| bytes.escape_ascii().to_string();
+        until("a scan", async || {
+            let txn = self.client.begin().await?.scan("", "", 1000).await?;
+            let raw = self.client.raw().scan("", "", 1000).await?;
+            let txn = txn.iter().map(|(key, value)| (Key::Txn(text(key)), text(value)));
+            let raw = raw.iter().map(|(key, value)| (Key::Raw(text(key)), text(value)));
+            Ok(txn.chain(raw).collect())
+        })
+        .await
+    }
+
+    /// Writes and deletes keys. Returns the timestamp from which on the transactional ones are visible.
+    pub(crate) async fn write(&self, changes: &[(Key, Option<String>)]) -> u64 {
+        until("a write", async || {
+            let (raw, mut txn) = (self.client.raw(), self.client.begin().await?);
+            let start = txn.start();
+            for change in changes.iter().cloned() {
+                match change {
+                    (Key::Txn(key), Some(value)) => txn.put(key, value)?,
+                    (Key::Txn(key), None) => txn.delete(key)?,
+                    (Key::Raw(key), Some(value)) => raw.put(key, value).await?,
+                    (Key::Raw(key), None) => raw.delete(key).await?,
+                }
+            }
+            let committed = txn.commit().await?;
+            let timestamp = committed.at().unwrap_or(start).get();
+            committed.settled().await;
+            Ok(timestamp)
+        })
+        .await
+    }
+}
+
+/// Everything that belongs to a run.
+pub(crate) struct World<'a> {
+    pub(crate) rng: Rng,
+    pub(crate) history: &'a History,
+    pub(crate) model: Model,
+    pub(crate) main: Site,
+    /// The cluster for restores. It is empty between two steps.
+    pub(crate) spare: Site,
+    /// The stores of the main cluster, by their ids.
+    pub(crate) stores: BTreeMap<u64, Store>,
+    /// The regions after the last step, in key order.
+    pub(crate) regions: Vec<Region>,
+    pub(crate) backups: Backups,
+    /// The timestamps of all writes.
+    pub(crate) timestamps: Vec<u64>,
+    /// The highest safe point that `gc` was asked for.
+    pub(crate) safe_point: u64,
+}
+
+impl<'a> World<'a> {
+    pub(crate) async fn start(seed: u64, history: &'a History) -> Self {
+        let (main, spare) = (Site::start(0).await, Site::start(1).await);
+        let mut world = World {
+            rng: Rng::new(seed),
+            history,
+            model: Model::default(),
+            backups: Backups::new(main.cluster.home()),
+            main,
+            spare,
+            stores: BTreeMap::new(),
+            regions: Vec::new(),
+            timestamps: Vec::new(),
+            safe_point: 0,
+        };
+        world.grow().await;
+        // Only a region without transactional keys is split at a raw key.
+        if world.rng.chance(1, 2) {
+            world.split().await;
+        }
+        world.write_keys(Key::all().collect()).await;
+        world
+    }
+
+    pub(crate) fn choose<T: Clone>(&mut self, items: &[T]) -> T {
+        self.rng.pick(items).unwrap().clone()
+    }
+
+    /// Starts a command for the main cluster.
+    pub(crate) fn ctl(&self, line: &str) -> Ctl<'a> {
+        Ctl::start(self.main.cluster.address(), self.main.cluster.home(), line, self.history)
+    }
+
+    pub(crate) async fn write(&mut self) {
+        let keys = Key::all().filter(|_| self.rng.chance(1, 4)).collect();
+        self.write_keys(keys).await;
+    }
+
+    async fn write_keys(&mut self, keys: Vec<Key>) {
+        let value = format!("v{}", self.timestamps.len());
+        let change = |key| (key, self.rng.chance(3, 4).then(|| value.clone()));
+        let changes: Vec<_> = keys.into_iter().map(change).collect();
+        let timestamp = self.main.write(&changes).await;
+        self.history.note(&format!("written at {timestamp}: {changes:?}"));
+        self.timestamps.push(timestamp);
+        for (key, value) in changes {
+            self.model.write(key, timestamp, value);
+        }
+    }
+
+    pub(crate) async fn compare(&self) {
+        let found = self.main.read().await;
+        assert_eq!(found, self.model.present(), "M3: the cluster (left) differs from the model");
+    }
+
+    /// Removes all old versions, unless a store is stopped: `gc` needs every store.
+    pub(crate) async fn collect_garbage(&mut self) {
+        self.forget_lost_stores().await;
+        if self.stores_in(State::Stopped).is_empty() {
+            self.safe_point = *self.timestamps.last().unwrap();
+            let line = format!("gc --safe-point {}", self.safe_point);
+            self.ctl(&line).finish().await.expect("gc works at any border");
+            self.history.count("gc", true);
+            self.compare().await;
+        }
+    }
+}
+
+impl Drop for World<'_> {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        for (name, log) in self.main.cluster.logs() {
+            let lines: Vec<&str> = log.lines().collect();
+            let end = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+            self.history.note(&format!("the log of {name} ends with:\n{end}"));
+        }
+    }
+}
