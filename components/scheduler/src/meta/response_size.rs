@@ -9,6 +9,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use proto::mvccpb::KeyValue;
 
+use super::error::MetaError;
 use super::key_range::KeyRange;
 use super::range;
 use super::space::KeySpace;
@@ -33,9 +34,11 @@ pub fn of_delete(space: &KeySpace, delete: &DeleteRangeRequest) -> usize {
     space.at(&KeyRange::new(&delete.key, &delete.range_end), i64::MAX).iter().map(size).sum()
 }
 
-/// Returns the size for the larger one of the two lists of operations.
-pub fn of_txn(space: &KeySpace, txn: &TxnRequest) -> usize {
-    of_operations(space, &txn.success).max(of_operations(space, &txn.failure))
+/// Returns the size for the larger one of the two lists of operations. An invalid transaction is refused first, because
+/// the work grows with the square of the number of operations.
+pub fn of_txn(space: &KeySpace, txn: &TxnRequest) -> Result<usize, MetaError> {
+    space.check_txn(txn)?;
+    Ok(of_operations(space, &txn.success).max(of_operations(space, &txn.failure)))
 }
 
 fn of_operations(space: &KeySpace, operations: &[RequestOp]) -> usize {
@@ -48,23 +51,27 @@ fn of_operations(space: &KeySpace, operations: &[RequestOp]) -> usize {
             }
         })
     };
+    let deletes = requests().any(|request| matches!(request, Request::RequestDeleteRange(_)));
     let of_request = |request: &Request| match request {
         Request::RequestRange(read) => {
             // The transaction also reads what it has written.
             let range = KeyRange::new(&read.key, &read.range_end);
             let written = puts().filter(|put| range.contains(&put.key));
-            of_range(space, read) + written.map(|put| KEY_BYTES + put.value.len()).sum::<usize>()
+            let written = written.map(|put| KEY_BYTES + put.key.len() + put.value.len());
+            // After a deletion, any key of the range may be among the first ones.
+            let keys = if deletes && !read.count_only { usize::MAX } else { range::keys_max(read) };
+            of_range(space, read, keys) + written.sum::<usize>()
         }
         Request::RequestPut(put) => of_put(space, put),
         Request::RequestDeleteRange(delete) => of_delete(space, delete),
-        // The transaction will be refused.
+        // The check has refused such a transaction.
         Request::RequestTxn(_) => 0,
     };
     requests().map(of_request).sum()
 }
 
-fn of_range(space: &KeySpace, read: &RangeRequest) -> usize {
+fn of_range(space: &KeySpace, read: &RangeRequest, keys: usize) -> usize {
     let revision = if read.revision > 0 { read.revision } else { i64::MAX };
     let found = space.at(&KeyRange::new(&read.key, &read.range_end), revision);
-    found.iter().take(range::keys_max(read)).map(size).sum()
+    found.iter().take(keys).map(size).sum()
 }

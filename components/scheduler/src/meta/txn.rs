@@ -163,7 +163,8 @@ impl KeySpace {
         if is_there { Ok(()) } else { Err(MetaError::LeaseNotFound) }
     }
 
-    fn check_txn(&self, request: &TxnRequest) -> Result<(), MetaError> {
+    /// Checks the parts of a transaction that do not depend on the keys.
+    pub(super) fn check_txn(&self, request: &TxnRequest) -> Result<(), MetaError> {
         let lists = [request.success.as_slice(), request.failure.as_slice()];
         let longest = request.compare.len().max(lists[0].len()).max(lists[1].len());
         if longest > self.limits.txn_ops {

@@ -325,7 +325,8 @@ impl Runner for KeySpaceWorker {
                 self.answer_after_write(reply, outcome);
             }
             Task::Txn(request, reply) => {
-                let admitted = self.acquire(response_size::of_txn(&self.space, &request));
+                let admitted = response_size::of_txn(&self.space, &request)
+                    .and_then(|size| self.acquire(size));
                 let outcome = admitted.and_then(|()| self.space.execute_txn(request));
                 self.answer_after_write(reply, outcome);
             }

@@ -6,7 +6,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::space::{Fixture, put};
-use crate::meta::response_size;
+use crate::meta::{MetaError, response_size};
 
 const ALL: Bytes = Bytes::from_static(b"\0");
 
@@ -42,12 +42,33 @@ fn the_response_to_a_write_is_not_larger_than_expected() {
         (vec![Request::RequestPut(put("e", &value(3))), Request::RequestRange(read())], 7),
         (vec![Request::RequestDeleteRange(delete(true))], 7),
         (vec![Request::RequestDeleteRange(delete(false))], 0),
+        (vec![Request::RequestPut(put(&value(5), "")), Request::RequestRange(read())], 5),
     ];
     for (requests, thousands) in cases {
         let request = txn(requests);
-        let expected = response_size::of_txn(&fixture.space, &request);
+        let expected = response_size::of_txn(&fixture.space, &request).unwrap();
         assert_eq!((expected + 300) / 1000, thousands, "{expected}");
         let response = fixture.space.execute_txn(request).unwrap();
         assert!(response.encoded_len() <= expected + 100, "{expected}");
     }
+}
+
+#[test]
+fn a_deletion_does_not_hide_a_large_value_from_a_read_with_a_limit() {
+    let mut fixture = Fixture::new();
+    for (key, thousands) in [("a", 1), ("b", 1), ("c", 9)] {
+        fixture.put(key, &value(thousands));
+    }
+    let delete = DeleteRangeRequest { key: "a".into(), range_end: "c".into(), prev_kv: false };
+    let read = RangeRequest { key: ALL, range_end: ALL, limit: 1, ..RangeRequest::default() };
+    let request = txn(vec![Request::RequestDeleteRange(delete), Request::RequestRange(read)]);
+    let expected = response_size::of_txn(&fixture.space, &request).unwrap();
+    assert!(fixture.space.execute_txn(request).unwrap().encoded_len() <= expected);
+}
+
+#[test]
+fn a_transaction_with_too_many_operations_is_not_sized() {
+    let read = RangeRequest { key: ALL, ..RangeRequest::default() };
+    let request = txn(vec![Request::RequestRange(read); 129]);
+    assert_eq!(response_size::of_txn(&Fixture::new().space, &request), Err(MetaError::TooManyOps));
 }
