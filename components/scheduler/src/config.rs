@@ -41,6 +41,8 @@ pub struct Config {
     /// Length of the window of timestamps that the scheduler reserves on disk in advance. A longer window means fewer
     /// writes. After a restart, timestamps continue behind the window.
     pub tso_save_interval: Period,
+    /// Use of the etcd behind `etcd-endpoints`.
+    pub etcd: Etcd,
     /// Replication of regions.
     pub replication: Replication,
     /// Balancing and repair.
@@ -55,6 +57,15 @@ pub struct Config {
     pub log: util::log::Config,
     /// Storage engine.
     pub engine: engine::Config,
+}
+
+/// The use of an external etcd.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Etcd {
+    /// Size of the data in the external etcd, including its history, above which the puts of clients are refused. The
+    /// rest of etcd's space is for the schedulers.
+    pub quota: ByteSize,
 }
 
 /// The replication of regions.
@@ -106,6 +117,12 @@ impl Default for Limits {
     }
 }
 
+impl Default for Etcd {
+    fn default() -> Self {
+        Etcd { quota: ByteSize::mib(16) }
+    }
+}
+
 impl Default for Replication {
     fn default() -> Self {
         Replication { max_replicas: 3 }
@@ -136,6 +153,7 @@ impl Default for Config {
             etcd_endpoints: Vec::new(),
             lease: Period::secs(3),
             tso_save_interval: Period::secs(3),
+            etcd: Etcd::default(),
             replication: Replication::default(),
             schedule: schedule::config::Config::default(),
             meta: Meta::default(),

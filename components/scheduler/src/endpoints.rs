@@ -34,7 +34,7 @@ pub struct Endpoints {
 
 impl Endpoints {
     /// Creates connections to these URLs, which are encrypted if a URL begins with `https`. `timeout` limits each
-    /// call. Streams need a client without it.
+    /// call.
     pub fn new(
         urls: &[String],
         security: &Security,

@@ -35,6 +35,7 @@ use crate::recorder::{self, Recorder};
 use crate::records::{EngineRecords, Records};
 use crate::service::etcd::{Backend, Etcd};
 use crate::service::extension::Extension;
+use crate::service::forward::Forwarder;
 use crate::service::limits::CallLimits;
 use crate::service::scheduler::Service;
 use crate::service::status::SchedulerStatus;
@@ -178,8 +179,8 @@ struct Metadata {
 struct ExternalEtcd {
     /// The client for the scheduler's own calls, which have a timeout.
     etcd: EtcdClient<GrpcEtcd>,
-    /// The client for forwarded calls and streams, whose timeouts are those of their clients.
-    clients: Endpoints,
+    /// The client for forwarded calls, whose timeouts are those of their clients.
+    clients: Forwarder,
     guard: Arc<AtomicI64>,
 }
 
@@ -206,6 +207,7 @@ impl Metadata {
         }
         let ours = Endpoints::new(endpoints, security, Some(ETCD_TIMEOUT))?;
         let clients = Endpoints::new(endpoints, security, None)?;
+        let clients = Forwarder::new(clients, config.etcd.quota.as_usize());
         let ours = GrpcEtcd::new(ours, tokio::runtime::Handle::current());
         let (etcd, cluster_id) = EtcdClient::open(ours, chosen.max(1), &environment.logger).await?;
         if config.cluster_id != 0 && config.cluster_id != cluster_id {

@@ -31,7 +31,6 @@
 pub mod candidate;
 pub mod grpc;
 pub mod records;
-pub mod reserved_keys;
 
 use std::future::Future;
 use std::time::Duration;

@@ -29,6 +29,15 @@ pub enum MetaError {
     /// The request changes the members.
     #[error("members join by being started with the same --etcd-endpoints, and leave by ending")]
     Unchangeable,
+    /// The request to an external etcd reaches beyond the keys of clients.
+    #[error("a scheduler with --etcd-endpoints serves only the keys that begin with /tidb/")]
+    OutsidePrefix,
+    /// The request needs the scheduler's own key space.
+    #[error(
+        "a scheduler with --etcd-endpoints serves no transactions, watches and leases of etcd; \
+         use an etcd of your own"
+    )]
+    NotForwarded,
     /// An operation of the transaction is empty.
     #[error("etcdserver: invalid operation in txn request")]
     NoOperation,

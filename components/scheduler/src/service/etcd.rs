@@ -4,15 +4,11 @@
 //! addresses in the member list. If the scheduler forwarded this call, clients would connect to the external
 //! etcd directly.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use proto::etcdserverpb::cluster_server::{Cluster, ClusterServer};
-use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::kv_server::{Kv, KvServer};
-use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::lease_server::{Lease, LeaseServer};
-use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
 use proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use proto::etcdserverpb::{
@@ -23,25 +19,20 @@ use proto::etcdserverpb::{
     MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, StatusRequest,
-    StatusResponse, TxnRequest, TxnResponse, WatchRequest, WatchResponse,
+    StatusResponse, TxnRequest, TxnResponse, WatchRequest,
 };
 use server_common::limiter::Permit;
 use tokio::sync::mpsc;
-use tonic::codegen::tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status, Streaming};
 use util::reply::Reply;
 use util::worker::Tasks;
 
+use super::forward::Forwarder;
 use super::respond::{Answer, meta_status};
-use super::{ANSWER_QUEUE, ResponseStream, STREAM_QUEUE, ask, watches};
-use crate::endpoints::Endpoints;
-use crate::external_etcd::reserved_keys::{Forwarded as _, is_record};
+use super::{ANSWER_QUEUE, ResponseStream, ask, watches};
 use crate::meta::worker::Task;
 use crate::meta::{MetaError, Outcome};
-use crate::state::{Message, State};
-
-/// Why a request to an external etcd is refused.
-const RECORDS_ARE_RESERVED: &str = "the keys that begin with /pd/ belong to the scheduler";
+use crate::state::State;
 
 /// Maximum size of a request: etcd's limit and its overhead.
 const REQUEST_BYTES_MAX: usize = 2 << 20;
@@ -52,7 +43,7 @@ pub enum Backend {
     /// The scheduler's own key space.
     Own(Tasks<Task>),
     /// An external etcd.
-    External(Endpoints),
+    External(Forwarder),
 }
 
 /// Handles the calls of etcd's API.
@@ -93,6 +84,14 @@ impl Etcd {
         MaintenanceServer::new(self.clone())
     }
 
+    /// Returns the own key space, for a call that is not forwarded to an external etcd.
+    fn own(&self) -> Result<&Tasks<Task>, Status> {
+        match &self.backend {
+            Backend::Own(tasks) => Ok(tasks),
+            Backend::External(_) => Err(meta_status(&MetaError::NotForwarded)),
+        }
+    }
+
     #[expect(clippy::unnecessary_wraps, reason = "a response has it as an option")]
     fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader {
@@ -117,30 +116,23 @@ async fn execute<T>(
     outcome.0.map(Response::new).map_err(|error| meta_status(&error))
 }
 
-/// Implements the calls with one request and one response, on the own key space or on the external etcd.
+/// Implements the calls with one request and one response. Each call names its task for the own key space, and after
+/// `or` the function that forwards it to an external etcd.
 macro_rules! arms {
-    ($service:ident for $client:ident {
-        $($name:ident($request:ident) -> $response:ident: $task:ident;)+
+    ($service:ident {
+        $($name:ident($request:ident) -> $response:ident: $task:ident $(or $forward:ident)?;)+
     } $($more:item)*) => {
         #[tonic::async_trait]
         impl $service for Etcd {
             $(
                 async fn $name(&self, mut request: Request<$request>) -> Answer<$response> {
-                    match &self.backend {
-                        Backend::Own(tasks) => {
-                            let permit = request.extensions_mut().remove();
-                            let request = request.into_inner();
-                            execute(tasks, permit, |reply| Task::$task(request, reply)).await
-                        }
-                        Backend::External(endpoints) => {
-                            if request.get_ref().changes_records() {
-                                return Err(Status::permission_denied(RECORDS_ARE_RESERVED));
-                            }
-                            let mut client = $client::new(endpoints.clone())
-                                .max_decoding_message_size(usize::MAX);
-                            client.$name(request.into_inner()).await
-                        }
-                    }
+                    let permit = request.extensions_mut().remove::<Arc<Permit>>();
+                    let request = request.into_inner();
+                    $(if let Backend::External(forwarder) = &self.backend {
+                        return forwarder.$forward(request, permit.as_deref()).await;
+                    })?
+                    let tasks = self.own()?;
+                    execute(tasks, permit, |reply| Task::$task(request, reply)).await
                 }
             )+
             $($more)*
@@ -148,53 +140,26 @@ macro_rules! arms {
     };
 }
 
-arms! { Kv for KvClient {
-    range(RangeRequest) -> RangeResponse: Range;
-    put(PutRequest) -> PutResponse: Put;
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse: DeleteRange;
+arms! { Kv {
+    range(RangeRequest) -> RangeResponse: Range or range;
+    put(PutRequest) -> PutResponse: Put or put;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse: DeleteRange or delete_range;
     txn(TxnRequest) -> TxnResponse: Txn;
-    compact(CompactionRequest) -> CompactionResponse: Compact;
+    compact(CompactionRequest) -> CompactionResponse: Compact or compact;
 } }
 
-arms! { Lease for LeaseClient {
+arms! { Lease {
     lease_grant(LeaseGrantRequest) -> LeaseGrantResponse: LeaseGrant;
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse: LeaseRevoke;
     lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse: LeaseTimeToLive;
 }
     type LeaseKeepAliveStream = ResponseStream<LeaseKeepAliveResponse>;
-
-    async fn lease_revoke(
-        &self,
-        mut request: Request<LeaseRevokeRequest>,
-    ) -> Answer<LeaseRevokeResponse> {
-        match &self.backend {
-            Backend::Own(tasks) => {
-                let permit = request.extensions_mut().remove();
-                let request = request.into_inner();
-                execute(tasks, permit, |reply| Task::LeaseRevoke(request, reply)).await
-            }
-            Backend::External(endpoints) => {
-                let mut client = LeaseClient::new(endpoints.clone());
-                let request = request.into_inner();
-                if holds_records(&mut client, request.id).await? {
-                    return Err(Status::permission_denied(RECORDS_ARE_RESERVED));
-                }
-                client.lease_revoke(request).await
-            }
-        }
-    }
 
     async fn lease_leases(
         &self,
         mut request: Request<LeaseLeasesRequest>,
     ) -> Answer<LeaseLeasesResponse> {
-        match &self.backend {
-            Backend::Own(tasks) => {
-                execute(tasks, request.extensions_mut().remove(), Task::LeaseLeases).await
-            }
-            Backend::External(endpoints) => {
-                LeaseClient::new(endpoints.clone()).lease_leases(request.into_inner()).await
-            }
-        }
+        execute(self.own()?, request.extensions_mut().remove(), Task::LeaseLeases).await
     }
 
     async fn lease_keep_alive(
@@ -202,34 +167,9 @@ arms! { Lease for LeaseClient {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Answer<Self::LeaseKeepAliveStream> {
         let (sender, receiver) = mpsc::channel(ANSWER_QUEUE);
-        let requests = request.into_inner();
-        match &self.backend {
-            Backend::Own(tasks) => {
-                tokio::spawn(keep_alive(tasks.clone(), requests, sender));
-            }
-            Backend::External(endpoints) => {
-                let mut client = LeaseClient::new(endpoints.clone());
-                let checking = client.clone();
-                // The stream ends before a lease that the client may not renew.
-                let permitted = requests.map_while(Result::ok).then(move |request| {
-                    let mut client = checking.clone();
-                    async move { (!holds_records(&mut client, request.id).await.ok()?).then_some(request) }
-                });
-                let requests = permitted.map_while(std::convert::identity);
-                tokio::spawn(async move {
-                    watches::forward_responses(client.lease_keep_alive(requests).await, sender).await;
-                });
-            }
-        }
+        tokio::spawn(keep_alive(self.own()?.clone(), request.into_inner(), sender));
         Ok(Response::new(ResponseStream::new(receiver)))
     }
-}
-
-/// Returns whether records of the schedulers depend on a lease. A client that ends the lease of the leader, or keeps that
-/// of a dead one, decides about the leadership.
-async fn holds_records(client: &mut LeaseClient, id: i64) -> Result<bool, Status> {
-    let asked = client.lease_time_to_live(LeaseTimeToLiveRequest { id, keys: true }).await;
-    Ok(asked?.into_inner().keys.iter().any(|key| is_record(key)))
 }
 
 async fn keep_alive(
@@ -247,42 +187,26 @@ async fn keep_alive(
 
 #[tonic::async_trait]
 impl Watch for Etcd {
-    type WatchStream = Pin<Box<dyn Stream<Item = Message<WatchResponse>> + Send>>;
+    type WatchStream = watches::Waiting;
 
     async fn watch(
         &self,
         mut request: Request<Streaming<WatchRequest>>,
     ) -> Answer<Self::WatchStream> {
-        let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
-        match &self.backend {
-            Backend::Own(tasks) => {
-                let permit = request.extensions_mut().remove::<Arc<Permit>>();
-                let (responses, waiting) = watches::channel(permit.as_deref());
-                tokio::spawn(watches::serve(tasks.clone(), request.into_inner(), responses));
-                return Ok(Response::new(Box::pin(waiting)));
-            }
-            Backend::External(endpoints) => {
-                let mut client =
-                    proto::etcdserverpb::watch_client::WatchClient::new(endpoints.clone())
-                        .max_decoding_message_size(usize::MAX);
-                let requests = request.into_inner().map_while(Result::ok);
-                tokio::spawn(async move {
-                    watches::forward_responses(client.watch(requests).await, sender).await;
-                });
-            }
-        }
-        Ok(Response::new(Box::pin(ResponseStream::new(receiver))))
+        let tasks = self.own()?.clone();
+        let permit = request.extensions_mut().remove::<Arc<Permit>>();
+        let (responses, waiting) = watches::channel(permit.as_deref());
+        tokio::spawn(watches::serve(tasks, request.into_inner(), responses));
+        Ok(Response::new(waiting))
     }
 }
 
 #[tonic::async_trait]
 impl Maintenance for Etcd {
-    async fn status(&self, request: Request<StatusRequest>) -> Answer<StatusResponse> {
+    async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
         let mut response = match &self.backend {
             Backend::Own(tasks) => execute(tasks, None, Task::Status).await?,
-            Backend::External(endpoints) => {
-                MaintenanceClient::new(endpoints.clone()).status(request.into_inner()).await?
-            }
+            Backend::External(forwarder) => forwarder.status().await?,
         };
         let status = response.get_mut();
         status.leader = self.state.membership.leader().map_or(0, |leader| leader.member_id);

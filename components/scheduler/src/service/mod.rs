@@ -5,6 +5,7 @@
 
 pub mod etcd;
 pub mod extension;
+pub mod forward;
 pub mod heartbeats;
 pub mod limits;
 pub mod respond;

@@ -130,7 +130,10 @@ pub fn meta_status(error: &MetaError) -> Status {
         | MetaError::NoOperation
         | MetaError::TooLarge
         | MetaError::InvalidSort => Code::InvalidArgument,
-        MetaError::Nested | MetaError::Unchangeable => Code::Unimplemented,
+        MetaError::Nested | MetaError::Unchangeable | MetaError::NotForwarded => {
+            Code::Unimplemented
+        }
+        MetaError::OutsidePrefix => Code::PermissionDenied,
         MetaError::Compacted | MetaError::FutureRevision | MetaError::LeaseTtlTooLarge => {
             Code::OutOfRange
         }

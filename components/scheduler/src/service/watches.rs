@@ -13,9 +13,9 @@ use server_common::limiter::Permit;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{OwnedPermit, Sender};
 use tokio::time::sleep;
+use tonic::Streaming;
+use tonic::codegen::tokio_stream::Stream;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::tokio_stream::{Stream, StreamExt};
-use tonic::{Response, Status, Streaming};
 use util::worker::{Refused, Tasks};
 
 use crate::meta::MetaError;
@@ -183,29 +183,5 @@ fn task(
             Task::CancelWatch { stream, watch: request.watch_id, callback }
         }
         RequestUnion::ProgressRequest(_) => Task::Progress { stream, callback },
-    }
-}
-
-/// Forwards the responses of the external etcd to a client.
-///
-/// etcd opens its side of the stream only after the client's first request. So the caller must not wait for
-/// `opened` before it returns the client's stream.
-pub async fn forward_responses<T>(
-    opened: Result<Response<Streaming<T>>, Status>,
-    responses: Sender<Result<T, Status>>,
-) {
-    let mut forwarded = match opened {
-        Ok(response) => response.into_inner(),
-        Err(status) => {
-            // The client may have disconnected.
-            let _ = responses.send(Err(status)).await;
-            return;
-        }
-    };
-    while let Some(message) = forwarded.next().await {
-        let is_last = message.is_err();
-        if responses.send(message).await.is_err() || is_last {
-            return;
-        }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn put(key: &str, value: &str) -> PutRequest {
     PutRequest { key: bytes(key), value: bytes(value), ..PutRequest::default() }
 }
 
-fn read(key: &str) -> RangeRequest {
+pub(crate) fn read(key: &str) -> RangeRequest {
     RangeRequest { key: bytes(key), ..RangeRequest::default() }
 }
 

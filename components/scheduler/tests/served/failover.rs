@@ -12,11 +12,10 @@ use scheduler::tso::compose;
 use security::Security;
 use tonic::Code;
 use tonic::codegen::tokio_stream;
-use tonic::transport::Endpoint;
 use util::clock::SystemClock;
 use util::units::Period;
 
-use crate::fixture::{Fixture, config, eventually, store};
+use crate::fixture::{Fixture, channel, config, eventually, store};
 use test_etcd::{Etcd, free_port};
 
 fn member(etcd: &[String], name: &str) -> Config {
@@ -122,6 +121,7 @@ async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() 
     let urls = [etcd.url.clone()];
     let (one, two) = (start(&urls, "one").await, start(&urls, "two").await);
     let all = [&one, &two];
+    let mut direct = KvClient::new(channel(&etcd.url).await);
     let mut newest = 0;
     for _ in 0..3 {
         let given = eventually(|| timestamp(&all), Option::is_some).await.unwrap();
@@ -136,20 +136,18 @@ async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() 
         assert_eq!(refused.code(), Code::PermissionDenied, "only etcd itself permits it");
         // Its lease would be a second way to the leadership.
         let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        let id = one.kv().range(read).await.unwrap().into_inner().kvs[0].lease;
+        let id = direct.range(read).await.unwrap().into_inner().kvs[0].lease;
         let refused = one.leases().lease_revoke(LeaseRevokeRequest { id }).await.unwrap_err();
-        assert_eq!(refused.code(), Code::PermissionDenied);
+        assert_eq!(refused.code(), Code::Unimplemented);
         let renewal = tokio_stream::once(LeaseKeepAliveRequest { id });
-        let mut renewed = one.leases().lease_keep_alive(renewal).await.unwrap().into_inner();
-        assert_eq!(renewed.message().await.unwrap(), None);
-        let channel = Endpoint::from_shared(etcd.url.clone()).unwrap().connect().await.unwrap();
-        let mut direct = KvClient::new(channel);
+        let refused = one.leases().lease_keep_alive(renewal).await.map(drop).unwrap_err();
+        assert_eq!(refused.code(), Code::Unimplemented);
         let response = direct.delete_range(delete).await.unwrap().into_inner();
         assert_eq!(response.deleted, 1);
         // The next leader creates the key again.
         let look = || async {
             let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-            one.kv().range(read).await.unwrap().into_inner().count
+            direct.clone().range(read).await.unwrap().into_inner().count
         };
         eventually(look, |&count| count == 1).await;
     }

@@ -7,6 +7,7 @@ mod etcd;
 mod etcdctl;
 mod failover;
 mod fixture;
+mod forward;
 mod fuzz;
 mod limits;
 mod new_cluster;
