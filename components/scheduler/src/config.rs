@@ -63,6 +63,12 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Etcd {
+    /// PEM file with the authority of the external etcd, which must not be the authority of the cluster.
+    pub ca: PathBuf,
+    /// PEM file with the certificate that the scheduler shows to the external etcd.
+    pub certificate: PathBuf,
+    /// PEM file with the private key of `etcd.certificate`.
+    pub key: PathBuf,
     /// Size of the data in the external etcd, including its history, above which the puts of clients are refused. The
     /// rest of etcd's space is for the schedulers.
     pub quota: ByteSize,
@@ -119,7 +125,12 @@ impl Default for Limits {
 
 impl Default for Etcd {
     fn default() -> Self {
-        Etcd { quota: ByteSize::mib(16) }
+        Etcd {
+            ca: PathBuf::new(),
+            certificate: PathBuf::new(),
+            key: PathBuf::new(),
+            quota: ByteSize::mib(16),
+        }
     }
 }
 
@@ -177,6 +188,13 @@ fn without_scheme(url: &str) -> Option<&str> {
 }
 
 impl Config {
+    /// Returns the settings of the connections to an external etcd.
+    pub fn etcd_security(&self) -> security::Config {
+        let Etcd { ca, certificate, key, .. } = self.etcd.clone();
+        let min_tls = self.security.min_tls;
+        security::Config { ca, certificate, key, min_tls, ..security::Config::default() }
+    }
+
     /// Returns the directory for all data.
     pub fn data_dir(&self) -> PathBuf {
         if self.data_dir.as_os_str().is_empty() {
@@ -202,9 +220,9 @@ impl Config {
         let serves = address(&self.client_urls);
         require(serves.is_some(), "client-urls must be one URL, such as http://127.0.0.1:2379");
         let own = [&self.client_urls, &self.advertise_client_urls];
-        let urls = own.into_iter().chain(&self.etcd_endpoints);
+        let is_https = |url: &String| url.starts_with("https://");
         require(
-            self.security.is_on() || !urls.into_iter().any(|url| url.starts_with("https://")),
+            self.security.is_on() || !own.into_iter().any(is_https),
             "https needs certificates; set security.ca, security.certificate and security.key",
         );
         let advertised = self.advertise_client_urls.as_str();
@@ -226,6 +244,12 @@ impl Config {
         require(is_port(&self.http_addr), "http-addr must be an IP address and a port, or empty");
         let etcd = self.etcd_endpoints.iter().all(|url| has_host(url));
         require(etcd, "etcd-endpoints must be URLs, such as http://127.0.0.1:12379");
+        let to_etcd = self.etcd_security();
+        require(
+            to_etcd.is_on() || !self.etcd_endpoints.iter().any(is_https),
+            "etcd-endpoints with https need etcd.ca, etcd.certificate and etcd.key, from an \
+             authority that only etcd uses; see docs/security.md",
+        );
         require(self.lease >= Period::secs(1), "lease must be at least 1s");
         let window = Period::millis(100)..=Period::secs(60);
         require(window.contains(&self.tso_save_interval), "tso-save-interval must be 100ms to 1m");
@@ -242,6 +266,7 @@ impl Config {
             .extend(self.security.validate().into_iter().map(|text| format!("security.{text}")));
         problems
             .extend(self.schedule.validate().into_iter().map(|text| format!("schedule.{text}")));
+        problems.extend(to_etcd.validate().into_iter().map(|text| format!("etcd.{text}")));
         problems.extend(self.engine.validate().into_iter().map(|text| format!("engine.{text}")));
         problems
     }
@@ -373,7 +398,9 @@ mod tests {
 
     #[test]
     fn what_cannot_work_is_refused_by_name() {
-        let cases: [(&[&str], &str); 7] = [
+        let cases: [(&[&str], &str); 9] = [
+            (&["--etcd-endpoints=https://a:2379"], "etcd-endpoints with https need etcd.ca"),
+            (&["--set", "etcd.ca=ca.pem"], "etcd.certificate and key must name a file"),
             (&["-peer-urls=http://127.0.0.1:2380"], "--peer-urls"),
             (&["-client-urls=127.0.0.1:2379"], "client-urls must be one URL"),
             (&["-client-urls=http://0.0.0.0:2379"], "advertise-client-urls must be set"),

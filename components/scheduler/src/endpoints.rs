@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use security::Security;
+use security::Connector;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::transport::{Channel, Endpoint, Error};
@@ -37,7 +37,7 @@ impl Endpoints {
     /// call.
     pub fn new(
         urls: &[String],
-        security: &Security,
+        connector: &Connector,
         timeout: Option<Duration>,
     ) -> Result<Self, NodeError> {
         let member = |url: &String| {
@@ -50,7 +50,7 @@ impl Endpoints {
                 Some(timeout) => endpoint.timeout(timeout),
                 None => endpoint,
             };
-            Ok(endpoint.connect_with_connector_lazy(security.connector_to_etcd()))
+            Ok(endpoint.connect_with_connector_lazy(connector.clone()))
         };
         let members = urls.iter().map(member).collect::<Result<Vec<_>, NodeError>>()?;
         assert!(!members.is_empty(), "without an etcd, everything is kept here");

@@ -93,6 +93,13 @@ pub enum NodeError {
     /// The external etcd cannot be used.
     #[error("the etcd behind --etcd-endpoints cannot be used: {0}")]
     Etcd(String),
+    /// A member of the external etcd serves the owners of the cluster's certificates.
+    #[error(
+        "the etcd at {0} serves everybody who has a certificate of this cluster, so a viewer could \
+         make itself an administrator; let etcd require certificates of an authority of its own, \
+         and set etcd.ca, etcd.certificate and etcd.key (see docs/security.md)"
+    )]
+    EtcdExposed(String),
     /// An error while serving, after which the state would be uncertain.
     #[error("the scheduler had to stop: {0}")]
     Failed(String),

@@ -26,7 +26,7 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::endpoints::Endpoints;
 use crate::error::NodeError;
-use crate::external_etcd::{Candidate, EtcdClient, EtcdRecords, GrpcEtcd};
+use crate::external_etcd::{Candidate, EtcdClient, EtcdRecords, GrpcEtcd, access};
 use crate::member::{Lease, Membership, own_member};
 use crate::meta::worker::KeySpaceWorker;
 use crate::meta::{self, Identity, KeySpace, Limits};
@@ -173,6 +173,8 @@ struct Metadata {
     records: Arc<dyn Records>,
     region_storage: Option<EngineRecords>,
     external: Option<ExternalEtcd>,
+    /// The certificates for the external etcd.
+    to_etcd: Security,
 }
 
 /// An external etcd, and two clients for it.
@@ -203,13 +205,22 @@ impl Metadata {
                 records,
                 region_storage: Some(region_storage),
                 external: None,
+                to_etcd: Security::default(),
             });
         }
-        let ours = Endpoints::new(endpoints, security, Some(ETCD_TIMEOUT))?;
-        let clients = Endpoints::new(endpoints, security, None)?;
+        let (clock, logger) = (Arc::clone(&environment.clock), environment.logger.clone());
+        let to_etcd = Security::of_etcd(&config.etcd_security(), clock, logger)?;
+        let connector = to_etcd.connector_to_etcd();
+        let ours = Endpoints::new(endpoints, &connector, Some(ETCD_TIMEOUT))?;
+        let clients = Endpoints::new(endpoints, &connector, None)?;
         let clients = Forwarder::new(clients, config.etcd.quota.as_usize());
         let ours = GrpcEtcd::new(ours, tokio::runtime::Handle::current());
         let (etcd, cluster_id) = EtcdClient::open(ours, chosen.max(1), &environment.logger).await?;
+        // While plain connections are accepted, every program has all roles anyway.
+        if security.is_on() && !config.security.accept_plain {
+            access::check(endpoints, &to_etcd, security).await?;
+        }
+        tokio::spawn(access::warn_of_expiry(to_etcd.clone()));
         if config.cluster_id != 0 && config.cluster_id != cluster_id {
             let found = format!("cluster {cluster_id}");
             return Err(NodeError::Foreign { found, wanted: format!("cluster {chosen}") });
@@ -218,7 +229,13 @@ impl Metadata {
         let records = EtcdRecords::new(etcd.clone());
         let guard = records.guard();
         let external = Some(ExternalEtcd { etcd, clients, guard });
-        Ok(Metadata { cluster_id, records: Arc::new(records), region_storage: None, external })
+        Ok(Metadata {
+            cluster_id,
+            records: Arc::new(records),
+            region_storage: None,
+            external,
+            to_etcd,
+        })
     }
 }
 
@@ -327,7 +344,7 @@ impl Running {
         let status_addr = status.as_ref().map(|(_, addr)| *addr);
         let pages = status.map(|(listener, _)| {
             let (about, logger) = (environment.about.clone(), environment.logger.clone());
-            let certificate = ExpiryMeter::new(security.clone(), &metrics);
+            let certificate = ExpiryMeter::new(security.clone(), &metrics).and(metadata.to_etcd);
             let meters = LimitMeters::new(&metrics);
             let status =
                 SchedulerStatus::new(Arc::clone(&state), limits.clone(), certificate, meters);

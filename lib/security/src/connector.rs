@@ -22,7 +22,7 @@ use tokio_rustls::client::TlsStream;
 use tower::Service;
 
 use crate::Security;
-use crate::explain::{SERVER, explain, is_plain};
+use crate::explain::{SERVER, explain, for_etcd, is_plain};
 use crate::stream::Stream;
 
 /// How long to wait for a sign that the server accepts our certificate. Our servers give one at once. Others may give
@@ -43,11 +43,19 @@ pub(crate) enum Target {
 pub struct Connector {
     security: Security,
     target: Target,
+    /// Whose certificate etcd sees, if not that of `security`.
+    shown: Security,
 }
 
 impl Connector {
     pub(crate) fn new(security: Security, target: Target) -> Self {
-        Connector { security, target }
+        Connector { security, target, shown: Security::default() }
+    }
+
+    /// Trusts the same authorities, but shows etcd another certificate.
+    #[must_use]
+    pub fn showing(self, shown: Security) -> Self {
+        Connector { shown, ..self }
     }
 
     /// Connects to a URL, of which only scheme, host and port matter. The caller limits the time.
@@ -60,11 +68,16 @@ impl Connector {
         let config = match (self.target, credentials) {
             (Target::Cluster, credentials) => credentials.map(|set| Arc::clone(&set.cluster)),
             (Target::Etcd, _) if url.scheme_str() != Some("https") => None,
-            (Target::Etcd, Some(credentials)) => Some(Arc::clone(&credentials.etcd)),
+            (Target::Etcd, Some(credentials)) => {
+                let mut config = ClientConfig::clone(&credentials.etcd);
+                let shown = self.shown.credentials().unwrap_or(credentials);
+                config.client_auth_cert_resolver =
+                    Arc::clone(&shown.etcd.client_auth_cert_resolver);
+                Some(Arc::new(config))
+            }
             (Target::Etcd, None) => {
                 return Err(invalid(
-                    "https needs certificates; set security.ca, security.certificate and \
-                     security.key",
+                    "https needs certificates; set etcd.ca, etcd.certificate and etcd.key",
                 ));
             }
         };
@@ -77,7 +90,10 @@ impl Connector {
                 Ok(dial(host, port).await?.into())
             }
             Err(error) => {
-                let reason = explain(&error, SERVER);
+                let reason = match self.target {
+                    Target::Cluster => explain(&error, SERVER),
+                    Target::Etcd => for_etcd(&explain(&error, SERVER)),
+                };
                 Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
             }
         }

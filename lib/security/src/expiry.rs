@@ -56,7 +56,7 @@ impl Expiry {
 
 /// Shows the end of the certificate among the metrics of a process.
 pub struct ExpiryMeter {
-    security: Security,
+    certificates: Vec<Security>,
     ends: Gauge,
 }
 
@@ -65,17 +65,28 @@ impl ExpiryMeter {
     pub fn new(security: Security, metrics: &Metrics) -> Self {
         const NAME: &str = "certificate_expiry_timestamp";
         let help = "When the certificate of this process ends, since 1970; 0 without encryption";
-        ExpiryMeter { security, ends: metrics.gauge(NAME, Unit::Seconds, help) }
+        ExpiryMeter { certificates: vec![security], ends: metrics.gauge(NAME, Unit::Seconds, help) }
+    }
+
+    /// Adds another certificate of the process. The meter shows the certificate that ends first.
+    #[must_use]
+    pub fn and(mut self, security: Security) -> Self {
+        self.certificates.push(security);
+        self
+    }
+
+    fn expiry(&self) -> Option<Expiry> {
+        self.certificates.iter().filter_map(Security::expiry).min_by_key(|expiry| expiry.ends)
     }
 
     /// The whole days until the certificate ends, for the status of a process. `None` without encryption.
     pub fn days(&self) -> Option<u64> {
-        self.security.expiry().map(Expiry::days)
+        self.expiry().map(Expiry::days)
     }
 
     /// Brings the metric up to date.
     pub fn measure(&self) {
-        let ends = self.security.expiry().map_or(0, Expiry::timestamp);
+        let ends = self.expiry().map_or(0, Expiry::timestamp);
         self.ends.set(i64::try_from(ends).unwrap_or(i64::MAX));
     }
 }

@@ -172,6 +172,15 @@ pub(crate) fn rounded(period: Duration) -> String {
     format!("{count} {unit}{plural}")
 }
 
+/// Adapts a reason to the connections to an external etcd, whose files have other settings.
+pub(crate) fn for_etcd(reason: &str) -> String {
+    reason
+        .replace("security.ca there", "its trusted-ca-file")
+        .replace("security.ca", "etcd.ca")
+        .replace("security.certificate", "etcd.certificate")
+        .replace("security.key", "etcd.key")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -96,6 +96,16 @@ impl Security {
         Self::open(config, Usage::Client, clock, log)
     }
 
+    /// For the connections of a scheduler to an external etcd, which has an authority of its own.
+    pub fn of_etcd(
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        log: Logger,
+    ) -> Result<Self, CredentialsError> {
+        Self::of_client(config, clock, log)
+            .map_err(|error| CredentialsError(explain::for_etcd(&error.0)))
+    }
+
     fn open(
         config: &Config,
         usage: Usage,

@@ -167,13 +167,13 @@ def move_a_machine(network, own):
     """10.0.0.4 takes the place of 10.0.0.2."""
     first, old = (network.machines[address] for address in SERVERS[:2])
     step = read(CHANGE, "Move to a new machine")
-    add_member, remove_member, tell = step.blocks
+    certificate, add_member, remove_member, tell = step.blocks
     new = add_store(network, own)
     remove_store(own, old)
 
+    own.run(certificate)
     output = first.until(add_member, "ETCD_INITIAL_CLUSTER=")
     new.run(step.code("sudo apt install"))
-    new.run(step.code("sudo adduser"))
     variables, _ = THREE.section("3. Install the programs").blocks
     new.run(replace(variables, existing(new, output)))
     start_etcd(new)
@@ -196,7 +196,7 @@ def add_store(network, own):
     [copy] = read(CHANGE, "Add a store").blocks
     new = network.machine("10.0.0.4")
     own.run(copy)
-    install(new, {"own=10.0.0.1": f"own={new.address}"}, [" etcd-server", "sudo adduser etcd tinykv"])
+    install(new, {"own=10.0.0.1": f"own={new.address}"}, [" etcd-server"])
     start_store(new)
     own.until("tinykv-ctl stores", f"{new.address}:20160 up ")
     return new

@@ -28,6 +28,7 @@
 //! it with a simulation that loses calls and responses, lets leases expire, and serves several schedulers at
 //! once.
 
+pub mod access;
 pub mod candidate;
 pub mod grpc;
 pub mod records;

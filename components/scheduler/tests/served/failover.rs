@@ -159,7 +159,8 @@ async fn a_dead_etcd_fails_the_first_call_and_no_other() {
     // A scheduler with its own key space serves as the etcd member.
     let live = Fixture::with(config(), Arc::new(SystemClock)).await;
     let dead = format!("http://127.0.0.1:{}", free_port());
-    let endpoints = Endpoints::new(&[dead, live.url.clone()], &Security::default(), None).unwrap();
+    let connector = Security::default().connector_to_etcd();
+    let endpoints = Endpoints::new(&[dead, live.url.clone()], &connector, None).unwrap();
     let ask = || {
         let request = RangeRequest { key: Bytes::from_static(b"k"), ..RangeRequest::default() };
         let mut kv = KvClient::new(endpoints.clone());

@@ -4,6 +4,7 @@
 
 mod differential;
 mod etcd;
+mod etcd_access;
 mod etcdctl;
 mod failover;
 mod fixture;

@@ -83,5 +83,5 @@ async fn the_url_of_an_etcd_decides_about_encryption() {
     }
     let plain = Security::default().connector_to_etcd();
     let error = plain.connect(&url("https")).await.unwrap_err().to_string();
-    assert!(error.starts_with("https needs certificates; set security.ca"), "{error}");
+    assert!(error.starts_with("https needs certificates; set etcd.ca"), "{error}");
 }

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -62,8 +62,25 @@ impl Etcd {
 
     /// Starts a cluster, and waits until all members serve.
     pub async fn start_members(count: usize) -> Self {
+        Self::start_with(count, "", &[]).await
+    }
+
+    /// Starts one member with a second address, which requires a certificate of a `trusted` authority. Returns this
+    /// address, too.
+    pub async fn start_encrypted(trusted: &Path, certificate: &Path, key: &Path) -> (Self, String) {
+        let url = format!("https://127.0.0.1:{}", free_port());
+        let flags = [
+            "--client-cert-auth".to_owned(),
+            format!("--trusted-ca-file={}", trusted.display()),
+            format!("--cert-file={}", certificate.display()),
+            format!("--key-file={}", key.display()),
+        ];
+        (Self::start_with(1, &format!(",{url}"), &flags).await, url)
+    }
+
+    async fn start_with(count: usize, more_urls: &str, flags: &[String]) -> Self {
         // The tests do not need a durable etcd. In memory, its syncs cost nothing.
-        let memory = std::path::Path::new("/dev/shm");
+        let memory = Path::new("/dev/shm");
         let home = if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() };
         let (program, home) = (program("etcd"), home.unwrap());
         let url = |_| format!("http://127.0.0.1:{}", free_port());
@@ -76,11 +93,12 @@ impl Etcd {
             command
                 .arg(format!("--name=m{number}"))
                 .arg(format!("--data-dir={}/m{number}", home.path().display()))
-                .arg(format!("--listen-client-urls={url}"))
+                .arg(format!("--listen-client-urls={url}{more_urls}"))
                 .arg(format!("--advertise-client-urls={url}"))
                 .arg(format!("--listen-peer-urls={peer}"))
                 .arg(format!("--initial-advertise-peer-urls={peer}"))
                 .arg(format!("--initial-cluster={}", cluster.join(",")))
+                .args(flags)
                 // etcd would block if no process read its log.
                 .stdout(Stdio::null())
                 .stderr(Stdio::null());

@@ -1,0 +1,73 @@
+//! An encrypted scheduler, and the authorities that its etcd trusts.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use engine::{Faults, Faulty, Layout};
+use scheduler::config::Config;
+use scheduler::error::NodeError;
+use scheduler::node::{Environment, Running};
+use security::authority::Authority;
+use server_common::{About, Failure};
+use slog::{Discard, Logger, o};
+use test_etcd::{Etcd, free_port};
+use util::clock::{Clock as _, SystemClock};
+use util::shutdown::Stop;
+use util::worker::Worker;
+
+use crate::fixture::config;
+
+/// Makes an authority, and returns the settings of one of its servers.
+fn authority(home: &Path, name: &str) -> security::Config {
+    let (folder, now) = (home.join(name), SystemClock.wall());
+    let made = Authority::create(&folder, name, now).unwrap().store(&[], now).unwrap();
+    let (ca, certificate, key) = (folder.join("ca.pem"), made.certificate, made.key);
+    security::Config { ca, certificate, key, ..security::Config::default() }
+}
+
+async fn start_and_stop(config: &Config) -> Result<(), NodeError> {
+    let (stop, logger) = (Stop::new(), Logger::root(Discard, o!()));
+    let environment = Environment {
+        engine: Arc::new(Faulty::new(Layout::Raft, Arc::new(Faults::default()))),
+        clock: Arc::new(SystemClock),
+        failure: Arc::new(Failure::new(stop.trigger())),
+        about: About::of(config),
+        logger: logger.clone(),
+    };
+    let running = Running::start(config, environment).await?;
+    let stopping = stop.stopping();
+    stop.ask();
+    let (served, workers) = running.serve(&stopping, &logger).await;
+    tokio::task::spawn_blocking(|| workers.into_iter().try_for_each(Worker::join))
+        .await
+        .unwrap()?;
+    served
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scheduler_starts_only_if_etcd_refuses_the_certificates_of_the_cluster() {
+    let home = tempfile::tempdir().unwrap();
+    let [own, trusted, foreign] =
+        ["etcd", "trusted", "foreign"].map(|name| authority(home.path(), name));
+    let both = home.path().join("both.pem");
+    fs::write(&both, [&own.ca, &trusted.ca].map(|ca| fs::read(ca).unwrap()).concat()).unwrap();
+    let (etcd, encrypted) = Etcd::start_encrypted(&both, &own.certificate, &own.key).await;
+    let down = format!("https://127.0.0.1:{}", free_port());
+    let mut config = config();
+    let security::Config { ca, certificate, key, .. } = own.clone();
+    (config.etcd.ca, config.etcd.certificate, config.etcd.key) = (ca, certificate, key);
+    // The certificates of the cluster, a second member, and the member that the scheduler objects to.
+    let cases = [
+        (foreign.clone(), &down, None),
+        (foreign, &etcd.url, Some(&etcd.url)),
+        (trusted, &down, Some(&encrypted)),
+        (own, &down, Some(&encrypted)),
+    ];
+    for (security, second, exposed) in cases {
+        config.security = security;
+        config.etcd_endpoints = vec![encrypted.clone(), second.clone()];
+        let error = start_and_stop(&config).await.err().map(|error| error.to_string());
+        assert_eq!(error, exposed.map(|url| NodeError::EtcdExposed(url.clone()).to_string()));
+    }
+}
