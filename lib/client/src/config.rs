@@ -69,7 +69,8 @@ impl Config {
     ) -> Result<Self, CredentialsError> {
         let log = Logger::root(Discard, o!());
         let clock = Arc::new(SystemClock);
-        let security = Security::of_token(ca.as_ref(), token.as_ref(), clock, log)?;
+        let files = security::Config { ca: ca.as_ref().to_owned(), ..security::Config::default() };
+        let security = Security::of_token(files, token.as_ref(), clock, log)?;
         Ok(Config { security, ..self })
     }
 }

@@ -8,10 +8,14 @@
 //! store-10.0.0.1.pem      certificate of a store or a scheduler, and beside it
 //! store-10.0.0.1-key.pem  its key
 //! admin-ada.pem, ...      the same for people and programs, by their role
+//! issued.pem              all certificates that were ever made, the oldest first
 //! revoked.pem             the certificates that no longer count, once there is one
 //! ```
 //!
-//! Making a certificate again replaces it. Only the owner of the files can read the keys.
+//! Making a certificate again replaces its files. Only the owner of the files can read the keys.
+//!
+//! Every certificate that the processes accept can be revoked. So the folder keeps replaced certificates, and
+//! `ca-key.pem` keeps the key of a previous authority for as long as `ca.pem` contains this authority.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -41,6 +45,7 @@ use crate::rules::unit;
 /// The names of the files of an authority.
 const CA: &str = "ca.pem";
 const CA_KEY: &str = "ca-key.pem";
+const ISSUED: &str = "issued.pem";
 const REVOKED: &str = "revoked.pem";
 
 const DAY: Duration = Duration::from_hours(24);
@@ -75,6 +80,15 @@ pub struct CertificateFiles {
     pub certificate: PathBuf,
     /// Its key, for `security.key`.
     pub key: PathBuf,
+}
+
+/// The result of a revocation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Revoked {
+    /// The list of all revoked certificates, for `security.revoked` of each process.
+    pub list: PathBuf,
+    /// The number of certificates that this revocation covers.
+    pub count: usize,
 }
 
 fn failed(path: &Path, error: &impl ToString) -> CredentialsError {
@@ -125,7 +139,8 @@ impl Authority {
     pub fn retire_previous(&self) -> Result<(), CredentialsError> {
         let path = self.folder.join(CA);
         let text = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
-        write(&path, &blocks(&text).next().unwrap_or_default(), BY_ALL)
+        write(&path, &blocks(&text).next().unwrap_or_default(), BY_ALL)?;
+        write(&self.folder.join(CA_KEY), &self.issuer.key().serialize_pem(), BY_OWNER)
     }
 
     fn write(
@@ -147,22 +162,30 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         set_validity(&mut params, now, now + AUTHORITY_PERIOD);
         let own = params.self_signed(&key).map_err(|error| failed(folder, &error))?;
-        write(&folder.join(CA_KEY), &key.serialize_pem(), BY_OWNER)?;
+        let keys = folder.join(CA_KEY);
+        write(&keys, &format!("{}{}", key.serialize_pem(), read_or_empty(&keys)?), BY_OWNER)?;
         write(&folder.join(CA), &format!("{}{previous}", own.pem()), BY_ALL)?;
         Self::open(folder)
     }
 
     /// Opens the authority in a folder.
     pub fn open(folder: &Path) -> Result<Self, CredentialsError> {
+        Self::with_certificate(folder, &certificates(&folder.join(CA))?[0])
+    }
+
+    /// Opens one of the authorities in `ca.pem`.
+    fn with_certificate(folder: &Path, der: &CertificateDer<'_>) -> Result<Self, CredentialsError> {
         let (path, key_path) = (folder.join(CA), folder.join(CA_KEY));
-        let der = certificates(&path)?.swap_remove(0);
-        let own = Certificate::read(&der).ok_or_else(|| failed(&path, &"it is malformed"))?;
-        let key = fs::read_to_string(&key_path).map_err(|error| failed(&key_path, &error))?;
-        let key = KeyPair::from_pem(&key).map_err(|error| failed(&key_path, &error))?;
-        let parsed = ParsedCertificate::try_from(&der).map_err(|error| failed(&path, &error))?;
-        if parsed.subject_public_key_info().as_ref() != key.subject_public_key_info() {
-            return Err(failed(&key_path, &format!("it does not belong to {}", path.display())));
-        }
+        let own = Certificate::read(der).ok_or_else(|| failed(&path, &"it is malformed"))?;
+        let parsed = ParsedCertificate::try_from(der).map_err(|error| failed(&path, &error))?;
+        let keys = fs::read_to_string(&key_path).map_err(|error| failed(&key_path, &error))?;
+        let key = blocks(&keys)
+            .filter_map(|block| KeyPair::from_pem(&block).ok())
+            .find(|key| parsed.subject_public_key_info().as_ref() == key.subject_public_key_info());
+        let Some(key) = key else {
+            let reason = format!("it lacks the key of {:?} in {}", own.name(), path.display());
+            return Err(failed(&key_path, &reason));
+        };
         let mut params = CertificateParams::default();
         let name = own.values(Field::CommonName).next().unwrap_or_default();
         let cluster = own.organisation().unwrap_or_default().to_owned();
@@ -268,26 +291,97 @@ impl Authority {
         }
         let path = |ending| self.folder.join(format!("{role}-{name}{ending}"));
         let files = CertificateFiles { certificate: path(".pem"), key: path("-key.pem") };
+        self.record(&files.certificate, &made.pem())?;
         write(&files.key, &key.serialize_pem(), BY_OWNER)?;
         write(&files.certificate, &made.pem(), BY_ALL)?;
         Ok(files)
     }
 
-    /// Revokes a certificate of this authority. Returns the list of all revoked certificates, for `security.revoked`
-    /// of each process.
-    pub fn revoke(&self, certificate: &Path, now: Duration) -> Result<PathBuf, CredentialsError> {
-        let malformed = || failed(certificate, &"it is malformed");
-        let revoked = Certificate::read(&certificates(certificate)?[0]).ok_or_else(malformed)?;
-        if revoked.issuer != self.own.subject {
-            return Err(failed(certificate, &"it is a certificate of another authority"));
+    /// Adds a new certificate to `issued.pem`, after the one that it replaces in `file`.
+    fn record(&self, file: &Path, new: &str) -> Result<(), CredentialsError> {
+        let path = self.folder.join(ISSUED);
+        // The folders of version 0.1.0 have certificates, and no record of them.
+        let mut text = read_or_empty(file)?;
+        if read_or_empty(&path)?.contains(&text) {
+            text.clear();
         }
-        let path = self.folder.join(REVOKED);
-        // Lists of previous authorities stay as they are.
-        let (mut others, mut all) = (String::new(), BTreeMap::from([(revoked.serial, now)]));
-        let text = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => read.map_err(|error| failed(&path, &error))?,
+        text += new;
+        // Commands that run at the same time would lose certificates if each replaced the file.
+        let append = || {
+            let mut issued =
+                OpenOptions::new().append(true).create(true).mode(BY_ALL).open(&path)?;
+            issued.write_all(text.as_bytes())?;
+            issued.sync_all()
         };
+        append().map_err(|error| failed(&path, &error))
+    }
+
+    /// Revokes the certificate in a file, and all earlier ones with the same role and name.
+    pub fn revoke(&self, file: &Path, now: Duration) -> Result<Revoked, CredentialsError> {
+        let (named, mut all) = self.history(file)?;
+        all.push(named);
+        let revoked = self.revoke_all(&all, now)?;
+        revoked.ok_or_else(|| failed(file, &"it is a certificate of another authority"))
+    }
+
+    /// Revokes the certificates that the one in a file has replaced. This one stays valid.
+    pub fn revoke_replaced(&self, file: &Path, now: Duration) -> Result<Revoked, CredentialsError> {
+        let (_, replaced) = self.history(file)?;
+        let reason = "the authority knows no earlier certificate with this role and name; to revoke \
+                      this one, leave out --replaced";
+        self.revoke_all(&replaced, now)?.ok_or_else(|| failed(file, &reason))
+    }
+
+    /// Returns the certificate in a file, and the earlier ones with the same subject.
+    fn history(&self, file: &Path) -> Result<(Certificate, Vec<Certificate>), CredentialsError> {
+        let malformed = || failed(file, &"it is malformed");
+        let named = Certificate::read(&certificates(file)?[0]).ok_or_else(malformed)?;
+        let issued = read_or_empty(&self.folder.join(ISSUED))?;
+        // An interrupted command may leave half a certificate, whose key nobody has received.
+        let mut earlier: Vec<Certificate> = blocks(&issued)
+            .filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok())
+            .filter_map(|der| Certificate::read(&der))
+            .filter(|other| other.subject == named.subject)
+            .collect();
+        earlier.truncate(earlier.iter().position(|other| *other == named).unwrap_or(0));
+        Ok((named, earlier))
+    }
+
+    /// Lets each authority in `ca.pem` revoke its part of the certificates. Returns `None` if none has a part.
+    fn revoke_all(
+        &self,
+        all: &[Certificate],
+        now: Duration,
+    ) -> Result<Option<Revoked>, CredentialsError> {
+        let mut count = 0;
+        for der in certificates(&self.folder.join(CA))? {
+            let Some(trusted) = Certificate::read(&der) else { continue };
+            let part = all.iter().filter(|one| one.issuer == trusted.subject);
+            let serials: BTreeMap<_, _> = part.map(|one| (one.serial.clone(), now)).collect();
+            if serials.is_empty() {
+                continue;
+            }
+            let authority = Self::with_certificate(&self.folder, &der).map_err(|error| {
+                CredentialsError(format!(
+                    "{error}; tinykv-ctl cert rotate --finish ends all certificates of this authority"
+                ))
+            })?;
+            count += serials.len();
+            authority.extend_list(serials, now)?;
+        }
+        Ok((count > 0).then(|| Revoked { list: self.folder.join(REVOKED), count }))
+    }
+
+    /// Adds serial numbers, each with the time of its revocation, to the list of this authority.
+    fn extend_list(
+        &self,
+        mut all: BTreeMap<Vec<u8>, Duration>,
+        now: Duration,
+    ) -> Result<(), CredentialsError> {
+        let path = self.folder.join(REVOKED);
+        let text = read_or_empty(&path)?;
+        // Lists of other authorities stay as they are.
+        let mut others = String::new();
         for block in blocks(&text) {
             let list = read_revocations(&block).ok_or_else(|| failed(&path, &"it is malformed"))?;
             if list.issuer == self.own.subject {
@@ -313,8 +407,7 @@ impl Authority {
         };
         let list = params.signed_by(&self.issuer).and_then(|list| list.pem());
         let list = list.map_err(|error| failed(&path, &error))?;
-        write(&path, &(list + &others), BY_ALL)?;
-        Ok(path)
+        write(&path, &(list + &others), BY_ALL)
     }
 }
 
@@ -360,6 +453,14 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Credentials
         return Err(failed(path, &"it contains no certificate in PEM format"));
     }
     Ok(certificates)
+}
+
+/// Reads a file that may not exist yet.
+fn read_or_empty(path: &Path) -> Result<String, CredentialsError> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|error| failed(path, &error)),
+    }
 }
 
 /// The objects of a PEM file, each as text.

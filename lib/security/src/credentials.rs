@@ -207,12 +207,12 @@ impl Credentials {
 
     /// Reads the authorities, and the token that the process shows in place of a certificate.
     pub(crate) fn of_token(
-        ca: &Path,
+        config: &Config,
         token: &Path,
         provider: &Arc<CryptoProvider>,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, CredentialsError> {
-        if ca.as_os_str().is_empty() {
+        if !config.is_on() {
             let reason = "a token needs security.ca, too: the file with the trusted authorities";
             return Err(CredentialsError(reason.to_owned()));
         }
@@ -225,9 +225,8 @@ impl Credentials {
             return Err(unusable("it contains no token; `tinykv-ctl token create` prints one"));
         }
         value.set_sensitive(true);
-        let (roots, _) = trusted(ca)?;
-        let trust = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider));
-        let trust = trust.build().map_err(|error| CredentialsError(error.to_string()))?;
+        let (roots, _) = trusted(&config.ca)?;
+        let (_, trust) = verifiers(config, &roots, provider)?;
         let rules = Arc::new(Rules::of_any_cluster());
         let (cluster, etcd) = clients(&trust, &rules, &[&TLS13], provider, clock);
         let (cluster, etcd) = (Arc::new(cluster), Arc::new(etcd));
@@ -273,6 +272,37 @@ fn trusted(
     Ok((Arc::new(roots), authorities))
 }
 
+/// Reads the revocation lists, and returns the verifiers of clients and of servers.
+fn verifiers(
+    config: &Config,
+    roots: &Arc<RootCertStore>,
+    provider: &Arc<CryptoProvider>,
+) -> Result<(Arc<dyn ClientCertVerifier>, Arc<WebPkiServerVerifier>), CredentialsError> {
+    let lists: Vec<CertificateRevocationListDer<'_>> = if config.revoked.as_os_str().is_empty() {
+        Vec::new()
+    } else {
+        read("revoked", &config.revoked, "revocation list")?
+    };
+    let refused = |error: rustls::client::VerifierBuilderError| {
+        CredentialsError(format!(
+            "cannot use {} (security.revoked): {error}",
+            config.revoked.display()
+        ))
+    };
+    // An authority without a list revokes nothing. An old list is better than no connections.
+    let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+        .with_crls(lists.clone())
+        .allow_unknown_revocation_status()
+        .build()
+        .map_err(refused)?;
+    let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
+        .with_crls(lists)
+        .allow_unknown_revocation_status()
+        .build()
+        .map_err(refused)?;
+    Ok((clients, servers))
+}
+
 /// The contents of the files.
 struct Files<'a> {
     config: &'a Config,
@@ -303,29 +333,7 @@ impl<'a> Files<'a> {
                  {certificate} (security.certificate); copy both from the same place"
             ))
         })?;
-        let lists: Vec<CertificateRevocationListDer<'_>> = if config.revoked.as_os_str().is_empty()
-        {
-            Vec::new()
-        } else {
-            read("revoked", &config.revoked, "revocation list")?
-        };
-        let refused = |error: rustls::client::VerifierBuilderError| {
-            CredentialsError(format!(
-                "cannot use {} (security.revoked): {error}",
-                config.revoked.display()
-            ))
-        };
-        // An authority without a list revokes nothing. An old list is better than no connections.
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .with_crls(lists.clone())
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(refused)?;
-        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
-            .with_crls(lists)
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(refused)?;
+        let (clients, servers) = verifiers(config, &roots, provider)?;
         Ok(Files { config, provider, roots, authorities, own, clients, servers })
     }
 

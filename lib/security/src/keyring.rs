@@ -177,7 +177,7 @@ fn load(
     if token.as_os_str().is_empty() {
         Credentials::load(config, usage, provider, clock)
     } else {
-        Credentials::of_token(&config.ca, token, provider, clock)
+        Credentials::of_token(config, token, provider, clock)
     }
 }
 

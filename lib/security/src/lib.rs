@@ -122,15 +122,14 @@ impl Security {
         Ok(Security(Some(Arc::new(keyring))))
     }
 
-    /// For a process that only makes connections, and shows a token in place of a certificate. Both paths are files: the
-    /// trusted authorities, and the token.
+    /// For a process that only makes connections, and shows a token in place of a certificate. `token` is a file. Of the
+    /// settings, only `ca` and `revoked` apply.
     pub fn of_token(
-        ca: &Path,
+        config: Config,
         token: &Path,
         clock: Arc<dyn Clock>,
         log: Logger,
     ) -> Result<Self, CredentialsError> {
-        let config = Config { ca: ca.to_owned(), ..Config::default() };
         let keyring = Keyring::open(config, token.to_owned(), Usage::Client, clock, log)?;
         Ok(Security(Some(Arc::new(keyring))))
     }

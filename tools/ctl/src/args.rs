@@ -103,18 +103,23 @@ pub struct Files {
         conflicts_with_all = ["own_certificate", "own_key"]
     )]
     pub token: Option<PathBuf>,
+    /// PEM file with revocation lists. Servers with a revoked certificate are refused.
+    #[arg(long, global = true, env = "TINYKV_SECURITY_REVOKED", value_name = "FILE")]
+    pub revoked: Option<PathBuf>,
 }
 
 impl Files {
     /// Opens the files.
     pub(crate) fn open(&self, log: Logger) -> Result<Security, CredentialsError> {
-        let Files { ca, certificate, key, token } = self.clone();
-        let [ca, certificate, key] = [ca, certificate, key].map(Option::unwrap_or_default);
+        let Files { ca, certificate, key, token, revoked } = self.clone();
+        let [ca, certificate, key, revoked] =
+            [ca, certificate, key, revoked].map(Option::unwrap_or_default);
+        let config =
+            security::Config { ca, certificate, key, revoked, ..security::Config::default() };
         let clock = Arc::new(SystemClock);
         if let Some(token) = token {
-            return Security::of_token(&ca, &token, clock, log);
+            return Security::of_token(config, &token, clock, log);
         }
-        let config = security::Config { ca, certificate, key, ..security::Config::default() };
         Security::of_client(&config, clock, log)
     }
 }

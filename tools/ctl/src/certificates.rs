@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use security::authority::{Authority, CertificateFiles};
+use security::authority::{Authority, CertificateFiles, Revoked};
 use security::{CredentialsError, Role};
 use util::clock::{Clock as _, SystemClock};
 
@@ -54,10 +54,15 @@ pub enum CertCommand {
         #[arg(long)]
         finish: bool,
     },
-    /// Revoke a certificate. Every server needs the written list as its setting `security.revoked`.
+    /// Revoke a certificate, and all earlier ones with the same role and name.
+    ///
+    /// Every server needs the written list as its setting `security.revoked`.
     Revoke {
         /// PEM file with the certificate.
         certificate: PathBuf,
+        /// Revoke only the earlier certificates, which this one has replaced.
+        #[arg(long)]
+        replaced: bool,
     },
 }
 
@@ -120,8 +125,10 @@ pub(crate) fn run(args: &Cert) -> Result<Output> {
             }
             vec![file("ca", &folder.join("ca.pem"))]
         }
-        CertCommand::Revoke { certificate } => {
-            vec![file("revoked", &Authority::open(folder)?.revoke(certificate, now)?)]
+        CertCommand::Revoke { certificate, replaced } => {
+            let revoke = if *replaced { Authority::revoke_replaced } else { Authority::revoke };
+            let Revoked { list, count } = revoke(&Authority::open(folder)?, certificate, now)?;
+            vec![file("revoked", &list), ("certificates", Cell::Number(count as u64))]
         }
     };
     Ok(Output::Record(fields))
@@ -150,7 +157,10 @@ mod tests {
         let (name, role) = ("ada".to_owned(), ClientRole::Admin);
         run(CertCommand::Client { name, role }).unwrap();
         let certificate = folder.join("admin-ada.pem");
-        run(CertCommand::Revoke { certificate }).unwrap();
+        let revoke =
+            |replaced| run(CertCommand::Revoke { certificate: certificate.clone(), replaced });
+        assert!(revoke(true).unwrap_err().what.contains("no earlier certificate"));
+        revoke(false).unwrap();
         assert!(folder.join("revoked.pem").is_file());
         let authorities = || {
             let text = std::fs::read_to_string(folder.join("ca.pem")).unwrap();
@@ -159,6 +169,8 @@ mod tests {
         for (finish, expected) in [(false, 2), (true, 1)] {
             run(CertCommand::Rotate { finish }).unwrap();
             assert_eq!(authorities(), expected);
+            let keys = std::fs::read_to_string(folder.join("ca-key.pem")).unwrap();
+            assert_eq!(keys.matches("-----BEGIN").count(), expected);
         }
     }
 }

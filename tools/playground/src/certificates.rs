@@ -27,7 +27,7 @@ impl Certificates {
             ca: Some(folder.join("ca.pem")),
             certificate: Some(made.certificate),
             key: Some(made.key),
-            token: None,
+            ..Files::default()
         };
         Ok(Certificates {
             servers: files(authority.store(&[], now)?),

@@ -24,6 +24,7 @@ fn only_the_owner_reads_keys() {
     let expected = [
         ("ca-key.pem", 0o600),
         ("ca.pem", 0o644),
+        ("issued.pem", 0o644),
         ("store-localhost-key.pem", 0o600),
         ("store-localhost.pem", 0o644),
         ("viewer-ada-key.pem", 0o600),

@@ -71,7 +71,7 @@ async fn a_revoked_certificate_is_refused() {
     let (ada, store) = (fixture.client(Role::Client), fixture.store());
     let made = fixture.authority.client("bob", Role::Client, fixture.clock.wall()).unwrap();
     let bob = Fixture::config(fixture.home.path(), made);
-    let revoked = fixture.authority.revoke(&ada.certificate, fixture.clock.wall()).unwrap();
+    let revoked = fixture.authority.revoke(&ada.certificate, fixture.clock.wall()).unwrap().list;
     let server = fixture.serve(&Config { revoked, ..store }).await;
     let texts = ("it is revoked", "the certificate of the client is revoked");
     assert_refused(&fixture, &fixture.client_security(&ada), &server, texts).await;
@@ -83,6 +83,34 @@ async fn a_revoked_certificate_is_refused() {
     fixture.clock.advance(Duration::from_secs(1));
     assert_refused(&fixture, &bob_security, &server, texts).await;
     assert_refused(&fixture, &fixture.client_security(&ada), &server, texts).await;
+}
+
+#[tokio::test]
+async fn replaced_certificates_are_revoked_also_after_a_rotation() {
+    let mut fixture = Fixture::new();
+    let (store, now) = (fixture.store(), fixture.clock.wall());
+    // The clock of the clients stands still, so each keeps the files that it has read first.
+    let still = clock_ahead(&fixture.clock, Duration::ZERO);
+    let unrecorded = fixture.client_security_at(&fixture.client(Role::Client), &still);
+    std::fs::remove_file(fixture.home.path().join("issued.pem")).unwrap();
+    let recorded = fixture.client_security_at(&fixture.client(Role::Client), &still);
+    let other_role = fixture.client_security_at(&fixture.client(Role::Admin), &still);
+    fixture.authority = fixture.authority.rotate(now).unwrap();
+    let ada = fixture.client(Role::Client);
+    let newest = fixture.client_security_at(&ada, &still);
+
+    let revoked = fixture.authority.revoke_replaced(&ada.certificate, now).unwrap().list;
+    let server = fixture.serve(&Config { revoked, ..store }).await;
+    assert_eq!(call(&newest, &server.url(), GET).await.as_deref(), Ok("ada"));
+    let texts = ("it is revoked", "the certificate of the client is revoked");
+    assert_refused(&fixture, &recorded, &server, texts).await;
+
+    assert_eq!(fixture.authority.revoke(&ada.certificate, now).unwrap().count, 3);
+    fixture.clock.advance(Duration::from_secs(1));
+    for client in [&unrecorded, &recorded, &newest] {
+        assert_refused(&fixture, client, &server, texts).await;
+    }
+    assert_eq!(call(&other_role, &server.url(), GET).await.as_deref(), Ok("ada"));
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use util::clock::Clock as _;
 use super::fixture::{Fixture, GET, call};
 use crate::bearer::{Permission, Watched};
 use crate::token::{generate, hash};
-use crate::{Role, Security, Token};
+use crate::{Config, Role, Security, Token};
 
 /// Lets a server know one token, of Bob.
 fn learn(server: &Security, token: &str, role: Role, ends: Duration) {
@@ -29,7 +29,9 @@ fn open(fixture: &Fixture, text: &str) -> Result<Security, String> {
     let [ca, token] = ["ca.pem", "token"].map(|name| fixture.home.path().join(name));
     std::fs::write(&token, text).unwrap();
     let clock = std::sync::Arc::new(fixture.clock.clone());
-    Security::of_token(&ca, &token, clock, fixture.log.clone()).map_err(|error| error.to_string())
+    let config = Config { ca, ..Config::default() };
+    Security::of_token(config, &token, clock, fixture.log.clone())
+        .map_err(|error| error.to_string())
 }
 
 #[tokio::test]
