@@ -20,6 +20,7 @@ const pages = [
 
 const main = document.getElementById("main");
 const status = document.getElementById("connection");
+const signOut = document.getElementById("sign-out");
 let page;
 let isDrawing = false;
 
@@ -43,8 +44,17 @@ let seen = Date.now();
 
 function showStatus(isLive) {
   if (isLive) seen = Date.now();
+  else checkSession();
   document.body.className = isLive ? "live" : "lost";
   write(status, isLive ? "Live" : `Disconnected. This is the state of ${time(seen)}. Connecting again.`);
+}
+
+/** Offers the sign-out during a session, and asks for the token again after it. */
+async function checkSession() {
+  if (location.protocol !== "https:") return;
+  const answer = await fetch("/session", { cache: "no-store" }).catch(() => undefined);
+  if (answer?.status === 401) location.reload();
+  signOut.hidden = !answer?.ok;
 }
 
 function open(isNew) {
@@ -79,5 +89,7 @@ document.addEventListener("click", (event) => {
 document.addEventListener("keydown", (event) => {
   if (!event.metaKey && !event.ctrlKey && !event.shiftKey && !event.altKey) page.key?.(event);
 });
+signOut.addEventListener("click", () => fetch("/session", { method: "DELETE" }).then(checkSession));
 addEventListener("popstate", () => open(false));
 open(false);
+checkSession();

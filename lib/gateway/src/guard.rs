@@ -11,6 +11,7 @@
 //!   serves only requests to an IP address or to `localhost`, unless the connection is encrypted.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Extension, Request, State};
@@ -20,13 +21,13 @@ use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
-use security::{Class, Identity, Peer, Security};
+use security::{Class, Identity, Peer};
 use slog::{Logger, warn};
 use util::shutdown::Stopping;
 
 use crate::login;
 use crate::problem::Problem;
-use crate::tokens::token_of;
+use crate::tokens::{Credential, Tokens};
 
 /// The header that keeps responses from the pages of other sites.
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
@@ -36,7 +37,7 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 pub(crate) struct Guard {
     /// Whether other sites could pretend to be this one.
     is_loopback: bool,
-    security: Security,
+    tokens: Tokens,
     stopping: Stopping,
     logger: Logger,
 }
@@ -48,16 +49,16 @@ impl Guard {
     /// Returns the guard of a port.
     pub(crate) fn new(
         address: SocketAddr,
-        security: &Security,
+        tokens: Tokens,
         stopping: Stopping,
         logger: Logger,
     ) -> Self {
-        let security = security.clone();
-        Guard { is_loopback: address.ip().is_loopback(), security, stopping, logger }
+        Guard { is_loopback: address.ip().is_loopback(), tokens, stopping, logger }
     }
 
-    /// Returns the token, if the request is permitted because of it.
-    fn check(&self, peer: &Peer, request: &Request) -> Result<Option<String>, Problem> {
+    /// Returns the credential, if the request is permitted because of it. On an encrypted connection, adds the
+    /// permitted identity to the request.
+    fn check(&self, peer: &Peer, request: &mut Request) -> Result<Option<Credential>, Problem> {
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         let identity = peer.identity().expect("it is known before the first request");
         if self.is_loopback && identity.is_plain() && !host.is_none_or(is_local) {
@@ -68,26 +69,31 @@ impl Guard {
         let origin =
             request.headers().get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default());
         let is_foreign =
-            origin.is_some_and(|origin| origin.split_once("://").map(|(_, site)| site) != host);
+            origin.is_some_and(|origin| !is_own_origin(origin, host, identity.is_plain()));
         if is_foreign || is_from_foreign_page(request) {
             let detail = "pages of other sites may not use the gateway; send the request from a \
                           program, or from the server of the page";
             return Err(Problem::new(StatusCode::FORBIDDEN, "wrong-origin", detail));
         }
         let class = class(request.uri().path());
-        let Some(class) = class.filter(|class| !identity.may(*class)) else { return Ok(None) };
-        let token = token_of(request.headers());
-        self.check_token(identity, token, class)?;
-        Ok(token.map(str::to_owned))
+        let Some(class) = class.filter(|_| !identity.is_plain()) else { return Ok(None) };
+        if identity.may(class) {
+            request.extensions_mut().insert(Arc::new(identity.clone()));
+            return Ok(None);
+        }
+        let token = Credential::read(request.headers());
+        let owner = self.check_token(identity, token.as_ref(), class)?;
+        request.extensions_mut().insert(owner);
+        Ok(token)
     }
 
-    /// Checks the token of a client whose certificate does not permit the request.
+    /// Checks the token of a client whose certificate does not permit the request. Returns the token's owner.
     fn check_token(
         &self,
         identity: &Identity,
-        token: Option<&str>,
+        token: Option<&Credential>,
         class: Class,
-    ) -> Result<(), Problem> {
+    ) -> Result<Arc<Identity>, Problem> {
         let unidentified = |why| Problem::new(StatusCode::UNAUTHORIZED, "not-identified", why);
         let Some(token) = token else {
             if identity.roles().is_empty() {
@@ -100,24 +106,24 @@ impl Guard {
             );
             return Err(Problem::new(StatusCode::FORBIDDEN, "not-permitted", why));
         };
-        let Some(known) = self.security.owner_of(token) else {
+        let Some(known) = self.tokens.owner_of(token) else {
             let why = "the token is unknown, has ended, or was revoked; a new one works after ten seconds";
             return Err(unidentified(why));
         };
         if known.may(class) {
-            return Ok(());
+            return Ok(known);
         }
         warn!(self.logger, "request not permitted"; "identity" => known.name());
         let why = format!("the {} does not permit {class}", known.name());
         Err(Problem::new(StatusCode::FORBIDDEN, "not-permitted", why))
     }
 
-    /// Ends the events for a page when its token is revoked, or when the gateway stops.
-    fn limit(&self, token: Option<String>, events: Response) -> Response {
-        let (security, stopping) = (self.security.clone(), self.stopping.clone());
+    /// Ends the events for a page when its token or its session ends, or when the gateway stops.
+    fn limit(&self, token: Option<Credential>, events: Response) -> Response {
+        let (tokens, stopping) = (self.tokens.clone(), self.stopping.clone());
         events.map(|body| {
             let is_valid = move |_: &_| {
-                let owner = token.as_ref().map(|token| security.owner_of(token));
+                let owner = token.as_ref().map(|token| tokens.owner_of(token));
                 std::future::ready(owner.is_none_or(|owner| owner.is_some()))
             };
             let events = body.into_data_stream().take_while(is_valid);
@@ -125,6 +131,14 @@ impl Guard {
             Body::from_stream(events.take_until(stopped))
         })
     }
+}
+
+/// Returns whether an origin is the gateway itself. Anybody on the network can forge a page that came without
+/// encryption. A plain connection may come from a proxy that serves HTTPS.
+fn is_own_origin(origin: &str, host: Option<&str>, is_plain: bool) -> bool {
+    origin.split_once("://").is_some_and(|(scheme, site)| {
+        Some(site) == host && (scheme == "https" || (is_plain && scheme == "http"))
+    })
 }
 
 /// Returns whether a browser sends the request for the page of another site. Users may follow links to the console.
@@ -158,12 +172,12 @@ fn is_local(host: &str) -> bool {
 pub(crate) async fn guard(
     State(guard): State<Guard>,
     Extension(peer): Extension<Peer>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let is_events = request.uri().path() == EVENTS;
     let is_page = !is_data(request.uri().path()) && login::is_for_person(request.headers());
-    let mut response = match guard.check(&peer, &request) {
+    let mut response = match guard.check(&peer, &mut request) {
         Ok(token) if is_events => guard.limit(token, next.run(request).await),
         Ok(_) => next.run(request).await,
         Err(problem) if is_page && problem.status == StatusCode::UNAUTHORIZED => login::page(""),

@@ -1,4 +1,4 @@
-//! The page on which a person without a certificate enters a token.
+//! The page on which a person without a certificate enters a token, and the sign-out.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use axum::http::header::{
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
-use security::Security;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::tokens::NAME_OF_COOKIE;
+use crate::problem::Problem;
+use crate::tokens::{Credential, Tokens, cookie_name};
 
 /// The path to which the page sends the token.
 pub(crate) const PATH: &str = "/login";
@@ -24,6 +24,8 @@ const BODY_MAX: usize = 1 << 10;
 
 /// How long the token may take to arrive. Everybody can reach this page, so nobody may keep a connection with it.
 const ARRIVAL_MAX: Duration = Duration::from_secs(10);
+
+const COOKIE_ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
 
 const DOCUMENT: &str = include_str!("../console/login.html");
 
@@ -46,27 +48,47 @@ pub(crate) fn is_for_person(headers: &HeaderMap) -> bool {
     accepted.is_some_and(|accepted| accepted.contains("text/html"))
 }
 
-/// Returns the route that checks a token and gives the browser its cookie.
-pub(crate) fn routes(security: Security) -> Router {
+/// Returns the routes that begin and end the session of a browser.
+pub(crate) fn routes(tokens: Tokens) -> Router {
     // A browser that loads the page again after a refusal comes back to the console.
     let again = || async { Redirect::to("/") };
-    Router::new().route(PATH, get(again).post(log_in)).with_state(security)
+    Router::new()
+        .route(PATH, get(again).post(log_in))
+        .route("/session", get(find_session).delete(log_out))
+        .with_state(tokens)
 }
 
-async fn log_in(State(security): State<Security>, body: Body) -> Response {
+async fn log_in(State(tokens): State<Tokens>, headers: HeaderMap, body: Body) -> Response {
     let Some(form) = receive(body, ARRIVAL_MAX).await else {
         return StatusCode::REQUEST_TIMEOUT.into_response();
     };
     // A valid token has only letters that a form does not change.
     let form = std::str::from_utf8(&form).unwrap_or_default();
     let token = form.trim_end().strip_prefix("token=").unwrap_or_default();
-    if security.owner_of(token).is_none() {
+    if tokens.owner_of(&Credential::Token(token.to_owned())).is_none() {
         return page(
             "This token is unknown, has ended, or was revoked. A new one works after ten seconds.",
         );
     }
-    let cookie = format!("{NAME_OF_COOKIE}={token}; Path=/; HttpOnly; Secure; SameSite=Lax");
+    let Some(id) = tokens.begin_session(token, Instant::now()) else {
+        return Problem::no_randomness().into_response();
+    };
+    let cookie = format!("{}={id}; {COOKIE_ATTRIBUTES}", cookie_name(&headers));
     (StatusCode::SEE_OTHER, [(LOCATION, "/".to_owned()), (SET_COOKIE, cookie)]).into_response()
+}
+
+/// Tells a page whether it has a session. Scripts cannot read the cookie.
+async fn find_session(State(tokens): State<Tokens>, headers: HeaderMap) -> StatusCode {
+    let owner = Credential::read(&headers).and_then(|shown| tokens.owner_of(&shown));
+    if owner.is_some() { StatusCode::NO_CONTENT } else { StatusCode::NOT_FOUND }
+}
+
+async fn log_out(State(tokens): State<Tokens>, headers: HeaderMap) -> Response {
+    if let Some(Credential::Session(id)) = Credential::read(&headers) {
+        tokens.end_session(&id);
+    }
+    let cookie = format!("{}=; Max-Age=0; {COOKIE_ATTRIBUTES}", cookie_name(&headers));
+    (StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)]).into_response()
 }
 
 async fn receive(body: Body, within: Duration) -> Option<Bytes> {

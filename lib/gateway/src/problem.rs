@@ -52,6 +52,12 @@ impl Problem {
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", detail)
     }
 
+    /// Returns an error of a gateway that cannot make an id.
+    pub(crate) fn no_randomness() -> Self {
+        let detail = "the system gives the gateway no random numbers; try again";
+        Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
+    }
+
     /// Returns an error of a gateway whose memory for requests is in use.
     pub(crate) fn busy() -> Self {
         let detail = "the gateway has too many requests in progress; try again, or raise \

@@ -22,6 +22,7 @@ use util::shutdown::{Stop, Stopping};
 use crate::config::Config;
 use crate::guard::{Guard, guard};
 use crate::login;
+use crate::tokens::Tokens;
 use crate::{console, data};
 
 /// The pause between two attempts to connect to the scheduler.
@@ -106,7 +107,7 @@ async fn serve_cluster(
     routes: impl FnOnce(Client) -> Router,
 ) -> Result<(), GatewayError> {
     let Some(client) = connect(config, security, stopping, logger).await? else { return Ok(()) };
-    let routes = routes(client.clone()).merge(login::routes(security.clone()));
+    let routes = routes(client.clone());
     tokio::select! {
         served = serve(listener, routes, config, security, stopping.clone(), logger) => served,
         never = client.scheduler().follow_tokens(security, logger) => match never {},
@@ -155,8 +156,9 @@ pub(crate) async fn serve(
     logger: &Logger,
 ) -> Result<(), GatewayError> {
     let address = listener.local_addr()?;
-    let guarding = Guard::new(address, security, stopping.clone(), logger.clone());
-    let routes = routes.layer(from_fn_with_state(guarding, guard));
+    let tokens = Tokens::new(security.clone());
+    let guarding = Guard::new(address, tokens.clone(), stopping.clone(), logger.clone());
+    let routes = routes.merge(login::routes(tokens)).layer(from_fn_with_state(guarding, guard));
     let limiter = Limiter::of_connections(config.limits.connections as usize);
     let listener = Listener::new(listener, security.acceptor_of_pages(logger.clone()), limiter);
     let late = async {

@@ -1,42 +1,144 @@
-//! Where a request shows its token.
+//! How a request shows its token: programs send the token itself, and browsers the id of a session.
+//!
+//! A browser sends its cookies to every port of a host, and may write them to disk. So a cookie contains only a random
+//! id, which no other process knows. The session ends with its token, at a sign-out, or after [`LIFETIME`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::HeaderMap;
-use axum::http::header::{AUTHORIZATION, COOKIE};
-use security::bearer_token;
+use axum::http::header::{AUTHORIZATION, COOKIE, HOST};
+use parking_lot::Mutex;
+use security::token::{hash, secret};
+use security::{Identity, Security, bearer_token};
+use tokio::time::Instant;
 
-/// The cookie with which the console shows its token.
-pub(crate) const NAME_OF_COOKIE: &str = "__Host-tinykv-token";
+/// How long a session lasts.
+const LIFETIME: Duration = Duration::from_hours(12);
 
-/// Returns the token in the headers of a request: programs send it in `Authorization`, and the console in a cookie.
-pub(crate) fn token_of(headers: &HeaderMap) -> Option<&str> {
-    if headers.contains_key(AUTHORIZATION) {
-        return bearer_token(headers);
+/// Maximum number of sessions of one token. A further one ends the oldest.
+const SESSIONS_MAX: usize = 16;
+
+/// What a request shows in place of a certificate.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Credential {
+    Token(String),
+    /// The id of a session.
+    Session(String),
+}
+
+impl Credential {
+    /// Returns the credential in the headers of a request.
+    pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
+        if headers.contains_key(AUTHORIZATION) {
+            return bearer_token(headers).map(|token| Credential::Token(token.to_owned()));
+        }
+        let own = cookie_name(headers);
+        let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
+        let mut pairs =
+            cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.split_once('='));
+        let (_, id) = pairs.find(|(name, _)| name.trim() == own)?;
+        Some(Credential::Session(id.trim().to_owned()))
     }
-    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs =
-        cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.split_once('='));
-    pairs.find(|(name, _)| name.trim() == NAME_OF_COOKIE).map(|(_, token)| token.trim())
+}
+
+/// Returns the name of the cookie. The name contains the port, because a scheduler and a gateway on the same host would
+/// otherwise overwrite each other's cookie.
+pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok());
+    let port = host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+    format!("__Host-tinykv-{}", port.unwrap_or(443))
+}
+
+/// The tokens of the cluster, and the sessions of one port. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Tokens {
+    security: Security,
+    /// By the hash of their id, so that the duration of a search says nothing about an id.
+    sessions: Arc<Mutex<BTreeMap<Vec<u8>, Session>>>,
+}
+
+struct Session {
+    token: String,
+    ends: Instant,
+}
+
+impl Tokens {
+    pub(crate) fn new(security: Security) -> Self {
+        Tokens { security, sessions: Arc::default() }
+    }
+
+    /// Returns the owner of a valid credential.
+    pub(crate) fn owner_of(&self, credential: &Credential) -> Option<Arc<Identity>> {
+        match credential {
+            Credential::Token(token) => self.security.owner_of(token),
+            Credential::Session(id) => self.security.owner_of(&self.token_of(id, Instant::now())?),
+        }
+    }
+
+    fn token_of(&self, id: &str, now: Instant) -> Option<String> {
+        let sessions = self.sessions.lock();
+        let session = sessions.get(&hash(id))?;
+        (now < session.ends).then(|| session.token.clone())
+    }
+
+    /// Begins a session for a valid token. Returns its id, or `None` if the system has no random numbers.
+    pub(crate) fn begin_session(&self, token: &str, now: Instant) -> Option<String> {
+        let id = secret()?;
+        let mut sessions = self.sessions.lock();
+        sessions.retain(|_, session| now < session.ends);
+        let own = sessions.iter().filter(|(_, session)| session.token == token);
+        if own.clone().count() >= SESSIONS_MAX {
+            let oldest =
+                own.min_by_key(|(_, session)| session.ends).expect("there are some").0.clone();
+            sessions.remove(&oldest);
+        }
+        sessions.insert(hash(&id), Session { token: token.to_owned(), ends: now + LIFETIME });
+        Some(id)
+    }
+
+    pub(crate) fn end_session(&self, id: &str) {
+        self.sessions.lock().remove(&hash(id));
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use axum::http::{HeaderName, HeaderValue};
+    use axum::http::HeaderValue;
 
     use super::*;
 
     #[test]
-    fn programs_and_browsers_show_their_token() {
-        let cases: [(HeaderName, &str, Option<&str>); 6] = [
-            (AUTHORIZATION, "Bearer tinykv_1", Some("tinykv_1")),
-            (AUTHORIZATION, "bearer tinykv_1", Some("tinykv_1")),
+    fn programs_show_their_token_and_browsers_their_session() {
+        let token = || Some(Credential::Token("tinykv_1".to_owned()));
+        let session = || Some(Credential::Session("1".to_owned()));
+        let cases = [
+            (AUTHORIZATION, "Bearer tinykv_1", token()),
+            (AUTHORIZATION, "bearer tinykv_1", token()),
             (AUTHORIZATION, "Basic YTpi", None),
-            (COOKIE, "a=b; __Host-tinykv-token=tinykv_1", Some("tinykv_1")),
-            (COOKIE, "__Host-tinykv-token=tinykv_1; a=b", Some("tinykv_1")),
-            (COOKIE, "other__Host-tinykv-token=tinykv_1", None),
+            (COOKIE, "__Host-tinykv-2383=2; __Host-tinykv-2382=1", session()),
+            (COOKIE, "__Host-tinykv-2382=1; a=b", session()),
+            (COOKIE, "other__Host-tinykv-2382=1", None),
         ];
-        for (name, value, token) in cases {
-            let headers = HeaderMap::from_iter([(name, HeaderValue::from_static(value))]);
-            assert_eq!(token_of(&headers), token, "{value}");
+        for (name, value, expected) in cases {
+            let host = (HOST, HeaderValue::from_static("[::1]:2382"));
+            let headers = HeaderMap::from_iter([host, (name, HeaderValue::from_static(value))]);
+            assert!(Credential::read(&headers) == expected, "{value}");
         }
+    }
+
+    #[test]
+    fn sessions_are_limited_in_time_and_for_each_token_in_number() {
+        let (tokens, start) = (Tokens::new(Security::default()), Instant::now());
+        let [ada, bob] = ["ada", "bob"].map(|token| tokens.begin_session(token, start).unwrap());
+        let now = start + Duration::from_secs(1);
+        for _ in 0..SESSIONS_MAX {
+            assert!(tokens.token_of(&bob, now).is_some());
+            tokens.begin_session("bob", now).unwrap();
+        }
+        assert_eq!(tokens.token_of(&bob, now), None);
+        assert_eq!(tokens.token_of(&ada, now).as_deref(), Some("ada"));
+        assert_eq!(tokens.token_of(&ada, start + LIFETIME), None);
     }
 }

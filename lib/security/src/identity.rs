@@ -91,7 +91,7 @@ impl fmt::Display for Class {
 }
 
 /// Who is at the other end of a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     name: String,
     roles: Vec<Role>,

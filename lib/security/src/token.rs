@@ -16,10 +16,15 @@ const RANDOM: usize = 32;
 
 /// Returns a new token, or `None` if the system has no random numbers.
 pub fn generate() -> Option<String> {
+    Some(format!("{PREFIX}{}", secret()?))
+}
+
+/// Returns 64 hexadecimal digits that nobody can guess, or `None` if the system has no random numbers.
+pub fn secret() -> Option<String> {
     let mut random = [0; RANDOM];
     SystemRandom::new().fill(&mut random).ok()?;
     let digits = random.iter().map(|byte| format!("{byte:02x}"));
-    Some(PREFIX.to_owned() + &digits.collect::<String>())
+    Some(digits.collect())
 }
 
 /// Returns the hash by which the cluster knows a token.
