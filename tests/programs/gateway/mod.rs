@@ -3,6 +3,7 @@
 mod documents;
 mod encryption;
 mod http;
+mod identities;
 mod keys;
 mod raw;
 mod session;

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes, HttpBody as _};
 use axum::http::StatusCode;
-use server_common::limiter::{Limiter, Permit};
+use server_common::limiter::Permit;
 use tokio::time::timeout;
 
+use super::caller::Caller;
 use crate::problem::Problem;
 
 /// How long the gateway waits for the next part of a body.
@@ -33,18 +34,18 @@ pub(crate) struct Call(Arc<Permit>);
 
 impl Call {
     /// Starts a request without a body.
-    pub(crate) fn start(limiter: &Arc<Limiter>) -> Result<Self, Problem> {
-        let permit = limiter.expect_call(None).filter(Permit::acquire_slot);
+    pub(crate) fn start(caller: &Caller) -> Result<Self, Problem> {
+        let permit = caller.expect_call().ok().filter(Permit::acquire_slot);
         Ok(Call(Arc::new(permit.ok_or_else(Problem::busy)?)))
     }
 
     /// Starts a request, and receives its body of at most `max` bytes.
     pub(crate) async fn receive(
-        limiter: &Arc<Limiter>,
+        caller: &Caller,
         mut body: Body,
         max: usize,
     ) -> Result<(Self, Bytes), Problem> {
-        let permit = limiter.expect_call(None).ok_or_else(Problem::busy)?;
+        let permit = caller.expect_call()?;
         let (mut received, mut skipped) = (Vec::new(), 0);
         loop {
             let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
@@ -96,8 +97,8 @@ impl Call {
 }
 
 /// Counts bytes until they are dropped, also after the end of their request.
-pub(crate) fn keep(limiter: &Arc<Limiter>, bytes: Bytes) -> Result<Bytes, Problem> {
-    let permit = limiter.expect_call(None).ok_or_else(Problem::busy)?.for_memory();
+pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
+    let permit = caller.expect_call()?.for_memory();
     if !permit.acquire_bytes(bytes.len() + KEPT_BYTES) {
         return Err(Problem::busy());
     }
@@ -118,23 +119,26 @@ impl AsRef<[u8]> for Held {
 
 #[cfg(test)]
 mod tests {
+    use server_common::limiter::Limiter;
+
     use super::*;
 
     #[tokio::test]
     async fn bodies_and_responses_count_until_they_are_dropped() {
         let limiter = Limiter::new(1, 10);
-        let (call, body) = Call::receive(&limiter, Body::from("12345"), 5).await.unwrap();
+        let caller = Caller::new(Arc::clone(&limiter));
+        let (call, body) = Call::receive(&caller, Body::from("12345"), 5).await.unwrap();
         assert_eq!((body.as_ref(), limiter.bytes(), limiter.calls()), (&b"12345"[..], 5, 1));
-        assert_eq!(Call::start(&limiter).err(), Some(Problem::busy()), "there is one place");
+        assert_eq!(Call::start(&caller).err(), Some(Problem::busy()), "there is one place");
         let response = call.hold("abcde").unwrap();
         assert_eq!(call.hold("f"), Err(Problem::busy()));
         drop(call);
         assert_eq!((response.as_ref(), limiter.bytes()), (&b"abcde"[..], 10));
         drop(response);
         assert_eq!((limiter.bytes(), limiter.calls()), (0, 0));
-        let too_large = Call::receive(&limiter, Body::from("123456"), 5).await.err().unwrap();
+        let too_large = Call::receive(&caller, Body::from("123456"), 5).await.err().unwrap();
         assert_eq!(too_large.status, StatusCode::PAYLOAD_TOO_LARGE);
-        let busy = Call::receive(&limiter, Body::from("12345678901"), 20).await.err();
+        let busy = Call::receive(&caller, Body::from("12345678901"), 20).await.err();
         assert_eq!((busy, limiter.bytes()), (Some(Problem::busy()), 0));
     }
 }

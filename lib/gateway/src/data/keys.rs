@@ -4,7 +4,6 @@
 //! condition of the request, so no other write comes between the check and the write.
 
 use axum::body::{Body, Bytes};
-use axum::extract::State;
 use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -66,11 +65,7 @@ pub(crate) fn missing() -> Problem {
 }
 
 /// Returns the value of a key. Without a key, returns a list.
-pub(crate) async fn get(
-    State(api): State<Api>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response, Problem> {
+pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let Target { kind, key, mut parameters } = Target::read(&api, &uri)?;
     let call = api.start()?;
     let Some(key) = key else {
@@ -104,7 +99,7 @@ pub(crate) async fn get(
 
 /// Writes a value.
 pub(crate) async fn put(
-    State(api): State<Api>,
+    api: Api,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -126,11 +121,7 @@ pub(crate) async fn put(
 }
 
 /// Deletes a key, which need not exist.
-pub(crate) async fn delete(
-    State(api): State<Api>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<StatusCode, Problem> {
+pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<StatusCode, Problem> {
     let Target { kind, key, parameters } = Target::read(&api, &uri)?;
     let key = written(key, parameters)?;
     let _call = api.start()?;

@@ -1,7 +1,8 @@
 //! Reads and writes keys.
 //!
 //! ```text
-//!   request ──► call      memory for the body and for the response
+//!   request ──► caller    the identity, and its share of the limits
+//!               call      memory for the body and for the response
 //!               text      keys and values in URLs and JSON
 //!               keys      a single key        condition: ETag and If-Match
 //!               list      pages of keys
@@ -11,6 +12,7 @@
 //! ```
 
 mod call;
+mod caller;
 mod condition;
 mod keys;
 mod list;
@@ -19,20 +21,25 @@ mod session;
 mod text;
 mod txn;
 
+use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::body::{Body, Bytes};
+use axum::extract::FromRequestParts;
 use axum::handler::Handler;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
+use security::Identity;
 use serde::Serialize;
 use server_common::limiter::Limiter;
 use tinykv_client::{Client, Timestamp};
 
 use self::call::Call;
+use self::caller::Caller;
 use self::openapi::{Doc, Input};
 use self::session::Sessions;
 use crate::config::{Config, Keys};
@@ -40,27 +47,40 @@ use crate::problem::Problem;
 
 const JSON: &str = "application/json";
 
-/// What all requests share.
+/// What a request works with.
 #[derive(Clone)]
 pub(crate) struct Api {
     client: Client,
     /// The kind of keys that the cluster holds.
     keys: Keys,
-    limiter: Arc<Limiter>,
+    caller: Caller,
     sessions: Arc<Sessions>,
+}
+
+impl FromRequestParts<Api> for Api {
+    type Rejection = Infallible;
+
+    /// Adds the identity that the guard has permitted.
+    async fn from_request_parts(parts: &mut Parts, shared: &Api) -> Result<Self, Infallible> {
+        let mut api = shared.clone();
+        if let Some(identity) = parts.extensions.get::<Arc<Identity>>() {
+            api.caller.identify(Arc::clone(identity));
+        }
+        Ok(api)
+    }
 }
 
 impl Api {
     /// Starts a request without a body.
     fn start(&self) -> Result<Call, Problem> {
         self.sessions.expire();
-        Call::start(&self.limiter)
+        Call::start(&self.caller)
     }
 
     /// Starts a request, and receives its body of at most `max` bytes.
     async fn receive(&self, body: Body, max: usize) -> Result<(Call, Bytes), Problem> {
         self.sessions.expire();
-        Call::receive(&self.limiter, body, max).await
+        Call::receive(&self.caller, body, max).await
     }
 
     /// Refuses requests for the kind of keys that the cluster does not hold.
@@ -165,14 +185,15 @@ where
 
 /// Returns the routes below `/v1`.
 pub(crate) fn routes(client: Client, config: &Config) -> Router {
-    let limiter = Limiter::new(config.limits.calls as usize, config.limits.bytes.as_usize());
+    let (calls, bytes) = (config.limits.calls as usize, config.limits.bytes.as_usize());
+    let caller = Caller::new(Limiter::with_streams(calls, bytes, session::OPEN_MAX, 0));
     let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);
     table()
         .into_iter()
         .fold(Router::new(), add)
         .method_not_allowed_fallback(refuse_method)
         .route("/v1/{*path}", any(refuse_path))
-        .with_state(Api { client, keys: config.keys, limiter, sessions: Arc::default() })
+        .with_state(Api { client, keys: config.keys, caller, sessions: Arc::default() })
 }
 
 /// Returns the routes of a port that serves no data.

@@ -169,7 +169,7 @@ pub(super) fn describe() -> String {
 fn operation(path: &str, doc: &Doc) -> Operation {
     let Doc { id, summary, takes, body, answers: (status, meaning, contents), .. } = *doc;
     let of_path = [
-        ("{id}", "id", "The id of a transaction.", text().pattern(Some("^[0-9]{1,18}$"))),
+        ("{id}", "id", "The id of a transaction.", text().pattern(Some("^[0-9a-f]{1,64}$"))),
         (
             "{*key}",
             "key",

@@ -5,6 +5,8 @@
 //!                                                                 └──► POST /v1/txns/ID/rollback
 //! ```
 //!
+//! The id is random, and valid only for the identity that began the transaction. For others, the id is unknown.
+//!
 //! The gateway keeps a transaction until a minute after its last request. The writes count as memory in use until the
 //! transaction ends. Other requests never wait for an open transaction, because it takes its locks only at the commit.
 //!
@@ -17,12 +19,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use parking_lot::{Mutex, MutexGuard};
+use security::Identity;
+use security::token::secret;
 use serde::Serialize;
+use server_common::limiter::Permit;
 use tinykv_client::{Timestamp, Transaction};
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -40,10 +44,20 @@ use crate::problem::{Outcome, Problem};
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Maximum number of open transactions.
-const OPEN_MAX: usize = 1000;
+pub(super) const OPEN_MAX: usize = 1000;
 
 /// Of how many transactions the gateway remembers how they ended.
 const ENDED_MAX: usize = 10_000;
+
+/// Maximum length of an id.
+const DIGITS_MAX: usize = 64;
+
+/// The id of a transaction, with the identity for which the id is valid.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Id {
+    owner: Option<Arc<Identity>>,
+    digits: String,
+}
 
 /// An open transaction. Its requests wait for each other. It is `None` as soon as the transaction ends.
 type Slot = Arc<tokio::sync::Mutex<Option<Transaction>>>;
@@ -54,15 +68,15 @@ pub(crate) struct Sessions(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    /// By id.
-    open: BTreeMap<u64, Session>,
+    open: BTreeMap<Id, Session>,
     /// The ids of the last transactions and how they ended, the oldest first.
-    ended: VecDeque<(u64, End)>,
+    ended: VecDeque<(Id, End)>,
 }
 
 struct Session {
     used: Instant,
     slot: Slot,
+    _permit: Permit,
 }
 
 /// How a transaction ended.
@@ -77,7 +91,7 @@ enum End {
 }
 
 impl Table {
-    fn end(&mut self, id: u64, end: End) {
+    fn end(&mut self, id: Id, end: End) {
         self.open.remove(&id);
         if self.ended.len() >= ENDED_MAX {
             self.ended.pop_front();
@@ -97,7 +111,7 @@ impl Sessions {
                 !is_in_use && now.duration_since(session.used) >= IDLE_TIMEOUT
             };
             let late = table.open.iter().filter(|(_, session)| is_late(session));
-            let late: Vec<u64> = late.map(|(&id, _)| id).collect();
+            let late: Vec<Id> = late.map(|(id, _)| id.clone()).collect();
             for id in late {
                 table.end(id, End::RolledBack);
             }
@@ -110,51 +124,38 @@ impl Sessions {
         drop(self.current());
     }
 
-    fn add(&self, txn: Transaction) -> Result<u64, Problem> {
-        let mut table = self.current();
-        if table.open.len() >= OPEN_MAX {
-            let detail = "the gateway has too many open transactions; commit or roll back yours, \
-                          and try again";
-            return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail));
-        }
-        let id = txn.start().get();
+    fn add(&self, id: Id, txn: Transaction, permit: Permit) {
         let slot = Arc::new(tokio::sync::Mutex::new(Some(txn)));
-        table.open.insert(id, Session { used: Instant::now(), slot });
-        Ok(id)
+        self.current().open.insert(id, Session { used: Instant::now(), slot, _permit: permit });
     }
 
-    fn find(&self, id: u64) -> Option<Slot> {
+    fn find(&self, id: &Id) -> Option<Slot> {
         let mut table = self.current();
-        let session = table.open.get_mut(&id)?;
+        let session = table.open.get_mut(id)?;
         session.used = Instant::now();
         Some(Arc::clone(&session.slot))
     }
 
     /// Records that a transaction was in use until now.
-    fn note_use(&self, id: u64) {
-        if let Some(session) = self.current().open.get_mut(&id) {
+    fn note_use(&self, id: &Id) {
+        if let Some(session) = self.current().open.get_mut(id) {
             session.used = Instant::now();
         }
     }
 
     /// Returns how a transaction ended, or `None` if the gateway does not know it.
-    fn ended(&self, id: u64) -> Option<End> {
-        self.current()
-            .ended
-            .iter()
-            .rev()
-            .find(|(ended, _)| *ended == id)
-            .map(|(_, end)| end.clone())
+    fn ended(&self, id: &Id) -> Option<End> {
+        self.current().ended.iter().rev().find(|(ended, _)| ended == id).map(|(_, end)| end.clone())
     }
 
     /// Ends a transaction, unless it has ended before. Returns how it ended.
-    async fn end<F>(self: &Arc<Self>, id: u64, end: impl FnOnce(Transaction) -> F) -> Option<End>
+    async fn end<F>(self: &Arc<Self>, id: Id, end: impl FnOnce(Transaction) -> F) -> Option<End>
     where
         F: Future<Output = End> + Send + 'static,
     {
-        let Some(slot) = self.find(id) else { return self.ended(id) };
+        let Some(slot) = self.find(&id) else { return self.ended(&id) };
         let mut slot = slot.lock_owned().await;
-        let Some(txn) = slot.take() else { return self.ended(id) };
+        let Some(txn) = slot.take() else { return self.ended(&id) };
         let (ending, sessions) = (end(txn), Arc::clone(self));
         // Other requests for this transaction wait for the slot until everybody can see the end.
         let ended = tokio::spawn(async move {
@@ -170,7 +171,7 @@ impl Sessions {
     }
 
     /// Returns the error of a request for a transaction that is not open.
-    fn refuse(&self, id: u64) -> Problem {
+    fn refuse(&self, id: &Id) -> Problem {
         match self.ended(id) {
             Some(End::Committed(_)) => committed_before(),
             Some(End::Failed(problem)) => problem,
@@ -205,11 +206,16 @@ fn committed_before() -> Problem {
 }
 
 /// Reads the id from a path, and returns it with the part of the path after it.
-fn split(uri: &Uri) -> Result<(u64, &str), Problem> {
+fn split<'a>(api: &Api, uri: &'a Uri) -> Result<(Id, &'a str), Problem> {
     let rest = uri.path().strip_prefix("/v1/txns/").unwrap_or_default();
     let (id, rest) = rest.split_once('/').unwrap_or((rest, ""));
-    let id = id.parse().map_err(|_| Problem::invalid("the id of a transaction is a number"))?;
-    Ok((id, rest))
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    if !(1..=DIGITS_MAX).contains(&id.len()) || !id.bytes().all(is_digit) {
+        return Err(Problem::invalid(
+            "this is not the id of a transaction; POST /v1/txns returns one",
+        ));
+    }
+    Ok((Id { owner: api.caller.identity.clone(), digits: id.to_owned() }, rest))
 }
 
 fn rolled_back() -> Problem {
@@ -236,9 +242,11 @@ fn unknown_commit() -> Problem {
 /// An open transaction.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Begun {
-    /// The id, which is also the timestamp of all reads.
-    // Text, because JavaScript rounds large numbers.
+    /// The id, which is valid only for the client that began the transaction.
     id: String,
+    /// The timestamp of all reads.
+    // Text, because JavaScript rounds large numbers.
+    at: String,
 }
 
 /// A committed transaction.
@@ -250,16 +258,24 @@ pub(super) struct Committed {
 }
 
 /// Begins a transaction.
-pub(crate) async fn begin(State(api): State<Api>) -> Result<Response, Problem> {
+pub(crate) async fn begin(api: Api) -> Result<Response, Problem> {
     api.check_kind(Keys::Transactional)?;
     let call = api.start()?;
-    let id = api.sessions.add(api.client.begin().await?)?;
-    Ok((StatusCode::CREATED, json(&call, &Begun { id: id.to_string() })?).into_response())
+    let Some(permit) = api.caller.acquire_transaction() else {
+        let detail = "the gateway has too many open transactions; commit or roll back yours, and \
+                      try again";
+        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail));
+    };
+    let digits = secret().ok_or_else(Problem::no_randomness)?;
+    let txn = api.client.begin().await?;
+    let begun = json(&call, &Begun { id: digits.clone(), at: txn.start().to_string() })?;
+    api.sessions.add(Id { owner: api.caller.identity.clone(), digits }, txn, permit);
+    Ok((StatusCode::CREATED, begun).into_response())
 }
 
 /// A key in a transaction.
 struct Target {
-    id: u64,
+    id: Id,
     slot: Slot,
     key: Option<Bytes>,
     parameters: Parameters,
@@ -267,20 +283,20 @@ struct Target {
 
 impl Target {
     fn read(api: &Api, uri: &Uri) -> Result<Self, Problem> {
-        let (id, rest) = split(uri)?;
+        let (id, rest) = split(api, uri)?;
         let mut parameters = Parameters::read(uri.query())?;
         let key = key(rest.strip_prefix("keys").unwrap_or_default(), &mut parameters)?;
-        let slot = api.sessions.find(id).ok_or_else(|| api.sessions.refuse(id))?;
+        let slot = api.sessions.find(&id).ok_or_else(|| api.sessions.refuse(&id))?;
         Ok(Target { id, slot, key, parameters })
     }
 }
 
 /// Returns the value of a key, or a list, with the transaction's own writes.
-pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
+pub(crate) async fn get(api: Api, uri: Uri) -> Result<Response, Problem> {
     let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
     let call = api.start()?;
     let slot = slot.lock().await;
-    let txn = slot.as_ref().ok_or_else(|| api.sessions.refuse(id))?;
+    let txn = slot.as_ref().ok_or_else(|| api.sessions.refuse(&id))?;
     let Some(key) = key else {
         return list::get(&api, &call, Origin::Transaction(txn), parameters).await;
     };
@@ -291,7 +307,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
 
 /// Writes a key at the commit.
 pub(crate) async fn put(
-    State(api): State<Api>,
+    api: Api,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -301,34 +317,30 @@ pub(crate) async fn put(
     let condition = Condition::of_write(&headers)?;
     let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     // The body may have taken longer than the next request may take.
-    api.sessions.note_use(id);
-    let (key, value) = (keep(&api.limiter, key)?, keep(&api.limiter, value)?);
+    api.sessions.note_use(&id);
+    let (key, value) = (keep(&api.caller, key)?, keep(&api.caller, value)?);
     let mut slot = slot.lock().await;
-    let txn = slot.as_mut().ok_or_else(|| api.sessions.refuse(id))?;
+    let txn = slot.as_mut().ok_or_else(|| api.sessions.refuse(&id))?;
     condition.require(txn, &key).await?;
     txn.put(key, value)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Deletes a key at the commit.
-pub(crate) async fn delete(
-    State(api): State<Api>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<StatusCode, Problem> {
+pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<StatusCode, Problem> {
     let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
-    let key = keep(&api.limiter, written(key, parameters)?)?;
+    let key = keep(&api.caller, written(key, parameters)?)?;
     let condition = Condition::of_write(&headers)?;
     let mut slot = slot.lock().await;
-    let txn = slot.as_mut().ok_or_else(|| api.sessions.refuse(id))?;
+    let txn = slot.as_mut().ok_or_else(|| api.sessions.refuse(&id))?;
     condition.require(txn, &key).await?;
     txn.delete(key)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Commits a transaction, or returns the response of its commit again.
-pub(crate) async fn commit(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
-    match api.sessions.end(split(&uri)?.0, commit_now).await {
+pub(crate) async fn commit(api: Api, uri: Uri) -> Result<Response, Problem> {
+    match api.sessions.end(split(&api, &uri)?.0, commit_now).await {
         Some(End::Committed(at)) => {
             Ok(written_json(&Committed { at: at.map(|at| at.to_string()) }))
         }
@@ -339,8 +351,8 @@ pub(crate) async fn commit(State(api): State<Api>, uri: Uri) -> Result<Response,
 }
 
 /// Ends a transaction without writing anything.
-pub(crate) async fn rollback(State(api): State<Api>, uri: Uri) -> Result<StatusCode, Problem> {
-    match api.sessions.end(split(&uri)?.0, async |_| End::RolledBack).await {
+pub(crate) async fn rollback(api: Api, uri: Uri) -> Result<StatusCode, Problem> {
+    match api.sessions.end(split(&api, &uri)?.0, async |_| End::RolledBack).await {
         Some(End::Committed(_)) => Err(committed_before()),
         Some(End::Failed(problem)) if problem.outcome == Outcome::Unknown => Err(problem),
         // A failed commit wrote nothing, too.

@@ -16,7 +16,6 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use axum::body::{Body, Bytes};
-use axum::extract::State;
 use axum::response::Response;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, SeqAccess, Visitor};
@@ -256,7 +255,7 @@ pub(super) struct Done {
 }
 
 /// Runs a transaction.
-pub(crate) async fn post(State(api): State<Api>, body: Body) -> Result<Response, Problem> {
+pub(crate) async fn post(api: Api, body: Body) -> Result<Response, Problem> {
     api.check_kind(Keys::Transactional)?;
     let (call, body) = api.receive(body, BODY_BYTES_MAX).await?;
     let plan = Plan::read(&body)?;
