@@ -72,6 +72,12 @@ fn a_script_runs_line_by_line() {
     }
 }
 
+#[test]
+fn an_encrypted_playground_warns_of_its_open_console() {
+    let result = run_script(&["--tls", "--stores", "1"], "stores\n");
+    assert!(text(&result.stdout).contains("Warning: this port is not encrypted"), "{result:?}");
+}
+
 /// A playground that gets its commands one by one.
 struct Playground {
     child: std::process::Child,

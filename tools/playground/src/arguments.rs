@@ -38,7 +38,8 @@ pub(crate) struct CommandLine {
     #[arg(long)]
     pub(crate) raw: bool,
 
-    /// Encrypt all connections, with certificates that are made for this cluster.
+    /// Encrypt the connections to stores and scheduler, with certificates that are made for this cluster. The port of
+    /// the console stays open to all users of this machine.
     #[arg(long)]
     pub(crate) tls: bool,
 }

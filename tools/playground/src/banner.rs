@@ -23,6 +23,10 @@ pub(crate) fn print_banner(
     print("");
     if let Some(url) = console {
         print(&format!("See the cluster in your browser: {url}"));
+        if line.tls {
+            print("Warning: this port is not encrypted, and asks for no certificate.");
+            print("Every user of this machine can read and change all data through it.");
+        }
         print("");
     }
     print("The cluster is running:");
