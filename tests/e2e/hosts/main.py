@@ -126,6 +126,9 @@ def daily_backup(network, own):
     server.run(step.code("sudo systemctl start"))
     server.until(step.code("sudo journalctl"), "verified")
     server.run(step.code("sudo systemctl enable"))
+    for secret in (settings, "/etc/tinykv/key.pem"):
+        server.run(f"sudo test -s {secret}")
+        server.run(f"sudo runuser -u $(sudo systemctl show -P User tinykv-backup) -- test ! -r {secret}")
 
     step = read(DRILL, "Each quarter: restore into a playground", server)
     make, start, restore = step.blocks
