@@ -34,7 +34,7 @@
 //! # }
 //! ```
 //!
-//! A cluster holds either raw keys or transactional keys, not both.
+//! Raw keys and transactional keys are separate: neither kind sees the other.
 //!
 //! # Modules
 //!

@@ -24,7 +24,7 @@ use crate::request::{Operation, Requests, check_error, check_key, check_value};
 /// Maximum number of pairs in a response.
 const PAGE: u32 = 1024;
 
-/// Reads and writes raw keys. A cluster holds either raw keys or transactional keys, not both.
+/// Reads and writes raw keys. Raw keys and transactional keys are separate: neither kind sees the other.
 #[derive(Clone)]
 pub struct Raw {
     requests: Arc<Requests>,

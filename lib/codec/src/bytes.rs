@@ -25,11 +25,11 @@
 use crate::error::{Error, Result};
 
 /// The number of bytes of the string in each group.
-const GROUP: usize = 8;
+pub(crate) const GROUP: usize = 8;
 /// The number of bytes of an encoded group, including the marker.
-const ENCODED_GROUP: usize = GROUP + 1;
+pub(crate) const ENCODED_GROUP: usize = GROUP + 1;
 /// The marker of all groups except the last one. The markers of last groups are smaller.
-const MARKER: u8 = 0xff;
+pub(crate) const MARKER: u8 = 0xff;
 
 /// Every encoded byte is combined with one of these by *exclusive or*.
 const ASCENDING: u8 = 0x00;

@@ -62,6 +62,7 @@
 
 mod error;
 
+pub mod border;
 pub mod bytes;
 pub mod number;
 pub mod text;

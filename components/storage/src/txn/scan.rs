@@ -41,7 +41,7 @@ impl Query for Scan {
         }
         let (start, end) = match self.direction {
             Direction::Forward => {
-                view.reader.check(&encode_start(&self.start))?;
+                view.reader.check(&encode_user_key(&self.start))?;
                 (self.start.as_ref(), &b""[..])
             }
             Direction::Reverse => (&b""[..], self.start.as_ref()),
@@ -72,10 +72,4 @@ impl Query for Scan {
         }
         Ok(rows)
     }
-}
-
-/// Returns the start key in the form in which regions order keys. The empty key is before all
-/// others, so it stays empty.
-pub(super) fn encode_start(start: &[u8]) -> Vec<u8> {
-    if start.is_empty() { Vec::new() } else { encode_user_key(start) }
 }

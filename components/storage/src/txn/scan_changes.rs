@@ -19,7 +19,6 @@ use engine::{Cf, Cursor, KeyRange};
 
 use super::gc::seek_past;
 use super::resolve_lock::find_locks;
-use super::scan::encode_start;
 use super::{Query, View};
 use crate::error::{Error, Locked, Result};
 use crate::limits::{Limits, ResponseSize};
@@ -80,7 +79,7 @@ impl Query for ScanChanges {
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<ChangesFound> {
-        let first = encode_start(&self.start);
+        let first = encode_user_key(&self.start);
         view.reader.check(&first)?;
         // An old lock may belong to a transaction that is committed already.
         let is_blocking = |lock: &crate::mvcc::Lock| lock.blocks_read_at(self.until);

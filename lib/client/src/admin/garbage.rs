@@ -4,10 +4,10 @@ use bytes::Bytes;
 use proto::tinykvext::{CollectGarbageRequest, ScanLocksRequest, UpdateSafePointRequest};
 
 use super::{Admin, at};
-use crate::error::{Cause, Error, Result};
+use crate::error::{Cause, Result};
 use crate::request::{Operation, check_error};
 use crate::timestamp::Timestamp;
-use crate::txn::{decode, encode};
+use crate::txn::{encode, first_key};
 
 /// Maximum number of locks in a response.
 const PAGE: u32 = 256;
@@ -59,10 +59,10 @@ impl Admin {
     }
 
     /// Resolves the locks of all transactions that started at or before `upto`, in the region at `start`.
-    /// `start` has the encoding in which regions order keys.
+    /// `start` has the encoding in which regions order keys. The call skips regions that can hold only raw keys.
     pub async fn resolve_locks(&self, start: &[u8], upto: Timestamp) -> Result<Resolved> {
         let mut locks = 0;
-        let mut from = if start.is_empty() { Bytes::new() } else { boundary(start)? };
+        let mut from = first_key(start);
         loop {
             // Each page has its own time limit, because a region may have many pages.
             let page =
@@ -91,7 +91,7 @@ impl Admin {
                 max_version: upto.get(),
                 limit: PAGE,
             };
-            let region_key = if from.is_empty() { Bytes::new() } else { encode(from) };
+            let region_key = encode(from);
             let (response, region) = self.requests.send(operation, &region_key, &request).await?;
             check_error(response.error)?;
             if response.locks.is_empty() {
@@ -120,11 +120,6 @@ impl Admin {
         };
         self.requests.run("collect garbage", collect).await
     }
-}
-
-/// Returns the user key at the start of a region.
-fn boundary(start: &[u8]) -> Result<Bytes> {
-    decode(start).map_err(|cause| Error::unsent("resolve old locks", cause))
 }
 
 /// The result of a page.

@@ -49,7 +49,7 @@ impl Admin {
     }
 
     /// Splits a region at a key, which has the encoding in which regions order keys. Returns the left and the
-    /// right part.
+    /// right part. A region with transactional data is split at the nearest encoded key.
     pub async fn split(&self, key: impl Into<Bytes>) -> Result<Vec<Region>> {
         let key = key.into();
         let split = async |operation: &mut Operation| {

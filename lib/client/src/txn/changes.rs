@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::tinykvext::{KeyChange, ScanChangesRequest};
 
-use super::{Snapshot, decode, encode};
+use super::{Snapshot, encode, first_key};
 use crate::error::{Cause, Result};
 use crate::into_bytes::IntoBytes;
 use crate::request::{Operation, check_error};
@@ -43,7 +43,7 @@ impl Snapshot {
         start: &Bytes,
         end: &Bytes,
     ) -> Result<ChangesPage, Cause> {
-        let region_key = if start.is_empty() { Bytes::new() } else { encode(start) };
+        let region_key = encode(start);
         let request = ScanChangesRequest {
             context: None,
             start_key: start.clone(),
@@ -57,8 +57,8 @@ impl Snapshot {
                 self.requests.resolve(operation, response.locks).await?;
                 continue;
             }
-            let next = if response.next_key.is_empty() && !region.end_key.is_empty() {
-                decode(&region.end_key)?
+            let next = if response.next_key.is_empty() {
+                first_key(&region.end_key)
             } else {
                 response.next_key
             };

@@ -69,16 +69,10 @@ pub(crate) fn encode(key: &[u8]) -> Bytes {
     encoded.into()
 }
 
-/// Returns the user key at the boundary of a region.
-pub(crate) fn decode(boundary: &[u8]) -> Result<Bytes, Cause> {
-    let mut rest = boundary;
-    match codec::bytes::decode(&mut rest) {
-        Ok(key) if rest.is_empty() => Ok(key.into_bytes()),
-        Ok(_) | Err(_) => {
-            let text = "a region is cut at a key that is no transactional one";
-            Err(Cause::Malformed(text.to_owned()))
-        }
-    }
+/// Returns the first user key at or after the border of a region. The end of a region that contains an encoded key
+/// gives an empty key only if it is the end of the key space.
+pub(crate) fn first_key(border: &[u8]) -> Bytes {
+    codec::border::first_key(border).into()
 }
 
 /// A transaction. Dropping it without a commit writes nothing.

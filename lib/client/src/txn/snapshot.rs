@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::kvrpcpb::{GetRequest, KvPair, ScanRequest};
 
-use super::{decode, encode};
+use super::{encode, first_key};
 use crate::error::{Cause, Result};
 use crate::failure::KeyFailure;
 use crate::into_bytes::{IntoBytes, prefix_end};
@@ -123,10 +123,7 @@ impl Snapshot {
         }
         let is_full = response.pairs.len() >= page as usize;
         let last = self.take(operation, response.pairs, scan, &mut pairs).await?;
-        let is_past_end = last.as_ref().is_some_and(|key| !scan.contains(key));
-        let is_known = is_full || is_past_end || region.end_key.is_empty();
-        let region_end = if is_known { Bytes::new() } else { decode(&region.end_key)? };
-        scan.advance(last.as_ref(), is_full, &region_end);
+        scan.advance(last.as_ref(), is_full, &first_key(&region.end_key));
         Ok(pairs)
     }
 
