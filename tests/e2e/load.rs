@@ -1,14 +1,16 @@
 //! Writes without pause, while regions split and while every store is restarted.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use bytes::Bytes;
 use test_cluster::eventually;
 use test_cluster::program;
-use test_cluster::{Cluster, Settings};
+use test_cluster::{Cluster, Process, Settings};
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 
@@ -133,7 +135,8 @@ async fn regions_split_under_load_and_no_write_is_lost_or_refused() {
     world.expect_written(&written).await;
 }
 
-/// `EARLIER` names a folder with the programs of an earlier version. Without it, both versions are this one.
+/// `EARLIER` names a folder with the programs of an earlier version. Without it, both versions are this one. If the
+/// earlier version has another format, this one must refuse its data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cluster_is_upgraded_and_downgraded_under_load_and_no_write_fails() {
     let own = program("tinykv-server").parent().unwrap().to_owned();
@@ -143,7 +146,15 @@ async fn a_cluster_is_upgraded_and_downgraded_under_load_and_no_write_fails() {
     world.wait_for_replicas().await;
     let load = Load::start(&world.client);
     load.wait_for_writes(100).await;
-    for version in [own, earlier] {
+    let dir = world.cluster.data_of(0);
+    let mut versions = vec![own, earlier];
+    if fs::read_to_string(dir.join("kv/ENGINE")).unwrap() != format!("kv {}\n", engine::FORMAT) {
+        world.cluster.stop_store(0);
+        expect_refusal(&dir, world.cluster.address());
+        world.cluster.start_store(0);
+        versions.remove(0);
+    }
+    for version in versions {
         world.cluster.use_programs_in(version);
         world.cluster.stop_scheduler();
         world.cluster.start_scheduler();
@@ -157,4 +168,20 @@ async fn a_cluster_is_upgraded_and_downgraded_under_load_and_no_write_fails() {
     }
     let written = load.stop().await;
     world.expect_written(&written).await;
+}
+
+/// Checks that this version refuses the directory of a store, and changes nothing in its engines.
+fn expect_refusal(dir: &Path, scheduler: &str) {
+    let files = || -> BTreeMap<_, _> {
+        let engines = ["kv", "raft"].map(|name| fs::read_dir(dir.join(name)).expect("an engine"));
+        let describe =
+            |file: fs::DirEntry| (file.path(), file.metadata().and_then(|it| it.modified()).ok());
+        engines.into_iter().flatten().flatten().map(describe).collect()
+    };
+    let before = files();
+    let mut command = Command::new(program("tinykv-server"));
+    command.args(["--addr", "127.0.0.1:0", "--scheduler", scheduler, "--path"]).arg(dir);
+    let (status, log) = Process::start(&mut command).finish();
+    assert!(!status.success() && log.concat().contains("tinykv-ctl backup"), "{log:?}");
+    assert_eq!(files(), before);
 }

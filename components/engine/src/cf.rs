@@ -4,16 +4,18 @@ use std::fmt;
 
 /// A column family: an ordered key space.
 ///
-/// Clients of TinyKV know the first three by name. `Local` is specific to this project: if the
-/// store's own records were in `default`, a client could overwrite them.
+/// Clients of TinyKV know the first three by name. The others are specific to this project: if raw keys or the store's
+/// own records were in `default`, a raw call could overwrite what is not its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cf {
-    /// Values of raw keys, and values of transactions under (key, start timestamp).
+    /// Values of transactions under (key, start timestamp), and the raw keys of a standalone node.
     Default,
     /// The locks of active transactions, one for each key.
     Lock,
     /// Records of commits and rollbacks, under (key, commit timestamp).
     Write,
+    /// The raw keys of a cluster. Clients call this column family `default`.
+    Raw,
     /// The store's own records: region and apply states in the kv engine, the Raft log in the raft
     /// engine.
     Local,
@@ -21,10 +23,13 @@ pub enum Cf {
 
 impl Cf {
     /// The column families with the data of clients, in the order in which snapshots contain them.
-    pub const DATA: [Cf; 3] = [Cf::Default, Cf::Lock, Cf::Write];
+    pub const DATA: [Cf; 4] = [Cf::Default, Cf::Lock, Cf::Write, Cf::Raw];
+
+    /// The column families of transactions.
+    pub const TXN: [Cf; 3] = [Cf::Default, Cf::Lock, Cf::Write];
 
     /// All column families.
-    pub const ALL: [Cf; 4] = [Cf::Default, Cf::Lock, Cf::Write, Cf::Local];
+    pub const ALL: [Cf; 5] = [Cf::Default, Cf::Lock, Cf::Write, Cf::Raw, Cf::Local];
 
     /// Returns the name on the wire and in file names.
     pub const fn name(self) -> &'static str {
@@ -32,6 +37,7 @@ impl Cf {
             Cf::Default => "default",
             Cf::Lock => "lock",
             Cf::Write => "write",
+            Cf::Raw => "raw",
             Cf::Local => "local",
         }
     }

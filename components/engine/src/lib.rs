@@ -73,11 +73,11 @@ pub use rocks::{OpenMode, Recovery, Rocks};
 /// The number of the format of all data on disk, and of the messages between stores.
 ///
 /// A store refuses a directory of another format, and the scheduler refuses a store that is more than one number
-/// apart from another one. So a version with a new number must also read the data and the messages of the previous
-/// number. Then a cluster can be upgraded store by store.
+/// apart from another one. So a version with the next number must also read the data and the messages of the previous
+/// number. Then a cluster can be upgraded store by store. A version that cannot do so skips a number.
 ///
-/// The first number is 2. Builds from before this number report 0, and no store can work with them.
-pub const FORMAT: u32 = 2;
+/// Version 0.1.0 has the number 2. Builds from before this number report 0.
+pub const FORMAT: u32 = 4;
 
 #[cfg(test)]
 mod tests;

@@ -50,7 +50,8 @@ mod tests {
         let base = hash_of(&[(Cf::Default, "b", "12"), (Cf::Write, "c", "3")]);
         let same = [(Cf::Write, "c", "3"), (Cf::Default, "a", "9"), (Cf::Default, "b", "12")];
         assert_eq!(hash_of(&same), base, "the order of writes, and what belongs to others");
-        let others: [&[_]; 6] = [
+        let others: [&[_]; 7] = [
+            &[(Cf::Default, "b", "12"), (Cf::Write, "c", "3"), (Cf::Raw, "d", "")],
             &[],
             &[(Cf::Default, "b", "12")],
             &[(Cf::Default, "b", "12"), (Cf::Write, "c", "4")],

@@ -4,10 +4,17 @@
 //! from the files of the range and from the recently written bytes. It counts the keys only if the estimate
 //! is near the limit.
 //!
-//! The split key is an encoded user key without a timestamp, so that all versions of a key stay together. A
-//! raw key, which does not decode, is used as it is.
+//! The split key is an encoded user key without a timestamp, so that all versions of a key stay together, and so
+//! that TinySQL can decode it. But no encoded key divides raw keys of text that share eight bytes. Two splits first
+//! fence such keys off from all transactional data. Only the region between the fences is split at raw keys:
+//!
+//! ```text
+//!   other keys  |  user0000001 .. user0000499  |  user0000500 .. user0000999  |  other keys
+//!          1. encoded                       3. raw                       2. encoded
+//! ```
 
 use bytes::Bytes;
+use codec::border;
 use engine::{Cf, Cursor, Engine, KeyRange};
 use proto::metapb::Region;
 
@@ -53,27 +60,47 @@ pub fn check(
     for cf in Cf::DATA {
         let mut cursor = snapshot.uncached_cursor(cf, range)?;
         cursor.seek_to_first()?;
-        cursors.push(cursor);
+        cursors.push((cf, cursor));
     }
     count(&mut cursors, region, limits)
 }
 
 /// Adds up keys and values, in order, until the limit is reached.
 fn count(
-    cursors: &mut [Box<dyn Cursor + '_>],
+    cursors: &mut [(Cf, Box<dyn Cursor + '_>)],
     region: &Region,
     limits: Limits,
 ) -> Result<SplitCheckResult> {
     let mut found = SplitCheckResult { size: 0, split_key: None };
+    let mut last_transactional = Vec::new();
+    // The first encoded key after a raw key in the middle. It is the best split key if few bytes are in between.
+    let mut preferred: Option<Vec<u8>> = None;
     loop {
-        let valid = cursors.iter_mut().filter(|cursor| cursor.is_valid());
-        let Some(next) = valid.min_by(|a, b| a.key().cmp(b.key())) else { break };
+        let valid = cursors.iter_mut().filter(|(_, cursor)| cursor.is_valid());
+        let Some((cf, next)) = valid.min_by(|a, b| a.1.key().cmp(b.1.key())) else { break };
         let (key, value) = next.entry();
+        if found.size <= limits.split.midpoint(limits.max)
+            && let Some(cut) = preferred.take_if(|cut| cut.as_slice() <= key)
+        {
+            found.split_key = Some(cut.into());
+        }
         found.size += (key.len() + value.len()) as u64;
+        if *cf != Cf::Raw {
+            key.clone_into(&mut last_transactional);
+        }
         if found.size > limits.split && found.split_key.is_none() {
-            let cut = user_key(key);
-            // If the versions of one key fill the left part, the region is split at the next key.
-            found.split_key = region.contains_inside(cut).then(|| Bytes::copy_from_slice(cut));
+            let cut = border::shorten(key);
+            let mut cuts = vec![cut.to_vec()];
+            if *cf == Cf::Raw && border::user_key(cut).is_none() {
+                let [lower, upper] = fences(key, &last_transactional);
+                preferred = Some(upper.clone());
+                cuts = vec![lower, upper];
+                cuts.extend(last_transactional.is_empty().then(|| key.to_vec()));
+            }
+            // If the versions of one key fill the left part, the region is split at the next key. TinySQL would
+            // take the empty user key for the end of the key space.
+            let fits = |cut: &Vec<u8>| region.contains_inside(cut) && *cut != border::at(b"");
+            found.split_key = cuts.into_iter().find(fits).map(Bytes::from);
         }
         if found.size >= limits.max && found.split_key.is_some() {
             return Ok(found);
@@ -84,14 +111,15 @@ fn count(
     Ok(found)
 }
 
-/// Returns the encoded user key without its timestamp, or the whole key if it does not decode.
-fn user_key(key: &[u8]) -> &[u8] {
-    const TIMESTAMP_BYTES: usize = 8;
-    let mut rest = key;
-    match codec::bytes::take(&mut rest) {
-        Ok(_) if rest.is_empty() || rest.len() == TIMESTAMP_BYTES => &key[..key.len() - rest.len()],
-        Ok(_) | Err(_) => key,
+/// Returns encoded keys closely before and after a raw key. Both are after the record `last_transactional`.
+fn fences(raw_key: &[u8], last_transactional: &[u8]) -> [Vec<u8>; 2] {
+    let upper = border::first_key(raw_key).max(vec![0]);
+    let mut lower = upper.clone();
+    if let Some(last @ 1..) = lower.pop() {
+        lower.extend([last - 1, u8::MAX]);
     }
+    let free = border::first_key(&[last_transactional, &[0]].concat());
+    [border::at(&lower.max(free)), border::at(&upper)]
 }
 
 #[cfg(test)]
@@ -135,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn all_families_count_and_a_raw_key_is_cut_as_it_is() {
+    fn all_families_count() {
         let rows = [
             (Cf::Default, b"a".to_vec(), 39),
             (Cf::Lock, b"b".to_vec(), 19),
@@ -153,6 +181,35 @@ mod tests {
         let mut region = whole();
         region.start_key = version("k", 0)[..9].to_vec().into();
         assert_eq!(check(&engine(&rows), &region, 0, LIMITS).unwrap().split_key, None);
+    }
+
+    #[test]
+    fn raw_keys_are_divided_by_an_encoded_key_if_one_is_near_the_middle() {
+        let rows = b"abcde".map(|key| (Cf::Raw, vec![key], 19));
+        let found = check(&engine(&rows), &whole(), 1000, LIMITS).unwrap();
+        assert_eq!(found.split_key.unwrap(), border::at(b"c"));
+    }
+
+    #[test]
+    fn raw_keys_that_share_eight_bytes_are_fenced_off_before_they_are_divided() {
+        let cases: [(&[u8], &[u8]); 2] =
+            [(b"a", b"user000/\xff"), (b"user000/\xffz", b"user000/\xffz\0")];
+        for (locked, lower) in cases {
+            let row = |number| (Cf::Raw, format!("user0000{number}").into_bytes(), 11);
+            let mut rows: Vec<_> = (1..=6).map(row).collect();
+            rows.extend([
+                (Cf::Lock, border::at(locked), 1),
+                (Cf::Write, version("user00003", 1), 1),
+            ]);
+            let (engine, mut region) = (engine(&rows), whole());
+            let cut =
+                |region: &Region| check(&engine, region, 1000, LIMITS).unwrap().split_key.unwrap();
+            region.start_key = cut(&region);
+            assert_eq!(region.start_key, border::at(lower));
+            region.end_key = cut(&region);
+            assert_eq!(region.end_key, border::at(b"user0000"));
+            assert_eq!(cut(&region), "user00003");
+        }
     }
 
     #[test]

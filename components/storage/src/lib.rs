@@ -59,6 +59,7 @@
 //! ([`Reader::check`], [`Stamp`]). It stores each lock under the encoded key, so that the lock is
 //! in the region of its key.
 
+mod border;
 mod budget;
 mod error;
 mod kv;

@@ -55,6 +55,11 @@ impl Limits {
         check_length(key, self.key_bytes + 1)
     }
 
+    /// Checks a key that may be the border of a region, and so may be encoded.
+    pub(crate) fn check_border(&self, key: &[u8]) -> Result<()> {
+        self.check_start(codec::border::user_key(key).as_deref().unwrap_or(key))
+    }
+
     /// Checks a value that a request writes.
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<()> {
         if value.len() > self.value_bytes {

@@ -1,10 +1,8 @@
 //! Raw calls: keys and values without versions and transactions.
 //!
-//! Raw and transactional data cannot be in the same cluster. A raw put to the column family `lock`
-//! would create a lock without a transaction. And regions are split so that all versions of a key
-//! stay together, which a raw key does not take into account. Therefore raw calls on regions can
-//! use only the column family `default`. On a single engine they can use all three, because the
-//! tests of the first project require it.
+//! In a cluster, raw keys have a column family of their own, which clients call `default`. So a raw call can neither
+//! see nor change the records of transactions. On a single engine, raw calls use the three column families of
+//! transactions, because the tests of the first project require it.
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange, WriteBatch};
@@ -66,7 +64,7 @@ impl Kv {
         limit: u32,
     ) -> Result<Vec<RawPair>> {
         let cf = self.raw_cf(cf)?;
-        self.limits().check_start(&start)?;
+        self.limits().check_border(&start)?;
         let RequestContext { region, budget } = context.into();
         let reader = self.storage().snapshot(region).await?;
         reader.check(&start)?;
@@ -95,10 +93,8 @@ impl Kv {
         let Some(cf) = named else {
             return Err(Error::invalid(format!("there is no column family {name:?}")));
         };
-        if !self.storage().raw_cfs().contains(&cf) {
-            let reason = format!("raw calls have no access to the column family {name:?} here");
-            return Err(Error::invalid(reason));
-        }
-        Ok(cf)
+        self.storage().raw_cf(cf).ok_or_else(|| {
+            Error::invalid(format!("raw calls have no access to the column family {name:?} here"))
+        })
     }
 }

@@ -125,8 +125,8 @@ impl Storage for Replicated {
     }
 
     /// Raw keys and keys of transactions share the regions. Only transactions may use the other column families.
-    fn raw_cfs(&self) -> &'static [Cf] {
-        &[Cf::Default]
+    fn raw_cf(&self, named: Cf) -> Option<Cf> {
+        (named == Cf::Default).then_some(Cf::Raw)
     }
 
     fn safe_point(&self) -> u64 {

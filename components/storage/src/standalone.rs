@@ -104,8 +104,8 @@ impl Storage for Standalone {
         Box::pin(std::future::ready(written))
     }
 
-    fn raw_cfs(&self) -> &'static [Cf] {
-        &Cf::DATA
+    fn raw_cf(&self, named: Cf) -> Option<Cf> {
+        Cf::TXN.contains(&named).then_some(named)
     }
 
     fn safe_point(&self) -> u64 {

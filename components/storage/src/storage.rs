@@ -48,9 +48,8 @@ pub trait Storage: Send + Sync {
     /// column families.
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()>;
 
-    /// Returns the column families for raw calls. A storage with regions returns only `default`,
-    /// because the regions are split at the keys of transactions.
-    fn raw_cfs(&self) -> &'static [Cf];
+    /// Returns the column family for a raw call that names `named`, or `None` if the call has no access.
+    fn raw_cf(&self, named: Cf) -> Option<Cf>;
 
     /// Returns the safe point. Versions that only older snapshots see may be deleted.
     fn safe_point(&self) -> u64;

@@ -25,8 +25,8 @@ pub trait Wrapper: Send + Sync {
         self.inner().write(context, changes)
     }
 
-    fn raw_cfs(&self) -> &'static [Cf] {
-        self.inner().raw_cfs()
+    fn raw_cf(&self, named: Cf) -> Option<Cf> {
+        self.inner().raw_cf(named)
     }
 
     fn safe_point(&self) -> u64 {
@@ -47,8 +47,8 @@ impl<W: Wrapper> Storage for W {
         Wrapper::write(self, context, changes)
     }
 
-    fn raw_cfs(&self) -> &'static [Cf] {
-        Wrapper::raw_cfs(self)
+    fn raw_cf(&self, named: Cf) -> Option<Cf> {
+        Wrapper::raw_cf(self, named)
     }
 
     fn safe_point(&self) -> u64 {

@@ -117,7 +117,7 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
     } else if format.parse().is_ok_and(|format: u32| format < FORMAT) {
         format!(
             "its data has the old format {format}, and this version of TinyKV reads format {FORMAT}; start the \
-             version that wrote the data, copy the data with `tinykv-ctl backup`, and restore the copy into a new \
+             version that wrote the data, copy the data with its `tinykv-ctl backup`, and restore the copy into a new \
              cluster"
         )
     } else if format != FORMAT.to_string() {

@@ -111,7 +111,7 @@ struct Memtables {
 /// cache. A point read checks the filter of each memtable, and a cursor reads all of them.
 fn memtables(cf: Cf) -> Memtables {
     match cf {
-        Cf::Default => Memtables { number: 8, merged: 8 },
+        Cf::Default | Cf::Raw => Memtables { number: 8, merged: 8 },
         // Every transaction writes and deletes locks, and a memtable keeps the tombstone of each
         // deleted lock. In a small memtable a cursor has to skip fewer of them.
         Cf::Lock => Memtables { number: 128, merged: 1 },
@@ -132,7 +132,7 @@ pub(super) fn sorted_file() -> Options {
 /// records do.
 fn has_point_reads(cf: Cf) -> bool {
     match cf {
-        Cf::Default | Cf::Lock | Cf::Write => true,
+        Cf::Default | Cf::Lock | Cf::Write | Cf::Raw => true,
         Cf::Local => false,
     }
 }

@@ -63,7 +63,8 @@ pub(crate) fn encode_admin(header: &Header, peer: Peer, admin: &Admin) -> Option
         Admin::Split { key, new_region, new_peers } => {
             request.cmd_type = AdminCmdType::Split.into();
             request.split = Some(SplitRequest {
-                split_key: key.clone(),
+                // All versions of a user key stay in one region.
+                split_key: key.slice_ref(codec::border::shorten(key)),
                 new_region_id: new_region.get(),
                 new_peer_ids: new_peers.clone(),
             });

@@ -58,6 +58,7 @@ fn number(cf: Cf) -> u8 {
         Cf::Default => 0,
         Cf::Lock => 1,
         Cf::Write => 2,
+        Cf::Raw => 3,
         Cf::Local => unreachable!("a write into the store's own records is refused"),
     }
 }
@@ -71,6 +72,7 @@ impl<'a> Change<'a> {
             0 => Cf::Default,
             1 => Cf::Lock,
             2 => Cf::Write,
+            3 => Cf::Raw,
             _ => return None,
         };
         let key = varint::decode_compact(&mut rest).ok()?;
@@ -134,7 +136,7 @@ mod tests {
 
     fn changes() -> impl Strategy<Value = Vec<(usize, Vec<u8>, Option<Vec<u8>>)>> {
         let bytes = |max| prop::collection::vec(any::<u8>(), 0..max);
-        prop::collection::vec((0..3_usize, bytes(80), prop::option::of(bytes(200))), 0..20)
+        prop::collection::vec((0..Cf::DATA.len(), bytes(80), prop::option::of(bytes(200))), 0..20)
     }
 
     /// docs/data-format.md shows this entry.

@@ -87,8 +87,13 @@ pub(super) enum Part {
 
 impl Part {
     /// The list comes first. A snapshot without its list is incomplete, so the list is deleted first.
-    pub(super) const ALL: [Part; 4] =
-        [Part::Meta, Part::Data(Cf::Default), Part::Data(Cf::Lock), Part::Data(Cf::Write)];
+    pub(super) const ALL: [Part; 5] = [
+        Part::Meta,
+        Part::Data(Cf::Default),
+        Part::Data(Cf::Lock),
+        Part::Data(Cf::Write),
+        Part::Data(Cf::Raw),
+    ];
 }
 
 /// The phase of a file.

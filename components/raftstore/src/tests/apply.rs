@@ -272,6 +272,18 @@ fn the_epoch_is_checked_when_a_command_is_applied() {
 }
 
 #[test]
+fn a_split_between_the_versions_of_a_key_is_moved_before_them() {
+    let mut bench = Bench::new();
+    let border = codec::border::at(b"k");
+    let key = [border.as_slice(), &[0xff; 3]].concat().into();
+    let entry =
+        bench.admin(&Admin::Split { key, new_region: RegionId::new(2), new_peers: vec![21, 22] });
+    bench.apply_one(entry).unwrap();
+    let left = state::region_state(&*bench.kv, REGION).unwrap().unwrap();
+    assert_eq!(state::region_of(&left).end_key, border);
+}
+
+#[test]
 fn a_split_is_refused_alike_everywhere_if_it_makes_no_sense() {
     let refused = |admin: Admin| {
         let mut bench = Bench::new();
@@ -430,7 +442,7 @@ fn requests_that_make_no_sense_are_refused() {
     assert!(bench.apply_one(entry).is_ok());
     let mut cases = vec![
         ("an unknown command", vec![0x09]),
-        ("the store's own records", write_of(0x03, b"k", Some(b"v"))),
+        ("the store's own records", write_of(0x04, b"k", Some(b"v"))),
         ("neither put nor delete", write_of(0x20, b"k", Some(b"v"))),
         ("a value behind a delete", write_of(0x10, b"k", Some(b"value"))),
         ("a good change, and half of one", [whole.clone(), whole[2..4].to_vec()].concat()),

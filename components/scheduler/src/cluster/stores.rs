@@ -274,7 +274,7 @@ fn check_format(wanted: &metapb::Store, other: &metapb::Store) -> Result<()> {
     }
     Err(Error::invalid(format!(
         "this store has format {format} and store {id} has format {known}, but the formats of two stores may differ by \
-         at most 1; install a version of TinyKV with a format between them first, or forget store {id} if it is lost"
+         at most 1; install the version of store {id} or one between the two, or forget store {id} if it is lost"
     )))
 }
 

@@ -191,6 +191,16 @@ impl TinyKvExt for Service {
             let error = RegionError::key_not_in_region(&request.split_key, &view.region);
             return response(admin_error_fields(&error), Vec::new());
         }
+        let key = match self.kv.choose_border(&context(request.context), &request.split_key).await {
+            Ok(key) if key == view.region.start_key => {
+                let text =
+                    "the key is among the versions of the region's first key; choose a later key"
+                        .to_owned();
+                return response(ErrorFields { text, ..ErrorFields::default() }, Vec::new());
+            }
+            Ok(key) => key,
+            Err(error) => return response(self.error_fields(&error)?, Vec::new()),
+        };
         let scheduler = Arc::clone(&store.scheduler);
         let ids = tokio::task::spawn_blocking(move || scheduler.ask_split(&view.region)).await;
         let (new_region, new_peers) = match ids.map_err(|error| error.to_string()) {
@@ -200,7 +210,7 @@ impl TinyKvExt for Service {
                 return response(ErrorFields { text, ..ErrorFields::default() }, Vec::new());
             }
         };
-        let admin = Admin::Split { key: request.split_key, new_region, new_peers };
+        let admin = Admin::Split { key, new_region, new_peers };
         match self.command(request.context, admin).await? {
             Ok(AdminResponse::Split(regions)) => response(ErrorFields::default(), regions),
             Ok(_other) => unreachable!("a split returns the regions"),

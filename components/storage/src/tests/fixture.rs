@@ -74,7 +74,7 @@ impl Recorder {
             if let Some(latches) = &changes.latches {
                 let user_key = match cf {
                     Cf::Default | Cf::Write => decode_user_key(key).unwrap(),
-                    Cf::Lock | Cf::Local => key.to_vec(),
+                    Cf::Lock | Cf::Raw | Cf::Local => key.to_vec(),
                 };
                 assert!(latches.covers(&user_key), "{user_key:?} was written without its latch");
             }

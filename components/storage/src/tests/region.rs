@@ -67,8 +67,8 @@ impl Wrapper for RegionStorage {
         self.inner.write(context, Changes { batch, ..changes })
     }
 
-    fn raw_cfs(&self) -> &'static [Cf] {
-        &[Cf::Default]
+    fn raw_cf(&self, named: Cf) -> Option<Cf> {
+        (named == Cf::Default).then_some(Cf::Raw)
     }
 }
 
@@ -175,5 +175,19 @@ fn raw_calls_on_regions_have_only_the_default_column_family() {
         assert!(matches!(put, Err(Error::Invalid(_))), "{name}: {put:?}");
         let scan = wait(kv.raw_scan(&region, name, key(), 1));
         assert!(matches!(scan, Err(Error::Invalid(_))), "{name}: {scan:?}");
+    }
+}
+
+#[test]
+fn a_region_with_transactional_data_is_split_only_at_encoded_keys() {
+    let (kv, _) = regions();
+    let region = Context::default();
+    let border = |wanted: &[u8]| wait(kv.choose_border(&region, wanted));
+    assert_eq!(border(b"c").unwrap(), "c");
+    assert_eq!(border(&crate::mvcc::encode_key(b"c", 7)).unwrap(), encode_user_key(b"c"));
+    prewrite(&kv, &[put(b"a", b"1")], 10).unwrap();
+    assert_eq!(border(b"c").unwrap(), encode_user_key(b"c"));
+    for wanted in [BORDER, b"\0", &[b'c'; 9000]] {
+        assert!(matches!(border(wanted), Err(Error::Invalid(_))));
     }
 }

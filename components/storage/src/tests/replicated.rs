@@ -227,5 +227,5 @@ fn an_unknown_region_and_an_old_epoch_have_their_own_errors() {
         panic!("it is not of that epoch")
     };
     assert!(matches!(*error, RegionError::EpochNotMatch { ref regions } if regions.len() == 1));
-    assert_eq!(subject.storage.raw_cfs(), [Cf::Default]);
+    assert_eq!(Cf::DATA.map(|cf| subject.storage.raw_cf(cf)), [Some(Cf::Raw), None, None, None]);
 }

@@ -85,7 +85,7 @@ impl Records {
     fn add(&mut self, kv: &dyn Engine, region: &Region) -> Verdict {
         let range = || KeyRange::new(&region.start_key, &region.end_key);
         let view = kv.snapshot().map_err(unreadable)?;
-        for cf in Cf::DATA {
+        for cf in Cf::TXN {
             let mut cursor = view.cursor(cf, range()).map_err(unreadable)?;
             let mut is_valid = cursor.seek_to_first().map_err(unreadable)?;
             while is_valid {

@@ -296,7 +296,7 @@ proptest! {
 
     /// A list of files can be read back. Other bytes are refused.
     #[test]
-    fn lists_of_files_read_back(sizes in prop::array::uniform3(1_u64..1000), junk in any::<Vec<u8>>()) {
+    fn lists_of_files_read_back(sizes in prop::array::uniform4(1_u64..1000), junk in any::<Vec<u8>>()) {
         let names = Cf::DATA.map(Cf::name);
         let listed: Vec<_> = names.into_iter().zip(sizes).map(|(cf, size)| (cf, size, 5)).collect();
         let manifest = Manifest::announced(KEY, &announcement(&listed)).unwrap();

@@ -12,7 +12,8 @@ use super::{KEY, Pair, content, files, lay_out, manager, names, pairs};
 use crate::snapshot::{Incoming, Side, Stage, ingest, transfer, verify};
 
 fn full() -> Pair {
-    let all = [(Cf::Default, "a", "1"), (Cf::Lock, "b", "2"), (Cf::Write, "c", "3")];
+    let all =
+        [(Cf::Default, "a", "1"), (Cf::Lock, "b", "2"), (Cf::Write, "c", "3"), (Cf::Raw, "d", "4")];
     Pair::with(pairs(&all))
 }
 
@@ -38,7 +39,7 @@ fn a_crash_while_files_get_their_names_leaves_all_or_nothing() {
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     let dir = pair.receiver.dir().to_owned();
     let whole = files(&dir);
-    assert_eq!(whole.len(), 4);
+    assert_eq!(whole.len(), 5);
     for named in 0..1_u32 << whole.len() {
         let name = |(place, (name, content)): (usize, (&String, &Vec<u8>))| {
             let ending = if named & (1 << place) == 0 { ".tmp" } else { "" };
@@ -131,7 +132,7 @@ fn a_write_over_what_a_failed_removal_left_begins_anew() {
         std::fs::write(pair.receiver.dir().join(name), b"litter").unwrap();
     }
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
-    assert_eq!(names(pair.receiver.dir()).len(), 4);
+    assert_eq!(names(pair.receiver.dir()).len(), 5);
     let target = Memory::new(Layout::Kv);
     ingest(&target, &pair.receiver, KEY, &pair.data).unwrap();
     assert_eq!(content(&target), pair.pairs);

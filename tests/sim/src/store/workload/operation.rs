@@ -273,7 +273,7 @@ impl Workload {
             if !region.contains(&key) {
                 continue;
             }
-            let cf = *self.rng.pick(&Cf::DATA).expect("there are column families");
+            let cf = *self.rng.pick(&Cf::TXN).expect("there are column families");
             if self.rng.chance(1, 3) {
                 batch.delete(cf, key);
             } else {

@@ -1,0 +1,42 @@
+//! The border for a split that an administrator requests.
+
+use bytes::Bytes;
+use codec::border;
+use engine::{Cf, KeyRange};
+use proto::kvrpcpb::Context;
+
+use crate::error::{Error, Result};
+use crate::kv::Kv;
+
+impl Kv {
+    /// Returns the border at which to split a region, as near to `wanted` as possible.
+    ///
+    /// TinySQL decodes borders, so a region with transactional data is split at an encoded key. A first transaction
+    /// may write between this call and the split. That harms no data, because no border separates versions of a key.
+    pub async fn choose_border(&self, context: &Context, wanted: &[u8]) -> Result<Bytes> {
+        let wanted = border::shorten(wanted);
+        let first = border::first_key(wanted);
+        // Scans of both kinds continue at a border.
+        self.limits().check_border(wanted)?;
+        let encoded = border::at(&first);
+        if encoded == wanted {
+            return Ok(encoded.into());
+        }
+        let reader = self.storage().snapshot(context).await?;
+        reader.check(wanted)?;
+        let mut is_transactional = false;
+        for cf in Cf::TXN {
+            is_transactional |= reader.cursor(cf, KeyRange::ALL)?.seek_to_first()?;
+        }
+        if !is_transactional {
+            return Ok(Bytes::copy_from_slice(wanted));
+        }
+        if first.is_empty() || reader.check(&encoded).is_err() {
+            return Err(Error::invalid(
+                "the region holds transactional keys, so it cannot be split at this raw key; first split it at a \
+                 transactional key between them and the raw key",
+            ));
+        }
+        Ok(encoded.into())
+    }
+}
