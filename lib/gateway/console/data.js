@@ -1,4 +1,4 @@
-// Looks up, writes and deletes keys, through the same interface as other programs: /v1/keys.
+// Looks up, writes and deletes keys, through the same interface as other programs: /v1/keys and /v1/raw.
 
 import { attribute, card, count, element, list, table, write } from "./elements.js";
 
@@ -8,18 +8,15 @@ const ROWS = 50;
 /** The number of letters of a value that the list shows. */
 const LETTERS = 300;
 
-/** A cluster holds either transactional or raw keys. The first request finds out which. */
-let path = "/v1/keys";
+/** The address says which kind of keys the page shows and changes. */
+const isRaw = () => new URLSearchParams(location.search).has("raw");
 
 /** Sends a request. The error says what happened, and what to do. */
 async function call(method, parameters, body) {
+  const path = isRaw() ? "/v1/raw" : "/v1/keys";
   const answer = await fetch(`${path}?${new URLSearchParams(parameters)}`, { method, body });
   if (answer.ok) return answer;
   const problem = await answer.json().catch(() => ({ detail: `the server answered with status ${answer.status}` }));
-  if (problem.code === "wrong-kind" && path === "/v1/keys") {
-    path = "/v1/raw";
-    return call(method, parameters, body);
-  }
   throw new Error(problem.detail);
 }
 
@@ -65,7 +62,16 @@ function keyList(facts, editor, attempt) {
   const prefix = element("input", { id: "prefix", type: "search", autocomplete: "off", spellcheck: "false" });
   prefix.value = new URLSearchParams(location.search).get("prefix") ?? "";
   const form = element("form", { class: "find", role: "search" });
-  form.append(element("label", { for: "prefix" }, "Keys that start with"), prefix, element("button", {}, "Find"));
+  const raw = element("input", { id: "raw", type: "checkbox", autocomplete: "off" });
+  raw.checked = isRaw();
+  const address = () => {
+    const query = new URLSearchParams({ ...(prefix.value && { prefix: prefix.value }), ...(raw.checked && { raw: true }) });
+    return `/data?${query}`.replace(/\?$/, "");
+  };
+  // A new page has no rows of the other kind, whose buttons would delete the wrong keys.
+  raw.addEventListener("change", () => location.replace(address()));
+  const kind = element("label", { class: "check" }, raw, "Raw keys");
+  form.append(element("label", { for: "prefix" }, "Keys that start with"), prefix, kind, element("button", {}, "Find"));
   const columns = [{ name: "Key", kind: "key" }, { name: "Value", kind: "key" }, { name: "Delete", kind: "actions" }];
   const found = table("Keys", columns);
   found.whole.classList.add("keys");
@@ -115,8 +121,7 @@ function keyList(facts, editor, attempt) {
 
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    const query = prefix.value ? `?${new URLSearchParams({ prefix: prefix.value })}` : "";
-    history.replaceState(null, "", `/data${query}`);
+    history.replaceState(null, "", address());
     attempt(find);
   });
   next.addEventListener("click", () => attempt(() => show({ cursor })));
@@ -125,7 +130,8 @@ function keyList(facts, editor, attempt) {
 
 /** Returns what a page of keys shows. */
 function describe({ pairs, next }, prefix, isLater) {
-  if (pairs.length === 0) return prefix ? `No key starts with ${prefix}.` : "There are no keys yet.";
+  const kind = isRaw() ? "raw" : "transactional";
+  if (pairs.length === 0) return prefix ? `No key starts with ${prefix}.` : `There are no ${kind} keys yet.`;
   const number = count(pairs.length, "key");
   const part = isLater ? `The next ${number}` : next ? `The first ${number}` : number;
   return prefix ? `${part} starting with ${prefix}.` : `${part}.`;

@@ -188,12 +188,14 @@ function describeSpan({ regions, leaderless, replicas }, stores) {
 /** Creates a field that leads to the region of a key. */
 function finder() {
   const input = element("input", { type: "search", placeholder: "Key", "aria-label": "Find the region of a key" });
+  const raw = element("input", { type: "checkbox" });
   const onsubmit = async (event) => {
     event.preventDefault();
-    const answer = await fetch(`/console/region?${new URLSearchParams({ key: input.value })}`);
+    const answer = await fetch(`/console/region?${new URLSearchParams({ key: input.value, raw: raw.checked })}`);
     if (answer.ok) location.assign(`/regions/${await answer.text()}`);
   };
-  return element("form", { class: "finder", onsubmit }, input, element("button", {}, "Find"));
+  const kind = element("label", { class: "check" }, raw, "Raw");
+  return element("form", { class: "finder", onsubmit }, input, kind, element("button", {}, "Find"));
 }
 
 function activityList() {

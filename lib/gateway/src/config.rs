@@ -1,6 +1,5 @@
 //! The settings of a gateway. [`server_common::arguments`] reads them from flags, files and environment variables.
 
-use std::fmt;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
@@ -15,45 +14,12 @@ pub struct Config {
     pub addr: String,
     /// Address of the scheduler. Several addresses are separated by commas.
     pub scheduler: String,
-    /// Which kind of keys the cluster holds.
-    pub keys: Keys,
     /// Limits on connections and requests in progress.
     pub limits: Limits,
     /// Encryption of connections, and the roles of clients.
     pub security: security::Config,
     /// Logging.
     pub log: util::log::Config,
-}
-
-/// The kind of keys that a cluster holds. The cluster itself does not know it, and both kinds would mix in one key
-/// space.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Keys {
-    /// Keys of transactions.
-    #[default]
-    Transactional,
-    /// Keys without transactions.
-    Raw,
-}
-
-impl Keys {
-    /// Returns the path below which the keys are.
-    pub(crate) fn path(self) -> &'static str {
-        match self {
-            Keys::Transactional => "/v1/keys",
-            Keys::Raw => "/v1/raw",
-        }
-    }
-}
-
-impl fmt::Display for Keys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Keys::Transactional => "transactional",
-            Keys::Raw => "raw",
-        })
-    }
 }
 
 /// Limits on connections and requests in progress, over all clients.
@@ -83,7 +49,6 @@ impl Default for Config {
         Config {
             addr: "127.0.0.1:2383".to_owned(),
             scheduler: "127.0.0.1:2379".to_owned(),
-            keys: Keys::default(),
             limits: Limits::default(),
             security: security::Config::default(),
             log: util::log::Config::default(),
@@ -138,22 +103,13 @@ pub struct Flags {
     #[arg(long, value_name = "HOST:PORT,...", global = true)]
     scheduler: Option<String>,
 
-    /// Serve a cluster that holds raw keys, without transactions.
-    #[arg(long, global = true)]
-    raw: bool,
-
     #[command(flatten)]
     security: SecurityFlags,
 }
 
 impl server_common::arguments::Flags for Flags {
     fn values(&self) -> Vec<FlagValue> {
-        let keys = self.raw.then(|| Keys::Raw.to_string());
-        let named = [
-            ("addr", "-addr", &self.addr),
-            ("scheduler", "-scheduler", &self.scheduler),
-            ("keys", "--raw", &keys),
-        ];
+        let named = [("addr", "-addr", &self.addr), ("scheduler", "-scheduler", &self.scheduler)];
         let value = |(setting, flag, value): (_, _, &Option<String>)| {
             FlagValue::from(setting, flag, value.as_ref())
         };
@@ -182,8 +138,8 @@ mod tests {
             Action::Print(text) => panic!("{text}"),
         };
         assert_eq!(config(&[]), Config::default());
-        let changed = config(&["-addr=127.0.0.1:0", "--raw", "--set", "limits.calls=7"]);
-        assert_eq!((changed.addr.as_str(), changed.keys), ("127.0.0.1:0", Keys::Raw));
+        let changed = config(&["-addr=127.0.0.1:0", "--set", "limits.calls=7"]);
+        assert_eq!(changed.addr, "127.0.0.1:0");
         assert_eq!(changed.limits.calls, 7);
     }
 

@@ -20,7 +20,7 @@ mod tokens;
 use axum::Router;
 use tinykv_client::Client;
 
-pub use config::{Config, Keys};
+pub use config::Config;
 pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
 pub use console::assess::{Assessment, Level};
 pub use console::{assess_cluster, serve_playground};

@@ -132,7 +132,7 @@ fn large_values(world: &World) {
 fn refusals(world: &World) {
     let long = "k".repeat((8 << 10) + 1);
     world.send("PUT", &format!("/v1/keys/{long}"), &[], b"").expect_problem(400, "invalid");
-    world.get("/v1/raw/apple").expect_problem(400, "wrong-kind");
+    world.get("/v1/raw/apple").expect_problem(404, "not-found");
     world.get("/v1/keys?prefx=a").expect_problem(400, "invalid");
     world.get("/v1/keys?limit=0").expect_problem(400, "invalid");
     world.get("/v1/keys/100%").expect_problem(400, "invalid");

@@ -6,7 +6,8 @@ use super::World;
 
 #[test]
 fn raw_keys_are_written_read_and_listed() {
-    let mut world = World::start(&["--raw"]);
+    let mut world = World::start(&[]);
+    world.put("/v1/keys/a", "transactional");
     world.put("/v1/raw/a", "1");
     world.put("/v1/raw?key_base64=YgA=", "2");
     assert_eq!(world.get("/v1/raw/a").text(), "1");
@@ -18,7 +19,7 @@ fn raw_keys_are_written_read_and_listed() {
     assert_eq!(world.send("DELETE", "/v1/raw/a", &[], b"").status, 204);
     world.get("/v1/raw/a").expect_problem(404, "not-found");
 
-    world.get("/v1/keys/a").expect_problem(400, "wrong-kind");
+    assert_eq!(world.get("/v1/keys/a").text(), "transactional");
     world.send("PUT", "/v1/raw/a", &["If-Match: *"], b"").expect_problem(400, "invalid");
     world.get("/v1/raw/a?at=1").expect_problem(400, "invalid");
 

@@ -122,7 +122,7 @@ pub(crate) struct Options {
     )]
     pub(crate) workloads: Vec<Workload>,
 
-    /// Run the operations in transactions. A cluster holds either raw or transactional keys.
+    /// Run the operations in transactions, instead of on raw keys.
     #[arg(long)]
     pub(crate) transactions: bool,
 

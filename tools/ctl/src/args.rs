@@ -127,7 +127,7 @@ impl Files {
 /// A command.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum Command {
-    /// Read and write raw keys, without transactions; only in a cluster that holds no transactional keys.
+    /// Read and write raw keys, without transactions. They are separate from the keys of `txn`.
     #[command(subcommand)]
     Raw(Data),
     /// Read and write transactional keys. Each command is a transaction.
@@ -166,7 +166,7 @@ pub enum Command {
     Split {
         /// First key of the right region.
         key: String,
-        /// KEY is a raw key.
+        /// KEY is a raw key. A region with transactional data is split at the next possible transactional key.
         #[arg(long)]
         raw: bool,
     },

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use codec::border::first_key;
 use proto::metapb::{Peer, Region};
 use proto::schedulerpb::OperatorStatus;
 use tinykv_client::scheduler::RegionAndLeader;
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::args::{Move, PeerLocation};
 use crate::error::CtlError;
-use crate::form::{region_key, user_key};
+use crate::form::region_key;
 use crate::output::{Cell, Output};
 use crate::show::{region_row, table_of_regions};
 use crate::{Result, Session};
@@ -36,23 +37,22 @@ pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<
 }
 
 /// Splits a region at the key in its middle.
-pub(crate) async fn halve(session: &Session, id: u64, is_raw: bool) -> Result<()> {
+pub(crate) async fn halve(session: &Session, id: u64) -> Result<()> {
     let region = find(session, id).await?;
-    let [start, end] = [&region.start_key, &region.end_key]
-        .map(|boundary| if is_raw { boundary.to_vec() } else { user_key(boundary) });
-    let client = &session.client;
-    let pairs = if is_raw {
-        client.raw().scan(start, end, KEYS_MAX).await?
-    } else {
-        let now = client.scheduler().timestamp().await?;
-        client.snapshot(now).scan(start, end, KEYS_MAX).await?
-    };
+    let (client, start, end) = (&session.client, &region.start_key, &region.end_key);
+    let raw = client.raw().scan(start.clone(), end.clone(), KEYS_MAX).await?;
+    let snapshot = client.snapshot(client.scheduler().timestamp().await?);
+    let transactional = snapshot.scan(first_key(start), first_key(end), KEYS_MAX).await?;
+    let mut keys: Vec<_> = raw.iter().map(|(key, _)| key.to_vec()).collect();
+    keys.extend(transactional.iter().map(|(key, _)| region_key(key, false)));
+    keys.retain(|key| region.contains(key));
+    keys.sort_unstable();
     // The first key may be the beginning of the region, where it cannot be split.
-    let Some((key, _)) = pairs.get(pairs.len() / 2).filter(|_| pairs.len() > 1) else {
+    let Some(key) = keys.get(keys.len() / 2).filter(|_| keys.len() > 1) else {
         let what = format!("region {id} has fewer than two keys, and cannot be split");
         return Err(CtlError::failed(what).hint("write some keys first"));
     };
-    client.admin().split(region_key(key, is_raw)).await?;
+    client.admin().split(key.clone()).await?;
     Ok(())
 }
 

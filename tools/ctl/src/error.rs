@@ -89,10 +89,9 @@ impl From<tinykv_client::Error> for CtlError {
             Cause::ForeignCluster(_) => {
                 (Exit::Failed, "the address belongs to another cluster; check --scheduler")
             }
-            Cause::Malformed(_) => (
-                Exit::Failed,
-                "a cluster holds raw data or transactional data, not both; check which this one has",
-            ),
+            Cause::Malformed(_) => {
+                (Exit::Failed, "check that tinykv-ctl and the servers have the same version")
+            }
             Cause::Aborted(_)
             | Cause::AlreadyBootstrapped
             | Cause::Tombstone(_)

@@ -14,7 +14,7 @@
 //! that is printed.
 //!
 //! The boundaries of regions are shown as the user's keys. Regions hold transactional keys in an encoded form. A
-//! boundary in this form is decoded; any other boundary is a raw key. The stores use the same rule when they split.
+//! boundary in this form is decoded; any other boundary is a raw key.
 
 use std::fmt::Write as _;
 
@@ -59,11 +59,7 @@ impl Form {
 
 /// Returns the boundary of a region as the user's key.
 pub(crate) fn user_key(boundary: &[u8]) -> Vec<u8> {
-    let mut rest = boundary;
-    match codec::bytes::decode(&mut rest) {
-        Ok(key) if rest.is_empty() => key,
-        Ok(_) | Err(_) => boundary.to_vec(),
-    }
+    codec::border::user_key(boundary).unwrap_or_else(|| boundary.to_vec())
 }
 
 /// Returns a key in the form in which regions hold it.
@@ -71,9 +67,7 @@ pub fn region_key(key: &[u8], is_raw: bool) -> Vec<u8> {
     if is_raw || key.is_empty() {
         return key.to_vec();
     }
-    let mut encoded = Vec::new();
-    codec::bytes::encode(&mut encoded, key);
-    encoded
+    codec::border::at(key)
 }
 
 fn invalid(written: &str, reason: &str) -> CtlError {

@@ -135,9 +135,9 @@ impl Session {
         })
     }
 
-    /// Splits a region in the middle. `is_raw` means that the cluster holds raw keys.
-    pub fn halve(&self, region: u64, is_raw: bool) -> BoxedFuture<'_, ()> {
-        Box::pin(change::halve(self, region, is_raw))
+    /// Splits a region in the middle.
+    pub fn halve(&self, region: u64) -> BoxedFuture<'_, ()> {
+        Box::pin(change::halve(self, region))
     }
 
     /// Runs a command that needs no cluster. Returns `None` for all other commands.

@@ -1,10 +1,13 @@
 //! Commands that show regions, stores, schedulers and operators.
 
+use std::time::Duration;
+
 use gateway::Level;
 use proto::metapb::{Peer, Region as RegionRecord, StoreState};
 use proto::schedulerpb::{GetOperatorResponse, OperatorStatus, StoreStats};
 use proto::tinykvext::{ProgressState, RaftStateResponse, Role};
 use tinykv_client::scheduler::RegionAndLeader;
+use tokio::time::timeout;
 
 use crate::args::{Region, Regions};
 use crate::error::CtlError;
@@ -15,6 +18,9 @@ use crate::{Result, Session};
 
 /// The number of regions in one response of the scheduler.
 const PAGE: u32 = 256;
+
+/// The time limit for the search for raw borders.
+const WARNING_MAX: Duration = Duration::from_secs(3);
 
 /// Lists regions in key order.
 pub(crate) async fn regions(session: &Session, args: &Regions) -> Result<Output> {
@@ -214,11 +220,33 @@ pub(crate) async fn status(session: &Session) -> Result<Output> {
         Level::Action => "action needed",
     };
     let advice = if found.advice.is_empty() { Cell::Empty } else { Cell::Text(found.advice) };
-    Ok(Output::Record(vec![
+    let mut record = vec![
         ("status", Cell::Text(level.to_owned())),
         ("summary", Cell::Text(format!("{} {}", found.title, found.text))),
         ("advice", advice),
-    ]))
+    ];
+    // The status must also appear if regions do not answer, or if the role may not read keys.
+    if let Ok(Ok(Some(warning))) = timeout(WARNING_MAX, warn_of_raw_border(session)).await {
+        record.push(("warning", Cell::Text(warning)));
+    }
+    Ok(Output::Record(record))
+}
+
+/// Returns a warning if the cluster has transactional keys, and a border that is no encoded key.
+async fn warn_of_raw_border(session: &Session) -> Result<Option<String>> {
+    let regions = scan(session, b"", u32::MAX).await?;
+    let is_raw = |border: &[u8]| !border.is_empty() && codec::border::user_key(border).is_none();
+    let Some(found) = regions.iter().find(|found| is_raw(&found.region.start_key)) else {
+        return Ok(None);
+    };
+    let now = session.client.scheduler().timestamp().await?;
+    let transactional = session.client.snapshot(now).scan("", "", 1).await?;
+    Ok((!transactional.is_empty()).then(|| {
+        format!(
+            "Region {} begins at a raw key. TinySQL fails on the regions at such a border; keep its keys away from them.",
+            found.region.id
+        )
+    }))
 }
 
 /// Lists the schedulers.

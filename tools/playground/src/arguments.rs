@@ -34,7 +34,7 @@ pub(crate) struct CommandLine {
     #[arg(long, value_name = "PORT", default_value_t = 2382)]
     pub(crate) console_port: u16,
 
-    /// Use raw keys at the prompt, without transactions. A cluster holds either raw or transactional keys.
+    /// Use raw keys at the prompt, without transactions.
     #[arg(long)]
     pub(crate) raw: bool,
 

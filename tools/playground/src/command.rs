@@ -52,7 +52,7 @@ pub(crate) enum Input {
 #[error("{0}")]
 pub(crate) struct UsageError(String);
 
-/// Parses a line. `is_raw` means that the cluster holds raw keys.
+/// Parses a line. `is_raw` means that the keys in the line are raw keys.
 pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
     let line = line.trim();
     let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ctl::args::{Move, PeerLocation};
 use ctl::{Command, Session};
-use gateway::{Action, ActionError, ActionFuture, Actions, Config, Fault, Keys};
+use gateway::{Action, ActionError, ActionFuture, Actions, Config, Fault};
 use server_common::port_owner::{PortOwner, by};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -76,8 +76,7 @@ pub(crate) async fn serve(
         changing: Mutex::default(),
         slowing: Mutex::default(),
     });
-    let keys = if is_raw { Keys::Raw } else { Keys::Transactional };
-    let config = Config { keys, ..Config::default() };
+    let config = Config::default();
     match gateway::serve_playground(listener, session.client().clone(), &config, buttons).await {
         Ok(()) => Error::other("the console ended"),
         Err(error) => Error::other(error),
@@ -202,7 +201,7 @@ impl Actions for Buttons {
     }
 
     fn split(&self, region: u64) -> ActionFuture<'_> {
-        Box::pin(self.change(region, self.session.halve(region, self.is_raw)))
+        Box::pin(self.change(region, self.session.halve(region)))
     }
 
     fn transfer_leader(&self, region: u64, store: u64) -> ActionFuture<'_> {

@@ -81,21 +81,17 @@ pub async fn assess_cluster(client: Client) -> assess::Assessment {
 #[derive(Deserialize)]
 struct KeyQuery {
     key: String,
+    #[serde(default)]
+    raw: bool,
 }
 
 /// Returns the id of the region that contains a key.
-async fn find(State(client): State<Client>, Query(KeyQuery { key }): Query<KeyQuery>) -> Response {
-    let scheduler = client.scheduler();
-    let mut encoded = Vec::new();
-    codec::bytes::encode(&mut encoded, key.as_bytes());
-    // The boundaries show whether the cluster holds transactional keys, which regions order by their encoded form.
-    let found = match scheduler.region(key.as_bytes()).await {
-        Ok(Some(found)) if observer::is_transactional(&found.region) => {
-            scheduler.region(&encoded).await
-        }
-        found => found,
-    };
-    match found {
+async fn find(
+    State(client): State<Client>,
+    Query(KeyQuery { key, raw }): Query<KeyQuery>,
+) -> Response {
+    let key = if raw { key.into_bytes() } else { codec::border::at(key.as_bytes()) };
+    match client.scheduler().region(&key).await {
         Ok(Some(found)) => found.region.id.to_string().into_response(),
         Ok(None) | Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }

@@ -352,18 +352,7 @@ fn boundary(key: &[u8]) -> String {
 
 /// Returns a boundary as the user's key. Regions hold transactional keys in an encoded form, and raw keys as they are.
 pub(super) fn user_key(boundary: &[u8]) -> Vec<u8> {
-    decoded(boundary).unwrap_or_else(|| boundary.to_vec())
-}
-
-/// Returns the key in a boundary of transactional keys.
-fn decoded(boundary: &[u8]) -> Option<Vec<u8>> {
-    let mut rest = boundary;
-    codec::bytes::decode(&mut rest).ok().filter(|_| rest.is_empty())
-}
-
-/// Returns whether one of the region's boundaries is a transactional key.
-pub(super) fn is_transactional(region: &metapb::Region) -> bool {
-    [&region.start_key, &region.end_key].into_iter().any(|key| decoded(key).is_some())
+    codec::border::user_key(boundary).unwrap_or_else(|| boundary.to_vec())
 }
 
 fn parts(cluster: &Cluster) -> Parts {

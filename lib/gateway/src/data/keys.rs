@@ -12,7 +12,6 @@ use super::Api;
 use super::condition::{Condition, condition_failed, etag, is_known};
 use super::list::{self, Origin};
 use super::text::{Parameters, percent_decode};
-use crate::config::Keys;
 use crate::problem::Problem;
 
 /// The largest value that stores accept.
@@ -24,6 +23,23 @@ pub(crate) const OCTETS: &str = "application/octet-stream";
 /// The header with the timestamp at which a key was read.
 const AT: HeaderName = HeaderName::from_static("tinykv-at");
 
+/// The kinds of keys.
+#[derive(Clone, Copy)]
+enum Keys {
+    Transactional,
+    Raw,
+}
+
+impl Keys {
+    /// Returns the path below which the keys are.
+    fn path(self) -> &'static str {
+        match self {
+            Keys::Transactional => "/v1/keys",
+            Keys::Raw => "/v1/raw",
+        }
+    }
+}
+
 /// What a request is about.
 struct Target {
     kind: Keys,
@@ -32,10 +48,9 @@ struct Target {
 }
 
 impl Target {
-    fn read(api: &Api, uri: &Uri) -> Result<Self, Problem> {
+    fn read(uri: &Uri) -> Result<Self, Problem> {
         let kind =
             if uri.path().starts_with(Keys::Raw.path()) { Keys::Raw } else { Keys::Transactional };
-        api.check_kind(kind)?;
         let mut parameters = Parameters::read(uri.query())?;
         let key = key(&uri.path()[kind.path().len()..], &mut parameters)?;
         Ok(Target { kind, key, parameters })
@@ -66,7 +81,7 @@ pub(crate) fn missing() -> Problem {
 
 /// Returns the value of a key. Without a key, returns a list.
 pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let Target { kind, key, mut parameters } = Target::read(&api, &uri)?;
+    let Target { kind, key, mut parameters } = Target::read(&uri)?;
     let call = api.start()?;
     let Some(key) = key else {
         let origin = match kind {
@@ -104,7 +119,7 @@ pub(crate) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let Target { kind, key, parameters } = Target::read(&api, &uri)?;
+    let Target { kind, key, parameters } = Target::read(&uri)?;
     let key = written(key, parameters)?;
     let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     match kind {
@@ -122,7 +137,7 @@ pub(crate) async fn put(
 
 /// Deletes a key, which need not exist.
 pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<StatusCode, Problem> {
-    let Target { kind, key, parameters } = Target::read(&api, &uri)?;
+    let Target { kind, key, parameters } = Target::read(&uri)?;
     let key = written(key, parameters)?;
     let _call = api.start()?;
     match kind {
@@ -162,7 +177,7 @@ fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
     if !headers.contains_key(IF_MATCH) && !headers.contains_key(IF_NONE_MATCH) {
         return Ok(());
     }
-    let detail = "raw writes have no conditions; leave out If-Match and If-None-Match, or use a \
-                  cluster with transactional keys";
+    let detail =
+        "raw writes have no conditions; leave out If-Match and If-None-Match, or use /v1/keys";
     Err(Problem::invalid(detail))
 }

@@ -42,7 +42,7 @@ use self::call::Call;
 use self::caller::Caller;
 use self::openapi::{Doc, Input};
 use self::session::Sessions;
-use crate::config::{Config, Keys};
+use crate::config::Config;
 use crate::problem::Problem;
 
 const JSON: &str = "application/json";
@@ -51,8 +51,6 @@ const JSON: &str = "application/json";
 #[derive(Clone)]
 pub(crate) struct Api {
     client: Client,
-    /// The kind of keys that the cluster holds.
-    keys: Keys,
     caller: Caller,
     sessions: Arc<Sessions>,
 }
@@ -81,19 +79,6 @@ impl Api {
     async fn receive(&self, body: Body, max: usize) -> Result<(Call, Bytes), Problem> {
         self.sessions.expire();
         Call::receive(&self.caller, body, max).await
-    }
-
-    /// Refuses requests for the kind of keys that the cluster does not hold.
-    fn check_kind(&self, kind: Keys) -> Result<(), Problem> {
-        if kind == self.keys {
-            return Ok(());
-        }
-        let detail = format!(
-            "this cluster holds {} keys; use {}, or correct the setting `keys` of the gateway",
-            self.keys,
-            self.keys.path()
-        );
-        Err(Problem::new(StatusCode::BAD_REQUEST, "wrong-kind", detail))
     }
 
     /// Returns the timestamp for a read: `at`, or the present one.
@@ -193,7 +178,7 @@ pub(crate) fn routes(client: Client, config: &Config) -> Router {
         .fold(Router::new(), add)
         .method_not_allowed_fallback(refuse_method)
         .route("/v1/{*path}", any(refuse_path))
-        .with_state(Api { client, keys: config.keys, caller, sessions: Arc::default() })
+        .with_state(Api { client, caller, sessions: Arc::default() })
 }
 
 /// Returns the routes of a port that serves no data.

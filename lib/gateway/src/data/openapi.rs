@@ -23,8 +23,8 @@ use super::txn::{Done, Entry, Text};
 use super::{JSON, table};
 use crate::problem::Body as Problem;
 
-const ABOUT: &str = "Reads and writes the keys of a TinyKV cluster. A cluster holds either transactional keys (/v1/keys) \
-                     or raw keys (/v1/raw). Each parameter and member with a key or a value has a second form, whose name \
+const ABOUT: &str = "Reads and writes the keys of a TinyKV cluster. A cluster holds transactional keys (/v1/keys) \
+                     and raw keys (/v1/raw). Each parameter and member with a key or a value has a second form, whose name \
                      ends with _base64 and which contains URL-safe base64.";
 
 /// What the handler of a route does.

@@ -37,7 +37,6 @@ use super::keys::{OCTETS, VALUE_BYTES_MAX, key, missing, written};
 use super::list::{self, Origin};
 use super::text::Parameters;
 use super::{Api, json, written_json};
-use crate::config::Keys;
 use crate::problem::{Outcome, Problem};
 
 /// How long a transaction waits for its next request.
@@ -259,7 +258,6 @@ pub(super) struct Committed {
 
 /// Begins a transaction.
 pub(crate) async fn begin(api: Api) -> Result<Response, Problem> {
-    api.check_kind(Keys::Transactional)?;
     let call = api.start()?;
     let Some(permit) = api.caller.acquire_transaction() else {
         let detail = "the gateway has too many open transactions; commit or roll back yours, and \

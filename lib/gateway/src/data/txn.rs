@@ -25,7 +25,6 @@ use utoipa::ToSchema;
 
 use super::text::{Pair, decode};
 use super::{Api, json, written_json};
-use crate::config::Keys;
 use crate::problem::Problem;
 
 /// Maximum size of a request. The largest value fits as base64.
@@ -256,7 +255,6 @@ pub(super) struct Done {
 
 /// Runs a transaction.
 pub(crate) async fn post(api: Api, body: Body) -> Result<Response, Problem> {
-    api.check_kind(Keys::Transactional)?;
     let (call, body) = api.receive(body, BODY_BYTES_MAX).await?;
     let plan = Plan::read(&body)?;
     let found = api.client.transact(async |txn: &mut Transaction| plan.run(txn).await).await?;

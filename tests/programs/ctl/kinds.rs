@@ -1,0 +1,61 @@
+//! Raw and transactional keys in one cluster.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use test_cluster::{Cluster, Settings, eventually, program};
+use tinykv_client::Client;
+
+/// Runs a command that must succeed.
+fn ctl(cluster: &Cluster, line: &str) -> Value {
+    let mut command = Command::new(program("tinykv-ctl"));
+    command.args(line.split(' ')).args(["--scheduler", cluster.address(), "-o", "json"]);
+    let output = command.output().expect("the program is built");
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).expect("the output is JSON")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn both_kinds_of_keys_work_at_any_border() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    let longest = codec::border::at(&[b'x'; 8 << 10]);
+    for border in [&b"\0"[..], b"m", b"user00001", b"user00002", longest.as_slice()] {
+        let parts = client.admin().split(border.to_vec()).await.unwrap();
+        assert_eq!(parts[1].start_key, border);
+        let is_known = async || {
+            let found = client.scheduler().region(border).await.ok()??;
+            (found.region.start_key == border).then_some(())
+        };
+        eventually("the new region", is_known).await;
+    }
+    let warns = || ctl(&cluster, "status").get("warning").is_some();
+    let keys = ["a", "m", "user000015", "z"];
+    for key in keys {
+        client.raw().put(key, "raw").await.unwrap();
+    }
+    assert!(!warns(), "there are only raw keys");
+    let since = client.scheduler().timestamp().await.unwrap();
+    for value in ["old", "txn"] {
+        for key in keys {
+            ctl(&cluster, &format!("txn put {key} {value}"));
+        }
+    }
+    assert!(warns());
+
+    let now = client.scheduler().timestamp().await.unwrap();
+    let (mut changed, mut next) = (Vec::new(), Some(bytes::Bytes::new()));
+    while let Some(start) = next {
+        let page = client.snapshot(now).changes_page(since, start, "").await.unwrap();
+        changed.extend(page.changes.into_iter().map(|(key, _)| key));
+        next = page.next;
+    }
+    assert_eq!(changed, keys);
+    assert_eq!(ctl(&cluster, &format!("gc --safe-point {}", now.get()))["removed"], 4);
+    for kind in ["raw", "txn"] {
+        let pairs = keys.map(|key| json!({"key": key, "value": kind}));
+        assert_eq!(ctl(&cluster, &format!("{kind} scan")), json!(pairs));
+    }
+    let parts = client.admin().split("c").await.unwrap();
+    assert_eq!(parts[1].start_key, codec::border::at(b"c"), "the region holds a transactional key");
+}
