@@ -10,6 +10,7 @@ use std::{env, fs};
 use prost::Message as _;
 use prost_types::FileDescriptorSet;
 
+mod lists;
 mod stubs;
 
 /// The folders with .proto files.
@@ -30,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut descriptors = protox::compile(files()?, ["."])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    fs::write(out.join("lists.rs"), lists::generate(&descriptors)?)?;
 
     // The following changes concern only the generated Rust code.
     rename(&mut descriptors);

@@ -67,6 +67,7 @@
 pub mod calls;
 pub mod entry;
 pub mod ids;
+pub mod lists;
 pub mod region;
 #[cfg(feature = "grpc")]
 pub mod rpc;

@@ -43,7 +43,7 @@ use tokio::sync::{SemaphorePermit, watch};
 use connection::ConnectionPool;
 pub(crate) use connection::{ConnectionPermit, Watchdog};
 pub use connection::{Origin, Share, peer_layer};
-pub use message::{Lists, PART_BYTES};
+pub use message::PART_BYTES;
 pub use meters::LimitMeters;
 use pool::Pool;
 pub use service::{Admission, Bounded, CallPolicy};

@@ -10,7 +10,7 @@ use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
 use security::{Guard, Security};
 use server::respond::{stalled, too_many_bytes, too_many_calls};
 use server_common::incoming::Incoming;
-use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, Lists, peer_layer};
+use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, peer_layer};
 use slog::{Discard, Logger, o};
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status, Streaming};
@@ -45,13 +45,8 @@ pub(super) fn serve() {
 }
 
 fn limited<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
-    static FLAT: Lists = Lists(&[]);
-    const POLICY: CallPolicy = CallPolicy {
-        too_much: too_many_bytes,
-        stalled,
-        no_slot: Some(too_many_calls),
-        lists: &FLAT,
-    };
+    const POLICY: CallPolicy =
+        CallPolicy { too_much: too_many_bytes, stalled, no_slot: Some(too_many_calls) };
     Bounded::new(service, move |_, share| {
         let permit = limiter.expect_call(share).expect("the benchmark stays below the limits");
         Admission::Call(permit, POLICY)

@@ -174,7 +174,9 @@ async fn send(
 async fn empty_parts(target: &Target) {
     const PARTS: usize = 4 << 20;
     let mut message = BytesMut::from(&[0][..]);
-    message.put_u32(u32::try_from(2 * PARTS).unwrap());
+    message.put_u32(u32::try_from(2 + 2 * PARTS).unwrap());
+    // An empty group, which a decoder skips.
+    message.put_slice(&[0x7b, 0x7c]);
     // The second field of a prewrite contains its mutations.
     message.extend([0x12, 0].repeat(PARTS));
     let (message, channel) = (message.freeze(), connect(&target.store).await.unwrap());

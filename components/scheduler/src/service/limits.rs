@@ -9,34 +9,12 @@
 
 use std::sync::Arc;
 
-use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, Lists};
+use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter};
 
 use super::respond::{stalled, too_many_calls, too_many_streams, too_much};
 use crate::config;
 
-const POLICY: CallPolicy =
-    CallPolicy { too_much, stalled, no_slot: Some(too_many_calls), lists: &FLAT };
-
-/// A message without lists in its parts.
-static FLAT: Lists = Lists(&[]);
-
-/// A transaction contains operations, which can be further transactions.
-static TXN: Lists = Lists(&[(2, &OPERATION), (3, &OPERATION)]);
-static OPERATION: Lists = Lists(&[(4, &TXN)]);
-
-/// The second field of most requests to the scheduler is a store or a region. Both contain lists.
-static STORE_OR_REGION: Lists = Lists(&[(2, &FLAT)]);
-
-/// Returns where the messages in the requests of a call contain lists.
-fn lists(path: &str) -> &'static Lists {
-    match path.strip_prefix("/schedulerpb.Scheduler/") {
-        // Here the second field is a key.
-        Some("GetRegion" | "GetPrevRegion" | "ScanRegions") => &FLAT,
-        Some(_) => &STORE_OR_REGION,
-        None if path == "/etcdserverpb.KV/Txn" => &TXN,
-        None => &FLAT,
-    }
-}
+const POLICY: CallPolicy = CallPolicy { too_much, stalled, no_slot: Some(too_many_calls) };
 
 /// The calls that are streams.
 const STREAMS: [&str; 5] = [
@@ -70,13 +48,12 @@ impl CallLimits {
     pub fn wrap<S>(&self, service: S) -> Bounded<S> {
         let limiter = Arc::clone(&self.limiter);
         Bounded::new(service, move |path, share| {
-            let policy = CallPolicy { lists: lists(path), ..POLICY };
             let admitted = if STREAMS.contains(&path) {
                 let permit = limiter.acquire_stream(share).ok_or_else(too_many_streams);
-                permit.map(|permit| Admission::Stream(permit, policy))
+                permit.map(|permit| Admission::Stream(permit, POLICY))
             } else {
                 let permit = limiter.expect_call(share).ok_or_else(too_many_calls);
-                permit.map(|permit| Admission::Call(permit, policy))
+                permit.map(|permit| Admission::Call(permit, POLICY))
             };
             admitted.unwrap_or_else(Admission::Refused)
         })

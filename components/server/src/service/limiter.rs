@@ -21,46 +21,28 @@
 
 use std::sync::Arc;
 
-use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter, Lists};
+use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter};
 
 use crate::respond::{stalled, too_many_bytes, too_many_calls, too_many_streams};
 
 /// A call without a slot gets a response with the region error *busy*, which the handler creates.
-const POLICY: CallPolicy =
-    CallPolicy { too_much: too_many_bytes, stalled, no_slot: None, lists: &FLAT };
+const POLICY: CallPolicy = CallPolicy { too_much: too_many_bytes, stalled, no_slot: None };
 
 /// Other calls have no field for this error.
 const STATUS_POLICY: CallPolicy = CallPolicy { no_slot: Some(too_many_calls), ..POLICY };
-
-/// A batch contains requests. Of these, a prewrite, a commit, a rollback and a query plan contain lists.
-const BATCH_POLICY: CallPolicy = CallPolicy { lists: &BATCH, ..POLICY };
-static BATCH: Lists = Lists(&[(1, &BATCHED)]);
-static BATCHED: Lists = Lists(&[(9, &FLAT), (10, &FLAT), (12, &FLAT), (14, &FLAT)]);
-
-/// A message between stores contains a message of Raft, which contains a list of entries.
-const RAFT_POLICY: CallPolicy = CallPolicy { lists: &RAFT, ..POLICY };
-static RAFT: Lists = Lists(&[(4, &FLAT)]);
-
-/// The first chunk of a snapshot contains such a message, and the others contain only data.
-const SNAPSHOT_POLICY: CallPolicy = CallPolicy { lists: &SNAPSHOT, ..POLICY };
-static SNAPSHOT: Lists = Lists(&[(1, &RAFT)]);
-
-/// A message without lists in its parts.
-static FLAT: Lists = Lists(&[]);
 
 /// Limits the calls of a service. The handler of a read or write finds the permit in the extensions of the request, and
 /// acquires the slot. It refuses a call without a permit.
 pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
     Bounded::new(service, move |path, share| match path {
         "/tinykvpb.TinyKv/Raft" | "/tinykvpb.TinyKv/Snapshot" => {
-            let policy = if path.ends_with("Raft") { RAFT_POLICY } else { SNAPSHOT_POLICY };
             let permit = limiter.acquire_store_stream(share);
             let refused = || Admission::Refused(too_many_streams());
-            permit.map_or_else(refused, |permit| Admission::Stream(permit, policy))
+            permit.map_or_else(refused, |permit| Admission::Stream(permit, POLICY))
         }
         "/tinykvext.TinyKvExt/Batch" => {
             let permit = limiter.acquire_stream(share);
-            permit.map_or(Admission::Busy, |permit| Admission::Stream(permit, BATCH_POLICY))
+            permit.map_or(Admission::Busy, |permit| Admission::Stream(permit, POLICY))
         }
         "/grpc.health.v1.Health/Watch" => {
             let permit = limiter.acquire_stream(share);

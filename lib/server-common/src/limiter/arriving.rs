@@ -20,12 +20,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as _, Frame};
 use http_body_util::Full;
+use proto::lists::Lists;
 use tokio::task::spawn_blocking;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{CallPolicy, Lists, Permit, message};
+use super::{CallPolicy, Permit, message};
 
 /// How long a request may take for its next [`PROGRESS_BYTES`], or for its end.
 const PERIOD: Duration = Duration::from_secs(10);
@@ -44,8 +45,9 @@ pub(super) async fn receive(
     body: Body,
     permit: &Arc<Permit>,
     policy: CallPolicy,
+    lists: &'static Lists,
 ) -> Result<Body, Status> {
-    receive_within(PERIOD, body, permit, policy).await
+    receive_within(PERIOD, body, permit, policy, lists).await
 }
 
 async fn receive_within(
@@ -53,6 +55,7 @@ async fn receive_within(
     mut body: Body,
     permit: &Permit,
     policy: CallPolicy,
+    lists: &'static Lists,
 ) -> Result<Body, Status> {
     let (mut request, mut deadline) = (Parts::default(), Deadline::new(period));
     let mut waits = false;
@@ -83,7 +86,7 @@ async fn receive_within(
         if request.bytes().len() > counted_at {
             counted_at = 2 * request.bytes().len();
             let begun = Bytes::copy_from_slice(request.bytes());
-            if decoded_bytes(begun, policy.lists).await == usize::MAX {
+            if decoded_bytes(begun, lists).await == usize::MAX {
                 return Err((policy.too_much)());
             }
         }
@@ -92,7 +95,7 @@ async fn receive_within(
         permit.release(WAITING_BYTES);
     }
     let request = request.into_bytes();
-    if !permit.acquire_bytes(decoded_bytes(request.clone(), policy.lists).await) {
+    if !permit.acquire_bytes(decoded_bytes(request.clone(), lists).await) {
         return Err((policy.too_much)());
     }
     match policy.no_slot {
@@ -193,6 +196,7 @@ pub(super) struct Arriving {
     body: Body,
     permit: Arc<Permit>,
     policy: CallPolicy,
+    lists: &'static Lists,
     deadline: Deadline,
     /// The message that is arriving, and its memory.
     partial: BytesMut,
@@ -200,10 +204,15 @@ pub(super) struct Arriving {
 }
 
 impl Arriving {
-    pub(super) fn new(body: Body, permit: Arc<Permit>, policy: CallPolicy) -> Self {
+    pub(super) fn new(
+        body: Body,
+        permit: Arc<Permit>,
+        policy: CallPolicy,
+        lists: &'static Lists,
+    ) -> Self {
         let (deadline, partial) = (Deadline::new(PERIOD), BytesMut::new());
         let memory = permit.for_messages();
-        Arriving { body, permit, policy, deadline, partial, memory }
+        Arriving { body, permit, policy, lists, deadline, partial, memory }
     }
 
     /// Adds a part. Returns the messages that are complete now.
@@ -223,7 +232,7 @@ impl Arriving {
         if !messages.is_empty() {
             self.deadline.reset();
             self.memory.release(messages.len());
-            let decoded = message::decoded_bytes(&messages, self.policy.lists);
+            let decoded = message::decoded_bytes(&messages, self.lists);
             if !self.permit.acquire_bytes(decoded.saturating_add(messages.len())) {
                 return Err((self.policy.too_much)());
             }
@@ -278,6 +287,7 @@ impl http_body::Body for Arriving {
 #[cfg(test)]
 mod tests {
     use http_body_util::{BodyExt as _, StreamBody};
+    use proto::lists::FLAT;
     use tonic::codegen::tokio_stream::{StreamExt as _, iter, pending};
 
     use super::super::Limiter;
@@ -293,14 +303,14 @@ mod tests {
 
     fn policy() -> CallPolicy {
         let (too_much, stalled) = (|| Status::aborted("too much"), || Status::cancelled("stalled"));
-        CallPolicy { too_much, stalled, no_slot: None, lists: &Lists(&[]) }
+        CallPolicy { too_much, stalled, no_slot: None }
     }
 
     #[tokio::test]
     async fn a_request_that_stops_arriving_ends() {
         let limiter = Limiter::new(1, 1 << 20);
         let call = limiter.expect_call(None).expect("below the limit");
-        let received = receive_within(SHORT, unfinished(&[b"half"]), &call, policy()).await;
+        let received = receive_within(SHORT, unfinished(&[b"half"]), &call, policy(), &FLAT).await;
         let ended = received.expect_err("it never arrives");
         assert_eq!(ended.code(), tonic::Code::Cancelled);
         assert_eq!(call.bytes(), 4 + WAITING_BYTES);
@@ -313,13 +323,13 @@ mod tests {
         for parts in [&["abc"][..], &["a", "b", "c"], &[]] {
             let frames = iter(parts).map(|part| Ok::<_, Status>(Frame::data(Bytes::from(*part))));
             let body = Body::new(StreamBody::new(frames));
-            let received = receive_within(SHORT, body, &call, policy()).await;
+            let received = receive_within(SHORT, body, &call, policy(), &FLAT).await;
             let whole = received.expect("it is complete").collect().await.expect("it is in memory");
             assert_eq!(whole.to_bytes(), parts.concat());
         }
         assert_eq!(call.bytes(), 6);
         let body = Body::new(Full::<Bytes>::from("ab"));
-        let refused = receive_within(SHORT, body, &call, policy()).await;
+        let refused = receive_within(SHORT, body, &call, policy(), &FLAT).await;
         assert_eq!(refused.expect_err("one too many").code(), tonic::Code::Aborted);
     }
 
@@ -332,7 +342,8 @@ mod tests {
         let frames = head
             .chain(iter(std::iter::repeat(empty)))
             .map(|part| Ok::<_, Status>(Frame::data(part)));
-        let received = receive_within(PERIOD, Body::new(StreamBody::new(frames)), &call, policy());
+        let received =
+            receive_within(PERIOD, Body::new(StreamBody::new(frames)), &call, policy(), &FLAT);
         assert_eq!(received.await.expect_err("it has too many").code(), tonic::Code::Aborted);
         assert!(call.bytes() < 2 << 20, "{} of 15 MiB have arrived", call.bytes());
     }
@@ -342,7 +353,7 @@ mod tests {
         let limiter = Limiter::new(1, 100);
         let stream = |parts| {
             let permit = Arc::new(limiter.acquire_stream(None).expect("below the limit"));
-            let arriving = Arriving::new(unfinished(parts), permit, policy());
+            let arriving = Arriving::new(unfinished(parts), permit, policy(), &FLAT);
             Arriving { deadline: Deadline::new(SHORT), ..arriving }
         };
         let mut silent = stream(&[&[0, 0, 0, 0, 1, 7]]);
@@ -373,7 +384,8 @@ mod tests {
             let parts: Vec<_> = sent.chunks(size).map(Bytes::copy_from_slice).collect();
             let parts = iter(parts).map(|part| Ok::<_, Status>(Frame::data(part)));
             let permit = Arc::new(limiter.acquire_stream(None).expect("below the limit"));
-            let mut stream = Arriving::new(Body::new(StreamBody::new(parts)), permit, policy());
+            let mut stream =
+                Arriving::new(Body::new(StreamBody::new(parts)), permit, policy(), &FLAT);
             let mut received = Vec::new();
             while let Some(frame) = stream.frame().await {
                 let messages = frame.expect("there is room").into_data().expect("it is data");

@@ -4,7 +4,8 @@
 //! in memory, so a request of 10 MiB could take gigabytes. Therefore its parts are counted before it is decoded. Keys
 //! and values are bytes like messages on the wire, so [`Lists`] says which fields contain messages.
 
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use proto::lists::Lists;
 
 /// What a part of a message takes in memory, in addition to its length. A part is a text, a key, or a message.
 pub const PART_BYTES: usize = 256;
@@ -25,10 +26,8 @@ const LENGTH_MAX: usize = 16 << 20;
 /// Messages may be nested so deeply; the decoder has the same limit.
 const NESTING_MAX: usize = 100;
 
-/// The fields of a message whose messages contain lists, each with the same description of its messages. The parts of
-/// the message itself always count.
-#[derive(Debug)]
-pub struct Lists(pub &'static [(u32, &'static Lists)]);
+/// So many bytes of a list of numbers are one part. Each byte can become a `u64`, in a vector that is half full.
+const NUMBERS_PER_PART: usize = PART_BYTES / 16;
 
 /// Splits the first message off, as far as it has arrived. Returns its announced length and its content.
 fn split(bytes: &[u8]) -> Option<(usize, &[u8])> {
@@ -65,46 +64,72 @@ pub(super) fn decoded_bytes(mut bytes: &[u8], lists: &Lists) -> usize {
     while parts <= PARTS_MAX
         && let Some((_, content)) = split(bytes)
     {
-        parts += count(content, lists, NESTING_MAX);
+        parts += count(content, lists);
         bytes = &bytes[HEAD + content.len()..];
     }
     if parts > PARTS_MAX { usize::MAX } else { parts.saturating_sub(PARTS_FREE) * PART_BYTES }
 }
 
-/// Returns the number of parts, at most as many levels deep. Counts as far as a decoder would come.
-fn count(mut message: &[u8], lists: &Lists, levels: usize) -> usize {
-    let mut parts = 0;
-    while parts <= PARTS_MAX
-        && let Ok((field, wire_type)) = decode_key(&mut message)
-    {
-        let length = match wire_type {
-            WireType::Varint => decode_varint(&mut message).map(|_| 0),
-            WireType::SixtyFourBit => Ok(8),
-            WireType::ThirtyTwoBit => Ok(4),
-            WireType::LengthDelimited => {
-                parts += 1;
-                decode_varint(&mut message)
+/// Returns the number of parts, as far as the decoder would come.
+fn count(message: &[u8], lists: &Lists) -> usize {
+    let mut counter = Counter { rest: message, parts: 0 };
+    // The decoder refuses a malformed message, but only after it has built the parts before the damage.
+    let _ = counter.walk(0, lists, NESTING_MAX);
+    counter.parts
+}
+
+/// Reads a message in the same steps as the decoder, because a client can hide parts behind any difference.
+struct Counter<'a> {
+    /// The rest of the outermost message. The decoder lets a field run over the end of an inner message, and fails only
+    /// after that field.
+    rest: &'a [u8],
+    parts: usize,
+}
+
+impl Counter<'_> {
+    /// Counts until `behind` bytes are left, at most `levels` deep. Returns `None` if the message is malformed, or has
+    /// too many parts.
+    fn walk(&mut self, behind: usize, lists: &Lists, levels: usize) -> Option<()> {
+        while self.rest.len() > behind && self.parts <= PARTS_MAX {
+            let (field, wire_type) = decode_key(&mut self.rest).ok()?;
+            let is_part = wire_type == WireType::LengthDelimited;
+            self.parts += usize::from(is_part);
+            if is_part
+                && let Some((_, inner)) = lists.messages.iter().find(|(number, _)| *number == field)
+            {
+                let length = usize::try_from(decode_varint(&mut self.rest).ok()?).ok()?;
+                self.walk(self.rest.len().checked_sub(length)?, inner, levels.checked_sub(1)?)?;
+            } else {
+                let before = self.rest.len();
+                skip_field(wire_type, field, &mut self.rest, DecodeContext::default()).ok()?;
+                if lists.numbers.contains(&field) {
+                    self.parts += (before - self.rest.len()).div_ceil(NUMBERS_PER_PART);
+                }
             }
-            WireType::StartGroup | WireType::EndGroup => return parts,
-        };
-        let length = length.ok().and_then(|length| usize::try_from(length).ok());
-        let Some((part, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
-            return parts;
-        };
-        if wire_type == WireType::LengthDelimited
-            && levels > 0
-            && let Some((_, lists)) = lists.0.iter().find(|(inner, _)| *inner == field)
-        {
-            parts += count(part, lists, levels - 1);
         }
-        message = rest;
+        (self.rest.len() == behind).then_some(())
     }
-    parts
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use prost::Message as _;
+    use proto::lists::{FLAT, of_call};
+    use test_util::fuzz::{cases, damage};
+    use util::Rng;
+
     use super::*;
+
+    static NESTED: Lists = Lists { messages: &[(1, &NESTED)], numbers: &[] };
+
+    fn field(number: u8, content: &[u8]) -> Vec<u8> {
+        let mut bytes = vec![(number << 3) + 2];
+        prost::encoding::encode_varint(content.len() as u64, &mut bytes);
+        bytes.extend_from_slice(content);
+        bytes
+    }
 
     fn message(content: &[u8]) -> Vec<u8> {
         let length = u32::try_from(content.len()).expect("it is short");
@@ -113,8 +138,6 @@ mod tests {
 
     #[test]
     fn every_part_counts_before_it_is_decoded() {
-        static FLAT: Lists = Lists(&[]);
-        static NESTED: Lists = Lists(&[(1, &NESTED)]);
         let parts = message(&[0x0a, 0].repeat(1000));
         assert_eq!(decoded_bytes(&parts, &FLAT), (1000 - PARTS_FREE) * PART_BYTES);
         assert_eq!(decoded_bytes(&parts.repeat(2), &FLAT), (2000 - PARTS_FREE) * PART_BYTES);
@@ -127,17 +150,13 @@ mod tests {
         assert_eq!(decoded_bytes(&message(&value), &NESTED), 0, "a value is no message");
         let numbers =
             message(&[0x08, 1, 0x11, 0, 0, 0, 0, 0, 0, 0, 0, 0x1d, 0, 0, 0, 0, 0x0a, 1, 7]);
-        assert_eq!(count(&numbers[HEAD..], &NESTED, 1), 1);
+        assert_eq!(count(&numbers[HEAD..], &NESTED), 1);
         assert_eq!(decoded_bytes(&numbers, &NESTED), 0, "small messages are free");
         for malformed in [&[0x0a, 9, 1][..], &[0x0b], &[0xff; 20], &[0x0a]] {
-            assert!(count(malformed, &NESTED, 9) <= 1);
+            assert!(count(malformed, &NESTED) <= 1);
         }
-        let deep = (0..200).fold(Vec::new(), |inner: Vec<u8>, _| {
-            let mut outer = vec![0x0a];
-            prost::encoding::encode_varint(inner.len() as u64, &mut outer);
-            [outer, inner].concat()
-        });
-        assert_eq!(count(&deep, &NESTED, NESTING_MAX), NESTING_MAX + 1);
+        let deep = (0..200).fold(Vec::new(), |inner, _| field(1, &inner));
+        assert_eq!(count(&deep, &NESTED), NESTING_MAX + 1);
     }
 
     #[test]
@@ -149,5 +168,61 @@ mod tests {
         let endless = [0, 0xff, 0, 0, 0, 1, 2];
         assert!(is_endless(&endless) && !is_endless(&two));
         assert_eq!(complete(&endless), endless.len());
+    }
+
+    #[test]
+    fn no_list_of_a_request_is_hidden() {
+        let mutations = field(2, &[]).repeat(1000);
+        let after_group = [&[0x7b, 0x7c][..], &mutations].concat();
+        let over_the_end = [&[0x0a, 1][..], &field(9, &mutations)].concat();
+        for (path, request) in [
+            ("/tinykvpb.TinyKv/KvPrewrite", after_group),
+            ("/tinykvext.TinyKvExt/Batch", over_the_end),
+            ("/schedulerpb.Scheduler/Bootstrap", field(3, &field(5, &[]).repeat(1000))),
+            ("/etcdserverpb.Watch/Watch", field(1, &[0x28, 0].repeat(1000))),
+            ("/etcdserverpb.Watch/Watch", field(1, &field(5, &vec![0; 1000 * NUMBERS_PER_PART]))),
+        ] {
+            assert!(count(&request, of_call(path)) >= 1000, "{path}");
+        }
+    }
+
+    /// A message that shows how often the decoder has built it, also if the decoder fails.
+    #[derive(prost::Message)]
+    struct Tree {
+        #[prost(message, repeated, tag = "1")]
+        children: Vec<Tree>,
+    }
+
+    static DROPPED: AtomicUsize = AtomicUsize::new(0);
+
+    impl Drop for Tree {
+        fn drop(&mut self) {
+            DROPPED.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns a tree with unknown fields of all wire types.
+    fn tree(levels: u64, rng: &mut Rng) -> Vec<u8> {
+        let fields = (0..rng.below(2 * levels + 1)).flat_map(|_| match rng.below(10) {
+            0 => [&[0x7b][..], &tree(levels - 1, rng), &[0x7c]].concat(),
+            1 => vec![0x10, 0x80, 1],
+            2 => vec![0x11; 9],
+            3 => vec![0x15; 5],
+            4 => field(2, b"value"),
+            _ => field(1, &tree(levels - 1, rng)),
+        });
+        fields.collect()
+    }
+
+    #[test]
+    fn any_bytes_decode_to_no_more_parts_than_were_counted() {
+        let mut rng = Rng::new(1);
+        for _ in 0..cases(10_000) {
+            let mut bytes = tree(3, &mut rng);
+            damage(&mut bytes, &mut rng);
+            drop(Tree::decode(bytes.as_slice()));
+            let children = DROPPED.swap(0, Ordering::Relaxed) - 1;
+            assert!(children <= count(&bytes, &NESTED), "{children} in {bytes:02x?}");
+        }
     }
 }

@@ -12,9 +12,9 @@ use tonic::server::NamedService;
 
 use super::arriving::{Arriving, receive};
 use super::sending::Sending;
-use super::{Lists, Origin, Permit, Share};
+use super::{Origin, Permit, Share};
 
-/// What applies to a call, besides its permit: the errors beyond the limits, and what its messages look like.
+/// The errors of a call beyond the limits.
 #[derive(Clone, Copy, Debug)]
 pub struct CallPolicy {
     /// For a request with too many bytes.
@@ -23,8 +23,6 @@ pub struct CallPolicy {
     pub stalled: fn() -> Status,
     /// For a complete request that gets no slot. `None` if the service itself acquires the slot.
     pub no_slot: Option<fn() -> Status>,
-    /// Where the messages in a request contain lists.
-    pub lists: &'static Lists,
 }
 
 /// What happens to a call. The server decides it before it reads the request. The service finds the permit in the
@@ -102,10 +100,11 @@ where
         let mut service = std::mem::replace(&mut self.service, next);
         Box::pin(async move {
             let (head, body) = request.into_parts();
+            let lists = proto::lists::of_call(head.uri.path());
             let body = if is_stream {
-                Body::new(Arriving::new(body, Arc::clone(&permit), policy))
+                Body::new(Arriving::new(body, Arc::clone(&permit), policy, lists))
             } else {
-                match receive(body, &permit, policy).await {
+                match receive(body, &permit, policy, lists).await {
                     Ok(body) => body,
                     Err(status) => return Ok(status.into_http()),
                 }
