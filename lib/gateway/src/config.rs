@@ -26,7 +26,7 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
-    /// Maximum number of connections. Further ones are closed at once.
+    /// Maximum number of connections. A further one evicts one without credentials, or is closed at once.
     pub connections: u32,
     /// Maximum number of requests in progress. Further ones are refused.
     pub calls: u32,

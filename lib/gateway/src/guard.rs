@@ -83,6 +83,7 @@ impl Guard {
         }
         let token = Credential::read(request.headers());
         let owner = self.check_token(identity, token.as_ref(), class)?;
+        peer.note_token();
         request.extensions_mut().insert(owner);
         Ok(token)
     }

@@ -15,6 +15,7 @@
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -44,7 +45,14 @@ const TLS_HANDSHAKE: u8 = 22;
 #[derive(Clone, Debug)]
 pub struct Peer {
     address: SocketAddr,
-    identity: Arc<OnceLock<Identity>>,
+    shown: Arc<Shown>,
+}
+
+/// The credentials that a client has shown.
+#[derive(Debug, Default)]
+struct Shown {
+    identity: OnceLock<Identity>,
+    has_token: AtomicBool,
 }
 
 impl Peer {
@@ -55,7 +63,18 @@ impl Peer {
 
     /// The identity of the other end. It is known before the first request arrives.
     pub fn identity(&self) -> Option<&Identity> {
-        self.identity.get()
+        self.shown.identity.get()
+    }
+
+    /// Notes that a token has permitted a request on this connection. This gives no rights to other requests.
+    pub fn note_token(&self) {
+        self.shown.has_token.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the other end has a role, or has shown a valid token.
+    pub fn is_identified(&self) -> bool {
+        self.identity().is_some_and(|identity| !identity.roles().is_empty())
+            || self.shown.has_token.load(Ordering::Relaxed)
     }
 }
 
@@ -90,7 +109,7 @@ impl Acceptor {
 
     /// Accepts a connection. Returns at once; the handshake begins with the first read or write.
     pub fn accept(&self, stream: TcpStream, address: SocketAddr) -> Accepted {
-        let peer = Peer { address, identity: Arc::default() };
+        let peer = Peer { address, shown: Arc::default() };
         let opening = Box::pin(open(self.clone(), stream, peer.clone()));
         Accepted { peer, state: State::Opening(opening) }
     }
@@ -171,7 +190,7 @@ async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<S
     };
     match timeout_at(deadline, acceptor.handshake(stream, &first[..count])).await {
         Ok(Ok((stream, identity))) => {
-            peer.identity.set(identity).expect("a connection is opened once");
+            peer.shown.identity.set(identity).expect("a connection is opened once");
             Ok(stream)
         }
         Ok(Err(Refused { mut stream, response, reason })) => {

@@ -70,6 +70,9 @@ impl Guard {
                 info!(self.log, "administrative call";
                     "name" => path, "identity" => name, "address" => address);
             }
+            if let (Some(peer), Some(_)) = (peer, token) {
+                peer.note_token();
+            }
             let permission =
                 |token| Permission { security: self.security.clone(), hash: hash(token) };
             return Ok(token.map(permission));

@@ -66,7 +66,8 @@ const ONE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum Mode {
     /// Any number of requests.
     KeepAlive,
-    /// One request, with a header of at most 8 KiB. The connection ends after 5 seconds at the latest.
+    /// One request, with a header of at most 8 KiB. The connection ends after 5 seconds at the latest. A new
+    /// connection can evict it whoever its client is, so the port never refuses a probe.
     OneRequest,
 }
 
@@ -99,16 +100,18 @@ async fn serve_with(
             header_bytes: 0,
             reading: Deadline(None),
             writing: Deadline(None),
-            _permit: permit,
+            permit,
+            mode,
         };
-        tasks.spawn(serve_connection(connection, routes.clone(), mode, stopping.clone()));
+        tasks.spawn(serve_connection(connection, routes.clone(), stopping.clone()));
     }
     drop(listener);
     while tasks.join_next().await.is_some() {}
 }
 
 /// Serves one connection. An error concerns only its client, and is not logged.
-async fn serve_connection(connection: Connection, routes: Router, mode: Mode, stopping: Stopping) {
+async fn serve_connection(connection: Connection, routes: Router, stopping: Stopping) {
+    let mode = connection.mode;
     let (peer, activity) = (connection.stream.peer().clone(), Arc::clone(&connection.activity));
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
@@ -183,10 +186,16 @@ struct Connection {
     header_bytes: usize,
     reading: Deadline,
     writing: Deadline,
-    _permit: ConnectionPermit,
+    permit: ConnectionPermit,
+    mode: Mode,
 }
 
 impl Connection {
+    fn check_permit(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let is_identified = self.mode == Mode::KeepAlive && self.stream.peer().is_identified();
+        self.permit.check(context, is_identified)
+    }
+
     /// Ends a write that makes no progress, and lets the next request start with new deadlines after one that does.
     fn check_write<T>(
         &mut self,
@@ -217,6 +226,7 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.check_permit(context)?;
         if !self.activity.is_waiting() {
             self.reading.0 = None;
             return read;
@@ -243,6 +253,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.check_permit(context)?;
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.check_write(context, written)
     }
@@ -252,6 +263,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_permit(context)?;
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
         self.check_write(context, written)
     }
@@ -261,6 +273,7 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_permit(context)?;
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
         if flushed.is_pending() {
             let limit = self.timeouts.reader;
@@ -271,6 +284,7 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_permit(context)?;
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
@@ -347,7 +361,10 @@ mod tests {
     async fn connections_over_the_limit_are_closed() {
         let (address, _serving) = start(1).await;
         let mut first = TcpStream::connect(address).await.unwrap();
-        first.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
+        let requests = b"GET /none HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\nConnection: close\r\n\r\n";
+        first.write_all(requests).await.unwrap();
+        // The first response shows that the server knows this client.
+        first.read_u8().await.unwrap();
         assert_eq!(exchange(address, &["GET / HTTP/1.1\r\nHost: a\r\n\r\n"]).await, "");
         let mut response = String::new();
         first.read_to_string(&mut response).await.unwrap();

@@ -81,6 +81,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.check_permit(context)?;
         let Connection { stream, preface: checked, watchdog } = &mut *self;
         while let Some((preface, timeout)) = checked {
             let ready = preface.pull(buffer.remaining());
@@ -114,6 +115,10 @@ impl AsyncRead for Connection {
 }
 
 impl Connection {
+    fn check_permit(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        self.watchdog.permit.check(context, self.stream.peer().is_identified())
+    }
+
     /// Passes on the result of a write. While the client has no room, the connection may have to end.
     fn written<T>(
         &mut self,
@@ -133,6 +138,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.check_permit(context)?;
         let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.watchdog.note_written(&polled);
         self.written(context, polled)
@@ -143,6 +149,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_permit(context)?;
         let polled = Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
         self.watchdog.note_written(&polled);
         self.written(context, polled)
@@ -153,11 +160,13 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_permit(context)?;
         let polled = Pin::new(&mut self.stream).poll_flush(context);
         self.written(context, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_permit(context)?;
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
@@ -189,8 +198,15 @@ mod tests {
             let mut accepting = incoming(listener, 1, PREFACE_TIMEOUT);
             let mut next =
                 async || poll_fn(|context| Pin::new(&mut accepting).poll_next(context)).await;
-            let _first = TcpStream::connect(address).await.unwrap();
-            let held = next().await.unwrap().unwrap();
+            let _silent = TcpStream::connect(address).await.unwrap();
+            let mut evicted = next().await.unwrap().unwrap();
+            let mut first = TcpStream::connect(address).await.unwrap();
+            let (read, held) = tokio::join!(evicted.read_u8(), next());
+            assert_eq!(read.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
+            let mut held = held.unwrap().unwrap();
+            first.write_all(&[b'x'; 24]).await.unwrap();
+            held.read_exact(&mut [0; 24]).await.unwrap();
+            held.flush().await.unwrap();
             let mut second = TcpStream::connect(address).await.unwrap();
             let refused = async { second.read(&mut [0; 1]).await.map_or(0, |bytes| bytes) };
             tokio::select! {

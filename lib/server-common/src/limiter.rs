@@ -30,6 +30,7 @@ mod meters;
 mod pool;
 mod sending;
 mod service;
+mod unidentified;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -157,15 +158,17 @@ impl Limiter {
         Arc::new(Limiter { connections, ..limiter })
     }
 
-    /// Returns a permit for a connection from this address. Returns `None` if there are too many connections, or too many of
-    /// this address.
+    /// Returns a permit for a new connection from this address. Returns `None` if identified connections fill the port.
     pub(crate) fn acquire_connection(
         self: &Arc<Self>,
         address: IpAddr,
     ) -> Option<ConnectionPermit> {
-        self.connections
-            .take(address)
-            .then(|| ConnectionPermit { limiter: Arc::clone(self), address })
+        ConnectionPermit::acquire(self, address)
+    }
+
+    /// Returns the number of connections that must close, and still have their descriptors.
+    pub(crate) fn closing_connections(&self) -> usize {
+        self.connections.closing()
     }
 
     /// Returns a limiter for so many connections.

@@ -2,7 +2,8 @@
 //!
 //! Each connection uses a file descriptor, also if the client never sends anything. If connections used all
 //! descriptors, the engine could not open its next file, and the node would stop. So the connections of a port get at
-//! most half of the descriptors. Further connections are closed at once, and their clients try again.
+//! most half of the descriptors. A further connection evicts one whose client has shown no credentials. If there is
+//! none, the new connection is closed at once, and its client tries again.
 //!
 //! Deadlines depend on the protocol: see `incoming` for gRPC, and `http` for HTTP/1.1. Encryption is the task of the
 //! crate `security`.
@@ -21,6 +22,10 @@ use crate::limiter::{ConnectionPermit, Limiter};
 
 /// How long the server waits after it could not accept a connection. The process probably has no free file descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// While so many evicted connections still have their descriptors, the server gives their tasks time to close them.
+const CLOSING_MAX: usize = 32;
+const CLOSING_PAUSE: Duration = Duration::from_millis(1);
 
 /// Accepts connections up to a limit.
 pub struct Listener {
@@ -44,6 +49,11 @@ impl Listener {
         if let Some(pause) = &mut self.pause {
             ready!(pause.as_mut().poll(context));
             self.pause = None;
+        }
+        if self.limiter.closing_connections() >= CLOSING_MAX {
+            self.pause = Some(Box::pin(sleep(CLOSING_PAUSE)));
+            context.waker().wake_by_ref();
+            return Poll::Pending;
         }
         match ready!(self.socket.poll_accept(context)) {
             Ok((stream, address)) => {

@@ -278,4 +278,26 @@ mod tests {
             assert!(response.starts_with(start) && response.ends_with(end), "{response}");
         }
     }
+
+    #[tokio::test]
+    async fn idle_connections_do_not_keep_a_probe_out() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let acceptor = Security::default().acceptor_of_pages(Logger::root(Discard, o!()));
+        let mut serving = JoinSet::new();
+        serving.spawn(serve(listener, acceptor, Router::new().fallback(|| async { "ok" })));
+        let mut idle = Vec::new();
+        for start in ["", "GET /"] {
+            for _ in 0..CONNECTIONS_MAX {
+                let mut stream = TcpStream::connect(address).await.unwrap();
+                stream.write_all(start.as_bytes()).await.unwrap();
+                idle.push(stream);
+            }
+            let mut probe = TcpStream::connect(address).await.unwrap();
+            probe.write_all(b"GET /livez HTTP/1.1\r\n\r\n").await.unwrap();
+            let mut response = String::new();
+            probe.read_to_string(&mut response).await.unwrap();
+            assert!(response.ends_with("ok"), "after {} connections: {response}", idle.len());
+        }
+    }
 }

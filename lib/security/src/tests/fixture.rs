@@ -177,7 +177,9 @@ impl Service<http::Request<Body>> for Answers {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let identity = request.extensions().get::<Peer>().and_then(Peer::identity).unwrap();
+        let peer = request.extensions().get::<Peer>().unwrap();
+        assert!(peer.is_identified(), "the guard has permitted the call");
+        let identity = peer.identity().unwrap();
         let response = http::Response::builder().header("content-type", "application/grpc");
         let response = response.header("grpc-status", "0").header("name", identity.name());
         ready(Ok(response.body(Body::empty()).unwrap()))

@@ -11,7 +11,7 @@
 //!
 //! The whole connection ends, because HTTP/2 offers a server no other way to take back what waits in its buffers.
 //!
-//! Connections themselves are shared by the addresses of the clients.
+//! Identified connections are shared by the addresses of the clients. The module `unidentified` describes the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,12 +24,13 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use security::Peer;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Sleep, sleep};
 use tonic::body::Body;
 use tonic::codegen::http;
 use tower::util::MapRequestLayer;
 
+use super::unidentified::Unidentified;
 use super::{DIVIDED_MIN, Limiter, Pool, RESOURCES, Resource};
 
 /// A connection ends if a piece of a response makes no progress during one whole period. So it ends after one to two
@@ -145,7 +146,11 @@ pub fn peer_layer() -> MapRequestLayer<fn(Request) -> Request> {
 /// The limit on connections, and what each address has taken of it.
 #[derive(Debug)]
 pub(super) struct ConnectionPool {
+    /// Counts the identified connections.
     pub(super) pool: Pool,
+    /// Counts all others, until they are closed.
+    pub(super) borrowed: Pool,
+    unidentified: Mutex<Unidentified>,
     addresses: Mutex<BTreeMap<IpAddr, AtomicUsize>>,
     /// Whether idle connections stay, however many there are.
     keeps_idle: bool,
@@ -154,7 +159,13 @@ pub(super) struct ConnectionPool {
 impl ConnectionPool {
     pub(super) fn new(max: usize) -> Self {
         let pool = Pool::new(max, (max >= DIVIDED_MIN).then_some(0));
-        ConnectionPool { pool, addresses: Mutex::default(), keeps_idle: false }
+        ConnectionPool {
+            pool,
+            borrowed: Pool::new(max, None),
+            unidentified: Mutex::default(),
+            addresses: Mutex::default(),
+            keeps_idle: false,
+        }
     }
 
     pub(super) fn keeping_idle(self) -> Self {
@@ -165,7 +176,12 @@ impl ConnectionPool {
         self.addresses.lock()
     }
 
-    pub(super) fn take(&self, address: IpAddr) -> bool {
+    pub(super) fn closing(&self) -> usize {
+        let unidentified = self.unidentified.lock();
+        self.borrowed.taken() - unidentified.len()
+    }
+
+    fn take(&self, address: IpAddr) -> bool {
         let mut addresses = self.addresses();
         let own = addresses.entry(address).or_default();
         let fits = self.pool.take(1, Some(own), 0);
@@ -193,20 +209,85 @@ impl ConnectionPool {
 /// The permit of a connection, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
-    pub(super) limiter: Arc<Limiter>,
-    pub(super) address: IpAddr,
+    limiter: Arc<Limiter>,
+    address: IpAddr,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    Unidentified {
+        id: u64,
+        evicted: oneshot::Receiver<()>,
+    },
+    Identified,
+    /// The connection was evicted, or its address has too many identified connections.
+    Closing,
+}
+
+impl ConnectionPermit {
+    pub(super) fn acquire(limiter: &Arc<Limiter>, address: IpAddr) -> Option<Self> {
+        let ConnectionPool { pool, borrowed, unidentified, .. } = &limiter.connections;
+        let mut unidentified = unidentified.lock();
+        if pool.taken() + unidentified.len() >= pool.max() {
+            if !unidentified.evict_for(address) {
+                pool.count_refusal();
+                return None;
+            }
+            borrowed.count_refusal();
+        }
+        borrowed.force(1, None);
+        let (id, evicted) = unidentified.add(address);
+        let state = State::Unidentified { id, evicted };
+        Some(ConnectionPermit { limiter: Arc::clone(limiter), address, state })
+    }
+
+    /// Returns an error if the connection must close. Every operation on the socket calls this, so that an eviction wakes
+    /// the connection whatever it waits for.
+    pub(crate) fn check(
+        &mut self,
+        context: &mut Context<'_>,
+        is_identified: bool,
+    ) -> io::Result<()> {
+        if let State::Unidentified { id, evicted } = &mut self.state {
+            if is_identified {
+                let connections = &self.limiter.connections;
+                let mut unidentified = connections.unidentified.lock();
+                self.state = if unidentified.remove(*id) && connections.take(self.address) {
+                    connections.borrowed.release(1, None);
+                    State::Identified
+                } else {
+                    State::Closing
+                };
+            } else if Pin::new(evicted).poll(context).is_ready() {
+                self.state = State::Closing;
+            }
+        }
+        match self.state {
+            State::Unidentified { .. } | State::Identified => Ok(()),
+            State::Closing => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    }
 }
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.limiter.connections.release(self.address);
+        let connections = &self.limiter.connections;
+        match self.state {
+            State::Unidentified { id, .. } => {
+                connections.unidentified.lock().remove(id);
+                connections.borrowed.release(1, None);
+            }
+            State::Identified => connections.release(self.address),
+            State::Closing => connections.borrowed.release(1, None),
+        }
     }
 }
 
 /// The permit of a connection, and the reasons to end it.
 pub(crate) struct Watchdog {
     pub(crate) share: Arc<Share>,
-    permit: ConnectionPermit,
+    pub(crate) permit: ConnectionPermit,
     period: Duration,
     timer: Pin<Box<Sleep>>,
     /// How much was read since other tasks have run.
@@ -283,6 +364,7 @@ impl Watchdog {
 mod tests {
     use std::future::poll_fn;
     use std::net::Ipv4Addr;
+    use std::task::Waker;
 
     use super::*;
 
@@ -321,6 +403,7 @@ mod tests {
         let acquire = || limiter.acquire_connection(Ipv4Addr::LOCALHOST.into());
         let open = || acquire().map(|permit| Watchdog::with(permit, period));
         let (mut stalled, mut idle) = (open().expect("a permit"), open().expect("a permit"));
+        assert!(stays(&mut stalled.permit, true) && stays(&mut idle.permit, true));
         stalled.share.wait();
         stalled.note_written(&Poll::Ready(Ok(WRITTEN_MIN)));
         let ended =
@@ -332,5 +415,28 @@ mod tests {
         let silent = tokio::time::timeout(10 * period, silent).await;
         assert!(silent.is_err(), "an idle connection stays while there is room for others");
         assert_eq!((limiter.connections.pool.taken(), limiter.connections.pool.refused()), (1, 1));
+    }
+
+    fn stays(permit: &mut ConnectionPermit, is_identified: bool) -> bool {
+        permit.check(&mut Context::from_waker(Waker::noop()), is_identified).is_ok()
+    }
+
+    #[test]
+    fn silent_connections_from_many_addresses_keep_no_store_out() {
+        let limiter = Limiter::with_connections(90);
+        let open = |last: u8| limiter.acquire_connection([10, 0, 0, last].into()).unwrap();
+        let flood = || (0..200).map(|number| open(number % 8)).collect::<Vec<_>>();
+        let mut silent = flood();
+        let mut store = open(0);
+        assert!(stays(&mut store, true));
+        silent.extend(flood());
+        assert!(stays(&mut store, true));
+        assert_eq!(limiter.closing_connections(), 400 - 89);
+        silent.retain_mut(|permit| stays(permit, false));
+        assert_eq!((silent.len(), limiter.closing_connections()), (89, 0));
+        drop((silent, store));
+        let mut greedy: Vec<_> = (0..90).map(|_| open(1)).collect();
+        greedy.retain_mut(|permit| stays(permit, true));
+        assert_eq!((greedy.len(), limiter.connections.borrowed.taken()), (60, 0));
     }
 }

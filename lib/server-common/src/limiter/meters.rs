@@ -26,6 +26,7 @@ impl LimitMeters {
     /// Updates the metrics.
     pub fn measure(&self, limiter: &Limiter) {
         self.set("connections", &limiter.connections.pool);
+        self.set("unidentified_connections", &limiter.connections.borrowed);
         for (name, resource) in [
             ("opened_calls", Resource::Opened),
             ("calls", Resource::Calls),
