@@ -10,18 +10,18 @@
 //! - A page can let its own name point to 127.0.0.1, and then has the same origin as the gateway. So a loopback address
 //!   serves only requests to an IP address or to `localhost`, unless the connection is encrypted.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Extension, Request, State};
 use axum::http::StatusCode;
 use axum::http::header::{HOST, HeaderName, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS};
-use axum::http::uri::Authority;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
 use security::{Class, Identity, Peer};
+use server_common::http::is_local;
 use slog::{Logger, warn};
 use util::shutdown::Stopping;
 
@@ -162,13 +162,6 @@ fn class(path: &str) -> Option<Class> {
     }
 }
 
-/// Returns whether a host is an IP address or `localhost`. No site can choose what these names mean.
-fn is_local(host: &str) -> bool {
-    let Ok(authority) = host.parse::<Authority>() else { return false };
-    let name = authority.host().trim_start_matches('[').trim_end_matches(']');
-    name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
-}
-
 /// Passes a request on if the client may make it.
 pub(crate) async fn guard(
     State(guard): State<Guard>,
@@ -210,16 +203,6 @@ mod tests {
             let request = request.header("sec-fetch-site", site).header("sec-fetch-mode", mode);
             let request = request.body(axum::body::Body::empty()).unwrap();
             assert_eq!(is_from_foreign_page(&request), is_foreign, "{path} {site} {mode}");
-        }
-    }
-
-    #[test]
-    fn names_that_others_control_are_not_local() {
-        for host in ["127.0.0.1:2382", "[::1]:2382", "localhost", "LOCALHOST:1", "10.0.0.1"] {
-            assert!(is_local(host), "{host}");
-        }
-        for host in ["example.org", "127.0.0.1.example.org:2382", "localhost.example.org", ""] {
-            assert!(!is_local(host), "{host}");
         }
     }
 }

@@ -16,6 +16,7 @@
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,6 +24,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::uri::Authority;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -138,6 +140,13 @@ async fn serve_connection(connection: Connection, routes: Router, stopping: Stop
             let _ = serving.await;
         }
     }
+}
+
+/// Returns whether a host is an IP address or `localhost`. No site can choose what these names mean.
+pub fn is_local(host: &str) -> bool {
+    let Ok(authority) = host.parse::<Authority>() else { return false };
+    let name = authority.host().trim_start_matches('[').trim_end_matches(']');
+    name.eq_ignore_ascii_case("localhost") || name.parse::<IpAddr>().is_ok()
 }
 
 /// The number of requests in progress on a connection.
@@ -344,6 +353,7 @@ mod tests {
         assert_eq!(exchange(address, &[]).await, "");
         assert_eq!(exchange(address, &["GET / HTTP/1.1\r\n"]).await, "");
         assert_eq!(exchange(address, &["PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"]).await, "");
+        assert_eq!(exchange(address, &["P", "RI * HTTP/2.0\r\n\r\nSM\r\n\r\n"]).await, "");
         let slow = ["G", "E", "T", " ", "/", " HTTP/1.1\r\n", "Host: a\r\n\r\n"];
         assert_eq!(exchange(address, &slow).await, "", "each byte is in time, but not the header");
         let long = format!("GET / HTTP/1.1\r\nA: {}\r\n\r\n", "a".repeat(2 * HEADER_BYTES_MAX));
@@ -369,5 +379,15 @@ mod tests {
         let mut response = String::new();
         first.read_to_string(&mut response).await.unwrap();
         assert!(response.ends_with("done"), "{response}");
+    }
+
+    #[test]
+    fn names_that_others_control_are_not_local() {
+        for host in ["127.0.0.1:2382", "[::1]:2382", "localhost", "LOCALHOST:1", "10.0.0.1"] {
+            assert!(is_local(host), "{host}");
+        }
+        for host in ["example.org", "127.0.0.1.example.org:2382", "localhost.example.org", ""] {
+            assert!(!is_local(host), "{host}");
+        }
     }
 }

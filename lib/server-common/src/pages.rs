@@ -10,7 +10,8 @@
 //! | `/log-level` | the log level; `PUT` another level to change it until the process ends |
 //!
 //! With encryption, `/livez` and `/readyz` are open to every client. The other pages need a certificate with a role,
-//! and a change of the log level needs the role `admin`.
+//! and a change of the log level needs the role `admin`. Without encryption, a change must name an IP address or
+//! `localhost` as its host: a web page can let its own name point to this port, and its browser then sends any request.
 //!
 //! The server implements [`StatusSource`]. Metrics that are expensive to keep up to date are measured when a
 //! client reads the page.
@@ -161,6 +162,12 @@ async fn guard(
             "name" => request.uri().path(), "identity" => identity(&peer).name());
         let reason = format!("the certificate does not permit {class}\n");
         return (StatusCode::FORBIDDEN, reason).into_response();
+    }
+    let host = request.headers().get(header::HOST);
+    let is_local = host.is_none_or(|host| host.to_str().is_ok_and(http::is_local));
+    if class == Some(Class::Administration) && identity(&peer).is_plain() && !is_local {
+        let reason = "without encryption, use an IP address or localhost in the URL of a change\n";
+        return (StatusCode::MISDIRECTED_REQUEST, reason).into_response();
     }
     next.run(request).await
 }

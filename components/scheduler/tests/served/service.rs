@@ -483,6 +483,11 @@ async fn the_status_port_shows_pages_and_survives_invalid_requests() {
     };
     assert!(put("debug").await.ends_with("\r\n\r\ndebug\n"));
     assert!(put("loud").await.starts_with("HTTP/1.1 400"));
+    for (host, level, status) in [("localhost:1", "debug", 200), ("example.org", "error", 421)] {
+        let head = format!("PUT /log-level HTTP/1.1\r\nHost: {host}\r\nContent-Length: 5\r\n\r\n");
+        let response = page(&fixture, &(head + level)).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
+    }
     assert!(get("/log-level").await.ends_with("\r\n\r\ndebug\n"));
     assert!(get("/config").await.starts_with("HTTP/1.1 200 OK"));
     assert!(page(&fixture, "GET\r\n\r\n").await.starts_with("HTTP/1.1 400"));
