@@ -114,6 +114,19 @@ impl RegionEpoch {
     /// region.
     pub const FIRST: Self = Self { conf_ver: 1, version: 1 };
 
+    /// The distance between the counts of two generations.
+    const GENERATION: u64 = 1_000_000;
+
+    /// Returns the first epoch of a generation.
+    pub fn first_of(generation: u64) -> Self {
+        Self::new(generation * Self::GENERATION, generation * Self::GENERATION)
+    }
+
+    /// Returns the generation. It is zero until a recovery, which may lose writes, begins a higher one.
+    pub fn generation(&self) -> u64 {
+        self.version / Self::GENERATION
+    }
+
     /// Creates an epoch with these counts.
     pub fn new(conf_ver: u64, version: u64) -> Self {
         Self { conf_ver, version }

@@ -8,13 +8,21 @@
 //!   [region 2  ]  [region 2 *  ]  [region 2    ]   ──►     [region 2 *]  [region 2  ]  [region 2  ]
 //! ```
 //!
-//! For each region without a majority:
+//! Replicas that have missed splits overlap newer ones, so the decision is made for each key, not for each region:
 //!
-//! 1. **Choose the longest log.** It must contain every entry that a surviving replica knows to be committed. Only
-//!    entries that no surviving member has are lost.
+//! ```text
+//!   store 1, version 1    [a ───────────────────── z)
+//!   store 8, version 3             [m ──── p)
+//!   afterwards            [store 1)[store 8)[store 1)
+//! ```
+//!
+//! 1. **Choose a replica for each key.** Among the replicas that cover the key, the highest version names the region.
+//!    The longest log of this region wins. A region stays as it is if it has its majority, and would serve exactly the
+//!    keys that it has won.
 //! 2. **Apply the whole log.** Its last entries may not be committed, but clients may have got a confirmation for them.
 //!    Afterwards no entry is left that could add a lost member again, or split the region.
-//! 3. **Change the region**: it has one member, and an epoch and a term that are much higher than before.
+//! 3. **Make a region of each range** that the replica has won, with one member and an epoch of a new
+//!    [generation](RegionEpoch::generation).
 //! 4. **Remove the other surviving replicas**, as if they had been told of their removal. A member without a replica is
 //!    told the same, so that it does not vote for a lost store.
 //!
@@ -23,10 +31,11 @@
 //! - *A lost store comes back.* Its peer has an older epoch and an older term. No surviving store votes for the peer,
 //!   and the first one that it asks tells it that it was removed. But two lost stores may still elect a leader of the
 //!   old group if they reach no other store. Therefore the administrator must make the scheduler forget them.
-//! - *Some replicas have not applied a split.* Ids grow, so a region with a higher id that begins inside this region was
-//!   split off from it. If the log does not contain that split, the region ends where the other one begins.
+//! - *Keys are deleted.* A replica loses only keys that another replica has won.
 //! - *The command is interrupted.* The steps 2 and 3 are one batch. If the process ends before step 4, the next run finds
-//!   replicas that are older by a whole `RECOVERY_INCREMENT`, and removes them.
+//!   replicas of different generations, and recovers their region again.
+//! - *A snapshot is being installed.* It may be the newest copy of its keys, or damaged. Nothing is changed until its store
+//!   has found out. A replica with a damaged snapshot counts as removed.
 //! - *No replica of a region is left.* The region beside it takes its keys, without data. Otherwise these keys could
 //!   never be written again, and the scheduler would wait for the region.
 //!
@@ -36,25 +45,27 @@
 //!   may be visible in one region and lost in another one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Cf, Durability, Engines, WriteBatch};
+use engine::{Cf, Durability, Engines, Layout, Memory, WriteBatch};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_serverpb::{RaftApplyState, RaftLocalState};
-use proto::region::ends_within;
+use proto::region::is_before_end;
 use proto::{RegionId, StoreId};
 use raft::{Storage as _, StorageError};
 
 use crate::apply::{Applier, ApplyContext, last_written};
 use crate::error::{Error, Result};
+use crate::keys;
 use crate::message::Effect;
 use crate::peer::stale;
-use crate::state;
+use crate::state::{self, InstallMarker};
 use crate::storage::PeerStorage;
 
-/// The increase of the epoch and the term of a recovered region. The lost stores may have been ahead of the surviving
-/// ones, but not by so many changes.
-const RECOVERY_INCREMENT: u64 = 1_000_000;
+/// The increase of the term of a recovered region. The lost stores may have been ahead of the surviving ones, but not by
+/// so many elections.
+const TERM_INCREMENT: u64 = 1_000_000;
 
 /// Size in bytes of the log entries that are read at a time.
 const ENTRIES_BYTES_MAX: u64 = 4 << 20;
@@ -69,7 +80,7 @@ pub struct Recovery {
     pub regions: usize,
     /// The regions that get a new beginning, in the order of their ids.
     pub recovered: Vec<Recovered>,
-    /// Regions without a majority that must first install a snapshot on a surviving store, with the id of that store.
+    /// Regions that must first install a snapshot, each with its store. If there is one, nothing is recovered.
     pub installing: Vec<(RegionId, StoreId)>,
     /// The keys of which no replica is left.
     pub gaps: Vec<Gap>,
@@ -97,11 +108,11 @@ pub struct Recovered {
 /// Which writes of a region may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// None: the region had its majority, and begins again because it takes the keys of a gap.
+    /// None: the region had its majority, and begins again because of the keys beside it.
     Nothing,
     /// Writes after the last log entry, if only lost stores have confirmed them.
     LastWrites,
-    /// The same, and the region has changed its members since then. So there may be many such writes.
+    /// The same, and the region has changed its members or its range since then. So there may be many such writes.
     ManyWrites,
 }
 
@@ -119,19 +130,59 @@ pub struct Gap {
 /// Makes one surviving replica the only member of each region that has lost its majority. `stores` must contain all
 /// surviving stores, and none of them may run. Without `writes`, nothing is changed, and the result is the same.
 ///
-/// After an error or an interruption, the next call continues.
-pub fn recover(stores: &BTreeMap<StoreId, Engines>, writes: bool) -> Result<Recovery> {
-    // Only a region that begins again can take the keys of a gap, so some regions must do so although they have their
-    // majority.
-    let mut fillers = BTreeSet::new();
-    loop {
-        let planned = RecoveryPass::run(stores, &fillers, false)?;
-        let known = fillers.len();
-        fillers.extend(planned.gaps.iter().map(|gap| gap.taken_by));
-        if fillers.len() == known {
-            return if writes { RecoveryPass::run(stores, &fillers, true) } else { Ok(planned) };
+/// `now` is the time since 1970. After an error or an interruption, the next call continues.
+pub fn recover(
+    stores: &BTreeMap<StoreId, Engines>,
+    now: Duration,
+    writes: bool,
+) -> Result<Recovery> {
+    let survivors = Survivors::load(stores)?;
+    let epoch = survivors.next_epoch(now);
+    let (mut winners, gaps) = survivors.divide_keys()?;
+    let mut found = Recovery { regions: survivors.replicas.len(), ..Recovery::default() };
+    // The scheduler's ids never come near this number.
+    let mut next_id = epoch.version;
+    let mut restarts = Vec::new();
+    for (id, replicas) in &survivors.replicas {
+        let won = winners.remove(id).unwrap_or_default().into_values();
+        let kept = won.map(|won| Kept::new(won, &mut next_id));
+        let kept = kept.collect::<Result<Vec<_>>>()?;
+        if !survivors.is_intact(replicas, &kept) {
+            restarts.push((replicas, kept));
         }
     }
+    let changed = || restarts.iter().flat_map(|(replicas, _)| replicas.iter());
+    let kept = || restarts.iter().flat_map(|(_, kept)| kept);
+    let mut damaged = Vec::new();
+    for Install { store, own, region, marker } in &survivors.installs {
+        let mut ranges = changed().map(|it| &it.region).chain(&gaps);
+        let is_affected = ranges.any(|it| it.overlaps(&marker.clear_start, &marker.clear_end));
+        if marker.is_damaged {
+            damaged.extend(is_affected.then_some((*own, region)));
+        } else if is_affected || !survivors.has_majority(region) {
+            found.installing.push((region.region_id(), *store));
+        }
+    }
+    if !found.installing.is_empty() {
+        return Ok(found);
+    }
+    for kept in kept() {
+        found.recovered.extend(kept.parts.iter().map(|part| survivors.describe(kept, part, epoch)));
+    }
+    found.recovered.sort_by_key(|it| it.region.id);
+    for gap in &gaps {
+        let taker = found.recovered.iter().find(|it| it.region.contains(&gap.start_key));
+        let (start, end) = (gap.start_key.clone(), gap.end_key.clone());
+        found.gaps.extend(taker.map(|it| Gap { start, end, taken_by: it.region.region_id() }));
+    }
+    if writes {
+        for (own, region) in damaged {
+            survivors.remove(own, region)?;
+        }
+        kept().try_for_each(|kept| survivors.restart(kept, &gaps, epoch))?;
+        kept().try_for_each(|kept| survivors.remove_others(kept, epoch))?;
+    }
+    Ok(found)
 }
 
 /// A replica on a surviving store.
@@ -139,162 +190,189 @@ struct Replica {
     store: StoreId,
     own: Peer,
     region: Region,
-    /// `None` while the replica is installing a snapshot.
-    storage: Option<PeerStorage>,
+    storage: PeerStorage,
 }
 
-impl Replica {
-    fn storage(&self) -> Option<&PeerStorage> {
-        self.storage.as_ref()
-    }
+/// A replica whose data is being replaced by a snapshot.
+struct Install {
+    store: StoreId,
+    own: Peer,
+    region: Region,
+    marker: InstallMarker,
+}
+
+/// The keys for which a replica is chosen.
+struct Won<'a> {
+    replica: &'a Replica,
+    /// Whether it has won the first key of its region, and so keeps the id.
+    keeps_id: bool,
+    /// Start and end of each range, in order, including gaps.
+    ranges: Vec<(Bytes, Bytes)>,
+}
+
+type Winners<'a> = BTreeMap<RegionId, BTreeMap<StoreId, Won<'a>>>;
+
+/// A chosen replica, and what becomes of it.
+struct Kept<'a> {
+    replica: &'a Replica,
+    replayed: Replayed,
+    /// The regions that it becomes, in order, still with their old members and epochs.
+    parts: Vec<Region>,
 }
 
 /// The effect of the whole log of a replica.
 struct Replayed {
     region: Region,
     batch: WriteBatch,
-    /// The right parts of splits.
+    /// The right parts of splits, from right to left.
     right_parts: Vec<Region>,
 }
 
-struct RecoveryPass<'a> {
-    stores: &'a BTreeMap<StoreId, Engines>,
-    /// Regions that begin again in any case.
-    fillers: &'a BTreeSet<RegionId>,
-    writes: bool,
-    /// The replicas of the regions that are not decided yet.
-    replicas: BTreeMap<RegionId, Vec<Replica>>,
-    /// The tombstones on surviving stores.
-    tombstones: BTreeMap<(RegionId, StoreId), Region>,
-    /// The decided regions.
-    decided: Vec<Region>,
-    /// The decided regions, as they are when their whole logs are applied.
-    replayed: Vec<Region>,
-    found: Recovery,
+impl<'a> Kept<'a> {
+    fn new(won: Won<'a>, next_id: &mut u64) -> Result<Self> {
+        let replayed = replay(won.replica)?;
+        let mut parts = Vec::new();
+        for (start_key, end_key) in won.ranges {
+            let mut part = Region { start_key, end_key, ..replayed.region.clone() };
+            if !won.keeps_id || !parts.is_empty() {
+                part.id = *next_id;
+                *next_id += 1;
+            }
+            for right in replayed.right_parts.iter().rev() {
+                if part.contains_inside(&right.start_key) {
+                    parts.push(Region { end_key: right.start_key.clone(), ..part.clone() });
+                }
+                if part.contains(&right.start_key) {
+                    part = Region { end_key: part.end_key, ..right.clone() };
+                }
+            }
+            parts.push(part);
+        }
+        Ok(Kept { replica: won.replica, replayed, parts })
+    }
+
+    /// Returns a part as it begins again.
+    fn alone(&self, part: &Region, epoch: RegionEpoch) -> Region {
+        let own = part.peer_on_store(self.replica.store).copied().unwrap_or(self.replica.own);
+        Region { peers: vec![own], region_epoch: Some(epoch), ..part.clone() }
+    }
 }
 
-impl<'a> RecoveryPass<'a> {
-    fn run(
-        stores: &'a BTreeMap<StoreId, Engines>,
-        fillers: &'a BTreeSet<RegionId>,
-        writes: bool,
-    ) -> Result<Recovery> {
-        let (replicas, tombstones) = (BTreeMap::new(), BTreeMap::new());
-        let (decided, replayed, found) = (Vec::new(), Vec::new(), Recovery::default());
-        let mut work = RecoveryPass {
-            stores,
-            fillers,
-            writes,
-            replicas,
-            tombstones,
-            decided,
-            replayed,
-            found,
-        };
+/// What the surviving stores contain before the recovery.
+struct Survivors<'a> {
+    stores: &'a BTreeMap<StoreId, Engines>,
+    replicas: BTreeMap<RegionId, Vec<Replica>>,
+    installs: Vec<Install>,
+    tombstones: BTreeMap<(RegionId, StoreId), Region>,
+}
+
+impl<'a> Survivors<'a> {
+    fn load(stores: &'a BTreeMap<StoreId, Engines>) -> Result<Self> {
+        let mut replicas: BTreeMap<RegionId, Vec<Replica>> = BTreeMap::new();
+        let (mut installs, mut tombstones) = (Vec::new(), BTreeMap::new());
         for (&store, engines) in stores {
-            work.load(store, engines)?;
-        }
-        // A log may contain the split that creates a region with a higher id.
-        while let Some((id, replicas)) = work.replicas.pop_first() {
-            work.found.regions += 1;
-            let region = work.decide(id, &replicas)?;
-            work.decided.push(region);
-        }
-        check_disjoint(std::mem::take(&mut work.replayed))?;
-        work.found.gaps = find_gaps(std::mem::take(&mut work.decided));
-        for gap in work.found.gaps.clone() {
-            work.fill(&gap)?;
-        }
-        Ok(work.found)
-    }
-
-    fn load(&mut self, store: StoreId, engines: &Engines) -> Result<()> {
-        let markers = state::install_markers(&*engines.kv)?;
-        for (id, state) in state::region_states(&*engines.kv)? {
-            let region = state::region_of(&state);
-            if state::is_tombstone(&state) {
-                self.tombstones.insert((id, store), region);
-            } else if !markers.contains_key(&id) {
-                let storage = PeerStorage::load(engines.clone(), region.clone())?;
-                self.add(store, region, Some(storage))?;
+            let markers = state::install_markers(&*engines.kv)?;
+            let states = state::region_states(&*engines.kv)?.into_iter();
+            for (id, state) in states.filter(|(id, _)| !markers.contains_key(id)) {
+                let region = state::region_of(&state);
+                if state::is_tombstone(&state) {
+                    tombstones.insert((id, store), region);
+                } else {
+                    let own = own_peer(&region, store)?;
+                    let storage = PeerStorage::load(engines.clone(), region.clone())?;
+                    replicas.entry(id).or_default().push(Replica { store, own, region, storage });
+                }
+            }
+            for (id, marker) in markers {
+                let region = marker.region.clone().unwrap_or_default();
+                if marker.is_damaged {
+                    tombstones.insert((id, store), region.clone());
+                }
+                installs.push(Install { store, own: own_peer(&region, store)?, region, marker });
             }
         }
-        for marker in markers.into_values() {
-            self.add(store, marker.region.unwrap_or_default(), None)?;
-        }
-        Ok(())
+        Ok(Survivors { stores, replicas, installs, tombstones })
     }
 
-    fn add(&mut self, store: StoreId, region: Region, storage: Option<PeerStorage>) -> Result<()> {
-        let id = region.region_id();
-        let Some(own) = region.peer_on_store(store).copied() else {
-            return Err(Error::corrupt("region state", id.get(), "it has no peer on its store"));
+    /// Returns an epoch after all earlier ones. The clock covers recoveries that only lost stores knew of.
+    fn next_epoch(&self, now: Duration) -> RegionEpoch {
+        let regions = self.replicas.values().flatten().map(|it| &it.region);
+        let known = regions.chain(self.tombstones.values()).map(|it| it.epoch().generation());
+        RegionEpoch::first_of(now.as_secs().max(known.max().unwrap_or(0) + 1))
+    }
+
+    /// Chooses a replica for each key. Also returns the ranges that no replica covers.
+    fn divide_keys(&self) -> Result<(Winners<'_>, Vec<Region>)> {
+        let all = || self.replicas.values().flatten();
+        let borders = all().flat_map(|it| [it.region.start_key.clone(), it.region.end_key.clone()]);
+        let mut covering: BTreeMap<Bytes, Vec<&Replica>> =
+            borders.chain([Bytes::new()]).map(|border| (border, Vec::new())).collect();
+        for replica in all() {
+            let from = covering.range_mut(replica.region.start_key.clone()..);
+            for (_, replicas) in from.take_while(|(key, _)| replica.region.contains(key)) {
+                replicas.push(replica);
+            }
+        }
+        let (mut chosen, mut gaps) = (BTreeMap::new(), Vec::new());
+        let ends = covering.keys().skip(1).cloned().chain([Bytes::new()]);
+        for ((start, replicas), end) in covering.iter().zip(ends) {
+            let Some(latest) = replicas.iter().max_by_key(|it| it.region.epoch().version) else {
+                gaps.push(Region::new(RegionId::INVALID, start.clone(), end));
+                continue;
+            };
+            let group = |it: &Replica| (it.region.id, it.region.epoch().generation());
+            let members = replicas.iter().copied().filter(|it| group(it) == group(latest));
+            chosen.insert(start.clone(), choose(&members.collect::<Vec<_>>())?);
+        }
+        // A region loses its first key only to an earlier recovery, which took the key for lost.
+        for region in self.replicas.values().map(|replicas| newest(replicas)) {
+            let first = chosen[&region.start_key].region.id;
+            if first != region.id {
+                return Err(Error::Overlap { first, second: region.id });
+            }
+        }
+        // Each range reaches to the next chosen replica, so it includes the gap between them.
+        let (mut winners, mut start) = (Winners::new(), Bytes::new());
+        let ends = chosen.keys().skip(1).cloned().chain([Bytes::new()]);
+        for (&replica, end) in chosen.values().zip(ends) {
+            let of_region = winners.entry(replica.region.region_id()).or_default();
+            let new = Won { replica, keeps_id: of_region.is_empty(), ranges: Vec::new() };
+            let ranges = &mut of_region.entry(replica.store).or_insert(new).ranges;
+            match ranges.last_mut() {
+                Some(last) if last.1 == start => last.1 = end.clone(),
+                _ => ranges.push((start, end.clone())),
+            }
+            start = end;
+        }
+        Ok((winners, gaps))
+    }
+
+    /// Returns whether a region will serve the keys that it has won, and no others, without a recovery.
+    fn is_intact(&self, replicas: &[Replica], kept: &[Kept<'_>]) -> bool {
+        let [Kept { replica, replayed, parts }] = kept else { return false };
+        let generation = replica.region.epoch().generation();
+        let is_served = |part: &Region| {
+            let is_split_off = replayed.right_parts.contains(part)
+                && !self.tombstones.contains_key(&(part.region_id(), replica.store));
+            (*part == replayed.region || is_split_off) && self.loss(part) == Loss::Nothing
         };
-        self.replicas.entry(id).or_default().push(Replica { store, own, region, storage });
-        Ok(())
+        parts.iter().all(is_served)
+            && replicas.iter().all(|it| it.region.epoch().generation() == generation)
     }
 
-    /// Recovers a region if that is necessary. Returns the region as it is afterwards.
-    fn decide(&mut self, id: RegionId, replicas: &[Replica]) -> Result<Region> {
-        let newest = replicas.iter().max_by_key(|replica| {
-            let epoch = replica.region.epoch();
-            (epoch.conf_ver, epoch.version)
-        });
-        let newest = &newest.expect("a region has a replica").region;
-        if let Some(replica) = replicas.iter().find(|replica| replica.storage.is_none()) {
-            if !self.has_majority(newest) {
-                self.found.installing.push((id, replica.store));
-            }
-            self.replayed.push(newest.clone());
-            return Ok(newest.clone());
-        }
-        let (kept, storage) = choose(replicas)?;
-        let replayed = self.replay(kept, storage)?;
-        let after = &replayed.region;
-        let members = newest.peers.iter().chain(&after.peers).map(Peer::on_store);
-        let missing: BTreeSet<_> = members.filter(|id| !self.stores.contains_key(id)).collect();
-        let loss = if self.is_outdated(after) {
+    fn loss(&self, part: &Region) -> Loss {
+        if self.is_outdated(part) {
             Loss::ManyWrites
-        } else if self.has_majority(newest) && self.has_majority(after) {
+        } else if self.has_majority(part) && self.has_majority(self.applied(part)) {
             Loss::Nothing
         } else {
             Loss::LastWrites
-        };
-        let begins_again = loss != Loss::Nothing || self.fillers.contains(&id);
-        let after = after.clone();
-        let region = if begins_again {
-            self.force_single_member(kept, storage, replayed)?
-        } else {
-            newest.clone()
-        };
-        self.replayed.push(if begins_again { region.clone() } else { after });
-        let is_older = |other: &&Replica| {
-            other.region.epoch().conf_ver + RECOVERY_INCREMENT <= region.epoch().conf_ver
-        };
-        let others = replicas.iter().filter(|other| other.store != kept.store).filter(is_older);
-        let removed = others
-            .map(|other| self.remove(other.store, other.own, &region))
-            .collect::<Result<Vec<_>>>()?;
-        if begins_again {
-            let has_replica = |peer: &Peer| replicas.iter().any(|it| it.store == peer.on_store());
-            let here =
-                newest.peers.iter().filter(|peer| self.stores.contains_key(&peer.on_store()));
-            for peer in here.filter(|peer| !has_replica(peer)) {
-                self.remove(peer.on_store(), *peer, &region)?;
-            }
         }
-        if begins_again || !removed.is_empty() {
-            self.found.recovered.push(Recovered {
-                region: region.clone(),
-                kept: kept.store,
-                removed,
-                missing: missing.into_iter().collect(),
-                last_index: storage.last_index(),
-                last_commit: last_commit(storage),
-                loss,
-            });
-        }
-        Ok(region)
+    }
+
+    /// Returns the newest state of a region that a replica has applied, or `part` if the region has no replica.
+    fn applied<'b>(&'b self, part: &'b Region) -> &'b Region {
+        self.replicas.get(&part.region_id()).map_or(part, |replicas| newest(replicas))
     }
 
     /// Returns whether a replica was removed from a surviving store in a later epoch than this one.
@@ -310,137 +388,163 @@ impl<'a> RecoveryPass<'a> {
         let is_here = |peer: &&Peer| {
             let key = (region.region_id(), peer.on_store());
             let tombstone = self.tombstones.get(&key);
+            let is_broken =
+                |it: &Install| it.marker.is_damaged && (it.region.region_id(), it.store) == key;
             self.stores.contains_key(&key.1)
+                && !self.installs.iter().any(is_broken)
                 && tombstone.is_none_or(|gone| stale::is_newer_peer(**peer, region.epoch(), gone))
         };
         region.peers.iter().filter(is_here).count() > region.peers.len() / 2
     }
 
-    /// Computes the effect of all entries that a replica has not applied yet.
-    fn replay(&self, replica: &Replica, storage: &PeerStorage) -> Result<Replayed> {
-        // An entry that removes this replica must not delete its data. So the peer gets an id that no entry names.
-        let placeholder = Peer { id: 0, store_id: replica.store.get() };
-        let (mut next, last) = (storage.applied_index() + 1, storage.last_index());
-        let (applied_index, truncated_state) = (storage.applied_index(), Some(storage.truncated()));
-        let state = RaftApplyState { applied_index, truncated_state };
-        let mut applier =
-            Applier::new(placeholder, replica.region.clone(), state, storage.applied_term());
-        let mut context = ApplyContext::default();
-        while next <= last {
-            let entries = storage.entries(next, last + 1, ENTRIES_BYTES_MAX);
-            for entry in entries.map_err(unreadable(&replica.region))? {
-                applier.apply(&entry, &*self.stores[&replica.store].kv, &mut context)?;
-                next = entry.index + 1;
+    fn describe(&self, kept: &Kept<'_>, part: &Region, epoch: RegionEpoch) -> Recovered {
+        let Replica { store, storage, .. } = kept.replica;
+        let members = self.applied(part).peers.iter().chain(&part.peers).map(Peer::on_store);
+        let missing: BTreeSet<_> = members.filter(|id| !self.stores.contains_key(id)).collect();
+        let replicas = self.replicas.get(&part.region_id()).into_iter().flatten();
+        let has_new_id = part.id >= epoch.version;
+        Recovered {
+            region: kept.alone(part, epoch),
+            kept: *store,
+            removed: replicas.map(|it| it.store).filter(|other| other != store).collect(),
+            missing: missing.into_iter().collect(),
+            last_index: storage.last_index(),
+            last_commit: last_commit(storage),
+            loss: if has_new_id { Loss::ManyWrites } else { self.loss(part) },
+        }
+    }
+
+    /// Replaces a replica by its parts.
+    fn restart(&self, kept: &Kept<'_>, gaps: &[Region], epoch: RegionEpoch) -> Result<()> {
+        let Replica { store, own, region: old, storage } = kept.replica;
+        let (mut batch, mut log) = (kept.replayed.batch.clone(), WriteBatch::new());
+        // Of the regions that the log creates, only those among the parts remain.
+        for id in kept.replayed.right_parts.iter().map(Region::region_id) {
+            batch.delete(Cf::Local, keys::apply_state(id));
+            match self.tombstones.get(&(id, *store)) {
+                Some(tombstone) => state::put_tombstone(&mut batch, tombstone),
+                None => batch.delete(Cf::Local, keys::region_state(id)),
             }
         }
-        assert!(!applier.is_destroyed(), "no entry removes the replica that is kept");
-        applier.save(&mut context.batch);
-        let right_part = |effect| match effect {
-            Effect::Split { right, is_right_here: true, .. } => Some(right),
-            Effect::Split { .. }
-            | Effect::PeersChanged { .. }
-            | Effect::LogTruncated { .. }
-            | Effect::Destroyed => None,
-        };
-        let right_parts = applier.take_effects().0.into_iter().filter_map(right_part).collect();
-        Ok(Replayed { region: applier.region().clone(), batch: context.batch, right_parts })
-    }
-
-    /// Makes a replica the only member of its region. Returns the region.
-    fn force_single_member(
-        &mut self,
-        replica: &Replica,
-        storage: &PeerStorage,
-        replayed: Replayed,
-    ) -> Result<Region> {
-        let Replayed { mut region, mut batch, right_parts } = replayed;
-        let id = region.region_id();
-        let others = self.replicas.values().flatten().map(|other| &other.region.start_key);
-        if let Some(end) = others.filter(|start| region.contains_inside(start)).min().cloned() {
-            state::clear_data(&mut batch, &end, &region.end_key);
-            region.end_key = end;
+        if kept.parts.iter().all(|part| part.id != old.id) {
+            state::put_tombstone(&mut batch, &state::tombstone_region(old, *own, epoch));
+            batch.delete(Cf::Local, keys::apply_state(old.region_id()));
         }
-        region.peers = vec![replica.own];
-        let epoch = region.epoch();
-        region.region_epoch = Some(RegionEpoch::new(
-            epoch.conf_ver + RECOVERY_INCREMENT,
-            epoch.version + RECOVERY_INCREMENT,
-        ));
-        state::put_region(&mut batch, &region);
-
-        let engines = &self.stores[&replica.store];
-        for right in right_parts {
-            let saved = state::raft_state(&*engines.raft, right.region_id())?;
-            let begin = state::initial_apply_state();
-            let storage = PeerStorage::of_records(engines.clone(), right.clone(), saved, begin)?;
-            self.add(replica.store, right, Some(storage))?;
-        }
-        if self.writes {
-            let mut hard_state = storage.hard_state();
-            (hard_state.term, hard_state.vote) = (hard_state.term + RECOVERY_INCREMENT, 0);
-            let last_index = storage.last_index();
-            let last_term = storage.term(last_index).map_err(unreadable(&region))?;
-            let hard_state = Some(hard_state);
-            let raft_state = RaftLocalState { hard_state, last_index, last_term };
-            let mut log = WriteBatch::new();
+        let mut rest = &old.start_key;
+        for part in &kept.parts {
+            if *rest < part.start_key {
+                state::clear_data(&mut batch, rest, &part.start_key);
+            }
+            rest = &part.end_key;
+            for gap in gaps.iter().filter(|gap| part.contains(&gap.start_key)) {
+                state::clear_data(&mut batch, &gap.start_key, &gap.end_key);
+            }
+            state::put_region(&mut batch, &kept.alone(part, epoch));
+            let id = part.region_id();
+            let mut raft_state = if part.id == old.id {
+                let last_index = storage.last_index();
+                let last_term = storage.term(last_index).map_err(unreadable(old))?;
+                RaftLocalState { hard_state: Some(storage.hard_state()), last_index, last_term }
+            } else {
+                state::put_apply_state(&mut batch, id, &state::initial_apply_state());
+                state::clear_raft(&mut log, id);
+                state::initial_raft_state()
+            };
+            let hard_state = raft_state.hard_state.get_or_insert_default();
+            (hard_state.term, hard_state.vote) = (hard_state.term + TERM_INCREMENT, 0);
             state::put_raft_state(&mut log, id, &raft_state);
-            // A higher term alone does no harm, so this write comes first.
-            engines.raft.write(&log, Durability::Synced)?;
-            engines.kv.write(&batch, Durability::Synced)?;
         }
-        Ok(region)
+        if !rest.is_empty() && is_before_end(rest, &old.end_key) {
+            state::clear_data(&mut batch, rest, &old.end_key);
+        }
+        // A higher term alone does no harm, so this write comes first.
+        self.stores[store].raft.write(&log, Durability::Synced)?;
+        Ok(self.stores[store].kv.write(&batch, Durability::Synced)?)
     }
 
-    /// Gives the keys of a gap to a region that begins again. No other replica on its store can have one of these keys,
-    /// because a region always keeps its first key.
-    fn fill(&mut self, gap: &Gap) -> Result<()> {
-        let is_taker = |found: &&mut Recovered| found.region.region_id() == gap.taken_by;
-        let Some(taker) = self.found.recovered.iter_mut().find(is_taker) else { return Ok(()) };
-        // Only the first gap has no region before it.
-        if gap.start.is_empty() {
-            taker.region.start_key = Bytes::new();
-        } else {
-            taker.region.end_key = gap.end.clone();
-        }
-        if self.writes {
-            let mut batch = WriteBatch::new();
-            state::clear_data(&mut batch, &gap.start, &gap.end);
-            state::put_region(&mut batch, &taker.region);
-            self.stores[&taker.kept].kv.write(&batch, Durability::Synced)?;
+    /// Removes the other replicas and members of the parts. A replica that has won keys is a tombstone by now, so its keys
+    /// stay.
+    fn remove_others(&self, kept: &Kept<'_>, epoch: RegionEpoch) -> Result<()> {
+        for part in kept.parts.iter().filter(|part| part.id < epoch.version) {
+            let replicas = self.replicas.get(&part.region_id()).into_iter().flatten();
+            let peers = self.applied(part).peers.iter().chain(replicas.map(|it| &it.own));
+            let peers: BTreeMap<_, _> = peers.map(|peer| (peer.on_store(), *peer)).collect();
+            for (store, peer) in peers {
+                if store != kept.replica.store && self.stores.contains_key(&store) {
+                    self.remove(peer, &kept.alone(part, epoch))?;
+                }
+            }
         }
         Ok(())
     }
 
-    /// Removes a member that is not the one that was kept. Returns its store.
-    fn remove(&self, store: StoreId, member: Peer, region: &Region) -> Result<StoreId> {
-        if self.writes {
-            let kv = &self.stores[&store].kv;
-            let tombstone = state::tombstone_region(region, member, region.epoch());
-            let batch = state::removal(&**kv, region.region_id(), &tombstone)?;
-            kv.write(&batch, Durability::Synced)?;
-        }
-        Ok(store)
+    fn remove(&self, member: Peer, region: &Region) -> Result<()> {
+        let kv = &self.stores[&member.on_store()].kv;
+        let tombstone = state::tombstone_region(region, member, region.epoch());
+        let batch = state::removal(&**kv, region.region_id(), &tombstone)?;
+        Ok(kv.write(&batch, Durability::Synced)?)
     }
+}
+
+fn own_peer(region: &Region, store: StoreId) -> Result<Peer> {
+    let own = region.peer_on_store(store).copied();
+    own.ok_or_else(|| Error::corrupt("region state", region.id, "it has no peer on its store"))
+}
+
+fn newest(replicas: &[Replica]) -> &Region {
+    let regions = replicas.iter().map(|replica| &replica.region);
+    regions
+        .max_by_key(|it| (it.epoch().conf_ver, it.epoch().version))
+        .expect("a region has a replica")
+}
+
+/// Computes the effect of all entries that a replica has not applied yet.
+fn replay(replica: &Replica) -> Result<Replayed> {
+    // The log must not delete data because a peer was removed. So the peer gets an id that no entry names, and a split
+    // finds no tombstone of its right part.
+    let placeholder = Peer { id: 0, store_id: replica.store.get() };
+    let no_tombstones = Memory::new(Layout::Kv);
+    let storage = &replica.storage;
+    let (mut next, last) = (storage.applied_index() + 1, storage.last_index());
+    let (applied_index, truncated_state) = (storage.applied_index(), Some(storage.truncated()));
+    let state = RaftApplyState { applied_index, truncated_state };
+    let mut applier =
+        Applier::new(placeholder, replica.region.clone(), state, storage.applied_term());
+    let mut context = ApplyContext::default();
+    while next <= last {
+        let entries = storage.entries(next, last + 1, ENTRIES_BYTES_MAX);
+        for entry in entries.map_err(unreadable(&replica.region))? {
+            applier.apply(&entry, &no_tombstones, &mut context)?;
+            next = entry.index + 1;
+        }
+    }
+    assert!(!applier.is_destroyed(), "no entry removes the replica that is kept");
+    applier.save(&mut context.batch);
+    let right_part = |effect| match effect {
+        Effect::Split { right, .. } => Some(right),
+        Effect::PeersChanged { .. } | Effect::LogTruncated { .. } | Effect::Destroyed => None,
+    };
+    let right_parts = applier.take_effects().0.into_iter().filter_map(right_part).collect();
+    Ok(Replayed { region: applier.region().clone(), batch: context.batch, right_parts })
 }
 
 /// Returns the replica with the longest log. Only a log that contains all entries that are known to be committed counts:
 /// a longer log can be that of a leader that was deposed. A replica counts although an entry has removed it, because it
 /// may have the only copy of a write before this entry.
-fn choose(replicas: &[Replica]) -> Result<(&Replica, &PeerStorage)> {
-    let with_log = |replica| Some((replica, Replica::storage(replica)?));
-    let members: Vec<_> = replicas.iter().filter_map(with_log).collect();
-    let committed = |(_, storage): &&(&Replica, &PeerStorage)| storage.hard_state().commit;
-    let known = members.iter().max_by_key(committed).expect("no replica is installing a snapshot");
-    let index = committed(&known);
-    let term = known.1.term(index).map_err(unreadable(&known.0.region))?;
+fn choose<'a>(members: &[&'a Replica]) -> Result<&'a Replica> {
+    let known = members.iter().max_by_key(|replica| replica.storage.hard_state().commit);
+    let known = known.expect("a replica covers the key");
+    let index = known.storage.hard_state().commit;
+    let term = known.storage.term(index).map_err(unreadable(&known.region))?;
     let mut longest = None;
-    for (replica, storage) in members {
+    for &replica in members {
+        let storage = &replica.storage;
         let last_index = storage.last_index();
         let term_of_last = storage.term(last_index).map_err(unreadable(&replica.region))?;
         let length = (term_of_last, last_index);
         let is_longer = longest.is_none_or(|(other, _)| other < length);
         if storage.term(index).is_ok_and(|found| found == term) && is_longer {
-            longest = Some((length, (replica, storage)));
+            longest = Some((length, replica));
         }
     }
     Ok(longest.expect("one of them has the committed entry").1)
@@ -454,47 +558,6 @@ fn last_commit(storage: &PeerStorage) -> Option<Bytes> {
         let entries = storage.entries(index, index + 1, ENTRIES_BYTES_MAX).ok()?;
         last_written(&entries.first()?.data, Cf::Write)
     })
-}
-
-/// Fails if two regions have the same keys. A region takes the keys of a lost one, so this happens if the directory with
-/// the lost one is found later.
-fn check_disjoint(mut regions: Vec<Region>) -> Result<()> {
-    regions.sort_by(|a, b| a.start_key.cmp(&b.start_key));
-    let overlap = regions
-        .windows(2)
-        .find(|pair| pair[0].end_key.is_empty() || pair[0].end_key > pair[1].start_key);
-    match overlap {
-        Some(pair) => Err(Error::Overlap { first: pair[0].id, second: pair[1].id }),
-        None => Ok(()),
-    }
-}
-
-/// Returns the ranges of keys that no region covers.
-fn find_gaps(mut regions: Vec<Region>) -> Vec<Gap> {
-    regions.sort_by(|a, b| a.start_key.cmp(&b.start_key));
-    let mut gaps = Vec::new();
-    let mut before: Option<&Region> = None;
-    for region in &regions {
-        let covered = before.map_or(&b""[..], |before| &before.end_key);
-        if region.start_key > covered {
-            let taken_by = before.unwrap_or(region).region_id();
-            let start = Bytes::copy_from_slice(covered);
-            gaps.push(Gap { start, end: region.start_key.clone(), taken_by });
-        }
-        if before.is_none_or(|before| !ends_within(&region.end_key, &before.end_key)) {
-            before = Some(region);
-        }
-        if region.end_key.is_empty() {
-            return gaps;
-        }
-    }
-    let last = before.map(|last| Gap {
-        start: last.end_key.clone(),
-        end: Bytes::new(),
-        taken_by: last.region_id(),
-    });
-    gaps.extend(last);
-    gaps
 }
 
 fn unreadable(region: &Region) -> impl Fn(StorageError) -> Error {

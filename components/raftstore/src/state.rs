@@ -46,6 +46,9 @@ pub struct InstallMarker {
     /// The end of this range; empty for infinity.
     #[prost(bytes = "bytes", tag = "5")]
     pub clear_end: bytes::Bytes,
+    /// Whether the install has failed because of the files. [`crate::recover`] does not wait for such a snapshot.
+    #[prost(bool, tag = "6")]
+    pub is_damaged: bool,
 }
 
 /// Reads a record, if it exists.

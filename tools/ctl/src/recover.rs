@@ -11,19 +11,26 @@ use proto::{RegionId, StoreId};
 use raftstore::recover::{Gap, Loss, Recovered, Recovery, recover};
 use raftstore::state;
 use tinykv_client::Timestamp;
+use util::clock::{Clock as _, SystemClock};
+use util::units::ByteSize;
 
 use crate::Result;
 use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Cell, Output, Table};
 
+const INSTALL_FIRST: &str = "start this store until it logs `snapshot installed` or `the snapshot was damaged`, stop it, \
+                             and run this command again";
+
 /// Shows the regions without a majority. Recovers them if `lost` names all stores that are missing.
 pub(crate) fn run(dirs: &[PathBuf], lost: Option<&[u64]>, form: Form) -> Result<Output> {
     let writes = lost.is_some();
     let mut stores = BTreeMap::new();
     let mut cluster = None;
+    // RocksDB reserves disk space for a whole write buffer, and the disk may be nearly full.
+    let mut config = engine::Config { block_cache: ByteSize::mib(8), ..engine::Config::default() };
+    (config.kv.write_buffer, config.raft.write_buffer) = (ByteSize::mib(1), ByteSize::mib(1));
     for dir in dirs {
-        let config = engine::Config::default();
         let engines = if writes {
             Engines::open(dir, &config, OpenMode::MustExist)?
         } else {
@@ -41,10 +48,18 @@ pub(crate) fn run(dirs: &[PathBuf], lost: Option<&[u64]>, form: Form) -> Result<
             return Err(CtlError::failed(what).hint("name the newer one only"));
         }
     }
+    let now = SystemClock.wall();
+    let mut found = recover(&stores, now, false)?;
     if let Some(lost) = lost {
-        check_missing(&recover(&stores, false)?, lost)?;
+        if let Some((region, store)) = found.installing.first() {
+            let what = format!(
+                "nothing has changed: store {store} was installing a snapshot of region {region}"
+            );
+            return Err(CtlError::failed(what).hint(INSTALL_FIRST));
+        }
+        check_missing(&found, lost)?;
+        found = recover(&stores, now, true)?;
     }
-    let found = recover(&stores, writes)?;
     Ok(describe(&found, &stores.into_keys().collect::<Vec<_>>(), writes, form))
 }
 
@@ -73,6 +88,8 @@ fn describe(found: &Recovery, stores: &[StoreId], writes: bool, form: Form) -> O
     } else if writes {
         "when `tinykv-ctl stores` shows all others as down, start these stores, and run `store forget` for the others"
             .to_owned()
+    } else if missing(found).is_empty() {
+        "nothing has changed yet; if all other stores are gone for good, copy the directories, and add --yes --lost IDS".to_owned()
     } else {
         format!(
             "nothing has changed yet; if the stores {0} are gone for good, copy the directories, and add --yes --lost {0}",
@@ -125,10 +142,8 @@ fn time_of(key: &[u8]) -> Option<String> {
 }
 
 fn installing(regions: &[(RegionId, StoreId)]) -> Table {
-    let first =
-        "start this store until it logs `snapshot installed`, stop it, and run this command again";
     let row = |(region, store): &(RegionId, StoreId)| {
-        let first = Cell::Text(first.to_owned());
+        let first = Cell::Text(INSTALL_FIRST.to_owned());
         vec![Cell::Number(region.get()), Cell::Number(store.get()), first]
     };
     Table { columns: &["region", "store", "first"], rows: regions.iter().map(row).collect() }

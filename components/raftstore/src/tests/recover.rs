@@ -1,15 +1,18 @@
 //! Recovering regions after the loss of their majority.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use engine::Engines;
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::metapb::{Peer, Region};
 use proto::{PeerId, RegionId, StoreId};
 
-use super::cluster::{Cluster, FIRST, peer, quiet};
+use super::cluster::{Cluster, FIRST, peer, quiet, short_logs};
 use super::machine::LOSSES;
-use crate::recover::{Gap, Recovery, recover};
+use super::snapshots::{broken_at_rest, left_behind};
+use crate::error::{Error, Result};
+use crate::recover::{Gap, Recovery};
 
 const SECOND: RegionId = RegionId::new(2);
 
@@ -18,6 +21,10 @@ const KEYS: [&str; 4] = ["a", "x", "b", "y"];
 
 fn engines(cluster: &Cluster, stores: &[u64]) -> BTreeMap<StoreId, Engines> {
     stores.iter().map(|id| (StoreId::new(*id), cluster.machines[id].engines())).collect()
+}
+
+fn recover(stores: &BTreeMap<StoreId, Engines>, writes: bool) -> Result<Recovery> {
+    crate::recover::recover(stores, Duration::from_secs(77), writes)
 }
 
 fn check(cluster: &mut Cluster, keys: &[&str]) {
@@ -201,7 +208,7 @@ fn the_keys_of_lost_regions_belong_to_the_regions_beside_them() {
         cluster.at(store).crash(1);
     }
     // The command is interrupted before it fills the first gap.
-    cluster.at(3).kv.faults.fail_write_after(2);
+    cluster.at(3).kv.faults.fail_write_after(0);
     recover(&engines(&cluster, &[3]), true).unwrap_err();
     cluster.at(3).crash(0);
     let found = recover(&engines(&cluster, &[3]), true).unwrap();
@@ -211,6 +218,10 @@ fn the_keys_of_lost_regions_belong_to_the_regions_beside_them() {
         taken_by: RegionId::new(2),
     };
     assert_eq!(found.gaps, [gap("", "g"), gap("m", "t")]);
+    let is_later = found.recovered.iter().all(|it| it.region.epoch().generation() == 77);
+    assert!(is_later, "the lost regions may have been recovered before");
+    let found_later = recover(&engines(&cluster, &[2, 3]), true);
+    assert!(matches!(found_later, Err(Error::Overlap { .. })), "{found_later:?}");
     cluster.start(3);
     check(&mut cluster, &["h", "u"]);
     for key in ["a", "n"] {
@@ -218,4 +229,79 @@ fn the_keys_of_lost_regions_belong_to_the_regions_beside_them() {
         cluster.put(key, key);
     }
     check(&mut cluster, &["a", "h", "n", "u"]);
+}
+
+/// Store 3 has missed the splits at `m` and `p`, and the new values. Store 4 has a replica of one of the three regions.
+fn outdated_and_one_part(region: RegionId) -> Cluster {
+    let mut cluster = Cluster::new(4, &[1, 2, 3], quiet());
+    cluster.lead(FIRST, 1);
+    for key in ["a", "n", "x"] {
+        cluster.put(key, "old");
+    }
+    cluster.isolate(3);
+    cluster.split(FIRST, "m", SECOND.get());
+    cluster.split(SECOND, "p", 3);
+    for key in ["a", "n", "x"] {
+        cluster.put(key, "new");
+    }
+    cluster.change(region, AddNode, Peer::new(PeerId::new(9004), StoreId::new(4)));
+    cluster.tick_until("store 4 has the data", |cluster| cluster.applied(4, region).is_some());
+    for store in 1..=4 {
+        cluster.at(store).crash(1);
+    }
+    cluster.net.heal();
+    cluster
+}
+
+#[test]
+fn each_key_comes_from_the_newest_replica_that_covers_it_also_after_an_interruption() {
+    for (region, newer) in [(1, "a"), (2, "n"), (3, "x")] {
+        for failure in [None, Some((3, 0)), Some((3, 1)), Some((4, 0))] {
+            let mut cluster = outdated_and_one_part(RegionId::new(region));
+            if let Some((store, after)) = failure {
+                cluster.at(store).kv.faults.fail_write_after(after);
+                recover(&engines(&cluster, &[3, 4]), true).unwrap_err();
+                cluster.at(store).crash(0);
+            }
+            assert_eq!(recover(&engines(&cluster, &[3, 4]), true).unwrap().gaps, []);
+            assert_eq!(recover(&engines(&cluster, &[3, 4]), true).unwrap().recovered, []);
+            cluster.start(3);
+            cluster.start(4);
+            for key in ["a", "n", "x"] {
+                let expected = if key == newer { "new" } else { "old" };
+                assert_eq!(
+                    cluster.get(key).as_deref(),
+                    Some(expected),
+                    "{key} {region} {failure:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_damaged_snapshot_does_not_hold_up_a_recovery() {
+    let mut cluster = broken_at_rest(false);
+    for store in 1..=3 {
+        cluster.at(store).crash(1);
+    }
+    let found = recover(&engines(&cluster, &[2, 3]), true).unwrap();
+    assert_eq!((found.installing.len(), found.recovered.len()), (0, 1));
+    cluster.start(2);
+    cluster.start(3);
+    assert_eq!(cluster.get("h").as_deref(), Some("1"));
+}
+
+#[test]
+fn a_recovery_waits_for_a_snapshot_that_may_be_intact() {
+    let mut cluster = left_behind(short_logs());
+    cluster.net.heal();
+    cluster.at(3).kv.faults.fail_write_after(1);
+    cluster.tick(6);
+    cluster.at(3).crash(1);
+    let found = recover(&engines(&cluster, &[3]), true).unwrap();
+    assert_eq!(
+        found,
+        Recovery { installing: vec![(FIRST, StoreId::new(3))], ..Recovery::default() }
+    );
 }

@@ -135,7 +135,7 @@ fn a_snapshot_that_nobody_has_time_to_check_is_looked_at_when_it_comes_again() {
 
 /// A snapshot is damaged after the store has accepted it and before its install, optionally with a restart in
 /// between.
-fn broken_at_rest(restarts: bool) -> Cluster {
+pub(super) fn broken_at_rest(restarts: bool) -> Cluster {
     let mut cluster =
         left_behind(Config { leader_missing_period: Period::secs(2), ..short_logs() });
     cluster.net.heal();

@@ -161,6 +161,10 @@ impl RegionWorker {
             Err(Error::Snapshot(error)) if error.is_unusable() => {
                 error!(self.log, "a snapshot cannot be installed";
                     "region" => region.get(), "error" => %error);
+                let damaged = InstallMarker { is_damaged: true, ..marker.clone() };
+                let mut batch = WriteBatch::new();
+                batch.put(Cf::Local, keys::install_marker(region), damaged.encode_to_vec());
+                self.engines.kv.write(&batch, Durability::Synced)?;
                 false
             }
             Err(error) => return Err(error),

@@ -23,7 +23,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::eraftpb::ConfChangeType;
-use proto::metapb::{Peer, Region};
+use proto::kvrpcpb::RawScanRequest;
+use proto::metapb::{Peer, Region, StoreState};
 use proto::tinykvext::{
     ChangePeerRequest, ComputeHashRequest, RaftStateRequest, RaftStateResponse, RegionStateRequest,
     RegionStateResponse, SplitRegionRequest, StoreLoadRequest, StoreLoadResponse,
@@ -116,6 +117,27 @@ impl Admin {
             response.region.ok_or_else(nothing)
         };
         self.requests.run(name, attempt).await
+    }
+
+    /// Returns a number that each `tinykv-ctl recover` raises; zero if there was none. The leader of every region confirms
+    /// its epoch for this, because the scheduler learns of a recovery only later.
+    pub async fn last_recovery(&self) -> Result<u64> {
+        let (mut generation, mut request) = (0, RawScanRequest::default());
+        loop {
+            // A scan with the limit zero reads no data.
+            let confirm = async |operation: &mut Operation| {
+                let (response, region) =
+                    self.requests.send(operation, &request.start_key, &request).await?;
+                check_error(response.error)?;
+                Ok(region)
+            };
+            let region = self.requests.run("look for a recovery", confirm).await?;
+            generation = region.epoch().generation().max(generation);
+            if region.end_key.is_empty() {
+                return Ok(generation);
+            }
+            request.start_key = region.end_key.clone();
+        }
     }
 
     /// Lets every replica of a region compute a hash of its data at the same log entry, and returns the hashes.
