@@ -3,3 +3,4 @@
 mod backup;
 mod cluster;
 mod kinds;
+mod peers;

@@ -90,8 +90,21 @@ impl Admin {
         self.requests.run("move the leader", transfer).await
     }
 
-    /// Adds a peer, which needs a new id, to a region. Returns the changed region.
+    /// Adds a peer, which needs a new id, to a region. Returns the changed region. The store must be up, because the
+    /// region may need the new peer for its majority at once.
     pub async fn add_peer(&self, region: &Region, peer: Peer) -> Result<Region> {
+        let id = peer.store_id;
+        let store = self.requests.scheduler.store(id).await?;
+        let obstacle = match store.map(|store| store.state()) {
+            None => Some("does not exist"),
+            Some(StoreState::Tombstone) => Some("has been removed"),
+            Some(StoreState::Offline) => Some("is being removed"),
+            Some(StoreState::Up) => (!self.responds(id).await).then_some("does not respond"),
+        };
+        if let Some(obstacle) = obstacle {
+            let why = format!("store {id} {obstacle}; choose a store that is up");
+            return Err(Error::unsent("add the peer", Cause::Invalid(why)));
+        }
         self.change_peer("add the peer", ConfChangeType::AddNode, region, peer).await
     }
 

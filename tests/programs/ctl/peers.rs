@@ -1,0 +1,34 @@
+//! Changes of peers that would stop a region.
+
+use proto::metapb::{Peer, StoreState};
+use proto::tinykvext::StoreChange;
+use test_cluster::{Cluster, Settings, eventually};
+use tinykv_client::Client;
+
+#[tokio::test]
+async fn no_peer_is_added_on_a_store_that_is_removed_or_does_not_respond() {
+    let cluster = Cluster::start(
+        1,
+        &Settings { scheduler: vec!["replication.max-replicas=1"], ..Settings::default() },
+    );
+    let client = Client::connect(cluster.address()).await.unwrap();
+    client.raw().put("a", "1").await.unwrap();
+    let scheduler = client.scheduler();
+    let region = scheduler.region(b"a").await.unwrap().unwrap().region;
+    let mut store = scheduler.store(region.peers[0].store_id).await.unwrap().unwrap();
+    let id = scheduler.alloc_id().await.unwrap();
+    (store.id, store.address) = (id, "127.0.0.1:1".to_owned());
+    scheduler.put_store(store).await.unwrap();
+    let peer = Peer { id: scheduler.alloc_id().await.unwrap(), store_id: id };
+    let refused = client.admin().add_peer(&region, peer).await.unwrap_err();
+    assert!(refused.to_string().contains("does not respond"), "{refused}");
+
+    eventually("the removal of the store", async || {
+        scheduler.change_store(id, StoreChange::Remove).await.ok()?;
+        scheduler.store(id).await.ok()?.filter(|store| store.state() != StoreState::Up)
+    })
+    .await;
+    let refused = client.admin().add_peer(&region, peer).await.unwrap_err();
+    assert!(refused.to_string().contains("removed"), "{refused}");
+    client.raw().put("a", "2").await.unwrap();
+}
