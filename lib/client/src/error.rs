@@ -74,6 +74,10 @@ pub enum Cause {
     #[error("refused: {0}")]
     Refused(String),
 
+    /// A record on a store is damaged. The last attempt names both.
+    #[error("the data is damaged")]
+    Damaged,
+
     /// The client rejected the request, and has not sent it.
     #[error("invalid: {0}")]
     Invalid(String),
@@ -136,6 +140,7 @@ impl Error {
             | Cause::NotFound(_)
             | Cause::ForeignCluster(_)
             | Cause::Refused(_)
+            | Cause::Damaged
             | Cause::Invalid(_)
             | Cause::Malformed(_) => false,
         }
@@ -245,6 +250,7 @@ mod tests {
             (Cause::NotFound(text()), (false, false)),
             (Cause::ForeignCluster(text()), (false, false)),
             (Cause::Refused(text()), (false, false)),
+            (Cause::Damaged, (false, false)),
             (Cause::Invalid(text()), (false, false)),
             (Cause::Malformed(text()), (false, false)),
         ];

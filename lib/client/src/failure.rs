@@ -18,6 +18,7 @@
 //! | broken connection, timeout, or a status for an internal error | **unknown** | removes the store's address, selects the next peer | 20 ms to 2 s |
 //! | the scheduler does not know the region or the store | no | removes the region | 20 ms to 1 s |
 //! | a status for an invalid request | no | none | no further attempt |
+//! | a status for a damaged record | no | none | no further attempt |
 //!
 //! The outcome is *unknown* if the store could have executed the request, or could still execute it. If the
 //! connection broke, the request may have arrived. A status code alone proves nothing: HTTP/2 itself uses
@@ -80,6 +81,9 @@ pub enum Failure {
     /// The request is invalid.
     #[error("{0}")]
     Refused(String),
+    /// The store cannot read a record that the request needs.
+    #[error("{0}")]
+    Damaged(String),
 }
 
 /// What is known about a request after a failed attempt.
@@ -159,10 +163,10 @@ impl Failure {
             | Code::Cancelled
             | Code::Unknown
             | Code::Internal
-            | Code::DataLoss
             | Code::Aborted
             | Code::ResourceExhausted
             | Code::Ok => Failure::NoResponse(text),
+            Code::DataLoss => Failure::Damaged(text),
             Code::InvalidArgument
             | Code::NotFound
             | Code::AlreadyExists
@@ -197,7 +201,8 @@ impl Failure {
             | Failure::Busy(_)
             | Failure::Unreachable(_)
             | Failure::NotLocated(_)
-            | Failure::Refused(_) => Outcome::NotDone,
+            | Failure::Refused(_)
+            | Failure::Damaged(_) => Outcome::NotDone,
         }
     }
 
@@ -215,7 +220,10 @@ impl Failure {
             | Failure::NotLocated(_) => CacheUpdate::ForgetRegion,
             Failure::StoreNotMatch => CacheUpdate::ForgetStore,
             Failure::Unreachable(_) | Failure::NoResponse(_) => CacheUpdate::ForgetStoreAndNextPeer,
-            Failure::StaleCommand | Failure::Busy(_) | Failure::Refused(_) => CacheUpdate::Nothing,
+            Failure::StaleCommand
+            | Failure::Busy(_)
+            | Failure::Refused(_)
+            | Failure::Damaged(_) => CacheUpdate::Nothing,
         }
     }
 
@@ -233,7 +241,7 @@ impl Failure {
                 Some(Reason::Store)
             }
             Failure::NotLocated(_) => Some(Reason::Scheduler),
-            Failure::Refused(_) => None,
+            Failure::Refused(_) | Failure::Damaged(_) => None,
         }
     }
 }
@@ -328,6 +336,7 @@ mod tests {
                 Failure::NotLocated(why()),
                 (NotDone, CacheUpdate::ForgetRegion, Some(Reason::Scheduler)),
             ),
+            (Failure::Damaged(why()), (NotDone, CacheUpdate::Nothing, None)),
             (Failure::Refused(why()), (NotDone, CacheUpdate::Nothing, None)),
         ];
         for (failure, expected) in cases {
@@ -341,7 +350,13 @@ mod tests {
         let refused = [3, 5, 6, 7, 9, 11, 12, 16];
         for code in 0..=16 {
             let failure = Failure::from_status(&Status::new(Code::from(code), "why"));
-            let kind = if refused.contains(&code) { Failure::Refused } else { Failure::NoResponse };
+            let kind = if Code::from(code) == Code::DataLoss {
+                Failure::Damaged
+            } else if refused.contains(&code) {
+                Failure::Refused
+            } else {
+                Failure::NoResponse
+            };
             let expected = kind("why".to_owned());
             assert_eq!(failure, expected, "{:?}", Code::from(code));
         }

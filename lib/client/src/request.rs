@@ -253,6 +253,7 @@ impl Requests {
         }
         match failure.pause() {
             Some(reason) => Next::Retry(reason),
+            None if matches!(failure, Failure::Damaged(_)) => Next::Fail(Cause::Damaged),
             None => Next::Fail(Cause::Refused(failure.to_string())),
         }
     }

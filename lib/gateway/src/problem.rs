@@ -85,6 +85,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
         Cause::Conflict(_) | Cause::RolledBack(_) => {
             (StatusCode::CONFLICT, "conflict", "try again")
         }
+        Cause::Damaged => (StatusCode::BAD_GATEWAY, "cluster-error", "run `tinykv-ctl check`"),
         Cause::Invalid(_) | Cause::Refused(_) => {
             (StatusCode::BAD_REQUEST, "invalid", "change the request")
         }

@@ -85,6 +85,10 @@ impl From<tinykv_client::Error> for CtlError {
                 Exit::Failed,
                 "start a store that uses this scheduler; the first store creates the cluster",
             ),
+            Cause::Damaged => (
+                Exit::Failed,
+                "compare the replicas with `check`; remove the damaged peer, or restore a backup",
+            ),
             Cause::NotFound(_) => (Exit::NotFound, ""),
             Cause::ForeignCluster(_) => {
                 (Exit::Failed, "the address belongs to another cluster; check --scheduler")

@@ -291,6 +291,7 @@ fn error(operation: &'static str, target: impl Into<String>, failure: &Failure) 
     attempts.add(target, failure.to_string());
     let cause = match failure {
         Failure::RegionNotFound => Cause::NotFound(failure.to_string()),
+        Failure::Damaged(_) => Cause::Damaged,
         Failure::Refused(text) => Cause::Refused(text.clone()),
         Failure::NotLeader { .. }
         | Failure::KeyNotInRegion
