@@ -5,9 +5,12 @@
 //! messages will take. It allocates nothing before the sum is known to be small enough.
 //!
 //! A [`Shape`] says for a type of message how large it is, and which of its fields contain messages.
+//!
+//! In `a OR b OR c OR d`, each OR contains those before it. If a payload is too deep for the decoder, this module
+//! rewrites such chains to `(a OR b) OR (c OR d)`, which evaluates the same operands in the same order.
 
 use bytes::Bytes;
-use prost::encoding::{WireType, decode_key, decode_varint};
+use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use proto::tipb;
 
 use crate::error::{Error, Result};
@@ -18,6 +21,13 @@ const DECODED_BYTES_MAX: usize = 64 << 20;
 
 /// How deep messages are nested at most; the decoder has the same limit.
 const DEPTH_MAX: usize = 100;
+
+/// The numbers of two fields of an expression.
+const CHILDREN: u32 = 3;
+const SIG: u32 = 4;
+
+/// Maximum number of operators in a chain of AND or OR.
+const CHAIN_MAX: usize = 1 << 16;
 
 /// A type of message.
 pub(crate) struct Shape {
@@ -66,21 +76,28 @@ pub(crate) fn decode<M: prost::Message + Default>(
     error: &str,
     memory: &mut Memory<'_>,
 ) -> Result<M> {
-    let bytes = decoded_bytes(payload, shape, 0)
-        .map_err(|problem| Error::invalid(format!("{error}: {}", problem.text())))?;
+    let invalid = |problem: Problem| Error::invalid(format!("{error}: {}", problem.text()));
+    let mut payload = payload.clone();
+    let mut bytes = decoded_bytes(&payload, shape, 0);
+    if bytes == Err(Problem::TooDeep) {
+        // The copies, and the lists of operands and operators.
+        memory.take_plan(16 * payload.len())?;
+        payload = balanced(&payload, shape, 0).map_err(invalid)?.into();
+        bytes = decoded_bytes(&payload, shape, 0);
+    }
+    let bytes = bytes.map_err(invalid)?;
     if bytes > DECODED_BYTES_MAX {
         let text = format!("{error}: it takes {bytes} bytes, the limit is {DECODED_BYTES_MAX}");
         return Err(Error::invalid(text));
     }
     memory.take_plan(bytes)?;
-    M::decode(payload.clone()).map_err(|cause| Error::invalid(format!("{error}: {cause}")))
+    M::decode(payload).map_err(|cause| Error::invalid(format!("{error}: {cause}")))
 }
 
 /// Why a payload cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Problem {
     Malformed,
-    /// Each OR in a condition contains those before it.
     TooDeep,
 }
 
@@ -89,7 +106,7 @@ impl Problem {
         match self {
             Problem::Malformed => "the payload is malformed",
             Problem::TooDeep => {
-                "the expression is nested too deeply; write IN (...) in place of a hundred ORs"
+                "the expression is nested too deeply; use fewer levels of functions"
             }
         }
     }
@@ -109,6 +126,83 @@ fn decoded_bytes(rest: &[u8], shape: &Shape, depth: usize) -> Result<usize, Prob
         }
     }
     Ok(bytes)
+}
+
+/// Returns a message in which all chains of AND and OR are balanced trees.
+fn balanced(message: &[u8], shape: &Shape, depth: usize) -> Result<Vec<u8>, Problem> {
+    if depth > DEPTH_MAX {
+        return Err(Problem::TooDeep);
+    }
+    if std::ptr::eq(shape, &raw const EXPR)
+        && let Some(root) = Connective::parse(message)
+    {
+        let (mut operators, mut operands, mut open) = (Vec::new(), Vec::new(), vec![message]);
+        while let Some(expr) = open.pop() {
+            match Connective::parse(expr).filter(|inner| inner.sig == root.sig) {
+                Some(_) if operators.len() == CHAIN_MAX => return Err(Problem::TooDeep),
+                Some(Connective { children: [left, right], other_fields, .. }) => {
+                    operators.push(other_fields);
+                    open.extend([right, left]);
+                }
+                None => operands.push(expr),
+            }
+        }
+        return tree(&operators, &operands, depth);
+    }
+    let (mut rest, mut out) = (message, Vec::new());
+    while !rest.is_empty() {
+        let mut field = rest;
+        match next_field(&mut rest, shape).ok_or(Problem::Malformed)? {
+            (content, Some(inner)) => {
+                let (number, _) = decode_key(&mut field).map_err(|_| Problem::Malformed)?;
+                put_message(&mut out, number, &balanced(content, inner, depth + 1)?);
+            }
+            (_, None) => out.extend_from_slice(&field[..field.len() - rest.len()]),
+        }
+    }
+    Ok(out)
+}
+
+/// Joins operands, of which there is one more than operators.
+fn tree(operators: &[Vec<u8>], operands: &[&[u8]], depth: usize) -> Result<Vec<u8>, Problem> {
+    let Some(root) = operators.first() else { return balanced(operands[0], &EXPR, depth) };
+    let (mut out, half) = (root.clone(), operands.len() / 2);
+    put_message(&mut out, CHILDREN, &tree(&operators[1..half], &operands[..half], depth + 1)?);
+    put_message(&mut out, CHILDREN, &tree(&operators[half..], &operands[half..], depth + 1)?);
+    Ok(out)
+}
+
+fn put_message(out: &mut Vec<u8>, number: u32, message: &[u8]) {
+    encode_key(number, WireType::LengthDelimited, out);
+    encode_varint(message.len() as u64, out);
+    out.extend_from_slice(message);
+}
+
+/// An encoded AND or OR.
+struct Connective<'a> {
+    sig: i32,
+    children: [&'a [u8]; 2],
+    other_fields: Vec<u8>,
+}
+
+impl<'a> Connective<'a> {
+    fn parse(mut rest: &'a [u8]) -> Option<Self> {
+        let (mut sig, mut children, mut other_fields) = (0, Vec::new(), Vec::new());
+        while !rest.is_empty() && children.len() <= 2 {
+            let mut field = rest;
+            if let (child, Some(_)) = next_field(&mut rest, &EXPR)? {
+                children.push(child);
+                continue;
+            }
+            other_fields.extend_from_slice(&field[..field.len() - rest.len()]);
+            if decode_key(&mut field).ok()? == (SIG, WireType::Varint) {
+                sig = i32::try_from(decode_varint(&mut field).ok()?).ok()?;
+            }
+        }
+        let sigs = [tipb::ScalarFuncSig::LogicalAnd, tipb::ScalarFuncSig::LogicalOr].map(i32::from);
+        let children = children.try_into().ok()?;
+        sigs.contains(&sig).then_some(Connective { sig, children, other_fields })
+    }
 }
 
 /// Returns the content of the next field, and the type of the message in it, if it contains one. Returns `None` if the
@@ -138,7 +232,6 @@ fn next_field<'a>(
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
-    use prost::encoding::{encode_key, encode_varint};
     use storage::Unlimited;
 
     use super::*;

@@ -267,3 +267,25 @@ fn a_million_ranges_are_served() {
     let expected = 1_000_000 / 7 * 5 + 1_000_000 % 7 - 1;
     assert_eq!(super::world::rows_of(&answer, 1), [[Datum::Int(expected)]]);
 }
+
+#[test]
+fn a_chain_of_three_hundred_ors_or_ands_is_answered() {
+    let mut world = World::new();
+    world.put((1..=310).map(|handle| super::world::record(handle, &[])).collect());
+    let parse = |text: &str| Parser::one(text, &["id".to_owned()]);
+    let select = |condition: Expr| {
+        let plan = dag(vec![table_scan(&["id"]), selection(condition)]);
+        let answer = world.select(&plan, vec![all_rows(TABLE)], 100);
+        assert_eq!(answer.other_error, "");
+        answer.data
+    };
+    for (operator, compare, same) in [
+        ("LogicalOr(0, 0)", "EQInt", "LTInt(id, 300)"),
+        ("LogicalAnd(0, 0)", "NEInt", "GEInt(id, 300)"),
+    ] {
+        let operands = (0..300).map(|value| parse(&format!("{compare}(id, {value})")));
+        let chain =
+            operands.reduce(|left, right| Expr { children: vec![left, right], ..parse(operator) });
+        assert_eq!(select(chain.unwrap()), select(parse(same)), "{operator}");
+    }
+}
