@@ -18,7 +18,7 @@
 //! | broken connection, timeout, or a status for an internal error | **unknown** | removes the store's address, selects the next peer | 20 ms to 2 s |
 //! | the scheduler does not know the region or the store | no | removes the region | 20 ms to 1 s |
 //! | a status for an invalid request | no | none | no further attempt |
-//! | a status for a damaged record | no | none | no further attempt |
+//! | a status for a damaged record | **unknown** | none | no further attempt |
 //!
 //! The outcome is *unknown* if the store could have executed the request, or could still execute it. If the
 //! connection broke, the request may have arrived. A status code alone proves nothing: HTTP/2 itself uses
@@ -192,7 +192,9 @@ impl Failure {
     /// Returns what is known about the request.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Failure::StaleCommand | Failure::NoResponse(_) => Outcome::Unknown,
+            Failure::StaleCommand | Failure::NoResponse(_) | Failure::Damaged(_) => {
+                Outcome::Unknown
+            }
             Failure::NotLeader { .. }
             | Failure::RegionNotFound
             | Failure::KeyNotInRegion
@@ -201,8 +203,7 @@ impl Failure {
             | Failure::Busy(_)
             | Failure::Unreachable(_)
             | Failure::NotLocated(_)
-            | Failure::Refused(_)
-            | Failure::Damaged(_) => Outcome::NotDone,
+            | Failure::Refused(_) => Outcome::NotDone,
         }
     }
 
@@ -336,7 +337,7 @@ mod tests {
                 Failure::NotLocated(why()),
                 (NotDone, CacheUpdate::ForgetRegion, Some(Reason::Scheduler)),
             ),
-            (Failure::Damaged(why()), (NotDone, CacheUpdate::Nothing, None)),
+            (Failure::Damaged(why()), (Unknown, CacheUpdate::Nothing, None)),
             (Failure::Refused(why()), (NotDone, CacheUpdate::Nothing, None)),
         ];
         for (failure, expected) in cases {

@@ -18,7 +18,7 @@ async fn no_peer_is_added_on_a_store_that_is_removed_or_does_not_respond() {
     let mut store = scheduler.store(region.peers[0].store_id).await.unwrap().unwrap();
     let id = scheduler.alloc_id().await.unwrap();
     (store.id, store.address) = (id, "127.0.0.1:1".to_owned());
-    scheduler.put_store(store).await.unwrap();
+    scheduler.put_store(&store).await.unwrap();
     let peer = Peer { id: scheduler.alloc_id().await.unwrap(), store_id: id };
     let refused = client.admin().add_peer(&region, peer).await.unwrap_err();
     assert!(refused.to_string().contains("does not respond"), "{refused}");
