@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use proto::metapb::{Cluster, Store};
-use proto::tinykvext::{StoreChange, Token};
+use proto::tinykvext::{Hold, StoreChange, Token};
 use server_common::Failure;
 use slog::{Logger, info, warn};
 use util::reply::{Abandoned, Reply};
@@ -48,7 +48,9 @@ pub enum Task {
     /// Increases the GC safe point, and returns the resulting one.
     UpdateSafePoint(u64, Reply<Done<u64>>),
     /// Keeps the safe point from passing a timestamp for this number of seconds, and returns the safe point.
-    HoldSafePoint(u64, u64, Reply<Done<u64>>),
+    HoldSafePoint(Hold, u64, Reply<Done<u64>>),
+    /// Ends the holds with this name.
+    ReleaseHold(String, Reply<Done<()>>),
     /// Reserves at least this number of ids.
     ReserveIds(u64, Reply<Done<()>>),
     /// Loads the records, because this scheduler has become the leader.
@@ -225,15 +227,24 @@ impl Recorder {
         Ok(held)
     }
 
-    fn hold_safe_point(&self, timestamp: u64, seconds: u64) -> Result<u64> {
+    fn release_hold(&self, name: &str) -> Result<()> {
+        self.check_leader()?;
+        let holds = self.state.core().cluster.holds.without(name);
+        self.save(&[Record::Holds(holds.clone())])?;
+        self.state.core().cluster.holds = holds;
+        Ok(())
+    }
+
+    fn hold_safe_point(&self, hold: Hold, seconds: u64) -> Result<u64> {
+        let timestamp = hold.timestamp;
         self.check_leader()?;
         let (safe_point, holds) = {
             let core = self.state.core();
             core.cluster.meta()?;
             let now = self.time().wall_ms / 1000;
-            (core.cluster.safe_point, core.cluster.holds.with(timestamp, seconds, now)?)
+            (core.cluster.safe_point, core.cluster.holds.with(hold, seconds, now)?)
         };
-        if safe_point <= timestamp {
+        if safe_point <= timestamp || seconds == 0 {
             self.save(&[Record::Holds(holds.clone())])?;
             self.state.core().cluster.holds = holds;
         }
@@ -305,8 +316,9 @@ impl Runner for Recorder {
             Task::UpdateSafePoint(wanted, reply) => {
                 reply.answer(Done(self.update_safe_point(wanted)));
             }
-            Task::HoldSafePoint(timestamp, seconds, reply) => {
-                reply.answer(Done(self.hold_safe_point(timestamp, seconds)));
+            Task::ReleaseHold(name, reply) => reply.answer(Done(self.release_hold(&name))),
+            Task::HoldSafePoint(hold, seconds, reply) => {
+                reply.answer(Done(self.hold_safe_point(hold, seconds)));
             }
             Task::ReserveIds(wanted, reply) => reply.answer(Done(self.reserve_ids(wanted))),
             Task::BecomeLeader(reply) => reply.answer(Done(self.become_leader())),

@@ -6,7 +6,7 @@
 //! | `timestamp` | 8 bytes: the end of the window of timestamps, in milliseconds since 1970 |
 //! | `alloc_id` | 8 bytes: the end of the reserved batch of ids |
 //! | `gc/safe_point` | 8 bytes: the GC safe point |
-//! | `gc/holds` | 16 bytes for each hold of the safe point: its timestamp, and its end in seconds since 1970 |
+//! | `gc/named_holds` | a `tinykvext.Hold` for each hold of the safe point, after its length |
 //! | `raft` | `metapb.Cluster`, written when the first store bootstraps the cluster |
 //! | `raft/s/<id>` | `metapb.Store`; the id has twenty digits |
 //! | `tokens/<name>` | `tinykvext.Token` |
@@ -52,7 +52,7 @@ pub enum Record {
 const TIMESTAMP: &str = "timestamp";
 const IDS: &str = "alloc_id";
 const SAFE_POINT: &str = "gc/safe_point";
-const HOLDS: &str = "gc/holds";
+const HOLDS: &str = "gc/named_holds";
 const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
 pub(crate) const TOKENS: &str = "tokens/";
@@ -268,7 +268,9 @@ mod tests {
         let mut all: Vec<Record> = stores.iter().cloned().map(Record::Store).collect();
         all.extend([Record::Cluster(cluster), Record::Timestamp(5), Record::Ids(6)]);
         all.push(Record::SafePoint(u64::MAX));
-        let holds = Holds::default().with(7, 10, 1).unwrap();
+        let hold =
+            proto::tinykvext::Hold { name: "b".to_owned(), timestamp: 7, ..Default::default() };
+        let holds = Holds::default().with(hold, 10, 1).unwrap();
         all.push(Record::Holds(holds.clone()));
         let token = Token { name: "ada".to_owned(), ..Token::default() };
         all.push(Record::Token(token.clone()));

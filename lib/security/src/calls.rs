@@ -57,9 +57,9 @@ fn scheduler(method: &str) -> Option<Class> {
 
 fn scheduler_extension(method: &str) -> Option<Class> {
     Some(match method {
-        "ListStores" | "ListTokens" => Class::Status,
-        "ChangeStore" | "MovePeer" | "PutToken" => Class::Administration,
-        // A backup needs no other permission than to read the data.
+        "ListStores" | "ListTokens" | "ListHolds" => Class::Status,
+        "ChangeStore" | "MovePeer" | "PutToken" | "ReleaseHold" => Class::Administration,
+        // A backup needs no other permission than to read the data. A caller changes only its own holds.
         "HoldSafePoint" => Class::Data,
         _ => return None,
     })

@@ -9,10 +9,11 @@
 //! ```
 //!
 //! Each hold ends by itself, so that a backup that never comes back does not fill the disks with old versions.
+//! A hold has an owner and a name. A client changes only its own holds.
 
-use std::collections::BTreeMap;
-
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use prost::Message as _;
+use proto::tinykvext::Hold;
 
 use crate::error::{Error, Result};
 
@@ -22,49 +23,66 @@ const HOLDS_MAX: usize = 1000;
 /// The longest time of a hold: a week, in seconds.
 const SECONDS_MAX: u64 = 7 * 24 * 3600;
 
-/// The holds: the end of each in seconds since 1970, by timestamp.
+/// Maximum number of holds of one owner, so that one client cannot take the places of all others.
+const OWNED_MAX: usize = 250;
+
+/// Maximum length of a name, in bytes.
+const NAME_MAX: usize = 100;
+
+/// The holds, in the order of their timestamps. All times are in seconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holds(BTreeMap<u64, u64>);
+pub struct Holds(Vec<Hold>);
 
 impl Holds {
-    /// Returns the holds after a change. `now` and `seconds` are in seconds; zero seconds end the hold.
-    pub fn with(&self, timestamp: u64, seconds: u64, now: u64) -> Result<Self> {
+    /// Returns the holds with this one in place of its owner's hold of the same name. The new hold ends after `seconds`.
+    pub fn with(&self, hold: Hold, seconds: u64, now: u64) -> Result<Self> {
         if seconds > SECONDS_MAX {
             return Err(Error::invalid("the safe point can be held for a week at most"));
         }
-        let mut holds = self.clone();
-        holds.0.retain(|_, end| is_valid(*end, now));
-        holds.0.remove(&timestamp);
-        if seconds > 0 {
-            if holds.0.len() >= HOLDS_MAX {
-                return Err(Error::invalid("too many backups hold the safe point"));
-            }
-            holds.0.insert(timestamp, now.saturating_add(seconds));
+        if !(1..=NAME_MAX).contains(&hold.name.len()) || hold.name.contains(char::is_control) {
+            return Err(Error::invalid(format!(
+                "a hold needs a name of 1 to {NAME_MAX} printable bytes"
+            )));
         }
-        Ok(holds)
+        let is_other = |known: &&Hold| known.owner != hold.owner || known.name != hold.name;
+        let mut holds: Vec<Hold> = self.valid(now).filter(is_other).cloned().collect();
+        if seconds > 0 {
+            let owned = holds.iter().filter(|known| known.owner == hold.owner).count();
+            if holds.len() >= HOLDS_MAX || owned >= OWNED_MAX {
+                return Err(Error::invalid("there are too many holds; see `tinykv-ctl hold list`"));
+            }
+            holds.push(Hold { ends: now.saturating_add(seconds), ..hold });
+            holds.sort_by_key(|hold| hold.timestamp);
+        }
+        Ok(Holds(holds))
+    }
+
+    /// Returns the holds without those that have this name.
+    #[must_use]
+    pub fn without(&self, name: &str) -> Self {
+        Holds(self.0.iter().filter(|hold| hold.name != name).cloned().collect())
+    }
+
+    /// Returns the holds that have not ended.
+    pub fn valid(&self, now: u64) -> impl Iterator<Item = &Hold> {
+        self.0.iter().filter(move |hold| is_valid(hold.ends, now))
     }
 
     /// Returns the highest safe point up to `wanted` that no hold prevents.
     pub fn limit(&self, wanted: u64, now: u64) -> u64 {
-        let mut valid = self.0.iter().filter(|(_, end)| is_valid(**end, now));
-        valid.next().map_or(wanted, |(timestamp, _)| wanted.min(*timestamp))
+        self.valid(now).map(|hold| hold.timestamp).fold(wanted, u64::min)
     }
 
-    /// Encodes the holds: 8 bytes for the timestamp and 8 for the end of each.
+    /// Encodes the holds, each after its length.
     pub fn to_bytes(&self) -> Bytes {
-        let number = |number: u64| number.to_be_bytes();
-        self.0
-            .iter()
-            .flat_map(|(timestamp, end)| [number(*timestamp), number(*end)])
-            .flatten()
-            .collect()
+        self.0.iter().flat_map(Hold::encode_length_delimited_to_vec).collect()
     }
 
-    /// Decodes the holds. Returns `None` if the last one is incomplete.
+    /// Decodes the holds. Returns `None` if one is malformed.
     pub fn parse(mut bytes: &[u8]) -> Option<Self> {
-        let mut holds = BTreeMap::new();
+        let mut holds = Vec::new();
         while !bytes.is_empty() {
-            holds.insert(bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?);
+            holds.push(Hold::decode_length_delimited(&mut bytes).ok()?);
         }
         Some(Holds(holds))
     }
@@ -79,29 +97,48 @@ fn is_valid(end: u64, now: u64) -> bool {
 mod tests {
     use super::*;
 
+    fn at(timestamp: u64) -> Hold {
+        Hold { name: timestamp.to_string(), owner: (timestamp % 5).to_string(), timestamp, ends: 0 }
+    }
+
+    #[test]
+    fn a_client_neither_ends_nor_crowds_out_the_holds_of_others() {
+        let foreign = |timestamp| Hold { owner: "eve".to_owned(), ..at(timestamp) };
+        let mut holds = Holds::default().with(at(100), 10, 0).unwrap();
+        for seconds in [0, 1] {
+            assert_eq!(holds.with(foreign(100), seconds, 0).unwrap().limit(150, 5), 100);
+        }
+        assert_eq!(holds.without("100").limit(150, 5), 150, "an administrator ends it");
+        for timestamp in 0..OWNED_MAX as u64 {
+            holds = holds.with(foreign(timestamp), 10, 0).unwrap();
+        }
+        assert!(holds.with(foreign(5000), 10, 0).is_err());
+        assert!(holds.with(at(5000), 10, 0).is_ok());
+    }
+
     #[test]
     fn the_oldest_hold_limits_the_safe_point_until_it_ends() {
-        let holds = Holds::default().with(100, 10, 0).unwrap().with(120, 20, 0).unwrap();
+        let holds = Holds::default().with(at(100), 10, 0).unwrap().with(at(120), 20, 0).unwrap();
         let limits = |holds: &Holds| [9, 10, 20].map(|now| holds.limit(150, now));
         assert_eq!(limits(&holds), [100, 120, 150]);
         assert_eq!(holds.limit(90, 0), 90);
-        let wrong = Holds::default().with(100, 10, 2 * SECONDS_MAX).unwrap();
+        let wrong = Holds::default().with(at(100), 10, 2 * SECONDS_MAX).unwrap();
         assert_eq!(wrong.limit(150, 0), 150, "the clock was two weeks ahead");
-        assert_eq!(limits(&holds.with(100, 0, 5).unwrap()), [120, 120, 150], "ended early");
-        assert_eq!(limits(&holds.with(100, 30, 5).unwrap()), [100, 100, 100], "prolonged");
+        assert_eq!(limits(&holds.with(at(100), 0, 5).unwrap()), [120, 120, 150], "ended early");
+        assert_eq!(limits(&holds.with(at(100), 30, 5).unwrap()), [100, 100, 100], "prolonged");
     }
 
     #[test]
     fn holds_are_limited_and_survive_their_encoding() {
         let mut holds = Holds::default();
         for timestamp in 0..HOLDS_MAX as u64 {
-            holds = holds.with(timestamp, 10, 0).unwrap();
+            holds = holds.with(at(timestamp), 10, 0).unwrap();
         }
         assert_eq!(Holds::parse(&holds.to_bytes()), Some(holds.clone()));
-        assert_eq!(Holds::parse(&holds.to_bytes()[1..]), None);
-        assert!(holds.with(5000, 10, 9).is_err(), "there are too many");
-        assert!(holds.with(7, 10, 9).is_ok(), "it is there already");
-        assert_eq!(holds.with(5000, 10, 10).unwrap().0.len(), 1, "the others have ended");
-        assert!(Holds::default().with(7, SECONDS_MAX + 1, 0).is_err());
+        assert_eq!(Holds::parse(&holds.to_bytes()[..3]), None);
+        assert!(holds.with(at(5000), 10, 9).is_err(), "there are too many");
+        assert!(holds.with(at(7), 10, 9).is_ok(), "it is there already");
+        assert_eq!(holds.with(at(5000), 10, 10).unwrap().0.len(), 1, "the others have ended");
+        assert!(Holds::default().with(at(7), SECONDS_MAX + 1, 0).is_err());
     }
 }

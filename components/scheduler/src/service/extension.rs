@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use proto::tinykvext::scheduler_ext_server::{SchedulerExt, SchedulerExtServer};
 use proto::tinykvext::{
-    ChangeStoreRequest, ChangeStoreResponse, HoldSafePointRequest, HoldSafePointResponse,
-    ListStoresRequest, ListStoresResponse, ListTokensRequest, ListTokensResponse, MovePeerRequest,
-    MovePeerResponse, PutTokenRequest, PutTokenResponse, StoreChange, StoreStatus,
+    ChangeStoreRequest, ChangeStoreResponse, Hold, HoldSafePointRequest, HoldSafePointResponse,
+    ListHoldsRequest, ListHoldsResponse, ListStoresRequest, ListStoresResponse, ListTokensRequest,
+    ListTokensResponse, MovePeerRequest, MovePeerResponse, PutTokenRequest, PutTokenResponse,
+    ReleaseHoldRequest, ReleaseHoldResponse, StoreChange, StoreStatus,
 };
+use security::{Class, Peer, Security};
 use tonic::{Request, Response};
 use util::clock::Instant;
 use util::worker::Tasks;
@@ -107,13 +109,44 @@ impl SchedulerExt for Extension {
         &self,
         request: Request<HoldSafePointRequest>,
     ) -> Answer<HoldSafePointResponse> {
-        let HoldSafePointRequest { header, timestamp, seconds } = request.into_inner();
+        let owner = caller(&self.state.security, &request);
+        let HoldSafePointRequest { header, timestamp, seconds, name } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
-        let task = |reply| Task::HoldSafePoint(timestamp, seconds, reply);
+        let task =
+            |reply| Task::HoldSafePoint(Hold { name, owner, timestamp, ends: 0 }, seconds, reply);
         let held = record(&self.recorder, task).await;
         let safe_point = held.map_err(|error| respond::status(&error))?;
         Ok(Response::new(HoldSafePointResponse { header: self.state.header(), safe_point }))
     }
+
+    async fn list_holds(&self, request: Request<ListHoldsRequest>) -> Answer<ListHoldsResponse> {
+        respond::check(&self.state, request.into_inner().header.as_ref())?;
+        let now = self.state.clock.wall().as_secs();
+        let holds =
+            self.state.run_as_leader(|core| Ok(core.cluster.holds.valid(now).cloned().collect()));
+        let holds = holds.map_err(|error| respond::status(&error))?;
+        Ok(Response::new(ListHoldsResponse { header: self.state.header(), holds }))
+    }
+
+    async fn release_hold(
+        &self,
+        request: Request<ReleaseHoldRequest>,
+    ) -> Answer<ReleaseHoldResponse> {
+        let ReleaseHoldRequest { header, name } = request.into_inner();
+        respond::check(&self.state, header.as_ref())?;
+        let released = record(&self.recorder, |reply| Task::ReleaseHold(name, reply)).await;
+        released.map_err(|error| respond::status(&error))?;
+        Ok(Response::new(ReleaseHoldResponse { header: self.state.header() }))
+    }
+}
+
+/// Returns the name in the certificate that has permitted a request, or else the name of its token.
+fn caller(security: &Security, request: &Request<HoldSafePointRequest>) -> String {
+    let identity = request.extensions().get::<Peer>().and_then(Peer::identity);
+    let headers = request.metadata().clone().into_headers();
+    let owner = security::bearer_token(&headers).and_then(|token| security.owner_of(token));
+    let caller = identity.filter(|identity| identity.may(Class::Data)).or(owner.as_deref());
+    caller.map_or("unknown", |caller| caller.name()).to_owned()
 }
 
 fn status(core: &Core, store: &Store, now: Instant) -> StoreStatus {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use engine::{Engine, Faults, Faulty, Layout};
 use proto::metapb::{Peer, Region, Store, StoreState};
 use proto::schedulerpb::{Member, StoreStats};
-use proto::tinykvext::StoreChange;
+use proto::tinykvext::{Hold, StoreChange};
 use security::Security;
 use server_common::Failure;
 use slog::{Discard, Logger, o};
@@ -273,7 +273,8 @@ fn the_safe_point_does_not_pass_a_hold() {
         fixture.ask(|reply| Task::UpdateSafePoint(wanted, reply)).unwrap()
     };
     let hold = |fixture: &mut Fixture, timestamp, seconds| {
-        fixture.ask(|reply| Task::HoldSafePoint(timestamp, seconds, reply)).unwrap()
+        let hold = Hold { name: "backup".to_owned(), timestamp, ..Hold::default() };
+        fixture.ask(|reply| Task::HoldSafePoint(hold, seconds, reply)).unwrap()
     };
     assert_eq!((raise(&mut fixture, 10), hold(&mut fixture, 20, 60)), (10, 10));
     assert_eq!(raise(&mut fixture, 30), 20);
