@@ -101,7 +101,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     let manifest = save_to(&client, &path).await.unwrap();
     save_to(&client, &other).await.unwrap();
 
-    // A damaged second file interrupts the restore after the first one.
+    // A damaged backup leaves the cluster as it is.
     let second = path.join(manifest.files[1].name());
     let intact = std::fs::read(&second).unwrap();
     let mut damaged = intact.clone();
@@ -110,6 +110,12 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     let (_new, client) = start().await;
     let error = restore_from(&client, &path, Options::default()).await.unwrap_err();
     assert!(matches!(&error, Error::Damaged(damaged) if damaged.file == manifest.files[1]));
+    assert_eq!(save_to(&client, &home.path().join("empty")).await.unwrap().pairs(), 0);
+
+    // Damage after the verification interrupts the restore.
+    std::fs::write(&second, &intact).unwrap();
+    let spoil = &mut |_| std::fs::write(&second, &damaged).unwrap();
+    restore(&client, &Location::local(&path), Options::default(), spoil).await.unwrap_err();
     assert!(client.begin().await.unwrap().get(mark::KEY).await.unwrap().is_some());
 
     let refused = restore_from(&client, &other, Options::default()).await.unwrap_err();
@@ -155,37 +161,61 @@ async fn of_two_restores_at_the_same_time_only_the_newer_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn raw_keys_are_found_and_restored() {
+async fn both_kinds_of_keys_are_restored_whatever_the_borders() {
     let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("backup");
+    let [path, next] = ["backup", "next"].map(|name| home.path().join(name));
     let (_old, client) = start().await;
-    let raw = client.raw();
-    for number in 0..100 {
-        raw.put(format!("r{number:02}"), vec![b'v'; number]).await.unwrap();
+    for border in ["\0", "user000030", "user000060"] {
+        client.admin().split(border).await.unwrap();
     }
-    client.admin().split("r50").await.unwrap();
-    let pairs = raw.scan("", "", 1000).await.unwrap();
+    let (raw, mut txn) = (client.raw(), client.begin().await.unwrap());
+    for number in 0..100 {
+        raw.put(format!("user{number:06}"), vec![b'v'; number]).await.unwrap();
+        txn.put(format!("user{number:06}"), "transactional").unwrap();
+    }
+    txn.commit().await.unwrap().settled().await;
     let manifest = save_to(&client, &path).await.unwrap();
-    assert_eq!((manifest.kind, manifest.pairs()), (backup::Kind::Raw, 100));
-    let next = home.path().join("next");
-    let refused = save(&client, &Location::local(next), Content::Since(&path), None, &mut |_| ())
+    assert_eq!((manifest.pairs(), manifest.raw_pairs()), (200, 100));
+
+    raw.delete("user000007").await.unwrap();
+    raw.put(mark::KEY, "only data").await.unwrap();
+    let mut txn = client.begin().await.unwrap();
+    txn.put("apple", "red").unwrap();
+    txn.delete("user000008").unwrap();
+    txn.commit().await.unwrap().settled().await;
+    let manifest = save(&client, &Location::local(&next), Content::Since(&path), None, &mut |_| ())
         .await
-        .unwrap_err();
-    assert!(refused.to_string().contains("only a full backup contains them"), "{refused}");
+        .unwrap();
+    assert_eq!((manifest.pairs(), manifest.raw_pairs(), manifest.deleted()), (101, 100, 1));
 
-    let (_new, client) = start().await;
-    restore_from(&client, &path, Options::default()).await.unwrap();
-    assert!(client.raw().scan("", "", 1000).await.unwrap() == pairs);
+    let (_new, other) = start().await;
+    other.raw().put("hello", "").await.unwrap();
+    let refused = restore_from(&other, &next, Options::default()).await.unwrap_err();
+    assert!(refused.to_string().contains("the cluster contains data"), "{refused}");
+    other.raw().delete("hello").await.unwrap();
+    restore_from(&other, &next, Options::default()).await.unwrap();
+    assert_eq!(
+        other.raw().scan("", "", 1000).await.unwrap(),
+        raw.scan("", "", 1000).await.unwrap()
+    );
+    assert_eq!(read(&other).await, read(&client).await);
+}
 
-    let (_transactional, client) = start().await;
-    fill(&client).await;
+/// The programs of 0.1.0 have written these backups.
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_of_the_first_version_are_restored() {
+    let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/backup/0.1.0");
+    let pairs = |all: [(&'static str, &'static str); 2]| {
+        all.map(|(key, value)| (Bytes::from(key), Bytes::from(value)))
+    };
+    let (_cluster, client) = start().await;
     let over = Options { into_existing: true, ..Options::default() };
-    let refused = restore_from(&client, &path, over).await.unwrap_err();
-    assert!(refused.to_string().contains("a cluster holds one kind"), "{refused}");
-
-    client.raw().put("hello", "by mistake").await.unwrap();
-    let refused = save_to(&client, &home.path().join("both")).await.unwrap_err();
-    assert!(refused.to_string().contains("raw keys and transactional keys"), "{refused}");
+    restore_from(&client, &home.join("raw"), over).await.unwrap();
+    restore_from(&client, &home.join("full"), over).await.unwrap();
+    assert_eq!(read(&client).await, pairs([("a", "1"), ("b", "2")]));
+    assert_eq!(restore_from(&client, &home.join("incremental"), over).await.unwrap().backups, 2);
+    assert_eq!(read(&client).await, pairs([("b", "2"), ("c", "3")]));
+    assert_eq!(client.raw().scan("", "", 9).await.unwrap(), pairs([("a", "x"), ("r", "y")]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,7 +281,7 @@ async fn an_export_shows_one_moment_or_fails() {
         let mut running = JoinSet::new();
         running.spawn(async move {
             let all = (Bytes::new(), Bytes::new());
-            backup::export(&exporter, backup::Kind::Transactional, all, &mut out, &mut |_| ()).await
+            backup::export(&exporter, None, all, &mut out, &mut |_| ()).await
         });
         tokio::task::block_in_place(|| first_write.recv()).unwrap();
         let mut txn = client.begin().await.unwrap();
@@ -298,6 +328,7 @@ async fn an_interrupted_backup_continues_at_its_own_time() {
         resume(&client, &location, None, &mut |line| told.push(line.into_text())).await.unwrap();
     assert_eq!(told[0], "continuing after 1 files, 0 MiB");
     assert_eq!((manifest.pairs(), manifest.files.len()), (3000, 2));
+    assert_eq!(client.scheduler().holds().await.unwrap(), []);
     let again = resume(&client, &location, None, &mut |_| ()).await.unwrap_err().to_string();
     assert!(again.contains("contains a complete backup"), "{again}");
     let (_new, client) = start().await;

@@ -5,7 +5,6 @@ use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use backup::{Content, Error, Location, Manifest, Options, restore, save, save_and_keep};
 use bytes::Bytes;
@@ -133,7 +132,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     // Without the hold, nobody knows any more what was deleted.
     let last = &saved[3].1;
     let scheduler = client.scheduler();
-    scheduler.hold_safe_point(Timestamp::new(last.timestamp), Duration::ZERO).await.unwrap();
+    scheduler.release_hold(&format!("chain-{}", last.timestamp)).await.unwrap();
     collect_garbage(&client).await;
     let refused =
         save(&client, &Location::local(path(4)), Content::Since(&path(3)), None, &mut |_| ()).await;
@@ -144,12 +143,13 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     // A damaged file in the middle interrupts the restore, and the next attempt continues it.
     let file = path(1).join(saved[1].1.files[0].name());
     let intact = fs::read(&file).unwrap();
-    fs::write(&file, &intact[1..]).unwrap();
     let (_new, client) = start(1).await;
     let attempt = async |round| {
         restore(&client, &Location::local(path(round)), Options::default(), &mut |_| ()).await
     };
-    let error = attempt(3).await.unwrap_err();
+    let spoil = &mut |_| fs::write(&file, &intact[1..]).unwrap();
+    let error =
+        restore(&client, &Location::local(path(3)), Options::default(), spoil).await.unwrap_err();
     assert!(matches!(&error, Error::Damaged(damaged) if damaged.backup == "backup1"), "{error}");
     fs::write(&file, intact).unwrap();
     let restored = attempt(3).await.unwrap();
@@ -193,7 +193,7 @@ async fn a_series_begins_again_with_a_full_backup() {
     // The hold ends, and another program collects garbage.
     let held = collect_garbage(&client).await;
     assert!(held > first);
-    client.scheduler().hold_safe_point(held, Duration::ZERO).await.unwrap();
+    client.scheduler().release_hold(&format!("chain-{}", held.get())).await.unwrap();
     collect_garbage(&client).await;
     told.clear();
     assert!(!save(&mut told).await.0);
@@ -230,5 +230,28 @@ async fn backups_with_data_survive_the_loss_of_all_keys_and_a_damaged_one() {
     let file = full.path.join(full.manifest.files[0].name());
     let intact = fs::read(&file).unwrap();
     fs::write(&file, &intact[1..]).unwrap();
-    assert!(save().await.manifest.since.is_none(), "the last one lacks a byte");
+    let full = save().await;
+    assert!(full.manifest.since.is_none(), "the last one lacks a byte");
+    let file = full.path.join(full.manifest.files[0].name());
+    let mut content = fs::read(&file).unwrap();
+    content[9] ^= 1;
+    fs::write(&file, content).unwrap();
+    assert!(save().await.manifest.since.is_none(), "the last one has a flipped bit");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hold_of_an_interrupted_series_ends_within_minutes() {
+    let home = tempfile::tempdir().unwrap();
+    let (_cluster, client) = start(1).await;
+    change(&client, 0).await;
+    let (location, mut ignored) = (Location::local(home.path()), |_| ());
+    let slow =
+        save_and_keep(&client, &location, NonZeroUsize::MIN, true, Some(64 << 10), &mut ignored);
+    let listed = eventually("a hold", async || client.scheduler().holds().await.unwrap().pop());
+    let hold = tokio::select! {
+        saved = slow => panic!("it was too fast to be interrupted: {saved:?}"),
+        hold = listed => hold,
+    };
+    assert!(hold.ends < Timestamp::new(hold.timestamp).physical_ms() / 1000 + 300, "{hold:?}");
+    assert_eq!(hold.owner, "unverified", "the identity of a connection without TLS");
 }

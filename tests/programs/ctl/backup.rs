@@ -33,7 +33,7 @@ fn data_is_saved_verified_and_restored() {
     }
     let (status, output, progress) = run(old.address(), dir, "ctl backup monday");
     assert_eq!((status, progress.as_str()), (0, "1 of 1 regions: 2 keys, 0 MiB\n"));
-    assert!(output.contains("kind       transactional\n"), "{output}");
+    assert!(output.contains("keys       2\nraw_keys   0\n"), "{output}");
 
     let (status, _, error) = run(old.address(), dir, "ctl backup slow --rate 30");
     assert!(status == 2 && error.contains("write 30MiB"), "{status}: {error}");
@@ -67,7 +67,7 @@ fn data_is_saved_verified_and_restored() {
     assert_eq!((status, &checked), (0, &output), "this needs no cluster");
     let new = Cluster::start(1, &Settings::default());
     let (status, restored, progress) = run(new.address(), dir, "ctl restore monday");
-    assert_eq!((status, &restored, progress.as_str()), (0, &output, "1 of 1 files\n"));
+    assert_eq!((status, &restored, progress.as_str()), (0, &output, "verified\n1 of 1 files\n"));
     let (_, pair, _) = run(new.address(), dir, "ctl txn get b");
     assert_eq!(pair, format!("key    b\nvalue  {value}\n"));
 
@@ -108,6 +108,15 @@ fn an_incremental_backup_contains_changes_and_keeps_old_versions() {
     let (status, _, progress) = run("ctl gc --keep 0s");
     assert_eq!(status, 0, "{progress}");
     assert!(progress.starts_with("a backup needs the versions since "), "{progress}");
+    let holds = run("ctl hold list").1;
+    let name = holds.split_whitespace().find(|word| word.starts_with("chain-")).unwrap();
+    assert_eq!([(); 2].map(|()| run(&format!("ctl hold release {name}")).0), [0, 4]);
+    assert!(run("ctl gc --keep 0s").2.starts_with("safe point "));
+
+    // A restore was killed before its first key.
+    assert_eq!(run(r"ctl txn put '\xfftinykv-restore' '1-7 9 0'").0, 0);
+    assert!(run("ctl backup later").2.contains("restore --abandon"));
+    assert_eq!((run("ctl restore --abandon").0, run("ctl backup later").0), (0, 0));
 
     fs::rename(dir.join("monday"), dir.join("tuesday/monday")).unwrap();
     let (status, _, error) = run("ctl restore tuesday --check");
@@ -144,12 +153,16 @@ fn keys_are_exported_as_text_and_imported() {
         "{error}"
     );
     assert_eq!(run("ctl txn get c").0, 0, "the line before it is written");
-    for (line, words) in
-        [("ctl export --raw", "without --raw"), ("ctl import --raw in", "without --raw")]
-    {
-        let (status, output, error) = run(line);
-        assert!(status == 1 && output.is_empty() && error.contains(words), "{line}: {error}");
-    }
+
+    let (plain, raw) =
+        ("{\"key\":\"c\",\"value\":\"3\"}\n", "{\"key\":\"c\",\"value\":\"4\",\"raw\":true}\n");
+    fs::write(dir.join("in"), raw).unwrap();
+    assert_eq!(run("ctl import in").0, 0);
+    assert_eq!(run("ctl export --prefix c").1, [plain, raw].concat());
+    assert_eq!(run("ctl export --prefix c --txn").1, plain);
+    fs::write(dir.join("in"), plain).unwrap();
+    assert_eq!(run("ctl import --raw in").0, 0);
+    assert_eq!(run("ctl export --raw").1, raw.replace('4', "3"));
 }
 
 #[cfg(not(feature = "s3"))]

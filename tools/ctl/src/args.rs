@@ -16,6 +16,7 @@ use crate::backup::{Backup, Restore};
 use crate::certificates::Cert;
 use crate::export::{Export, Import};
 use crate::form::Form;
+use crate::hold::HoldCommand;
 use crate::output::Style;
 use crate::proxy::Proxy;
 use crate::rolling_restart::RollingRestart;
@@ -187,6 +188,9 @@ pub enum Command {
     /// This raises the safe point, resolves the locks of older transactions, and deletes the versions that no
     /// transaction can read any more.
     Gc(Gc),
+    /// List and release the holds with which backups keep old versions.
+    #[command(subcommand)]
+    Hold(HoldCommand),
     /// Copy all data into a new folder, and with --keep also delete old copies.
     Backup(Backup),
     /// Write the data of a backup into an empty cluster.
@@ -448,7 +452,12 @@ mod tests {
             Command::Backup(Backup { dir: "b".into(), keep, since, ..Backup::default() })
         };
         let restore = |check, skip_damaged| {
-            Command::Restore(Restore { dir: "b".into(), check, skip_damaged, into_existing: false })
+            Command::Restore(Restore {
+                dir: Some("b".into()),
+                check,
+                skip_damaged,
+                ..Restore::default()
+            })
         };
         let export = |prefix: Option<&str>, file: Option<&str>| {
             let (file, prefix) = (file.map(PathBuf::from), prefix.map(str::to_owned));

@@ -24,11 +24,11 @@ pub struct Backup {
     #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
     pub keep: Option<NonZeroUsize>,
     /// Save only what has changed since this backup, a folder beside DIR. With --keep, write `last` for the newest backup
-    /// in DIR; every seventh backup is full nevertheless. Only for transactional keys.
+    /// in DIR; every seventh backup is full nevertheless. Raw keys are always saved in full.
     #[arg(long, value_name = "BACKUP", conflicts_with = "at")]
     pub since: Option<PathBuf>,
-    /// Save the state at this timestamp, or at a time such as 2026-01-31T14:00:00Z; without it, the present state. Only
-    /// for transactional keys.
+    /// Save the state at this timestamp, or at a time such as 2026-01-31T14:00:00Z; without it, the present state. Raw
+    /// keys are always saved as they are now.
     #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
     pub at: Option<u64>,
     /// Read at most so much per second, such as 30MiB, to leave time for other clients.
@@ -40,10 +40,12 @@ pub struct Backup {
 }
 
 /// The arguments of `restore`.
-#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Restore {
     /// Folder of the backup, also in S3: `s3://BUCKET/FOLDER`.
-    pub dir: PathBuf,
+    #[arg(required_unless_present = "abandon")]
+    pub dir: Option<PathBuf>,
     /// Only verify the backup. This needs no cluster.
     #[arg(long, conflicts_with_all = ["skip_damaged", "into_existing"])]
     pub check: bool,
@@ -53,6 +55,9 @@ pub struct Restore {
     /// Write into a cluster that contains data. The backup overwrites its keys; all other keys remain.
     #[arg(long)]
     pub into_existing: bool,
+    /// Give up an unfinished restore, so that backups work again. The keys that it has written remain.
+    #[arg(long, conflicts_with_all = ["dir", "check", "skip_damaged", "into_existing"])]
+    pub abandon: bool,
 }
 
 /// The lowest rate of a backup. A lower one is a mistake in the unit.
@@ -123,8 +128,12 @@ pub(crate) async fn restore(
     args: &Restore,
     progress: Progress<'_>,
 ) -> Result<Output> {
+    let Some(dir) = &args.dir else {
+        backup::mark::abandon(&session.client).await?;
+        return Ok(Output::Text("no restore is unfinished now".to_owned()));
+    };
     let options = Options { skip_damaged: args.skip_damaged, into_existing: args.into_existing };
-    let location = Location::open(&args.dir)?;
+    let location = Location::open(dir)?;
     let restored = backup::restore(&session.client, &location, options, progress).await?;
     let mut fields = chain_summary(&restored);
     if !restored.missing.is_empty() {
@@ -135,13 +144,15 @@ pub(crate) async fn restore(
 
 /// Verifies a backup without a cluster.
 pub(crate) fn check(args: &Restore, form: Form) -> Result<Output> {
-    let checked = backup::check(&Location::open(&args.dir)?)?;
+    let dir = args.dir.as_ref().ok_or_else(|| CtlError::usage("name the folder of a backup"))?;
+    let checked = backup::check(&Location::open(dir)?)?;
     if checked.missing.is_empty() {
         return Ok(Output::Record(chain_summary(&checked)));
     }
     let line = |damaged: &Damaged| {
         let keys = [&damaged.file.first, &damaged.file.last].map(|key| form.write(&key.0));
-        format!("{damaged}; it contains the keys from {} to {}", keys[0], keys[1])
+        let kind = if damaged.file.is_raw { "raw keys" } else { "keys" };
+        format!("{damaged}; it contains the {kind} from {} to {}", keys[0], keys[1])
     };
     let lines: Vec<String> = checked.missing.iter().map(line).collect();
     Err(CtlError::failed(lines.join("\n")).hint(IF_DAMAGED))
@@ -150,11 +161,11 @@ pub(crate) fn check(args: &Restore, form: Form) -> Result<Output> {
 /// Describes a backup. Only an incremental one has the fields `since` and `deletes`.
 fn summary(manifest: &Manifest) -> Vec<(&'static str, Cell)> {
     let mut fields = vec![
-        ("kind", Cell::Text(manifest.kind.name().to_owned())),
         ("cluster", Cell::Number(manifest.cluster)),
         ("timestamp", Cell::Number(manifest.timestamp)),
         ("files", Cell::Number(manifest.files.len() as u64)),
         ("keys", Cell::Number(manifest.pairs())),
+        ("raw_keys", Cell::Number(manifest.raw_pairs())),
         ("bytes", Cell::Number(manifest.bytes())),
     ];
     if let Some(base) = &manifest.since {
@@ -181,7 +192,7 @@ fn list(missing: &[Damaged], form: Form) -> Table {
             Cell::Key(form.write(&file.first.0)),
             Cell::Key(form.write(&file.last.0)),
             Cell::Number(file.pairs),
-            Cell::Text(reason.clone()),
+            Cell::Text(if file.is_raw { format!("{reason} (raw keys)") } else { reason.clone() }),
         ]
     };
     let columns = &["file", "first", "last", "keys", "reason"];

@@ -31,7 +31,10 @@ pub struct Export {
     /// Key before which the export ends; without it, the export ends at the end of the key space.
     #[arg(long, value_name = "KEY")]
     pub end: Option<String>,
-    /// Export raw keys. They have no versions, so each is written as it was at some moment during the export.
+    /// Only transactional keys.
+    #[arg(long, conflicts_with = "raw")]
+    pub txn: bool,
+    /// Only raw keys. They have no versions, so each is written as it was at some moment during the export.
     #[arg(long)]
     pub raw: bool,
 }
@@ -41,7 +44,7 @@ pub struct Export {
 pub struct Import {
     /// File with the lines; without it, the standard input.
     pub file: Option<PathBuf>,
-    /// Write raw keys, without transactions.
+    /// Write all lines as raw keys, also those without `"raw":true`.
     #[arg(long)]
     pub raw: bool,
 }
@@ -58,27 +61,24 @@ impl Export {
     }
 }
 
-fn kind(is_raw: bool) -> Kind {
-    if is_raw { Kind::Raw } else { Kind::Transactional }
-}
-
 /// Writes keys and values into a file or to the standard output.
 pub(crate) async fn write(
     session: &Session,
     args: &Export,
     progress: Progress<'_>,
 ) -> Result<Output> {
-    let (client, kind, range) = (&session.client, kind(args.raw), args.range(session.form)?);
+    let (client, range) = (&session.client, args.range(session.form)?);
+    let only = args.raw.then_some(Kind::Raw).or(args.txn.then_some(Kind::Transactional));
     let progress = &mut on_terminal(progress);
     let Some(path) = &args.file else {
         // The data may go to the terminal too, where a status line would overwrite it.
         let progress = &mut |line: Report| progress(Report::Notice(line.into_text()));
-        backup::export(client, kind, range, &mut io::stdout(), progress).await?;
+        backup::export(client, only, range, &mut io::stdout(), progress).await?;
         // The lines are the whole output.
         return Ok(Output::Text(String::new()));
     };
     let file = NewFile::create(path)?;
-    let keys = backup::export(client, kind, range, &mut &file.file, progress).await?;
+    let keys = backup::export(client, only, range, &mut &file.file, progress).await?;
     file.complete()?;
     Ok(Output::Record(vec![("keys", Cell::Number(keys))]))
 }
@@ -89,14 +89,14 @@ pub(crate) async fn read(
     args: &Import,
     progress: Progress<'_>,
 ) -> Result<Output> {
-    let (client, kind) = (&session.client, kind(args.raw));
+    let client = &session.client;
     let progress = &mut on_terminal(progress);
     let lines = match &args.file {
         Some(path) => {
             let file = File::open(path).map_err(|error| refused("read", path, &error))?;
-            backup::import(client, kind, &mut BufReader::new(file), progress).await
+            backup::import(client, args.raw, &mut BufReader::new(file), progress).await
         }
-        None => backup::import(client, kind, &mut BufReader::new(io::stdin()), progress).await,
+        None => backup::import(client, args.raw, &mut BufReader::new(io::stdin()), progress).await,
     };
     Ok(Output::Record(vec![("lines", Cell::Number(lines?))]))
 }

@@ -29,7 +29,7 @@ pub(crate) async fn collect(
     let safe_point = scheduler.update_gc_safe_point(wanted).await?;
     if safe_point < wanted {
         progress(Report::Notice(format!(
-            "a backup needs the versions since {safe_point}, so they are kept"
+            "a backup needs the versions since {safe_point}, so they are kept; see `hold list`"
         )));
     }
     let stores = scheduler.stores(false).await?;

@@ -32,6 +32,7 @@ pub mod error;
 pub mod export;
 pub mod form;
 mod garbage;
+pub mod hold;
 mod offline;
 pub mod output;
 pub mod proxy;

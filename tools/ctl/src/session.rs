@@ -13,8 +13,8 @@ use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::Output;
 use crate::{
-    Progress, Result, backup, certificates, change, check, data, export, garbage, offline, proxy,
-    recover, rolling_restart, settings, show, store, token,
+    Progress, Result, backup, certificates, change, check, data, export, garbage, hold, offline,
+    proxy, recover, rolling_restart, settings, show, store, token,
 };
 
 /// The time limit for the connection to a scheduler. A running scheduler responds at once.
@@ -91,6 +91,7 @@ impl Session {
             Command::MovePeer(args) => change::move_peer(self, *args).await,
             Command::Check => check::replicas(self, progress).await,
             Command::Gc(args) => garbage::collect(self, args, progress).await,
+            Command::Hold(command) => hold::run(self, command).await,
             Command::Backup(args) => backup::save(self, args, progress).await,
             Command::Restore(args) if !args.check => backup::restore(self, args, progress).await,
             Command::Export(args) => export::write(self, args, progress).await,
@@ -170,6 +171,7 @@ impl Session {
             | Command::MovePeer(_)
             | Command::Check
             | Command::Gc(_)
+            | Command::Hold(_)
             | Command::Backup(_)
             | Command::Restore(_)
             | Command::Export(_)

@@ -8,10 +8,12 @@
 //!
 //! The folders of a chain are in the same parent folder, under any names. An incremental backup names the one before it
 //! by its id, which contains a checksum of everything in it. So a chain cannot be put together from wrong parts.
+//!
+//! Every backup contains all raw keys, so a restore takes them only from the newest one.
 
 use crate::location::Location;
 use crate::manifest::Base;
-use crate::{Damaged, Error, Manifest, Result, folder};
+use crate::{Damaged, DataFile, Error, Manifest, Result, folder};
 
 /// A backup of a chain.
 #[derive(Clone, Debug)]
@@ -21,6 +23,12 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    /// Returns the files of this backup that a restore of `newest` reads.
+    pub(crate) fn files_for(&self, newest: &Link) -> Vec<DataFile> {
+        let is_newest = self.manifest.timestamp == newest.manifest.timestamp;
+        self.manifest.files.iter().filter(|file| is_newest || !file.is_raw).cloned().collect()
+    }
+
     /// Returns how the next backup names this one.
     pub(crate) fn as_base(&self) -> Base {
         let Manifest { timestamp, .. } = self.manifest;
@@ -118,9 +126,18 @@ impl Restored {
 /// Verifies all checksums of a backup and of those that it continues, without a cluster.
 pub fn check(location: &Location) -> Result<Restored> {
     let links = open(location)?;
-    let mut damaged = Vec::new();
-    for link in &links {
-        damaged.extend(folder::damaged(&link.location, &link.manifest)?);
-    }
+    let damaged = damaged(&links, 0)?;
     Ok(Restored::new(links, damaged))
+}
+
+/// Verifies the files that a restore of a chain reads, except the first `done`. Returns the damaged ones.
+pub(crate) fn damaged(links: &[Link], mut done: usize) -> Result<Vec<Damaged>> {
+    let newest = links.last().expect("a chain has a full backup");
+    let mut damaged = Vec::new();
+    for link in links {
+        let files = link.files_for(newest);
+        damaged.extend(folder::damaged(&link.location, files.get(done..).unwrap_or_default())?);
+        done = done.saturating_sub(files.len());
+    }
+    Ok(damaged)
 }

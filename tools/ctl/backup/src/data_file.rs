@@ -107,6 +107,7 @@ impl Writer {
             bytes: self.bytes,
             checksum: self.checksum.finalize(),
             is_deleted: false,
+            is_raw: false,
         })
     }
 }

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use bytes::Bytes;
 use tinykv_client::Client;
 
-use crate::cluster::Source;
+use crate::cluster::{Source, check_version};
 use crate::pages::{PAGE_BYTES, Pages, explain};
 use crate::{Error, Kind, Progress, Report, Result, line, mark};
 
@@ -17,23 +17,29 @@ const PROGRESS_EVERY: u64 = 16;
 
 /// Writes all keys from the first one of `range` up to, but not including, the second one. Returns their number.
 ///
+/// Without `only`, the raw keys follow the transactional ones.
 /// Raw keys have no versions: each one is written as it was at some moment during the export.
 pub async fn export(
     client: &Client,
-    kind: Kind,
+    only: Option<Kind>,
     range: (Bytes, Bytes),
     out: &mut (dyn Write + Send),
     progress: Progress<'_>,
 ) -> Result<u64> {
-    kind.check(client).await?;
+    check_version(client).await?;
     let timestamp = client.scheduler().timestamp().await?;
-    let source = Source::new(client, kind, timestamp);
     let write = async {
-        mark::check_none(&source).await?;
-        let keys =
-            write_lines(Pages::new(source.clone(), range, PAGE_BYTES), out, progress).await?;
-        // A restore may have begun in the meantime. Only a snapshot does not show its writes.
-        mark::check_none(&source).await?;
+        mark::check_none_at(client, timestamp).await?;
+        let mut keys = 0;
+        for kind in [Kind::Transactional, Kind::Raw] {
+            if only.is_none_or(|only| only == kind) {
+                let pages =
+                    Pages::new(Source::new(client, kind, timestamp), range.clone(), PAGE_BYTES);
+                keys += write_lines(pages, kind, out, progress).await?;
+            }
+        }
+        // A restore may have begun in the meantime, and raw keys show its writes.
+        mark::check_none(client).await?;
         Ok(keys)
     };
     match write.await {
@@ -44,6 +50,7 @@ pub async fn export(
 
 async fn write_lines(
     mut pages: Pages,
+    kind: Kind,
     out: &mut (dyn Write + Send),
     progress: Progress<'_>,
 ) -> Result<u64> {
@@ -51,7 +58,7 @@ async fn write_lines(
     while let Some(page) = pages.next().await? {
         lines.clear();
         for pair in &page.pairs {
-            line::write(&mut lines, pair);
+            line::write(&mut lines, pair, kind == Kind::Raw);
         }
         match out.write_all(&lines).and_then(|()| out.flush()) {
             // The reader has seen enough, as `head` has.

@@ -9,10 +9,12 @@
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use bytes::Bytes;
+
 use crate::data_file::{Pair, Writer, parse};
-use crate::location::{Location, NewFile};
+use crate::location::Location;
 use crate::manifest::{Base, Checkpoint, DataFile, Manifest, Unreadable};
-use crate::{Damaged, Error, Kind, Result};
+use crate::{Damaged, Error, Result};
 
 const COMPLETE: &str = "manifest";
 const INCOMPLETE: &str = "manifest.incomplete";
@@ -24,25 +26,32 @@ const NEXT: &str = "manifest.new";
 pub(crate) struct NewFolder {
     location: Location,
     next_number: AtomicU32,
-    /// How often the backup was continued, with this process.
-    resumed: u32,
+    /// The run of this process, see [`Checkpoint::owner`].
+    owner: u64,
 }
 
 impl NewFolder {
     /// Creates the folder, or uses an empty one. The parent must exist: if its disk is not mounted, the backup must not
     /// fill another disk.
-    pub(crate) fn create(location: &Location) -> Result<Self> {
+    pub(crate) fn create(location: &Location, checkpoint: &Checkpoint) -> Result<Self> {
         match location.create_folder() {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => check_empty(location)?,
             created => created.map_err(|error| location.error("create the folder", &error))?,
         }
-        let created = location.create(INCOMPLETE).and_then(NewFile::finish);
+        let folder = NewFolder::new(location, checkpoint);
+        let created = folder.write(INCOMPLETE, &checkpoint.to_text());
         created.map_err(|error| location.join(INCOMPLETE).error("create", &error))?;
-        Ok(NewFolder { location: location.clone(), next_number: AtomicU32::new(1), resumed: 0 })
+        Ok(folder)
     }
 
-    /// Opens the folder of an interrupted backup. Returns what is complete.
-    pub(crate) fn reopen(location: &Location) -> Result<(Self, Checkpoint)> {
+    fn new(location: &Location, checkpoint: &Checkpoint) -> Self {
+        let used = checkpoint.manifest.files.iter().map(|file| file.number).max();
+        let next_number = AtomicU32::new(used.unwrap_or_default() + 1);
+        NewFolder { location: location.clone(), next_number, owner: checkpoint.owner }
+    }
+
+    /// Returns what is complete in the folder of an interrupted backup.
+    pub(crate) fn checkpoint(location: &Location) -> Result<Checkpoint> {
         let again = "delete the folder, and run the backup again without --resume";
         check_not_complete(location)?;
         let text = location.read(INCOMPLETE).map_err(|error| {
@@ -54,25 +63,15 @@ impl NewFolder {
         })?;
         let checkpoint = str::from_utf8(&text).ok().and_then(Checkpoint::from_text);
         let lost = || format!("the backup in {location} does not say what is complete");
-        let mut checkpoint = checkpoint.ok_or_else(|| Error::refused(lost(), again))?;
-        if checkpoint.manifest.kind == Kind::Raw {
-            let what = "a backup of raw keys cannot be continued, because they have no versions";
-            return Err(Error::refused(what, again));
-        }
-        check_lengths(location, &checkpoint.manifest)?;
-        let used =
-            checkpoint.manifest.files.iter().map(|file| file.number).max().unwrap_or_default();
-        checkpoint.resumed += 1;
-        let (location, next_number) = (location.clone(), AtomicU32::new(used + 1));
-        Ok((NewFolder { location, next_number, resumed: checkpoint.resumed }, checkpoint))
+        checkpoint.ok_or_else(|| Error::refused(lost(), again))
     }
 
     /// Takes an interrupted backup over, and deletes the data files that are not complete. If the process before still
     /// runs, it stops at its next record.
-    pub(crate) fn take_over(&self, checkpoint: &Checkpoint) -> Result<()> {
-        let location = &self.location;
-        let taken = self.replace(INCOMPLETE, &checkpoint.to_text());
-        taken.map_err(|error| self.write_error(&error))?;
+    pub(crate) fn take_over(location: &Location, checkpoint: &Checkpoint) -> Result<Self> {
+        let folder = NewFolder::new(location, checkpoint);
+        let taken = folder.replace(INCOMPLETE, &checkpoint.to_text());
+        taken.map_err(|error| folder.write_error(&error))?;
         check_not_complete(location)?;
         let found = location.list().map_err(|error| location.error("use the folder", &error))?;
         for name in found.iter().filter_map(|entry| entry.name.to_str()) {
@@ -83,42 +82,42 @@ impl NewFolder {
                     .map_err(|error| location.join(name).error("delete", &error))?;
             }
         }
-        Ok(())
+        Ok(folder)
     }
 
     /// Records what is complete, so that the backup can be continued. If this is impossible, the last record remains.
     pub(crate) fn record(&self, checkpoint: &Checkpoint) -> Result<()> {
-        self.check_owner()?;
+        match self.location.read(INCOMPLETE) {
+            // This alone must not end a long backup.
+            Err(error) if error.kind() != ErrorKind::NotFound => return Ok(()),
+            read => self.check_owner(read)?,
+        }
         let _: io::Result<()> = self.replace(INCOMPLETE, &checkpoint.to_text());
         Ok(())
     }
 
-    /// Fails if another process has taken the backup over, or has deleted it.
-    fn check_owner(&self) -> Result<()> {
-        let text = match self.location.read(INCOMPLETE) {
-            Ok(text) => text,
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Err(self.write_error(&error));
-            }
-            // Nobody knows, and this alone must not end a long backup.
-            Err(_) => return Ok(()),
-        };
-        match str::from_utf8(&text).ok().and_then(Checkpoint::from_text) {
-            Some(checkpoint) if checkpoint.resumed != self.resumed => {
-                let what = format!("another process continues the backup in {}", self.location);
-                Err(Error::refused(what, "wait until it has ended"))
-            }
-            Some(_) | None => Ok(()),
+    /// Fails unless the checkpoint that was read from the folder is of this run.
+    fn check_owner(&self, read: io::Result<Bytes>) -> Result<()> {
+        let text = read.map_err(|error| self.write_error(&error))?;
+        let found = str::from_utf8(&text).ok().and_then(Checkpoint::from_text);
+        if found.is_some_and(|checkpoint| checkpoint.owner == self.owner) {
+            return Ok(());
         }
+        let what = format!("another process continues or replaces the backup in {}", self.location);
+        Err(Error::refused(what, "wait until it has ended, or choose a new folder"))
+    }
+
+    fn write(&self, name: &str, text: &str) -> io::Result<()> {
+        let mut file = self.location.create(name)?;
+        file.write_all(text.as_bytes())?;
+        file.finish()
     }
 
     /// Gives a file a new content at once.
     fn replace(&self, name: &str, text: &str) -> io::Result<()> {
         // A crash may have left it.
         let _ = self.location.remove(NEXT);
-        let mut file = self.location.create(NEXT)?;
-        file.write_all(text.as_bytes())?;
-        file.finish()?;
+        self.write(NEXT, text)?;
         if self.location.read(NEXT)? != text.as_bytes() {
             return Err(io::Error::other("the manifest cannot be read back"));
         }
@@ -138,7 +137,7 @@ impl NewFolder {
 
     /// Reads all data files back, and verifies them.
     pub(crate) fn verify(&self, manifest: &Manifest) -> Result<()> {
-        let Some(first) = damaged(&self.location, manifest)?.into_iter().next() else {
+        let Some(first) = damaged(&self.location, &manifest.files)?.into_iter().next() else {
             return Ok(());
         };
         let what = format!("the new backup cannot be read back: {first}");
@@ -146,10 +145,12 @@ impl NewFolder {
         Err(Error::refused(what, advice))
     }
 
-    /// Writes the manifest. The data files are on disk already, unless somebody else has deleted them.
+    /// Writes the manifest, if the data files are intact and the folder still belongs to this run.
     pub(crate) fn complete(&self, manifest: &Manifest) -> Result<()> {
-        check_lengths(&self.location, manifest)?;
-        self.check_owner()?;
+        let verified = self.verify(manifest);
+        // Another owner is the better explanation for files that differ.
+        self.check_owner(self.location.read(INCOMPLETE))?;
+        verified?;
         let completed = self.replace(COMPLETE, &manifest.to_text());
         completed.map_err(|error| self.write_error(&error))?;
         // Beside the manifest, it means nothing.
@@ -321,10 +322,10 @@ pub(crate) fn check_lengths(location: &Location, manifest: &Manifest) -> Result<
     Ok(())
 }
 
-/// Reads and verifies all data files of one backup. Returns the damaged ones.
-pub(crate) fn damaged(location: &Location, manifest: &Manifest) -> Result<Vec<Damaged>> {
+/// Reads and verifies data files of one backup. Returns the damaged ones.
+pub(crate) fn damaged(location: &Location, files: &[DataFile]) -> Result<Vec<Damaged>> {
     let mut all = Vec::new();
-    for file in &manifest.files {
+    for file in files {
         match read(location, file) {
             Ok(_) => {}
             Err(Error::Damaged(damaged)) => all.push(*damaged),

@@ -15,7 +15,6 @@ use std::io::{BufRead, Read as _};
 use bytes::Bytes;
 use tinykv_client::Client;
 
-use crate::cluster::Source;
 use crate::target::Target;
 use crate::{Error, Kind, Progress, Report, Result, line, mark};
 
@@ -28,23 +27,25 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 /// After how many batches there is a line about the progress.
 const PROGRESS_EVERY: u64 = 16;
 
-/// Writes the keys of all lines. Returns the number of lines.
+/// Writes the keys of all lines, with `is_raw` all as raw keys. Returns the number of lines.
 pub async fn import(
     client: &Client,
-    kind: Kind,
+    is_raw: bool,
     input: &mut (dyn BufRead + Send),
     progress: Progress<'_>,
 ) -> Result<u64> {
-    kind.check(client).await?;
-    let now = client.scheduler().timestamp().await?;
-    mark::check_none(&Source::new(client, kind, now)).await?;
-    let target = Target { client: client.clone(), kind, mark: None };
-    let (mut lines, mut written, mut batches) = (Lines { input, number: 0 }, 0, 0);
+    mark::check_none(client).await?;
+    let target = Target { client: client.clone(), mark: None };
+    let (mut lines, mut written, mut batches) = (Lines { input, is_raw, number: 0 }, 0, 0);
     loop {
         let first = lines.number + 1;
         let (batch, end) = lines.next_batch();
         written += batch.lines;
-        target.write(batch.pairs.into_iter().collect()).await.map_err(|error| match error {
+        let write = async {
+            target.write(Kind::Transactional, batch.pairs.into_iter().collect()).await?;
+            target.write(Kind::Raw, batch.raw.into_iter().collect()).await
+        };
+        write.await.map_err(|error| match error {
             Error::Cluster(error) => Error::Lines { first, last: lines.number, error },
             Error::Lines { .. } | Error::Damaged(_) | Error::Refused { .. } => error,
         })?;
@@ -69,6 +70,7 @@ pub async fn import(
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Batch {
     pairs: BTreeMap<Bytes, Bytes>,
+    raw: BTreeMap<Bytes, Bytes>,
     /// The number of lines, of which several may have the same key.
     lines: u64,
 }
@@ -86,6 +88,8 @@ enum End {
 
 struct Lines<'a> {
     input: &'a mut (dyn BufRead + Send),
+    /// Whether all keys are raw, whatever their lines say.
+    is_raw: bool,
     /// The number of the last line that was read.
     number: u64,
 }
@@ -101,9 +105,11 @@ impl Lines<'_> {
                 Err(reason) => Err(reason),
             };
             match pair {
-                Ok((key, value)) => {
+                Ok(((key, value), is_raw)) => {
                     bytes += key.len() + value.len();
-                    batch.pairs.insert(key, value);
+                    let pairs =
+                        if is_raw || self.is_raw { &mut batch.raw } else { &mut batch.pairs };
+                    pairs.insert(key, value);
                     batch.lines += 1;
                 }
                 Err(reason) => return (batch, End::Malformed(reason.to_string())),
@@ -136,7 +142,7 @@ mod tests {
     use super::*;
 
     fn batches(mut text: &[u8]) -> Vec<(Batch, End, u64)> {
-        let mut lines = Lines { input: &mut text, number: 0 };
+        let mut lines = Lines { input: &mut text, is_raw: false, number: 0 };
         let mut all = Vec::new();
         loop {
             let (batch, end) = lines.next_batch();
@@ -159,7 +165,10 @@ mod tests {
         ];
         let pairs = BTreeMap::from([("a".into(), "".into()), ("b".into(), "2".into())]);
         let end = End::Malformed("expected value at column 1".to_owned());
-        assert_eq!(batches(text.join("\n").as_bytes()), [(Batch { pairs, lines: 3 }, end, 5)]);
+        assert_eq!(
+            batches(text.join("\n").as_bytes()),
+            [(Batch { pairs, lines: 3, ..Batch::default() }, end, 5)]
+        );
     }
 
     #[test]
@@ -183,7 +192,7 @@ mod tests {
             }
         }
         let mut input = std::io::BufReader::new(Endless);
-        let (_, end) = Lines { input: &mut input, number: 0 }.next_batch();
+        let (_, end) = Lines { input: &mut input, is_raw: false, number: 0 }.next_batch();
         assert_eq!(end, End::Malformed("it is longer than 64 MiB".to_owned()));
     }
 }

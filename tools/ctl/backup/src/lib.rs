@@ -5,8 +5,8 @@
 //!               region by region         data file: blocks of pairs                file by file
 //! ```
 //!
-//! [`save()`] reads all regions at one timestamp, so a backup of transactional data is a snapshot. Raw keys have no
-//! versions: a backup of raw data contains each key as it was at some moment during the backup.
+//! [`save()`] reads all transactional keys at one timestamp. Raw keys have no versions: every backup contains all of
+//! them, each as it was at some moment during the backup.
 //!
 //! A backup is full, or *incremental*: then it contains only what has changed since another one ([`Content::Since`]), and
 //! a restore also reads the ones before it.
@@ -15,8 +15,9 @@
 //!
 //! # Guarantees
 //!
-//! - A backup with a manifest is complete and on disk. `save` writes the manifest last.
-//! - [`restore()`] writes nothing of a file before it has verified the whole file. Any damaged byte is found.
+//! - A backup with a manifest is complete and on disk. `save` reads all files back, and writes the manifest last.
+//! - An incremental backup continues only intact backups, and none from before a `recover`.
+//! - [`restore()`] writes nothing before it has verified all files. Any damaged byte is found.
 //! - An interrupted restore can be repeated. Two restores of transactional data never mix. See [`mark`].
 //! - [`save_and_keep()`] deletes old backups, but never before a new one is complete and verified. See [`series`].
 //! - Neither needs more memory than a few files take ([`data_file::FILE_BYTES`]).
@@ -25,7 +26,7 @@
 //!
 //! [`location`] is the folder of a backup: on a disk of this machine (`disk`), or in S3 (the Cargo feature `s3`).
 //! `folder`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that an
-//! incremental one continues. `plan` determines what a backup reads, and keeps the garbage collection away from it.
+//! incremental one continues. `plan` determines what a backup reads, and `hold` keeps the garbage collection away.
 //! `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes them. [`series`] names
 //! backups by their time, and deletes the oldest ones.
 //!
@@ -40,6 +41,7 @@ mod disk;
 mod error;
 mod export;
 mod folder;
+mod hold;
 mod import;
 mod line;
 pub mod location;

@@ -5,9 +5,11 @@
 //! ```text
 //!   {"key":"apple","value":"red"}
 //!   {"key_base64":"_w==","value":"red"}
+//!   {"key":"visits","value":"7","raw":true}
 //! ```
 
 use std::borrow::Cow;
+use std::ops::Not;
 
 use bytes::Bytes;
 use codec::text::{self, Text};
@@ -27,6 +29,8 @@ struct Fields<'a> {
     value: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
+    #[serde(skip_serializing_if = "Not::not")]
+    raw: bool,
 }
 
 /// Returns the two forms of bytes, of which one is `None`.
@@ -38,9 +42,9 @@ fn forms(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
 }
 
 /// Adds a line with a key and its value.
-pub(crate) fn write(out: &mut Vec<u8>, (key, value): &Pair) {
+pub(crate) fn write(out: &mut Vec<u8>, (key, value): &Pair, is_raw: bool) {
     let ((key, key_base64), (value, value_base64)) = (forms(key), forms(value));
-    let fields = Fields { key, key_base64, value, value_base64 };
+    let fields = Fields { key, key_base64, value, value_base64, raw: is_raw };
     serde_json::to_writer(&mut *out, &fields).expect("text has a JSON form, and memory takes it");
     out.push(b'\n');
 }
@@ -64,13 +68,13 @@ pub(crate) enum LineError {
     Invalid(Box<dyn std::error::Error>),
 }
 
-/// Reads a line.
-pub(crate) fn read(line: &[u8]) -> Result<Pair, LineError> {
+/// Reads a line. Returns the pair, and whether it is raw.
+pub(crate) fn read(line: &[u8]) -> Result<(Pair, bool), LineError> {
     let fields: Fields<'_> = serde_json::from_slice(line)?;
     let key = bytes("key", fields.key, fields.key_base64)?;
     let value = bytes("value", fields.value, fields.value_base64)?;
     tinykv_client::check_pair(&key, &value).map_err(|cause| LineError::Invalid(cause.into()))?;
-    Ok((key, value))
+    Ok(((key, value), fields.raw))
 }
 
 /// Returns the bytes of a field that has one of its two forms.
@@ -97,7 +101,7 @@ mod tests {
 
     fn written(key: &[u8], value: &[u8]) -> String {
         let mut line = Vec::new();
-        write(&mut line, &(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        write(&mut line, &(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)), false);
         String::from_utf8(line).unwrap()
     }
 
@@ -140,7 +144,7 @@ mod tests {
         ) {
             let line = written(&key, &value);
             prop_assert_eq!(line.matches('\n').count(), 1);
-            prop_assert_eq!(read(line.as_bytes()).unwrap(), (key.into(), value.into()));
+            prop_assert_eq!(read(line.as_bytes()).unwrap(), ((key.into(), value.into()), false));
         }
     }
 }

@@ -1,14 +1,13 @@
 //! The manifest: what a backup contains.
 //!
 //! ```text
-//!   tinykv-backup 1 5d3ab2c9                       version of the format, CRC-32 of the version and of the rest
-//!   { "kind": "transactional", "cluster": ... }    JSON
+//!   tinykv-backup 3 5d3ab2c9                       version of the format, CRC-32 of the version and of the rest
+//!   { "cluster": ..., "timestamp": ... }           JSON
 //! ```
 //!
 //! The first line has this form in all versions. So an older program can tell a newer manifest from a damaged one.
 //!
-//! A full backup has the version 1, and an incremental one the version 2. An older program would otherwise restore an
-//! incremental backup as if it were complete.
+//! TinyKV 0.1.0 wrote the version 1 for a full backup, and 2 for an incremental one. These have one kind of keys.
 
 use std::ops::Not;
 
@@ -18,23 +17,24 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::Kind;
 
-/// The newest version of the format, which incremental backups have.
-pub const VERSION: u32 = 2;
-
-/// The version of full backups.
-const VERSION_FULL: u32 = 1;
+/// The version of the format.
+pub const VERSION: u32 = 3;
 
 /// In the place of the version, for a backup that is not complete.
 const VERSION_BEGUN: u32 = 0;
 
 /// What a backup contains.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The kind of the keys.
-    pub kind: Kind,
+    /// The kind of all keys in the versions 1 and 2. It is a part of their ids.
+    #[serde(default, rename = "kind", skip_serializing_if = "Option::is_none")]
+    pub legacy_kind: Option<Kind>,
+    /// The generation of the last `recover` before the backup, or zero. The versions 1 and 2 do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<u64>,
     /// The id of the cluster that the data comes from.
     pub cluster: u64,
-    /// The timestamp of the snapshot. For raw data, the time at which the backup began.
+    /// The timestamp at which the transactional keys were read.
     pub timestamp: u64,
     /// The backup that an incremental one continues, or `None` for a full one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -44,14 +44,16 @@ pub struct Manifest {
 }
 
 /// The state of a backup that is not complete.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
     /// The manifest, with the files so far.
     pub(crate) manifest: Manifest,
-    /// The ranges whose keys are in these files, in any order. An empty end is the end of the key space.
+    /// The pairs of region borders whose keys are in these files, in any order. An empty end is the end of the key space.
     pub(crate) done: Vec<(Key, Key)>,
-    /// How often the backup was continued. It tells a process that another one has taken over.
-    pub(crate) resumed: u32,
+    /// The run that writes the backup: a timestamp that no other run has.
+    pub(crate) owner: u64,
+    /// Whether the user has chosen the timestamp of the backup.
+    pub(crate) is_past: bool,
 }
 
 impl Checkpoint {
@@ -123,6 +125,9 @@ pub struct DataFile {
     /// Whether the keys of this file are deleted. Their values are empty.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub is_deleted: bool,
+    /// Whether the keys of this file are raw.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_raw: bool,
 }
 
 impl DataFile {
@@ -178,6 +183,11 @@ impl Manifest {
         self.files.iter().filter(|file| !file.is_deleted).map(|file| file.pairs).sum()
     }
 
+    /// Returns how many of the keys are raw.
+    pub fn raw_pairs(&self) -> u64 {
+        self.files.iter().filter(|file| file.is_raw).map(|file| file.pairs).sum()
+    }
+
     /// Returns the number of keys that were deleted since the backup before.
     pub fn deleted(&self) -> u64 {
         self.files.iter().filter(|file| file.is_deleted).map(|file| file.pairs).sum()
@@ -197,7 +207,12 @@ impl Manifest {
 
     /// Returns the text of the manifest.
     pub fn to_text(&self) -> String {
-        to_text(if self.since.is_some() { VERSION } else { VERSION_FULL }, self)
+        let version = match (self.legacy_kind, &self.since) {
+            (None, _) => VERSION,
+            (Some(_), None) => 1,
+            (Some(_), Some(_)) => 2,
+        };
+        to_text(version, self)
     }
 
     /// Reads the text of a manifest.
@@ -212,7 +227,11 @@ impl Manifest {
         if version > VERSION {
             return Err(Unreadable::Newer(version));
         }
-        serde_json::from_str(rest).map_err(|_| Unreadable::Damaged)
+        let mut manifest: Self = serde_json::from_str(rest).map_err(|_| Unreadable::Damaged)?;
+        for file in &mut manifest.files {
+            file.is_raw |= manifest.legacy_kind == Some(Kind::Raw);
+        }
+        Ok(manifest)
     }
 }
 
@@ -254,13 +273,13 @@ mod tests {
             (&["-k", "k-"], &["d-f", "h-m"], &["-d", "f-h", "m-"]),
             (&["a-b"], &["b-c", "-a"], &["a-b"]),
         ];
-        let manifest =
-            Manifest { kind: Kind::Raw, cluster: 1, timestamp: 7, since: None, files: vec![] };
+        let manifest = Manifest::default();
         for (ranges, done, left) in cases {
             let ranges: Vec<_> = ranges.iter().copied().map(range).collect();
             let done = done.iter().copied().map(range);
             let done = done.map(|(start, end)| (Key(start), Key(end))).collect();
-            let checkpoint = Checkpoint { manifest: manifest.clone(), done, resumed: 0 };
+            let checkpoint =
+                Checkpoint { manifest: manifest.clone(), done, ..Checkpoint::default() };
             let text = checkpoint.to_text();
             assert_eq!(Checkpoint::from_text(&text).as_ref(), Some(&checkpoint));
             assert_eq!(Checkpoint::from_text(&text[..text.len() - 1]), None);

@@ -1,4 +1,4 @@
-//! The mark of a restore: a key in the cluster, from the beginning of the restore until its end.
+//! The mark of a restore: a transactional key, from the beginning of the restore until its end.
 //!
 //! The value names the backup and the *session*, which is one run of `restore`, and says how many files are complete.
 //!
@@ -15,10 +15,10 @@
 //! - A backup is refused while there is a mark, because it would contain half of the data.
 
 use bytes::Bytes;
-use tinykv_client::Client;
+use tinykv_client::{Client, Timestamp};
 
-use crate::cluster::Source;
-use crate::{Error, Kind, Manifest, Result};
+use crate::cluster::has_keys;
+use crate::{Error, Manifest, Result};
 
 /// The key of the mark.
 pub const KEY: &[u8] = b"\xfftinykv-restore";
@@ -30,17 +30,45 @@ const ATTEMPTS: usize = 10;
 #[derive(Clone)]
 pub(crate) struct Mark {
     client: Client,
-    kind: Kind,
     /// The backup and the session.
     owner: String,
 }
 
+async fn read(client: &Client) -> Result<Option<Bytes>> {
+    let now = client.scheduler().timestamp().await?;
+    Ok(client.snapshot(now).get(KEY).await?)
+}
+
+/// Removes the mark of an unfinished restore. The keys that the restore has written remain. If it still runs, it stops.
+pub async fn abandon(client: &Client) -> Result<()> {
+    let mut txn = client.begin().await?;
+    txn.delete(KEY)?;
+    txn.commit().await?.settled().await;
+    Ok(())
+}
+
+/// Fails if a restore may not begin. Returns the number of files that are restored already. Writes nothing.
+pub(crate) async fn peek(
+    client: &Client,
+    manifest: &Manifest,
+    into_existing: bool,
+) -> Result<usize> {
+    let has_data = has_keys(client).await?;
+    let found = read(client).await?;
+    decide(found.as_deref(), has_data, &manifest.id(), into_existing)
+}
+
 /// Fails if a restore is unfinished.
-pub(crate) async fn check_none(source: &Source) -> Result<()> {
-    if source.get(KEY).await?.is_none() {
+pub(crate) async fn check_none(client: &Client) -> Result<()> {
+    check_none_at(client, client.scheduler().timestamp().await?).await
+}
+
+/// Fails if a restore was unfinished at a timestamp.
+pub(crate) async fn check_none_at(client: &Client, at: Timestamp) -> Result<()> {
+    if client.snapshot(at).get(KEY).await?.is_none() {
         return Ok(());
     }
-    let advice = "run the restore again until it succeeds, and then this command";
+    let advice = "run the restore again until it succeeds, or give it up with `restore --abandon`";
     Err(Error::refused(
         "the cluster contains only a part of its data: a restore is unfinished",
         advice,
@@ -57,31 +85,21 @@ impl Mark {
         let session = client.scheduler().timestamp().await?;
         let backup = manifest.id();
         let owner = format!("{backup} {session}");
-        let mark = Mark { client: client.clone(), kind: manifest.kind, owner };
+        let mark = Mark { client: client.clone(), owner };
         let decide = |found: Option<Bytes>, has_data: bool| {
             decide(found.as_deref(), has_data, &backup, into_existing)
         };
-        let done = match mark.kind {
-            Kind::Transactional => {
-                let take = async |txn: &mut tinykv_client::Transaction| {
-                    let found = txn.get(KEY).await?;
-                    let has_data = !txn.scan("", "", 1).await?.is_empty();
-                    let done = decide(found, has_data);
-                    if let Ok(done) = done {
-                        txn.put(KEY, mark.value(done))?;
-                    }
-                    Ok(done)
-                };
-                client.transact(take).await??
+        let has_raw = !client.raw().scan("", "", 1).await?.is_empty();
+        let take = async |txn: &mut tinykv_client::Transaction| {
+            let found = txn.get(KEY).await?;
+            let has_data = has_raw || !txn.scan("", "", 1).await?.is_empty();
+            let done = decide(found, has_data);
+            if let Ok(done) = done {
+                txn.put(KEY, mark.value(done))?;
             }
-            Kind::Raw => {
-                let raw = client.raw();
-                let has_data = !raw.scan("", "", 1).await?.is_empty();
-                let done = decide(raw.get(KEY).await?, has_data)?;
-                raw.put(KEY, mark.value(done)).await?;
-                done
-            }
+            Ok(done)
         };
+        let done = client.transact(take).await??;
         Ok((mark, done))
     }
 
@@ -119,45 +137,24 @@ impl Mark {
                 }
                 done => return done,
             }
-            if value.is_none() && self.read().await?.is_none() {
+            if value.is_none() && read(&self.client).await?.is_none() {
                 return Ok(());
             }
         }
     }
 
-    async fn read(&self) -> Result<Option<Bytes>> {
-        let value = match self.kind {
-            Kind::Transactional => self.client.begin().await?.get(KEY).await,
-            Kind::Raw => self.client.raw().get(KEY).await,
-        };
-        Ok(value?)
-    }
-
     async fn try_replace(&self, value: Option<String>) -> Result<()> {
-        match self.kind {
-            Kind::Transactional => {
-                let replace = async |txn: &mut tinykv_client::Transaction| {
-                    let checked = self.check(txn.get(KEY).await?.as_ref());
-                    if checked.is_ok() {
-                        match value.clone() {
-                            Some(value) => txn.put(KEY, value)?,
-                            None => txn.delete(KEY)?,
-                        }
-                    }
-                    Ok(checked)
-                };
-                self.client.transact(replace).await?
-            }
-            Kind::Raw => {
-                let raw = self.client.raw();
-                self.check(raw.get(KEY).await?.as_ref())?;
-                match value {
-                    Some(value) => raw.put(KEY, value).await?,
-                    None => raw.delete(KEY).await?,
+        let replace = async |txn: &mut tinykv_client::Transaction| {
+            let checked = self.check(txn.get(KEY).await?.as_ref());
+            if checked.is_ok() {
+                match value.clone() {
+                    Some(value) => txn.put(KEY, value)?,
+                    None => txn.delete(KEY)?,
                 }
-                Ok(())
             }
-        }
+            Ok(checked)
+        };
+        self.client.transact(replace).await?
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::cluster::{Page, Source};
 use crate::data_file::Pair;
-use crate::{Error, Result, mark};
+use crate::{Error, Result};
 
 /// The usual size of a page.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
@@ -51,8 +51,8 @@ impl Pages {
     pub(crate) async fn next(&mut self) -> Result<Option<Page>> {
         let Some(start) = self.next.clone() else { return Ok(None) };
         let mut page = self.read(start).await?;
-        page.pairs.retain(|(key, _)| key != mark::KEY);
-        page.deleted.retain(|(key, _)| key != mark::KEY);
+        page.pairs.retain(|(key, _)| !self.source.is_mark(key));
+        page.deleted.retain(|(key, _)| !self.source.is_mark(key));
         self.next.clone_from(&page.next);
         // The next values may be larger.
         let most = self.limit.saturating_mul(GROWTH);

@@ -1,112 +1,157 @@
 //! What a backup reads, before it begins.
 //!
-//! A backup reads old versions, and an incremental one also the records of deletes since the backup before. Garbage
-//! collection removes both up to the *safe point*. So a backup first asks the scheduler to hold the safe point at the
-//! oldest timestamp that it needs:
-//!
-//! ```text
-//!   full backup at 100               hold 100 ──────────── end
-//!   incremental backup at 200        hold 100 ─────────────────── hold 200, end 100
-//!   incremental backup at 300                                     hold 200 ───────────── hold 300, end 200
-//! ```
-//!
-//! An incremental backup leaves a hold for the next one. The hold ends three days after its timestamp, so that backups
-//! which are forgotten, or fail every night, do not fill the stores with old versions. Nothing depends on the hold for
-//! its correctness: stores refuse every read before the safe point.
+//! A backup may build on earlier files: those of the backups before it, or its own after an interruption. It does so
+//! only if it has verified these files, and if no `recover` has happened since they were written. A recovered cluster may
+//! have lost writes that the files contain, and nothing records that loss as a change. Otherwise the backup is full.
 
 use std::path::Path;
 use std::time::Duration;
 
 use tinykv_client::{Client, Timestamp};
+use tokio::task::JoinSet;
 
-use crate::cluster::Source;
+use crate::cluster::{Source, check_version};
+use crate::hold::{CHAIN, Hold, RESUMABLE};
 use crate::location::Location;
-use crate::manifest::Base;
-use crate::{Error, Kind, Manifest, Progress, Report, Result, chain};
-
-/// How long after a timestamp the safe point is held there. A daily backup may fail twice, and the next one can still be
-/// incremental.
-const HOLD: Duration = Duration::from_hours(72);
-
-/// How long the safe point is held for a backup that continues an older one. It is less than the time from one nightly
-/// backup to the next, so that garbage can be collected in between if all of them fail.
-const RUN: Duration = Duration::from_hours(12);
+use crate::manifest::{Base, Checkpoint};
+use crate::{Damaged, Error, Kind, Manifest, Progress, Report, Result, chain, folder};
 
 /// The beginning of the year 2020, in milliseconds since 1970. No cluster has older data.
 const YEAR_2020_MS: u64 = 1_577_836_800_000;
 
-/// What a backup contains.
+/// Which transactional keys a backup contains. It always contains all raw keys, as they are now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Content<'a> {
     /// All keys, as they are now.
     #[default]
     Present,
-    /// All keys, as they were at a timestamp. Raw keys have no earlier values.
+    /// All keys, as they were at a timestamp.
     At(Timestamp),
-    /// What has changed since the backup in this folder, which is in the same parent folder as the new one. Raw keys do not show
-    /// when they have changed.
+    /// What has changed since the backup in this folder, which is in the same parent folder as the new one.
     Since(&'a Path),
 }
 
 /// A backup that can begin.
 pub(crate) struct Plan {
     pub(crate) client: Client,
-    pub(crate) kind: Kind,
     pub(crate) timestamp: Timestamp,
     /// The backup that this one continues.
     pub(crate) since: Option<Base>,
+    /// A timestamp that identifies this run.
+    run: u64,
+    /// The generation of the last `recover` when the run began.
+    recovery: u64,
+    renewal: JoinSet<()>,
 }
 
 impl Plan {
-    /// Checks that a backup into `location` is possible, and holds the safe point.
+    /// Returns the plan of a full backup of the present state, without a hold.
+    async fn full(client: &Client) -> Result<Self> {
+        check_version(client).await?;
+        let recovery = client.admin().last_recovery().await?;
+        let timestamp = client.scheduler().timestamp().await?;
+        let (client, run) = (client.clone(), timestamp.get());
+        Ok(Plan { client, timestamp, since: None, run, recovery, renewal: JoinSet::new() })
+    }
+
+    /// Checks that a backup into `location` is possible, and holds the safe point until `lease` after the run.
     pub(crate) async fn new(
         client: &Client,
         location: &Location,
         content: Content<'_>,
+        lease: Duration,
+        progress: Progress<'_>,
     ) -> Result<Self> {
-        let kind = Kind::find(client).await?.unwrap_or(Kind::Transactional);
-        let now = client.scheduler().timestamp().await?;
-        let (timestamp, since) = match content {
-            Content::Present => (now, None),
-            Content::At(at) => {
-                check_timestamp(kind, at, now)?;
-                (at, None)
-            }
-            Content::Since(path) => {
-                let cluster = client.scheduler().cluster_id();
-                (now, Some(find_base(&location.at(path), kind, cluster, now)?))
-            }
+        // The chain is read before the timestamp is taken, because this may take long.
+        let checked = match content {
+            Content::Since(path) => Some(chain::check(&location.at(path))?),
+            Content::Present | Content::At(_) => None,
         };
-        let plan = Plan { client: client.clone(), kind, timestamp, since };
-        plan.hold(now).await?;
+        let mut plan = Plan::full(client).await?;
+        if let Content::At(at) = content {
+            check_timestamp(at, plan.timestamp)?;
+            plan.timestamp = at;
+        }
+        if let (Content::Since(path), Some(checked)) = (content, checked) {
+            let base =
+                find_base(&location.at(path), client.scheduler().cluster_id(), plan.timestamp)?;
+            match plan.obstacle(&checked.manifest, &checked.missing) {
+                None => plan.since = Some(base),
+                Some(reason) => progress(Report::Notice(format!("this backup is full: {reason}"))),
+            }
+        }
+        plan.hold(lease).await?;
         Ok(plan)
     }
 
-    /// Checks that an interrupted backup can be continued, and holds the safe point again.
-    pub(crate) async fn resume(client: &Client, checkpoint: &Manifest) -> Result<Self> {
-        let cluster = client.scheduler().cluster_id();
-        if checkpoint.cluster != cluster {
-            let what =
-                format!("the backup is of the cluster {}, not {cluster}", checkpoint.cluster);
+    /// Holds the safe point again for an interrupted backup. Returns the plan, and the part of the backup that remains.
+    pub(crate) async fn resume(
+        client: &Client,
+        location: &Location,
+        old: Checkpoint,
+        progress: Progress<'_>,
+    ) -> Result<(Self, Checkpoint)> {
+        let (manifest, cluster) = (&old.manifest, client.scheduler().cluster_id());
+        if manifest.cluster != cluster {
+            let what = format!("the backup is of the cluster {}, not {cluster}", manifest.cluster);
             return Err(Error::refused(what, "name the scheduler of that cluster"));
         }
-        let (kind, since) = (checkpoint.kind, checkpoint.since.clone());
-        let timestamp = Timestamp::new(checkpoint.timestamp);
-        let plan = Plan { client: client.clone(), kind, timestamp, since };
-        match plan.hold(client.scheduler().timestamp().await?).await {
+        let mut damaged = folder::damaged(location, &manifest.files)?;
+        if let Some(base) = &manifest.since {
+            damaged.extend(chain::check(&chain::find(location, base)?.location)?.missing);
+        }
+        let mut plan = Plan::full(client).await?;
+        let obstacle = plan.obstacle(manifest, &damaged);
+        if obstacle.is_none() || old.is_past {
+            plan.timestamp = Timestamp::new(manifest.timestamp);
+            plan.since.clone_from(&manifest.since);
+        }
+        match plan.hold(RESUMABLE).await {
             Err(Error::Refused { what, .. }) => {
                 let advice = "delete the folder, and run the backup again without --resume";
-                Err(Error::refused(what, advice))
+                return Err(Error::refused(what, advice));
             }
-            held => held.map(|()| plan),
+            held => held?,
         }
+        Hold::of_run(client, old.owner, plan.oldest()).release().await;
+        let (checkpoint, notice) = if let Some(reason) = obstacle {
+            (plan.checkpoint(), format!("this backup begins anew, and is full: {reason}"))
+        } else {
+            let (files, mib) = (manifest.files.len(), manifest.bytes() >> 20);
+            (
+                Checkpoint { owner: plan.run, ..old },
+                format!("continuing after {files} files, {mib} MiB"),
+            )
+        };
+        progress(Report::Notice(notice));
+        Ok((plan, checkpoint))
     }
 
-    /// Returns an empty manifest.
-    pub(crate) fn manifest(&self) -> Manifest {
+    /// Returns why this backup cannot build on the files of an earlier one.
+    fn obstacle(&self, earlier: &Manifest, damaged: &[Damaged]) -> Option<String> {
+        if earlier.recovery.is_none() {
+            return Some("an older version has written the earlier files".to_owned());
+        }
+        if earlier.recovery != Some(self.recovery) {
+            return Some("the cluster was recovered after the earlier files".to_owned());
+        }
+        damaged.first().map(ToString::to_string)
+    }
+
+    /// Fails if a `recover` has happened during the run.
+    pub(crate) async fn check_recovery(&self) -> Result<()> {
+        if self.client.admin().last_recovery().await? == self.recovery {
+            return Ok(());
+        }
+        Err(Error::refused("the cluster was recovered during the backup", "run the backup again"))
+    }
+
+    /// Returns the state of the backup before its first file.
+    pub(crate) fn checkpoint(&self) -> Checkpoint {
         let (cluster, since) = (self.client.scheduler().cluster_id(), self.since.clone());
-        let timestamp = self.timestamp.get();
-        Manifest { kind: self.kind, cluster, timestamp, since, files: Vec::new() }
+        let (timestamp, recovery) = (self.timestamp.get(), Some(self.recovery));
+        let manifest = Manifest { recovery, cluster, timestamp, since, ..Manifest::default() };
+        Checkpoint { manifest, done: Vec::new(), owner: self.run, is_past: timestamp != self.run }
     }
 
     /// Returns the oldest timestamp whose versions the backup needs.
@@ -114,26 +159,25 @@ impl Plan {
         self.since.as_ref().map_or(self.timestamp, |base| Timestamp::new(base.timestamp))
     }
 
-    /// Returns where the backup reads.
+    /// Returns where the backup reads transactional keys.
     pub(crate) fn source(&self) -> Source {
         if self.since.is_none() {
-            return Source::new(&self.client, self.kind, self.timestamp);
+            return Source::new(&self.client, Kind::Transactional, self.timestamp);
         }
         Source::Changes(self.client.snapshot(self.timestamp), self.oldest())
     }
 
-    async fn hold(&self, now: Timestamp) -> Result<()> {
-        if self.kind == Kind::Raw {
-            return Ok(());
-        }
+    async fn hold(&mut self, lease: Duration) -> Result<()> {
         let oldest = self.oldest();
-        let period = remaining(oldest, now);
-        let safe_point = match self.client.scheduler().hold_safe_point(oldest, period).await {
+        let hold = Hold::of_run(&self.client, self.run, oldest);
+        let answer = hold.set(lease).await;
+        self.renewal = hold.renew(lease);
+        let safe_point = match answer {
             Ok(safe_point) if safe_point <= oldest => return Ok(()),
             Ok(safe_point) => safe_point,
-            // An older scheduler knows no holds. Stores refuse to read what is gone.
+            // There may be too many holds. Stores refuse to read what is gone.
             Err(_) if self.since.is_none() => return Ok(()),
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
         };
         Err(match &self.since {
             None => {
@@ -153,49 +197,24 @@ impl Plan {
         })
     }
 
-    /// Keeps the safe point for an interrupted backup that somebody may continue.
-    pub(crate) async fn pause(&self) {
-        let scheduler = self.client.scheduler();
-        if self.kind == Kind::Transactional
-            && let Ok(now) = scheduler.timestamp().await
-        {
-            // Another backup may continue the one before an incremental one.
-            let period = if self.since.is_some() { remaining(self.oldest(), now) } else { RUN };
-            let _ = scheduler.hold_safe_point(self.oldest(), period).await;
+    /// Ends the hold of the run. With `is_continued`, the backup is complete, and the hold of its chain moves to it.
+    pub(crate) async fn end(mut self, is_continued: bool, progress: Progress<'_>) {
+        self.renewal.shutdown().await;
+        if is_continued {
+            if let Err(error) = Hold::of_chain(&self.client, self.timestamp.get()).set(CHAIN).await
+            {
+                progress(Report::Notice(format!(
+                    "the next backup may have to be a full one: {error}"
+                )));
+            } else if let Some(base) = &self.since {
+                Hold::of_chain(&self.client, base.timestamp).release().await;
+            }
         }
-    }
-
-    /// Ends the hold. If another backup is going to continue this one, the safe point is held at its timestamp instead.
-    pub(crate) async fn end(&self, is_complete: bool, is_continued: bool, progress: Progress<'_>) {
-        let is_repeated = !is_complete && self.since.is_some();
-        if self.kind == Kind::Raw || is_repeated {
-            return;
-        }
-        let scheduler = self.client.scheduler();
-        let is_held = is_complete && is_continued;
-        if is_held && let Err(error) = scheduler.hold_safe_point(self.timestamp, HOLD).await {
-            progress(Report::Notice(format!("the next backup may have to be a full one: {error}")));
-        }
-        if !is_held || self.oldest() != self.timestamp {
-            release(&self.client, self.kind, self.oldest()).await;
-        }
+        Hold::of_run(&self.client, self.run, self.oldest()).release().await;
     }
 }
 
-/// Ends the hold at a timestamp. After an error, the hold ends by itself.
-pub(crate) async fn release(client: &Client, kind: Kind, at: Timestamp) {
-    if kind == Kind::Transactional {
-        let _ = client.scheduler().hold_safe_point(at, Duration::ZERO).await;
-    }
-}
-
-/// Returns how long the safe point may still be held at a timestamp, while a backup runs.
-fn remaining(at: Timestamp, now: Timestamp) -> Duration {
-    let age = Duration::from_millis(now.physical_ms().saturating_sub(at.physical_ms()));
-    HOLD.saturating_sub(age).max(RUN)
-}
-
-fn check_timestamp(kind: Kind, at: Timestamp, now: Timestamp) -> Result<()> {
+fn check_timestamp(at: Timestamp, now: Timestamp) -> Result<()> {
     if at.physical_ms() < YEAR_2020_MS {
         let what = format!("the number {at} is no timestamp of the last years");
         return Err(Error::refused(what, "write a time such as 2026-01-31T14:00:00Z"));
@@ -204,26 +223,15 @@ fn check_timestamp(kind: Kind, at: Timestamp, now: Timestamp) -> Result<()> {
         let what = format!("the timestamp {at} is in the future; it is {now} now");
         return Err(Error::refused(what, "choose an earlier one"));
     }
-    match kind {
-        Kind::Raw => {
-            let what = "the cluster contains raw keys, which have no earlier versions";
-            Err(Error::refused(what, "make the backup without a timestamp"))
-        }
-        Kind::Transactional => Ok(()),
-    }
+    Ok(())
 }
 
 /// Returns the backup at `location`, if a backup of this cluster can continue it.
-fn find_base(location: &Location, kind: Kind, cluster: u64, now: Timestamp) -> Result<Base> {
+fn find_base(location: &Location, cluster: u64, now: Timestamp) -> Result<Base> {
     const FULL: &str = "make a full backup: run the command without --since";
     let links = chain::open(location)?;
     let base = links.last().expect("a chain has a full backup");
     let (folder, manifest) = (base.location.name(), &base.manifest);
-    if Kind::Raw == kind || manifest.kind == Kind::Raw {
-        let what =
-            "raw keys do not show when they have changed, so only a full backup contains them";
-        return Err(Error::refused(what, FULL));
-    }
     if manifest.cluster != cluster {
         let what = format!(
             "the backup {folder} is of the cluster {}, and this is the cluster {cluster}",
@@ -244,37 +252,26 @@ mod tests {
     use crate::folder::NewFolder;
 
     #[test]
-    fn backups_that_fail_hold_the_safe_point_less_and_less() {
-        let timestamp = |hours: i64| Timestamp::compose(hours * 3_600_000, 0).unwrap();
-        let hours = [5, 29, 77, 99].map(|now| remaining(timestamp(5), timestamp(now)));
-        assert_eq!(hours, [72, 48, 12, 12].map(Duration::from_hours));
-    }
-
-    #[test]
-    fn only_a_transactional_backup_of_the_same_cluster_is_continued() {
+    fn only_an_older_backup_of_the_same_cluster_is_continued() {
         let folder = tempfile::tempdir().unwrap();
         let home = Location::local(folder.path());
-        let write = |name: &str, kind| {
-            let manifest = Manifest { kind, cluster: 1, timestamp: 7, since: None, files: vec![] };
-            NewFolder::create(&home.join(name)).unwrap().complete(&manifest).unwrap();
-            manifest
-        };
-        let manifest = write("monday", Kind::Transactional);
-        write("raw", Kind::Raw);
-        let find = |name: &str, kind, cluster, now| {
-            let found = find_base(&home.join(name), kind, cluster, Timestamp::new(now));
+        let manifest = Manifest { cluster: 1, timestamp: 7, ..Manifest::default() };
+        NewFolder::create(&home.join("monday"), &Checkpoint::default())
+            .unwrap()
+            .complete(&manifest)
+            .unwrap();
+        let find = |name: &str, cluster, now| {
+            let found = find_base(&home.join(name), cluster, Timestamp::new(now));
             found.map_err(|error| error.to_string())
         };
         let base = Base { folder: "monday".to_owned(), timestamp: 7, id: manifest.id() };
-        assert_eq!(find("monday", Kind::Transactional, 1, 8), Ok(base));
-        for (name, kind, cluster, now, words) in [
-            ("monday", Kind::Raw, 1, 8, "raw keys do not show"),
-            ("raw", Kind::Transactional, 1, 8, "raw keys do not show"),
-            ("monday", Kind::Transactional, 2, 8, "of the cluster 1"),
-            ("monday", Kind::Transactional, 1, 7, "is newer"),
-            ("tuesday", Kind::Transactional, 1, 8, "contains no backup"),
+        assert_eq!(find("monday", 1, 8), Ok(base));
+        for (name, cluster, now, words) in [
+            ("monday", 2, 8, "of the cluster 1"),
+            ("monday", 1, 7, "is newer"),
+            ("tuesday", 1, 8, "contains no backup"),
         ] {
-            let refused = find(name, kind, cluster, now).unwrap_err();
+            let refused = find(name, cluster, now).unwrap_err();
             assert!(refused.contains(words), "{refused}");
         }
     }

@@ -1,5 +1,7 @@
 //! Writes the data of a backup into a cluster.
 //!
+//! All files are verified first, so a damaged backup leaves the cluster as it is.
+//!
 //! Several tasks each restore one file at a time: they read it, verify it, and write its blocks. Each block is a
 //! transaction. The files of an incremental backup follow when all files of the backup before are written.
 
@@ -10,7 +12,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::chain::{self, Link, Restored};
 use crate::location::Location;
-use crate::mark::Mark;
+use crate::mark::{self, Mark};
 use crate::save::finished;
 use crate::target::Target;
 use crate::{Damaged, DataFile, Error, Kind, Progress, Report, Result, folder};
@@ -42,24 +44,27 @@ pub async fn restore(
     progress: Progress<'_>,
 ) -> Result<Restored> {
     let links = chain::open(location)?;
-    let manifest = &links.last().expect("a chain has a full backup").manifest;
-    if let Some(kind) = Kind::find(client).await?
-        && kind != manifest.kind
-    {
-        let (there, here) = (kind.name(), manifest.kind.name());
-        let what = format!("the cluster contains {there} data, and the backup {here} data");
-        return Err(Error::refused(what, "a cluster holds one kind: restore into a new cluster"));
+    let newest = links.last().expect("a chain has a full backup");
+    let manifest = &newest.manifest;
+    if !options.skip_damaged {
+        let done = mark::peek(client, manifest, options.into_existing).await?;
+        let all = links.clone();
+        let damaged = finished(spawn_blocking(move || chain::damaged(&all, done)).await)?;
+        if let Some(first) = damaged.into_iter().next() {
+            return Err(Box::new(first).into());
+        }
+        progress(Report::Notice("verified".to_owned()));
     }
     let (mark, restored) = Mark::take(client, manifest, options.into_existing).await?;
-    let target = Target { client: client.clone(), kind: manifest.kind, mark: Some(mark.clone()) };
-    let total = links.iter().map(|link| link.manifest.files.len()).sum();
+    let target = Target { client: client.clone(), mark: Some(mark.clone()) };
+    let total = links.iter().map(|link| link.files_for(newest).len()).sum();
     let (ahead, missing) = (BTreeSet::new(), Vec::new());
     let mut files = Files { target, options, total, restored, ahead, missing };
     let mut first = 0;
     for link in &links {
         // The next backup overwrites keys of this one.
-        files.restore(link, first, progress).await?;
-        first += link.manifest.files.len();
+        files.restore(link, newest, first, progress).await?;
+        first += link.files_for(newest).len();
     }
     mark.remove().await?;
     Ok(Restored::new(links, files.missing))
@@ -79,8 +84,14 @@ struct Files {
 
 impl Files {
     /// Restores one backup. `first` is the number of files before its own.
-    async fn restore(&mut self, link: &Link, first: usize, progress: Progress<'_>) -> Result<()> {
-        let files = link.manifest.files.iter().cloned().enumerate();
+    async fn restore(
+        &mut self,
+        link: &Link,
+        newest: &Link,
+        first: usize,
+        progress: Progress<'_>,
+    ) -> Result<()> {
+        let files = link.files_for(newest).into_iter().enumerate();
         let mut files = files.skip(self.restored.saturating_sub(first));
         let (mut running, mut missing) = (JoinSet::new(), Vec::new());
         loop {
@@ -127,6 +138,7 @@ impl Files {
 /// Restores a file, after it has been verified.
 async fn restore_file(target: Target, location: Location, file: DataFile) -> Result<()> {
     let is_deleted = file.is_deleted;
+    let kind = if file.is_raw { Kind::Raw } else { Kind::Transactional };
     let read = spawn_blocking(move || folder::read(&location, &file));
     let blocks = finished(read.await)?;
     let (mut blocks, mut running) = (blocks.into_iter(), JoinSet::new());
@@ -136,7 +148,11 @@ async fn restore_file(target: Target, location: Location, file: DataFile) -> Res
         {
             let target = target.clone();
             running.spawn(async move {
-                if is_deleted { target.delete(&block).await } else { target.write(block).await }
+                if is_deleted {
+                    target.delete(&block).await
+                } else {
+                    target.write(kind, block).await
+                }
             });
         }
         let Some(written) = running.join_next().await else { return Ok(()) };

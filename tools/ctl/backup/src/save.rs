@@ -2,26 +2,28 @@
 //!
 //! Several tasks each read one region at a time, and write its pages to data files of their own.
 //!
-//! The scheduler holds the safe point meanwhile ([`crate::plan`]). If the safe point passes the timestamp of the backup
+//! The scheduler holds the safe point meanwhile ([`crate::hold`]). If the safe point passes the timestamp of the backup
 //! nevertheless, stores refuse its reads. So a backup never misses versions silently.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tinykv_client::Client;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 use tokio::time::Instant;
 
 use crate::chain::{self, check_same_parent};
-use crate::cluster::ranges;
+use crate::cluster::{Source, ranges, transactional};
 use crate::data_file::{FILE_BYTES, Pair, Writer};
 use crate::folder::{self, NewFolder, State};
+use crate::hold::RESUMABLE;
 use crate::location::Location;
 use crate::manifest::{Checkpoint, DataFile, Key};
 use crate::pages::{PAGE_BYTES, Pages, explain, size_of};
 use crate::plan::{Content, Plan};
 use crate::throttle::Throttle;
-use crate::{Error, Kind, Manifest, Progress, Report, Result, mark, series};
+use crate::{Error, Manifest, Progress, Report, Result, mark, series};
 
 /// After how many regions there is a line about the progress.
 const PROGRESS_EVERY: usize = 16;
@@ -42,14 +44,14 @@ pub async fn save(
     if let Content::Since(base) = content {
         check_same_parent(location, &location.at(base))?;
     }
-    let plan = Plan::new(client, location, content).await?;
+    let plan = Plan::new(client, location, content, RESUMABLE, progress).await?;
     match begin(&plan, location).await {
         Ok(parts) => {
-            let saved = fill(&plan, location, parts, rate, false, progress).await;
-            end(&plan, location, saved, progress).await
+            let saved = fill(&plan, location, parts, rate, true, progress).await;
+            end(plan, location, saved, matches!(content, Content::Since(_)), progress).await
         }
         Err(error) => {
-            plan.end(false, false, progress).await;
+            plan.end(false, progress).await;
             Err(error)
         }
     }
@@ -67,39 +69,30 @@ pub async fn resume(
         let what = format!("{location} is one of the backups that --keep makes and deletes");
         return Err(Error::refused(what, "run `backup --keep` again, which begins anew"));
     }
-    let (folder, checkpoint) = NewFolder::reopen(location)?;
-    if let Some(base) = &checkpoint.manifest.since {
-        chain::find(&real, base)?;
-    }
-    let plan = Plan::resume(client, &checkpoint.manifest).await?;
-    folder.take_over(&checkpoint)?;
-    let files = checkpoint.manifest.files.len();
-    progress(Report::Notice(format!(
-        "continuing after {files} files, {} MiB",
-        checkpoint.manifest.bytes() >> 20
-    )));
-    let saved = fill(&plan, location, (folder, checkpoint), rate, false, progress).await;
-    end(&plan, location, saved, progress).await
+    let old = NewFolder::checkpoint(location)?;
+    let is_continued = old.manifest.since.is_some();
+    let (plan, checkpoint) = Plan::resume(client, &real, old, progress).await?;
+    let folder = NewFolder::take_over(location, &checkpoint)?;
+    let saved = fill(&plan, location, (folder, checkpoint), rate, true, progress).await;
+    end(plan, location, saved, is_continued, progress).await
 }
 
 /// Ends the hold of the safe point. For a backup that can be continued, it lasts some hours more.
 async fn end(
-    plan: &Plan,
+    plan: Plan,
     location: &Location,
     saved: Result<Manifest>,
+    is_continued: bool,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
     // If the location is unreachable now, the backup may be continued later.
     let may_continue = || folder::state(location).map_or(true, |state| state == State::Incomplete);
     if saved.is_err() && may_continue() {
-        if plan.kind == Kind::Transactional {
-            progress(Report::Notice(
-                "what is complete remains; continue this backup with --resume".to_owned(),
-            ));
-        }
-        plan.pause().await;
+        progress(Report::Notice(
+            "what is complete remains; continue this backup with --resume".to_owned(),
+        ));
     } else {
-        plan.end(saved.is_ok(), plan.since.is_some(), progress).await;
+        plan.end(saved.is_ok() && is_continued, progress).await;
     }
     saved
 }
@@ -110,34 +103,34 @@ type Parts = (NewFolder, Checkpoint);
 /// Creates the folder of a backup.
 async fn begin(plan: &Plan, location: &Location) -> Result<Parts> {
     // The backup would contain half of the data of an unfinished restore.
-    mark::check_none(&plan.source()).await?;
-    let checkpoint = Checkpoint { manifest: plan.manifest(), done: Vec::new(), resumed: 0 };
-    Ok((NewFolder::create(location)?, checkpoint))
+    mark::check_none_at(&plan.client, plan.timestamp).await?;
+    let checkpoint = plan.checkpoint();
+    Ok((NewFolder::create(location, &checkpoint)?, checkpoint))
 }
 
-/// Writes a backup, and verifies it before it counts as complete.
-pub(crate) async fn write_verified(
+/// Writes a backup that is not continued after an interruption.
+pub(crate) async fn write_once(
     plan: &Plan,
     location: &Location,
     rate: Option<u64>,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
     let parts = begin(plan, location).await?;
-    fill(plan, location, parts, rate, true, progress).await
+    fill(plan, location, parts, rate, false, progress).await
 }
 
-/// Writes everything that is missing in a folder. A backup that is verified is not continued after an interruption.
+/// Writes everything that is missing in a folder, and verifies all of it.
 async fn fill(
     plan: &Plan,
     location: &Location,
     (folder, mut checkpoint): Parts,
     rate: Option<u64>,
-    is_verified: bool,
+    is_resumable: bool,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
     let (client, folder) = (&plan.client, Arc::new(folder));
     let record =
-        |checkpoint: &Checkpoint| if is_verified { Ok(()) } else { folder.record(checkpoint) };
+        |checkpoint: &Checkpoint| if is_resumable { folder.record(checkpoint) } else { Ok(()) };
     let read = async {
         read_all(
             plan,
@@ -148,7 +141,10 @@ async fn fill(
         )
         .await?;
         // A restore may have begun in the meantime. Only a snapshot does not show its writes.
-        mark::check_none(&plan.source()).await
+        if checkpoint.manifest.raw_pairs() > 0 {
+            mark::check_none(client).await?;
+        }
+        plan.check_recovery().await
     };
     let read = read.await;
     let recorded = record(&checkpoint);
@@ -164,17 +160,10 @@ async fn fill(
             let location = location.real().map_err(|error| location.error("read", &error))?;
             chain::find(&location, base)?;
         }
-        if is_verified {
-            folder.verify(&manifest)?;
-        }
         folder.complete(&manifest)?;
         Ok(manifest)
     };
-    let manifest = finished(spawn_blocking(complete).await)?;
-    if is_verified {
-        progress(Report::Notice("verified".to_owned()));
-    }
-    Ok(manifest)
+    finished(spawn_blocking(complete).await)
 }
 
 /// Records how far a backup has come, for its continuation.
@@ -188,21 +177,20 @@ async fn read_all(
     (record, throttle): (Record<'_>, &Arc<Throttle>),
     progress: Progress<'_>,
 ) -> Result<()> {
-    let ranges = checkpoint.left(ranges(&plan.client, plan.kind).await?);
+    let ranges = checkpoint.left(ranges(&plan.client).await?);
     let (total, mut done, mut recorded) = (ranges.len(), 0_usize, None::<Instant>);
     record(checkpoint)?;
     let (mut ranges, mut running) = (ranges.into_iter(), JoinSet::new());
-    // A store that looks for changes reads much more than it returns.
-    let least = if plan.since.is_some() { PAGE_BYTES } else { throttle.page_bytes() };
     loop {
         while running.len() < throttle.readers()
             && let Some(range) = ranges.next()
         {
-            let outputs = [false, true].map(|is_deleted| Output::new(folder, is_deleted));
-            let pages = Pages::new(plan.source(), range.clone(), throttle.page_bytes());
-            let throttle = Arc::clone(throttle);
-            running
-                .spawn(async move { (range, read_range(pages, &throttle, least, outputs).await) });
+            let sources = [plan.source(), Source::Raw(plan.client.raw())];
+            let (folder, throttle) = (Arc::clone(folder), Arc::clone(throttle));
+            running.spawn(async move {
+                let files = read_region(sources, &range, &folder, &throttle).await;
+                (range, files)
+            });
         }
         let Some(read) = running.join_next().await else { break };
         let ((start, end), files) = finished(read);
@@ -219,6 +207,30 @@ async fn read_all(
         }
     }
     Ok(())
+}
+
+/// Writes the keys of both kinds that are between two region borders.
+async fn read_region(
+    sources: [Source; 2],
+    borders: &(Bytes, Bytes),
+    folder: &Arc<NewFolder>,
+    throttle: &Throttle,
+) -> Result<Vec<DataFile>> {
+    let mut files = Vec::new();
+    for source in sources {
+        let (range, least, is_raw) = match source {
+            Source::Transactional(_) => (transactional(borders), throttle.page_bytes(), false),
+            // A store that looks for changes reads much more than it returns.
+            Source::Changes(..) => (transactional(borders), PAGE_BYTES, false),
+            Source::Raw(_) => (Some(borders.clone()), 0, true),
+        };
+        let Some(range) = range else { continue };
+        let outputs = [false, true].map(|is_deleted| Output::new(folder, is_deleted));
+        let pages = Pages::new(source, range, throttle.page_bytes());
+        let written = read_range(pages, throttle, least, outputs).await?;
+        files.extend(written.into_iter().map(|file| DataFile { is_raw, ..file }));
+    }
+    Ok(files)
 }
 
 /// Writes the keys of a range into one output, and the deleted ones into the other. Each page counts as `least` bytes at

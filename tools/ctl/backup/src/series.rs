@@ -17,6 +17,7 @@
 //! # Guarantees
 //!
 //! - A backup counts as complete only after it has been read back and verified. Older ones are deleted later.
+//! - A backup that is found damaged is not continued, and does not count as one of those that are kept.
 //! - No backup is deleted that another one continues, whatever the name of that one is.
 //! - Only a folder with such a name is deleted, and only if it contains nothing but a backup of the same cluster. Links
 //!   are not followed.
@@ -33,14 +34,20 @@ use std::time::{Duration, UNIX_EPOCH};
 use tinykv_client::{Client, Timestamp};
 
 use crate::chain::Link;
+use crate::cluster::has_keys;
 use crate::folder::{self, State};
+use crate::hold::{Hold, LEASE};
 use crate::location::{Entry, Location, Lock};
-use crate::plan::{Plan, release};
-use crate::save::write_verified;
-use crate::{Content, Damaged, Error, Manifest, Progress, Report, Result, chain};
+use crate::plan::Plan;
+use crate::save::write_once;
+use crate::{Content, Error, Manifest, Progress, Report, Result, chain};
 
 /// Every backup with this number is full, also if the others are incremental.
 const FULL_EVERY: usize = 7;
+
+/// How many of the kept backups are read in full before a deletion. Reading all of them every night would take too
+/// long, so of the older ones only the manifests and the lengths of the files are checked.
+const VERIFIED_MAX: usize = 7;
 
 /// The file that is locked while a backup runs.
 const LOCK: &str = ".lock";
@@ -74,39 +81,59 @@ pub async fn save_and_keep(
     let last = series.last(client.scheduler().cluster_id())?;
     let base = last.as_ref().filter(|last| is_incremental && may_continue(last, keep));
     let (name, manifest) = series.save_next(client, base, is_incremental, rate, progress).await?;
+    progress(Report::Notice("verified".to_owned()));
     if let Some(last) = last
         && manifest.since.is_none()
     {
         // Nothing is going to continue the last one.
-        release(client, manifest.kind, Timestamp::new(last.manifest.timestamp)).await;
+        Hold::of_chain(client, last.manifest.timestamp).release().await;
     }
-    let deleted = if manifest.pairs() == 0 && is_empty(client, &manifest).await? {
-        // The cluster may be new, after the loss of the one with the data.
-        progress(Report::Notice(
-            "the cluster has no keys, so no older backup is deleted".to_owned(),
-        ));
-        0
-    } else {
-        series.delete_old(&name, manifest.cluster, keep, progress)?
-    };
+    // An incremental backup without keys may also mean that nothing has changed.
+    let deleted =
+        if manifest.pairs() == 0 && (manifest.since.is_none() || !has_keys(client).await?) {
+            // The cluster may be new, after the loss of the one with the data.
+            progress(Report::Notice(
+                "the cluster has no keys, so no older backup is deleted".to_owned(),
+            ));
+            0
+        } else {
+            series.delete_old(&name, manifest.cluster, keep, progress)?
+        };
     Ok(Saved { manifest, path: location.path().join(name), deleted })
 }
 
-/// Returns whether the next backup may be incremental. Files that are missing or too short are found here, and other
-/// damage before the next deletion.
+/// Returns whether the chain of the last backup may become longer.
 fn may_continue(last: &Link, keep: NonZeroUsize) -> bool {
-    let Ok(links) = chain::open(&last.location) else { return false };
-    links.len() < keep.get().min(FULL_EVERY)
-        && links.iter().all(|link| folder::check_lengths(&link.location, &link.manifest).is_ok())
+    chain::open(&last.location).is_ok_and(|links| links.len() < keep.get().min(FULL_EVERY))
 }
 
-/// Returns whether a cluster has no keys. A backup without keys may also mean that nothing has changed.
-async fn is_empty(client: &Client, manifest: &Manifest) -> Result<bool> {
-    if manifest.since.is_none() {
-        return Ok(true);
+/// Verifies backups, and reads the files that they share only once.
+#[derive(Default)]
+struct Verifier {
+    /// The folder and the number of each file that was found intact.
+    intact: BTreeSet<(String, u32)>,
+}
+
+impl Verifier {
+    /// Fails unless a backup can be restored. Without `is_read`, a file counts as intact if it has its length.
+    fn check(&mut self, location: &Location, is_read: bool) -> Result<()> {
+        let links = chain::open(location)?;
+        let newest = links.last().expect("a chain has a full backup");
+        for link in &links {
+            if !is_read {
+                folder::check_lengths(&link.location, &link.manifest)?;
+                continue;
+            }
+            for file in link.files_for(newest) {
+                let name = (link.location.name(), file.number);
+                if !self.intact.contains(&name) {
+                    folder::read(&link.location, &file)?;
+                    self.intact.insert(name);
+                }
+            }
+        }
+        Ok(())
     }
-    let now = client.scheduler().timestamp().await?;
-    Ok(client.snapshot(now).scan("", "", 1).await?.is_empty())
 }
 
 /// Returns the name of a backup that begins at this time.
@@ -185,10 +212,10 @@ impl Series {
             let new = self.location.join(&name);
             let content =
                 base.map_or(Content::Present, |base| Content::Since(base.location.path()));
-            let saved = match Plan::new(client, &self.location, content).await {
+            let saved = match Plan::new(client, &self.location, content, LEASE, progress).await {
                 Ok(plan) => {
-                    let saved = write_verified(&plan, &new, rate, progress).await;
-                    plan.end(saved.is_ok(), is_continued, progress).await;
+                    let saved = write_once(&plan, &new, rate, progress).await;
+                    plan.end(saved.is_ok() && is_continued, progress).await;
                     saved
                 }
                 Err(error) => Err(error),
@@ -242,15 +269,28 @@ impl Series {
         Ok(unneeded)
     }
 
-    /// Verifies the backups that the new one continues. The new one has just been verified.
-    fn damage_before(&self, new: &str) -> Result<Option<Damaged>> {
-        let links = chain::open(&self.location.join(new))?;
-        for link in links.iter().take(links.len() - 1) {
-            if let Some(damaged) = folder::damaged(&link.location, &link.manifest)?.pop() {
-                return Ok(Some(damaged));
+    /// Returns those of the `old` backups that are older than the newest `keep` which can be restored.
+    fn beyond(
+        &self,
+        mut old: Vec<String>,
+        new: &str,
+        keep: NonZeroUsize,
+        progress: Progress<'_>,
+    ) -> Result<Vec<String>> {
+        let (mut verifier, mut kept) = (Verifier::default(), 1);
+        verifier.check(&self.location.join(new), true).map_err(|error| {
+            let what = format!("the new backup {new} cannot be restored: {error}");
+            Error::refused(what, "no older backup was deleted; run the backup again")
+        })?;
+        while kept < keep.get()
+            && let Some(name) = old.pop()
+        {
+            match verifier.check(&self.location.join(&name), kept < VERIFIED_MAX) {
+                Ok(()) => kept += 1,
+                Err(error) => progress(Report::Notice(format!("{name} does not count: {error}"))),
             }
         }
-        Ok(None)
+        Ok(old)
     }
 
     /// Deletes the oldest complete backups of a cluster, so that `keep` are left with the new one, and those that they
@@ -274,16 +314,11 @@ impl Series {
                 Some(reason) => progress(Report::Notice(format!("left {name} alone: {reason}"))),
             }
         }
-        old.truncate(old.len().saturating_sub(keep.get() - 1));
-        let unneeded = self.unneeded(&old)?;
-        if !unneeded.is_empty()
-            && let Some(damaged) = self.damage_before(new)?
-        {
-            progress(Report::Notice(format!(
-                "no older backup is deleted, because the new one needs a damaged one: {damaged}"
-            )));
+        // Nothing is read again unless something may be deleted.
+        if self.unneeded(&old[..old.len().saturating_sub(keep.get() - 1)])?.is_empty() {
             return Ok(0);
         }
+        let unneeded = self.unneeded(&self.beyond(old, new, keep, progress)?)?;
         for name in &unneeded {
             folder::delete(&self.location.join(name)).map_err(|error| {
                 let what = format!(
@@ -319,7 +354,6 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::Kind;
     use crate::folder::NewFolder;
     use crate::manifest::Checkpoint;
 
@@ -336,11 +370,11 @@ mod tests {
 
     /// Writes a data file. Returns the folder, and the manifest of a full backup.
     fn begin(path: &Path, cluster: u64) -> (NewFolder, Manifest) {
-        let folder = NewFolder::create(&at(path)).unwrap();
+        let folder = NewFolder::create(&at(path), &Checkpoint::default()).unwrap();
         let mut writer = folder.data_file().unwrap();
         writer.add(&[("a".into(), "1".into())]).unwrap();
         let files = vec![writer.finish().unwrap()];
-        (folder, Manifest { kind: Kind::Raw, cluster, timestamp: 7, since: None, files })
+        (folder, Manifest { cluster, timestamp: 7, files, ..Manifest::default() })
     }
 
     fn write(path: &Path, cluster: u64) {
@@ -397,6 +431,21 @@ mod tests {
     }
 
     #[test]
+    fn backups_that_cannot_be_restored_do_not_displace_good_ones() {
+        let home = tempfile::tempdir().unwrap();
+        let (folder, manifest) = begin(&home.path().join(NAMES[0]), 1);
+        folder.complete(&Manifest { timestamp: 1, ..manifest }).unwrap();
+        write_chain(home.path(), &NAMES[1..3]);
+        write(&home.path().join(NAMES[3]), 1);
+        let file = home.path().join(NAMES[1]).join("000001.data");
+        let mut content = fs::read(&file).unwrap();
+        content[9] ^= 1;
+        fs::write(file, content).unwrap();
+        assert_eq!(left_after(home.path(), NAMES[3], 2), NAMES);
+        assert_eq!(left_after(home.path(), NAMES[3], 1), NAMES[3..]);
+    }
+
+    #[test]
     fn only_backups_of_the_same_cluster_count_and_are_deleted() {
         let home = tempfile::tempdir().unwrap();
         let path = |name: &str| home.path().join(name);
@@ -418,7 +467,10 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = |name: &str| home.path().join(name);
         for name in ["monday", NAMES[0]] {
-            NewFolder::create(&at(path(name))).unwrap().data_file().unwrap();
+            NewFolder::create(&at(path(name)), &Checkpoint::default())
+                .unwrap()
+                .data_file()
+                .unwrap();
         }
         write(&path(NAMES[1]), 1);
         // A copy of another program that is still running: its manifest comes last.
@@ -450,8 +502,8 @@ mod tests {
         // An interrupted backup may still be continued.
         let (folder, interrupted) = begin(&path("photos"), 1);
         let since = folder::open(&at(path(NAMES[3]))).unwrap().since;
-        let manifest = Manifest { kind: Kind::Transactional, since, ..interrupted };
-        folder.record(&Checkpoint { manifest, done: Vec::new(), resumed: 0 }).unwrap();
+        let manifest = Manifest { since, ..interrupted };
+        folder.record(&Checkpoint { manifest, ..Checkpoint::default() }).unwrap();
         assert_eq!(left_after(home.path(), new, 1), [&NAMES[..3], &[new]].concat());
         fs::remove_dir_all(path("photos")).unwrap();
         // Nor does a new name hide it.

@@ -20,15 +20,14 @@ const ATTEMPTS: usize = 10;
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) client: Client,
-    pub(crate) kind: Kind,
     /// The mark that must be there during a restore.
     pub(crate) mark: Option<Mark>,
 }
 
 impl Target {
     /// Writes pairs with different keys. Transactional ones are written in one transaction.
-    pub(crate) async fn write(&self, pairs: Vec<Pair>) -> Result<()> {
-        match self.kind {
+    pub(crate) async fn write(&self, kind: Kind, pairs: Vec<Pair>) -> Result<()> {
+        match kind {
             Kind::Transactional => self.write_transaction(&pairs, false).await,
             Kind::Raw => self.write_raw(pairs).await,
         }
@@ -68,7 +67,7 @@ impl Target {
     async fn write_raw(&self, pairs: Vec<Pair>) -> Result<()> {
         let raw = self.client.raw();
         if let Some(mark) = &self.mark {
-            mark.check(raw.get(mark::KEY).await?.as_ref())?;
+            mark.check(self.client.begin().await?.get(mark::KEY).await?.as_ref())?;
         }
         let (pairs, mut running) = (Arc::new(pairs), JoinSet::new());
         for lane in 0..LANES.min(pairs.len()) {

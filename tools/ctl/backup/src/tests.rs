@@ -10,22 +10,26 @@ use crate::data_file::Pair;
 use crate::folder::{NewFolder, open, read};
 use crate::location::Location;
 use crate::manifest::{Checkpoint, of_the_future};
-use crate::{Error, Kind, Manifest, Restored, chain, check};
+use crate::{Error, Manifest, Restored, chain, check};
 
 fn at(path: impl AsRef<Path>) -> Location {
     Location::local(path.as_ref())
 }
 
+fn begin(location: &Location) -> crate::Result<NewFolder> {
+    NewFolder::create(location, &Checkpoint::default())
+}
+
 /// Writes a backup with one file for each list of pairs.
 fn write(path: &Path, files: &[Vec<Pair>]) -> Manifest {
-    let folder = NewFolder::create(&at(path)).unwrap();
+    let folder = begin(&at(path)).unwrap();
     let write = |pairs: &Vec<Pair>| {
         let mut writer = folder.data_file().unwrap();
         writer.add(pairs).unwrap();
         writer.finish().unwrap()
     };
     let files = files.iter().map(write).collect();
-    let manifest = Manifest { kind: Kind::Raw, cluster: 1, timestamp: 7, since: None, files };
+    let manifest = Manifest { cluster: 1, timestamp: 7, files, ..Manifest::default() };
     folder.complete(&manifest).unwrap();
     manifest
 }
@@ -69,7 +73,7 @@ fn a_backup_is_read_as_it_was_written() {
 #[test]
 fn only_a_new_or_empty_folder_is_used() {
     let home = tempfile::tempdir().unwrap();
-    let create = |name: &str| refusal(NewFolder::create(&at(home.path().join(name))).map(drop));
+    let create = |name: &str| refusal(begin(&at(home.path().join(name))).map(drop));
     fs::create_dir(home.path().join("empty")).unwrap();
     write(&home.path().join("empty"), &sample());
     assert!(create("empty").contains("contains a backup"));
@@ -86,10 +90,10 @@ fn only_a_new_or_empty_folder_is_used() {
 fn an_interrupted_backup_is_incomplete() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
-    let folder = NewFolder::create(&at(&path)).unwrap();
+    let folder = begin(&at(&path)).unwrap();
     folder.data_file().unwrap().add(&sample()[0]).unwrap();
     drop(folder);
-    for refused in [refusal(open(&at(&path))), refusal(NewFolder::create(&at(&path)).map(drop))] {
+    for refused in [refusal(open(&at(&path))), refusal(begin(&at(&path)).map(drop))] {
         assert!(refused.contains("incomplete backup; if no backup is running"), "{refused}");
     }
 }
@@ -98,16 +102,14 @@ fn an_interrupted_backup_is_incomplete() {
 fn only_the_last_process_completes_a_backup() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
-    let (kind, cluster) = (Kind::Transactional, 1);
-    let manifest = Manifest { kind, cluster, timestamp: 7, since: None, files: Vec::new() };
-    let checkpoint = Checkpoint { manifest: manifest.clone(), done: Vec::new(), resumed: 0 };
-    let first = NewFolder::create(&at(&path)).unwrap();
+    let (manifest, checkpoint) = (Manifest::default(), Checkpoint::default());
+    let first = begin(&at(&path)).unwrap();
     first.record(&checkpoint).unwrap();
     // It was killed while it wrote the manifest.
     fs::write(path.join("manifest.new"), "tinykv-ba").unwrap();
-    let (second, taken) = NewFolder::reopen(&at(&path)).unwrap();
+    let taken = Checkpoint { owner: 1, ..NewFolder::checkpoint(&at(&path)).unwrap() };
     first.data_file().unwrap().add(&sample()[0]).unwrap();
-    second.take_over(&taken).unwrap();
+    let second = NewFolder::take_over(&at(&path), &taken).unwrap();
     assert!(!path.join("000001.data").exists());
     for refused in [refusal(first.record(&checkpoint)), refusal(first.complete(&manifest))] {
         assert!(refused.contains("another process continues"), "{refused}");
@@ -115,17 +117,38 @@ fn only_the_last_process_completes_a_backup() {
     second.complete(&manifest).unwrap();
     assert_eq!(open(&at(&path)).unwrap(), manifest);
     assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
-    assert!(refusal(second.take_over(&taken)).contains("a complete backup"));
+    assert!(
+        refusal(NewFolder::take_over(&at(&path), &taken).map(drop)).contains("a complete backup")
+    );
+}
+
+#[test]
+fn a_backup_fails_if_another_one_has_replaced_its_folder() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("backup");
+    let run = |owner: u8| {
+        let checkpoint = Checkpoint { owner: owner.into(), ..Checkpoint::default() };
+        let folder = NewFolder::create(&at(&path), &checkpoint).unwrap();
+        let mut writer = folder.data_file().unwrap();
+        writer.add(&[pair("a", vec![owner])]).unwrap();
+        (folder, Manifest { files: vec![writer.finish().unwrap()], ..Manifest::default() })
+    };
+    let (first, lost) = run(1);
+    fs::remove_dir_all(&path).unwrap();
+    let (second, manifest) = run(2);
+    assert!(refusal(first.complete(&lost)).contains("another process"));
+    assert!(refusal(second.complete(&lost)).contains("cannot be read back"));
+    second.complete(&manifest).unwrap();
+    assert!(is_intact(&path));
 }
 
 #[test]
 fn a_folder_that_disappears_is_an_error() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
-    let folder = NewFolder::create(&at(&path)).unwrap();
+    let folder = begin(&at(&path)).unwrap();
     fs::remove_dir_all(&path).unwrap();
-    let manifest =
-        Manifest { kind: Kind::Raw, cluster: 1, timestamp: 7, since: None, files: Vec::new() };
+    let manifest = Manifest::default();
     for refused in [refusal(folder.data_file().map(drop)), refusal(folder.complete(&manifest))] {
         assert!(refused.contains("its disk is mounted"), "{refused}");
     }
@@ -194,13 +217,12 @@ fn write_chain(home: &Path, names: [&str; 3]) -> Vec<Manifest> {
     let (mut since, mut manifests) = (None, Vec::new());
     for (name, timestamp) in names.into_iter().zip(7..) {
         let path = home.join(name);
-        let folder = NewFolder::create(&at(&path)).unwrap();
+        let folder = begin(&at(&path)).unwrap();
         let mut writer = folder.data_file().unwrap();
         writer.add(&[pair("a", vec![1])]).unwrap();
         let mut file = writer.finish().unwrap();
         file.is_deleted = since.is_some();
-        let (kind, cluster, files) = (Kind::Transactional, 1, vec![file]);
-        let manifest = Manifest { kind, cluster, timestamp, since, files };
+        let manifest = Manifest { timestamp, since, files: vec![file], ..Manifest::default() };
         folder.complete(&manifest).unwrap();
         since = Some(chain::Link { location: at(path), manifest: manifest.clone() }.as_base());
         manifests.push(manifest);
@@ -221,8 +243,8 @@ fn an_incremental_backup_is_read_with_those_before_it() {
     assert_eq!(read("wednesday").unwrap(), manifests);
     assert_eq!(read("monday").unwrap(), manifests[..1]);
     let first_line = |name: &str| fs::read_to_string(path(name).join("manifest")).unwrap();
-    assert!(first_line("monday").starts_with("tinykv-backup 1 "), "older programs read it");
-    assert!(first_line("tuesday").starts_with("tinykv-backup 2 "), "older programs refuse it");
+    assert!(first_line("monday").starts_with("tinykv-backup 3 "), "older programs refuse it");
+    assert!(first_line("tuesday").starts_with("tinykv-backup 3 "), "older programs refuse it");
 
     fs::rename(path("monday"), path("for good")).unwrap();
     assert_eq!(read("wednesday").unwrap(), manifests, "the name does not matter");
