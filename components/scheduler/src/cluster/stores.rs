@@ -156,6 +156,7 @@ impl Stores {
 
     /// Adds a store, or replaces the record of a known store.
     pub fn put(&mut self, meta: metapb::Store, now: Instant) {
+        let disconnected_after = self.disconnected_after;
         match self.by_id.get_mut(&meta.id) {
             Some(store) => {
                 // Its last report may be older than a peer that it has just got.
@@ -172,7 +173,6 @@ impl Stores {
                 store.meta = meta;
             }
             None => {
-                let disconnected_after = self.disconnected_after;
                 self.by_id.insert(meta.id, Store { disconnected_after, ..Store::new(meta, now) });
             }
         }
