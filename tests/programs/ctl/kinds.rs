@@ -21,7 +21,7 @@ async fn both_kinds_of_keys_work_at_any_border() {
     let client = Client::connect(cluster.address()).await.unwrap();
     let longest = codec::border::at(&[b'x'; 8 << 10]);
     for border in [&b"\0"[..], b"m", b"user00001", b"user00002", longest.as_slice()] {
-        let parts = client.admin().split(border.to_vec()).await.unwrap();
+        let parts = client.admin().split(Vec::from(border)).await.unwrap();
         assert_eq!(parts[1].start_key, border);
         let is_known = async || {
             let found = client.scheduler().region(border).await.ok()??;
