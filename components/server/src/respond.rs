@@ -100,7 +100,13 @@ pub fn region_error(error: &RegionError) -> errorpb::Error {
                 end_key: end,
             });
         }
-        RegionError::EpochNotMatch { regions } => {
+        RegionError::EpochNotMatch { mut regions } => {
+            // TinySQL fails at a raw border in this list, also if its own keys are in another region. With an empty
+            // list, every client asks the scheduler for the region that it needs.
+            let mut borders = regions.iter().flat_map(|it| [&it.start_key, &it.end_key]);
+            if borders.any(|key| !key.is_empty() && codec::border::user_key(key).is_none()) {
+                regions.clear();
+            }
             out.epoch_not_match = Some(errorpb::EpochNotMatch { current_regions: regions });
         }
         RegionError::StaleCommand => out.stale_command = Some(errorpb::StaleCommand {}),
@@ -269,6 +275,17 @@ mod tests {
 
     fn key() -> Bytes {
         Bytes::from_static(b"k")
+    }
+
+    #[test]
+    fn a_client_with_an_old_epoch_gets_no_raw_border() {
+        let listed = |end_key: Bytes| {
+            let regions = vec![Region::default(), Region { end_key, ..Region::default() }];
+            let error = region_error(&RegionError::EpochNotMatch { regions });
+            error.epoch_not_match.unwrap().current_regions.len()
+        };
+        assert_eq!(listed(codec::border::at(b"k").into()), 2);
+        assert_eq!(listed(key()), 0);
     }
 
     /// Every region error sets its own field, and no other one.
