@@ -87,7 +87,11 @@ fn a_directory_that_cannot_be_used_is_refused_with_advice() {
         (dir("empty"), OpenMode::MustExist, "holds no engine"),
         (dir("raft"), OpenMode::CreateIfMissing, "it holds the raft engine"),
         (dir("nameless"), OpenMode::CreateIfMissing, "belongs to another program"),
-        (dir("unnumbered"), OpenMode::CreateIfMissing, "copy the data with `tinykv-ctl backup`"),
+        (
+            dir("unnumbered"),
+            OpenMode::CreateIfMissing,
+            "copy the data with its `tinykv-ctl backup`",
+        ),
         (dir("old"), OpenMode::MustExist, "its data has the old format 2"),
         (dir("new"), OpenMode::CreateIfMissing, "newer format 5"),
     ];

@@ -181,7 +181,7 @@ mod tests {
         let id = |side| SnapId { key: SnapKey { region: 1, term: u64::MAX, index: 3 }, side };
         let names: Vec<_> =
             Side::ALL.into_iter().flat_map(|side| FileName::all_of(id(side))).collect();
-        assert_eq!(names.len(), 24);
+        assert_eq!(names.len(), 30);
         for name in &names {
             assert_eq!(FileName::parse(&name.to_string()), Some(*name));
         }
