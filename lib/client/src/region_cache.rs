@@ -15,7 +15,7 @@
 //!
 //! Keys have the encoding in which regions order them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -54,6 +54,8 @@ struct Entry {
     region: Arc<Region>,
     /// The index of the peer to call.
     peer_index: usize,
+    /// The stores of the peers that have failed to respond since the region was cached.
+    silent: BTreeSet<u64>,
 }
 
 impl RegionCache {
@@ -68,7 +70,7 @@ impl RegionCache {
     /// Inserts a region. Returns the target of its requests, or `None` if the region has no peers.
     pub(crate) fn insert(&self, region: Region, leader: Option<Peer>) -> Option<Route> {
         let peer_index = leader.and_then(|leader| index_of(&region, &leader)).unwrap_or_default();
-        let entry = Entry { region: Arc::new(region), peer_index };
+        let entry = Entry { region: Arc::new(region), peer_index, silent: BTreeSet::new() };
         entry.region.peers.first()?;
         let route = entry.route();
         self.known().put(entry);
@@ -85,7 +87,7 @@ impl RegionCache {
         for region in regions.into_iter().filter(|region| !region.peers.is_empty()) {
             let on_store = |peer: &Peer| peer.store_id == route.peer.store_id;
             let peer_index = region.peers.iter().position(on_store).unwrap_or_default();
-            known.put(Entry { region: Arc::new(region), peer_index });
+            known.put(Entry { region: Arc::new(region), peer_index, silent: BTreeSet::new() });
         }
     }
 
@@ -110,6 +112,17 @@ impl RegionCache {
                 entry.peer_index = (entry.peer_index + 1) % entry.region.peers.len();
             }
             Some(_) | None => {}
+        }
+    }
+
+    /// Notes that a peer does not respond. Removes the region when this has happened to all its peers: the region may
+    /// have moved, and then no store is left to say so.
+    pub(crate) fn note_silence(&self, route: &Route) {
+        let mut known = self.known();
+        let Some(entry) = known.entry(route) else { return };
+        entry.silent.insert(route.peer.store_id);
+        if entry.silent.len() >= entry.region.peers.len() {
+            known.forget(route.region.id);
         }
     }
 
@@ -231,6 +244,19 @@ mod tests {
         cache.insert(region(5, "f", "n", 3), None);
         assert_eq!((at(&cache, "a"), at(&cache, "f"), at(&cache, "z")), (None, Some((5, 1)), None));
         assert!(cache.insert(Region { peers: Vec::new(), ..region(6, "", "", 9) }, None).is_none());
+    }
+
+    #[test]
+    fn a_region_is_removed_when_all_its_peers_are_silent() {
+        let cache = RegionCache::default();
+        cache.insert(region(2, "", "", 1), None);
+        for _ in 0..3 {
+            let route = cache.find(b"a").expect("a peer has not been tried");
+            cache.note_silence(&route);
+            cache.note_silence(&route);
+            cache.next_peer(&route);
+        }
+        assert_eq!(at(&cache, "a"), None);
     }
 
     #[test]

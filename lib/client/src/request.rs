@@ -317,6 +317,7 @@ impl Requests {
             CacheUpdate::ForgetStore => self.stores.forget(route.peer.store_id),
             CacheUpdate::ForgetStoreAndNextPeer => {
                 self.stores.forget(route.peer.store_id);
+                self.regions.note_silence(route);
                 self.regions.next_peer(route);
             }
         }
