@@ -178,7 +178,7 @@ mod tests {
         for (path, request) in [
             ("/tinykvpb.TinyKv/KvPrewrite", after_group),
             ("/tinykvext.TinyKvExt/Batch", over_the_end),
-            ("/schedulerpb.Scheduler/Bootstrap", field(3, &field(5, &[]).repeat(1000))),
+            ("/schedulerpb.Scheduler/ScatterRegion", field(3, &field(5, &[]).repeat(1000))),
             ("/etcdserverpb.Watch/Watch", field(1, &[0x28, 0].repeat(1000))),
             ("/etcdserverpb.Watch/Watch", field(1, &field(5, &vec![0; 1000 * NUMBERS_PER_PART]))),
         ] {
