@@ -103,8 +103,8 @@ pub fn region_error(error: &RegionError) -> errorpb::Error {
         RegionError::EpochNotMatch { mut regions } => {
             // TinySQL fails at a raw border in this list, also if its own keys are in another region. With an empty
             // list, every client asks the scheduler for the region that it needs.
-            let mut borders = regions.iter().flat_map(|it| [&it.start_key, &it.end_key]);
-            if borders.any(|key| !key.is_empty() && codec::border::user_key(key).is_none()) {
+            let is_raw = |key: &[u8]| !key.is_empty() && codec::border::user_key(key).is_none();
+            if regions.iter().any(|it| is_raw(&it.start_key) || is_raw(&it.end_key)) {
                 regions.clear();
             }
             out.epoch_not_match = Some(errorpb::EpochNotMatch { current_regions: regions });
