@@ -288,3 +288,18 @@ async fn a_student_cuts_off_a_leader_adds_a_store_and_moves_a_replica() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_page_shows_one_kind_of_keys_at_a_time() {
+    let playground = Playground::start();
+    let browser = Browser::start();
+    let page = format!("{}/data", playground.console);
+    browser.open(&page);
+    let write = "return fetch(arguments[0], { method: 'PUT', body: 'x' }).then((it) => it.ok)";
+    assert_eq!(browser.run_with(write, &["/v1/raw/quince"]), true);
+    browser.open(&page);
+    text(&browser, "There are no transactional keys yet.").await;
+    browser.open(&format!("{page}?raw=true"));
+    text(&browser, "quince").await;
+    assert_eq!(browser.run("return document.getElementById('raw').checked"), true);
+}
