@@ -105,7 +105,8 @@ test-all: test test-long test-docs e2e model browser abuse check-http ## test, a
 test-long test-docs e2e: packages ## many seeds; the tutorial; real faults and S3
 test-long:
 	$(TEST) --release --test long
-	$(CARGO) run --release --bin simulate -- raft --seconds $(or $(SECONDS),60)
+	for world in raft stores "stores --hard" "bank --real-scheduler"; do \
+		$(CARGO) run --release --bin simulate -- $$world --seconds $(or $(SECONDS),60) || exit 1; done
 test-docs:
 	$(TEST) --test docs
 e2e:
