@@ -120,8 +120,18 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
 
     let refused = restore_from(&client, &other, Options::default()).await.unwrap_err();
     assert!(refused.to_string().contains("unfinished restore of another backup"), "{refused}");
+    // The restore may have stopped before its first key.
+    client.raw().put("half", "1").await.unwrap();
     let refused = save_to(&client, &home.path().join("half")).await.unwrap_err();
     assert!(refused.to_string().contains("a restore is unfinished"), "{refused}");
+    client.raw().delete("half").await.unwrap();
+
+    // Files do not count that were complete in another generation of `recover`.
+    let mut txn = client.begin().await.unwrap();
+    let value = txn.get(mark::KEY).await.unwrap().unwrap();
+    let (id, _) = str::from_utf8(&value).unwrap().split_once(' ').unwrap();
+    txn.put(mark::KEY, format!("{id} 7 9 {}", manifest.files.len())).unwrap();
+    txn.commit().await.unwrap().settled().await;
 
     std::fs::write(&second, &intact).unwrap();
     restore_from(&client, &path, Options::default()).await.unwrap();

@@ -114,7 +114,10 @@ fn an_incremental_backup_contains_changes_and_keeps_old_versions() {
     assert!(run("ctl gc --keep 0s").2.starts_with("safe point "));
 
     // A restore was killed before its first key.
-    assert_eq!(run(r"ctl txn put '\xfftinykv-restore' '1-7 9 0'").0, 0);
+    assert_eq!(run(r"ctl txn put '\xfftinykv-restore' '1-7 0 9 unwritten'").0, 0);
+    assert_eq!(run("ctl backup before").0, 0);
+    // This one may have written a part of its first file.
+    assert_eq!(run(r"ctl txn put '\xfftinykv-restore' '1-7 0 9 0'").0, 0);
     assert!(run("ctl backup later").2.contains("restore --abandon"));
     assert_eq!((run("ctl restore --abandon").0, run("ctl backup later").0), (0, 0));
 
@@ -171,4 +174,20 @@ fn a_program_without_s3_says_how_to_get_it() {
     let (status, _, error) =
         run("127.0.0.1:1", Path::new("."), "ctl restore s3://bucket/monday --check");
     assert!(status == 1 && error.contains("`make s3` builds it"), "{error}");
+}
+
+#[test]
+fn a_restore_without_keys_neither_blocks_nor_displaces_backups() {
+    let home = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(1, &Settings::default());
+    let run = |line: &str| run(cluster.address(), home.path(), line);
+    fs::create_dir(home.path().join("all")).unwrap();
+    let mark = r"txn put '\xfftinykv-restore' '1-7 0 9 0'";
+    for line in ["txn put a 1", "backup all --keep 2", "txn delete a", mark] {
+        assert_eq!(run(&format!("ctl {line}")).0, 0, "{line}");
+    }
+    for _ in 0..4 {
+        let (status, _, notes) = run("ctl backup all --keep 2 --since last");
+        assert!(status == 0 && notes.contains("no older backup is deleted"), "{notes}");
+    }
 }

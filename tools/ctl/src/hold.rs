@@ -16,7 +16,7 @@ pub enum HoldCommand {
     List,
     /// End a hold. After the next `gc`, its backup cannot be continued. A running backup renews its hold.
     Release {
-        /// Name of the hold.
+        /// Name of the hold. The holds of all owners with this name end.
         name: String,
     },
 }

@@ -20,10 +20,15 @@ pub enum Kind {
     Raw,
 }
 
-/// Returns whether a cluster has a key of either kind.
+/// Returns whether a cluster has a key of either kind. The mark of a restore does not count.
 pub(crate) async fn has_keys(client: &Client) -> Result<bool> {
-    let now = client.scheduler().timestamp().await?;
-    Ok(!client.snapshot(now).scan("", "", 1).await?.is_empty()
+    has_keys_at(client, client.scheduler().timestamp().await?).await
+}
+
+/// Like [`has_keys`], but reads the transactional keys at a timestamp.
+pub(crate) async fn has_keys_at(client: &Client, at: Timestamp) -> Result<bool> {
+    let first = client.snapshot(at).scan("", "", 2).await?;
+    Ok(first.iter().any(|(key, _)| *key != mark::KEY)
         || !client.raw().scan("", "", 1).await?.is_empty())
 }
 

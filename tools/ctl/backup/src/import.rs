@@ -34,7 +34,7 @@ pub async fn import(
     input: &mut (dyn BufRead + Send),
     progress: Progress<'_>,
 ) -> Result<u64> {
-    mark::check_none(client).await?;
+    mark::check_absent(client).await?;
     let target = Target { client: client.clone(), mark: None };
     let (mut lines, mut written, mut batches) = (Lines { input, is_raw, number: 0 }, 0, 0);
     loop {

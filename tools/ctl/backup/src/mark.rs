@@ -1,6 +1,7 @@
 //! The mark of a restore: a transactional key, from the beginning of the restore until its end.
 //!
-//! The value names the backup and the *session*, which is one run of `restore`, and says how many files are complete.
+//! The value names the backup, the last `recover` and the *session*, which is one run of `restore`. It also says how
+//! many files are complete, or that no session has begun to write.
 //!
 //! ```text
 //!   session 1   mark: 1, 0 files ── file, file ── mark: 1, 2 files ── crash
@@ -12,16 +13,21 @@
 //!   has it. If the other session took the mark over after this read, both write the same keys, and the older
 //!   transaction gets a conflict. So nothing of an old session appears after a newer one.
 //! - Raw keys have no transactions. There, nothing prevents two sessions at the same time from mixing their data.
-//! - A backup is refused while there is a mark, because it would contain half of the data.
+//! - A backup is refused while there is a mark, because it would contain half of the data. The exception is a restore
+//!   that has written no key.
+//! - A `recover` may lose keys of complete files. So the next session begins with the first file.
 
 use bytes::Bytes;
 use tinykv_client::{Client, Timestamp};
 
-use crate::cluster::has_keys;
+use crate::cluster::{has_keys, has_keys_at};
 use crate::{Error, Manifest, Result};
 
 /// The key of the mark.
 pub const KEY: &[u8] = b"\xfftinykv-restore";
+
+/// Takes the place of the number of files until a session begins to write.
+const UNWRITTEN: &str = "unwritten";
 
 /// How often the mark is written if the outcome is unknown.
 const ATTEMPTS: usize = 10;
@@ -30,8 +36,14 @@ const ATTEMPTS: usize = 10;
 #[derive(Clone)]
 pub(crate) struct Mark {
     client: Client,
-    /// The backup and the session.
+    /// The backup, the recovery and the session.
     owner: String,
+    /// The generation of the last `recover` when the session began.
+    recovery: u64,
+}
+
+fn is_unwritten(value: &[u8]) -> bool {
+    value.ends_with(UNWRITTEN.as_bytes())
 }
 
 async fn read(client: &Client) -> Result<Option<Bytes>> {
@@ -55,24 +67,32 @@ pub(crate) async fn peek(
 ) -> Result<usize> {
     let has_data = has_keys(client).await?;
     let found = read(client).await?;
-    decide(found.as_deref(), has_data, &manifest.id(), into_existing)
+    let recovery = client.admin().last_recovery().await?;
+    decide(found.as_deref(), has_data, &manifest.id(), recovery, into_existing)
 }
 
-/// Fails if a restore is unfinished.
+/// Fails if a restore is unfinished, even before its first key: the restore would later overwrite new keys.
+pub(crate) async fn check_absent(client: &Client) -> Result<()> {
+    if read(client).await?.is_some() { Err(unfinished()) } else { Ok(()) }
+}
+
+/// Fails if an unfinished restore may have written keys.
 pub(crate) async fn check_none(client: &Client) -> Result<()> {
     check_none_at(client, client.scheduler().timestamp().await?).await
 }
 
-/// Fails if a restore was unfinished at a timestamp.
+/// Fails if an unfinished restore may have written keys before a timestamp.
 pub(crate) async fn check_none_at(client: &Client, at: Timestamp) -> Result<()> {
-    if client.snapshot(at).get(KEY).await?.is_none() {
+    let found = client.snapshot(at).get(KEY).await?;
+    if found.as_deref().is_none_or(is_unwritten) || !has_keys_at(client, at).await? {
         return Ok(());
     }
+    Err(unfinished())
+}
+
+fn unfinished() -> Error {
     let advice = "run the restore again until it succeeds, or give it up with `restore --abandon`";
-    Err(Error::refused(
-        "the cluster contains only a part of its data: a restore is unfinished",
-        advice,
-    ))
+    Error::refused("the cluster contains only a part of its data: a restore is unfinished", advice)
 }
 
 impl Mark {
@@ -84,18 +104,22 @@ impl Mark {
     ) -> Result<(Self, usize)> {
         let session = client.scheduler().timestamp().await?;
         let backup = manifest.id();
-        let owner = format!("{backup} {session}");
-        let mark = Mark { client: client.clone(), owner };
+        let recovery = client.admin().last_recovery().await?;
+        let owner = format!("{backup} {recovery} {session}");
+        let mark = Mark { client: client.clone(), owner, recovery };
         let decide = |found: Option<Bytes>, has_data: bool| {
-            decide(found.as_deref(), has_data, &backup, into_existing)
+            decide(found.as_deref(), has_data, &backup, recovery, into_existing)
         };
         let has_raw = !client.raw().scan("", "", 1).await?.is_empty();
         let take = async |txn: &mut tinykv_client::Transaction| {
             let found = txn.get(KEY).await?;
             let has_data = has_raw || !txn.scan("", "", 1).await?.is_empty();
+            let is_first = found.as_deref().is_none_or(is_unwritten);
             let done = decide(found, has_data);
             if let Ok(done) = done {
-                txn.put(KEY, mark.value(done))?;
+                let value =
+                    if is_first { format!("{} {UNWRITTEN}", mark.owner) } else { mark.value(done) };
+                txn.put(KEY, value)?;
             }
             Ok(done)
         };
@@ -115,6 +139,14 @@ impl Mark {
         }
         let advice = "wait for the other one; if it fails, run this restore again";
         Err(Error::refused("another restore has begun, so this one has stopped", advice))
+    }
+
+    /// Fails if a `recover` has happened during the session.
+    pub(crate) async fn check_recovery(&self) -> Result<()> {
+        if self.client.admin().last_recovery().await? == self.recovery {
+            return Ok(());
+        }
+        Err(Error::refused("the cluster was recovered during the restore", "run the restore again"))
     }
 
     /// Records how many files are restored.
@@ -163,12 +195,16 @@ fn decide(
     found: Option<&[u8]>,
     has_data: bool,
     backup: &str,
+    recovery: u64,
     into_existing: bool,
 ) -> Result<usize> {
     let found = found.map(String::from_utf8_lossy);
     let words: Option<Vec<&str>> = found.as_ref().map(|value| value.split(' ').collect());
     match words.as_deref() {
-        Some([name, _, done]) if *name == backup => Ok(done.parse().unwrap_or_default()),
+        Some([name, seen, _, done]) if *name == backup && seen.parse::<u64>() == Ok(recovery) => {
+            Ok(done.parse().unwrap_or_default())
+        }
+        Some([name, ..]) if *name == backup => Ok(0),
         Some(_) if !into_existing => Err(Error::refused(
             "the cluster contains an unfinished restore of another backup",
             "finish that restore, or overwrite its data with --into-existing",
@@ -188,10 +224,13 @@ mod tests {
     #[test]
     fn a_restore_begins_in_an_empty_cluster_or_continues() {
         let decide = |found: Option<&str>, has_data, into_existing| {
-            decide(found.map(str::as_bytes), has_data, "1-7", into_existing)
+            decide(found.map(str::as_bytes), has_data, "1-7", 2, into_existing)
         };
         assert_eq!(decide(None, false, false).unwrap(), 0);
-        assert_eq!(decide(Some("1-7 99 3"), true, false).unwrap(), 3);
+        assert_eq!(decide(Some("1-7 2 99 3"), true, false).unwrap(), 3);
+        for anew in ["1-7 1 99 3", "1-7 99 3", "1-7 2 99 unwritten"] {
+            assert_eq!(decide(Some(anew), true, false).unwrap(), 0, "{anew}");
+        }
         assert_eq!(decide(None, true, true).unwrap(), 0);
         assert_eq!(decide(Some("1-8 99 3"), true, true).unwrap(), 0);
         for (found, words) in [(None, "contains data"), (Some("1-8 99 3"), "another backup")] {

@@ -60,12 +60,15 @@ pub async fn restore(
     let total = links.iter().map(|link| link.files_for(newest).len()).sum();
     let (ahead, missing) = (BTreeSet::new(), Vec::new());
     let mut files = Files { target, options, total, restored, ahead, missing };
+    // From here on, the cluster may contain keys of the restore.
+    mark.advance(restored).await?;
     let mut first = 0;
     for link in &links {
         // The next backup overwrites keys of this one.
         files.restore(link, newest, first, progress).await?;
         first += link.files_for(newest).len();
     }
+    mark.check_recovery().await?;
     mark.remove().await?;
     Ok(Restored::new(links, files.missing))
 }
