@@ -48,8 +48,11 @@ fn scheduler(method: &str) -> Option<Class> {
         "GetMembers" | "IsBootstrapped" | "GetStore" | "GetAllStores" | "GetRegion"
         | "GetPrevRegion" | "GetRegionByID" | "ScanRegions" | "GetClusterConfig"
         | "GetGCSafePoint" | "GetOperator" => Class::Status,
-        "Bootstrap" | "AllocID" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat"
-        | "AskSplit" => Class::Registration,
+        // `add-peer` needs an id for the new peer.
+        "AllocID" => Class::Ids,
+        "Bootstrap" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat" | "AskSplit" => {
+            Class::Registration
+        }
         "PutClusterConfig" | "ScatterRegion" | "UpdateGCSafePoint" => Class::Administration,
         _ => return None,
     })

@@ -1,11 +1,11 @@
 //! Roles, and what each may do.
 //!
-//! | role | status | data | administration | registration | raft |
-//! |---|---|---|---|---|---|
-//! | store | yes | | | yes | yes |
-//! | admin | yes | yes | yes | | |
-//! | client | yes | yes | | | |
-//! | viewer | yes | | | | |
+//! | role | status | data | administration | registration | raft | ids |
+//! |---|---|---|---|---|---|---|
+//! | store | yes | | | yes | yes | yes |
+//! | admin | yes | yes | yes | | | yes |
+//! | client | yes | yes | | | | |
+//! | viewer | yes | | | | | |
 //!
 //! An administrator may read and write data, because removing old versions and repairing a cluster need it. No
 //! person has the role of a store: a forged Raft message can lose data of all clients.
@@ -46,6 +46,7 @@ impl Role {
             Class::Data => matches!(self, Role::Admin | Role::Client),
             Class::Administration => self == Role::Admin,
             Class::Registration | Class::Raft => self == Role::Store,
+            Class::Ids => matches!(self, Role::Store | Role::Admin),
         }
     }
 }
@@ -65,16 +66,24 @@ pub enum Class {
     Data,
     /// Changes regions, the safe point, members or settings.
     Administration,
-    /// Registers stores, reports their state, and takes ids.
+    /// Registers stores and reports their state.
     Registration,
     /// Carries Raft messages and snapshots.
     Raft,
+    /// Takes ids for stores, regions and peers.
+    Ids,
 }
 
 impl Class {
     /// All classes.
-    pub const ALL: [Class; 5] =
-        [Class::Status, Class::Data, Class::Administration, Class::Registration, Class::Raft];
+    pub const ALL: [Class; 6] = [
+        Class::Status,
+        Class::Data,
+        Class::Administration,
+        Class::Registration,
+        Class::Raft,
+        Class::Ids,
+    ];
 }
 
 impl fmt::Display for Class {
@@ -86,6 +95,7 @@ impl fmt::Display for Class {
             Class::Administration => "administration",
             Class::Registration => "registering a store",
             Class::Raft => "Raft messages",
+            Class::Ids => "taking ids",
         })
     }
 }
@@ -155,7 +165,10 @@ mod tests {
                 assert_eq!(role.may(*class), *cell == "yes", "{role} and {class}");
             }
         }
-        assert_eq!(table[0][2..7], ["status", "data", "administration", "registration", "raft"]);
+        assert_eq!(
+            table[0][2..8],
+            ["status", "data", "administration", "registration", "raft", "ids"]
+        );
     }
 
     #[test]

@@ -4,3 +4,4 @@ mod backup;
 mod cluster;
 mod kinds;
 mod peers;
+mod roles;

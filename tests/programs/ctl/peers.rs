@@ -6,7 +6,7 @@ use test_cluster::{Cluster, Settings, eventually};
 use tinykv_client::Client;
 
 #[tokio::test]
-async fn no_peer_is_added_on_a_store_that_is_removed_or_does_not_respond() {
+async fn no_peer_is_added_on_a_store_that_is_removed_or_forgotten_or_does_not_respond() {
     let cluster = Cluster::start(
         1,
         &Settings { scheduler: vec!["replication.max-replicas=1"], ..Settings::default() },
@@ -30,5 +30,14 @@ async fn no_peer_is_added_on_a_store_that_is_removed_or_does_not_respond() {
     .await;
     let refused = client.admin().add_peer(&region, peer).await.unwrap_err();
     assert!(refused.to_string().contains("removed"), "{refused}");
+
+    let lost = scheduler.alloc_id().await.unwrap();
+    (store.id, store.address) = (lost, "127.0.0.1:2".to_owned());
+    scheduler.put_store(&store).await.unwrap();
+    let forget = async || scheduler.change_store(lost, StoreChange::Forget).await.ok();
+    eventually("the store to count as down", forget).await;
+    let peer = Peer { store_id: lost, ..peer };
+    let refused = client.admin().add_peer(&region, peer).await.unwrap_err();
+    assert!(refused.to_string().contains("has been removed"), "{refused}");
     client.raw().put("a", "2").await.unwrap();
 }

@@ -10,7 +10,7 @@ use proto::tinykvext::{
     ListTokensResponse, MovePeerRequest, MovePeerResponse, PutTokenRequest, PutTokenResponse,
     ReleaseHoldRequest, ReleaseHoldResponse, StoreChange, StoreStatus,
 };
-use security::{Class, Peer, Security};
+use security::{Class, Identity, Peer, Security};
 use tonic::{Request, Response};
 use util::clock::Instant;
 use util::worker::Tasks;
@@ -89,10 +89,19 @@ impl SchedulerExt for Extension {
     }
 
     async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Answer<ListTokensResponse> {
+        let security = &self.state.security;
+        // Stores and gateways check tokens with the hashes, and administrators revoke tokens with them.
+        let needs_hashes = |who: &Identity| who.may(Class::Data) || who.may(Class::Registration);
+        let is_hidden = security.is_on() && caller(security, &request, needs_hashes).is_none();
         respond::check(&self.state, request.into_inner().header.as_ref())?;
         let now = self.state.clock.wall().as_secs();
         let tokens = self.state.run_as_leader(|core| Ok(core.cluster.tokens.valid(now)));
-        let tokens = tokens.map_err(|error| respond::status(&error))?;
+        let mut tokens = tokens.map_err(|error| respond::status(&error))?;
+        if is_hidden {
+            for token in &mut tokens {
+                token.hash.clear();
+            }
+        }
         Ok(Response::new(ListTokensResponse { header: self.state.header(), tokens }))
     }
 
@@ -109,7 +118,8 @@ impl SchedulerExt for Extension {
         &self,
         request: Request<HoldSafePointRequest>,
     ) -> Answer<HoldSafePointResponse> {
-        let owner = caller(&self.state.security, &request);
+        let owner = caller(&self.state.security, &request, |who| who.may(Class::Data));
+        let owner = owner.unwrap_or_else(|| "unknown".to_owned());
         let HoldSafePointRequest { header, timestamp, seconds, name } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
         let task =
@@ -140,13 +150,17 @@ impl SchedulerExt for Extension {
     }
 }
 
-/// Returns the name in the certificate that has permitted a request, or else the name of its token.
-fn caller(security: &Security, request: &Request<HoldSafePointRequest>) -> String {
+/// Returns the name in the certificate of a request, or else the name of its token. Only a permitted one counts.
+fn caller<T>(
+    security: &Security,
+    request: &Request<T>,
+    is_permitted: impl Fn(&Identity) -> bool,
+) -> Option<String> {
     let identity = request.extensions().get::<Peer>().and_then(Peer::identity);
     let headers = request.metadata().clone().into_headers();
     let owner = security::bearer_token(&headers).and_then(|token| security.owner_of(token));
-    let caller = identity.filter(|identity| identity.may(Class::Data)).or(owner.as_deref());
-    caller.map_or("unknown", |caller| caller.name()).to_owned()
+    let caller = identity.into_iter().chain(owner.as_deref()).find(|who| is_permitted(who));
+    caller.map(|caller| caller.name().to_owned())
 }
 
 fn status(core: &Core, store: &Store, now: Instant) -> StoreStatus {

@@ -30,7 +30,7 @@ impl HasHeader for PutTokenResponse {
 }
 
 impl SchedulerClient {
-    /// Returns the tokens that have not ended.
+    /// Returns the tokens that have not ended. A viewer gets empty hashes.
     pub async fn tokens(&self) -> Result<Vec<Token>> {
         let listed = self.call_leader("list tokens", |mut leader| async move {
             leader.extension.list_tokens(ListTokensRequest { header: leader.header }).await
