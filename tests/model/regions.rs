@@ -27,9 +27,10 @@ fn names_inside(region: &Region) -> Vec<&'static str> {
 
 impl World<'_> {
     pub(crate) async fn split(&mut self) {
-        let arguments = format!("{} {}", self.choose(&NAMES), self.choose(&["", "--raw"]));
+        // Only a long key becomes a raw border.
+        let arguments = format!("{}{}", self.choose(&NAMES), self.choose(&["", "0000000 --raw"]));
         self.change("split", &arguments).await;
-        let is_raw = self.regions.iter().any(|region| region.start_key.len() == 1);
+        let is_raw = self.regions.iter().any(|region| region.start_key.len() == 8);
         self.history.count("a border is a raw key", is_raw);
     }
 

@@ -1,12 +1,14 @@
 //! Tests regions that split, and leaders that move. Each error must contain what TinySQL needs to continue.
 
+use std::process::Command;
+
 use bytes::Bytes;
 use proto::errorpb;
 use proto::kvrpcpb::{Context, GetRequest, ScanRequest};
 use proto::metapb::Peer;
 use proto::schedulerpb::GetStoreRequest;
 use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
+use test_cluster::{Cluster, Settings, program};
 
 use crate::quick;
 use crate::tinysql::{CachedRegion, TinySql, put};
@@ -159,4 +161,31 @@ async fn after_a_leader_crash_stores_and_scheduler_name_the_new_leader() {
         (sql.locate(b"t1").await.peer() != leader).then_some(())
     })
     .await;
+}
+
+/// The raw keys and their split come before the first transaction.
+#[tokio::test]
+async fn raw_keys_and_their_split_do_not_disturb_tinysql() {
+    let (cluster, mut sql) = crate::one_store().await;
+    let ctl = |line: &str| {
+        let mut ctl = Command::new(program("tinykv-ctl"));
+        ctl.args(["--scheduler", cluster.address()]).args(line.split(' '));
+        let output = ctl.output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    for line in ["raw put a plain", "raw put t1 plain", "raw put t2 plain", "split --raw m"] {
+        ctl(line);
+    }
+    eventually("the split", async || {
+        sql.forget_regions();
+        (sql.locate(b"t1").await.start == "m").then_some(())
+    })
+    .await;
+    let at = sql.commit(&[put("a", "row"), put("t1", "row")]).await.unwrap();
+    assert_eq!(sql.get(b"t1", at).await, "row");
+    assert_eq!(sql.get(b"t2", at).await, "");
+    let rows = ["a", "t1"].map(|key| (Bytes::from(key), Bytes::from("row")));
+    assert_eq!(sql.scan(b"a", at).await, rows);
+    assert_eq!(ctl("raw scan").matches("plain").count(), 3);
 }

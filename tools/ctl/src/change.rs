@@ -21,6 +21,9 @@ use crate::{Result, Session};
 /// Maximum number of keys of which [`halve`] finds the middle one. A larger region is split before its middle.
 const KEYS_MAX: usize = 10_000;
 
+/// The encoding of a key up to this length only appends padding, so the encoded key divides raw keys as well.
+const PADDED_MAX: usize = 7;
+
 /// The pause between two looks at a peer that moves.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -30,6 +33,8 @@ pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<
     if key.is_empty() {
         return Err(CtlError::usage("a region cannot be split at the empty key"));
     }
+    // TinySQL cannot decode a raw border, and its first transaction may come after the split.
+    let is_raw = is_raw && key.len() > PADDED_MAX;
     let parts = session.client.admin().split(region_key(&key, is_raw)).await?;
     let parts = parts.into_iter().map(|region| RegionAndLeader { region, leader: None });
     let rows = parts.map(|part| region_row(session.form, &part)).collect();
