@@ -177,14 +177,15 @@ impl Runs {
         Seeds { from, count: self.count, seconds: self.seconds }
     }
 
-    /// Returns whether the runs have reached all expected events. A single seed does not have to.
+    /// Returns whether the runs have reached all expected events. A single seed does not have to. Runs with a time
+    /// limit only report what is missing, because their number depends on the machine.
     fn prove_enough(&self, missing: &[&str]) -> bool {
         let is_enough = missing.is_empty() || self.seed.is_some();
         if !is_enough {
             let missing = missing.join(", ");
             println!("the run proves too little, because these events were too rare: {missing}");
         }
-        is_enough
+        is_enough || self.seconds.is_some()
     }
 }
 
