@@ -39,7 +39,10 @@ const LAYERS: &[(&str, &[&str])] = &[
             "security",
         ],
     ),
-    ("scheduler", &["gateway", "security", "engine", "server-common", "proto", "util"]),
+    (
+        "scheduler",
+        &["gateway", "tinykv-client", "security", "engine", "server-common", "proto", "util"],
+    ),
     ("backup", &["tinykv-client", "codec", "security", "util"]),
     ("launcher", &[]),
 ];

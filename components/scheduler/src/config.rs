@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
 use util::units::{ByteSize, Period};
 
-use crate::schedule;
+use crate::{gc, schedule};
 
 /// Maximum size of a message that the scheduler reads.
 pub const MESSAGE_BYTES_MAX: usize = 10 << 20;
@@ -47,6 +47,8 @@ pub struct Config {
     pub replication: Replication,
     /// Balancing and repair.
     pub schedule: schedule::config::Config,
+    /// Garbage collection.
+    pub gc: gc::Config,
     /// Key space of etcd's API.
     pub meta: Meta,
     /// Limits on requests in progress.
@@ -69,6 +71,9 @@ pub struct Etcd {
     pub certificate: PathBuf,
     /// PEM file with the private key of `etcd.certificate`.
     pub key: PathBuf,
+    /// How long the external etcd keeps old revisions of all its keys before the schedulers compact them. `0s` leaves
+    /// the compaction to etcd.
+    pub history: Period,
     /// Size of the data in the external etcd, including its history, above which the puts of clients are refused. The
     /// rest of etcd's space is for the schedulers.
     pub quota: ByteSize,
@@ -129,6 +134,7 @@ impl Default for Etcd {
             ca: PathBuf::new(),
             certificate: PathBuf::new(),
             key: PathBuf::new(),
+            history: Period::secs(300),
             quota: ByteSize::mib(16),
         }
     }
@@ -167,6 +173,7 @@ impl Default for Config {
             etcd: Etcd::default(),
             replication: Replication::default(),
             schedule: schedule::config::Config::default(),
+            gc: gc::Config::default(),
             meta: Meta::default(),
             limits: Limits::default(),
             security: security::Config::default(),
@@ -254,6 +261,8 @@ impl Config {
         let window = Period::millis(100)..=Period::secs(60);
         require(window.contains(&self.tso_save_interval), "tso-save-interval must be 100ms to 1m");
         require(self.replication.max_replicas > 0, "replication.max-replicas must not be zero");
+        require(self.gc.life_time >= Period::secs(1), "gc.life-time must be at least 1s");
+        require(self.gc.period >= Period::millis(100), "gc.period must be at least 100ms");
         require(self.meta.history > 0, "meta.history must not be zero");
         let Limits { calls, bytes, streams, watchers, leases } = &self.limits;
         require(*calls > 0, "limits.calls must not be zero");

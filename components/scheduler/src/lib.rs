@@ -49,6 +49,7 @@ pub mod core;
 pub mod endpoints;
 pub mod error;
 pub mod external_etcd;
+pub mod gc;
 pub mod id;
 pub mod member;
 pub mod meta;

@@ -27,6 +27,7 @@ use crate::core::Core;
 use crate::endpoints::Endpoints;
 use crate::error::NodeError;
 use crate::external_etcd::{Candidate, EtcdClient, EtcdRecords, GrpcEtcd, access};
+use crate::gc::driver::Driver;
 use crate::member::{Lease, Membership, own_member};
 use crate::meta::worker::KeySpaceWorker;
 use crate::meta::{self, Identity, KeySpace, Limits};
@@ -215,7 +216,8 @@ impl Metadata {
         let clients = Endpoints::new(endpoints, &connector, None)?;
         let clients = Forwarder::new(clients, config.etcd.quota.as_usize());
         let ours = GrpcEtcd::new(ours, tokio::runtime::Handle::current());
-        let (etcd, cluster_id) = EtcdClient::open(ours, chosen.max(1), &environment.logger).await?;
+        let (etcd, cluster_id) =
+            EtcdClient::open(ours.clone(), chosen.max(1), &environment.logger).await?;
         // While plain connections are accepted, every program has all roles anyway.
         if security.is_on() && !config.security.accept_plain {
             access::check(endpoints, &to_etcd, security).await?;
@@ -226,6 +228,9 @@ impl Metadata {
             return Err(NodeError::Foreign { found, wanted: format!("cluster {chosen}") });
         }
         check_owner(&region_storage, cluster_id, EXTERNAL, false)?;
+        if !config.etcd.history.get().is_zero() {
+            tokio::spawn(ours.compact(config.etcd.history.get(), environment.logger.clone()));
+        }
         let records = EtcdRecords::new(etcd.clone());
         let guard = records.guard();
         let external = Some(ExternalEtcd { etcd, clients, guard });
@@ -299,11 +304,8 @@ impl Running {
         let state =
             new_state(config, &environment, &security, (metadata.cluster_id, me), core, &metrics);
 
-        let changed = Arc::clone(&state);
         let settings = environment.about.settings.clone();
-        settings.on_change("schedule.", move |config: &Config| {
-            changed.core().set_config(config.schedule.clone(), changed.clock.now());
-        });
+        follow_settings(&state, config, &settings);
 
         let failure = Arc::clone(&environment.failure);
         let alarm = Alarm::new(move |panicked| failure.report(&panicked.to_string()));
@@ -373,6 +375,13 @@ impl Running {
         if let Some((listener, pages)) = pages {
             background.spawn(pages.serve(listener));
         }
+        let gc = Driver {
+            state: Arc::clone(&state),
+            recorder: recorder.clone(),
+            etcd: etcd.clone(),
+            logger: logger.clone(),
+        };
+        background.spawn(gc.run(stopping.clone()));
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
         let routes = transport()
@@ -409,6 +418,17 @@ impl Running {
         let _ = tokio::time::timeout(DRAIN_MAX, elections.join_next()).await;
         (outcome, workers)
     }
+}
+
+/// Applies the settings that can change at runtime.
+fn follow_settings(state: &Arc<State>, config: &Config, settings: &LiveSettings) {
+    let changed = Arc::clone(state);
+    settings.on_change("schedule.", move |config: &Config| {
+        changed.core().set_config(config.schedule.clone(), changed.clock.now());
+    });
+    *state.gc_config() = config.gc;
+    let changed = Arc::clone(state);
+    settings.on_change("gc.", move |config: &Config| *changed.gc_config() = config.gc);
 }
 
 /// Returns the state of a scheduler that is not the leader yet.

@@ -15,6 +15,7 @@ use util::reply::{Abandoned, Reply};
 use util::worker::Runner;
 
 use crate::error::{Error, Result};
+use crate::gc::Rounds;
 use crate::id::Ids;
 use crate::records::{EngineRecords, Record, Records};
 use crate::state::State;
@@ -45,7 +46,9 @@ pub enum Task {
     PutToken(Token, Reply<Done<()>>),
     /// Changes the settings of the cluster.
     PutCluster(Cluster, Reply<Done<()>>),
-    /// Increases the GC safe point, and returns the resulting one.
+    /// Asks for a round up to this safe point, and returns the highest request that the holds have allowed.
+    RequestSafePoint(u64, Reply<Done<u64>>),
+    /// Increases the GC safe point at the end of a round, and returns the resulting one.
     UpdateSafePoint(u64, Reply<Done<u64>>),
     /// Keeps the safe point from passing a timestamp for this number of seconds, and returns the safe point.
     HoldSafePoint(Hold, u64, Reply<Done<u64>>),
@@ -103,6 +106,7 @@ impl Recorder {
             core.cluster.meta = loaded.cluster;
             core.cluster.safe_point = loaded.safe_point;
             core.cluster.holds = loaded.holds;
+            core.cluster.gc = Rounds::new(loaded.requested, loaded.safe_point, time.now);
             for store in loaded.stores {
                 core.put_store(store, time.now);
             }
@@ -204,27 +208,35 @@ impl Recorder {
         Ok(())
     }
 
-    fn update_safe_point(&self, wanted: u64) -> Result<u64> {
+    /// Returns the highest safe point up to `wanted` that the holds allow.
+    fn allowed(&self, wanted: u64) -> Result<u64> {
         self.check_leader()?;
-        let (known, held) = {
-            let core = self.state.core();
-            core.cluster.meta()?;
-            let held = core.cluster.holds.limit(wanted, self.time().wall_ms / 1000);
-            (core.cluster.safe_point, held)
-        };
-        if wanted <= known {
-            return Ok(known);
-        }
+        self.state.core().cluster.meta()?;
         // The safe point never decreases, and older transactions cannot continue.
         if !self.state.tso().is_past(wanted, self.time()) {
             return Err(Error::invalid(format!("the safe point {wanted} is in the future")));
         }
-        if held <= known {
-            return Ok(known);
+        Ok(self.state.core().cluster.holds.limit(wanted, self.time().wall_ms / 1000))
+    }
+
+    fn request_safe_point(&self, wanted: u64) -> Result<u64> {
+        let allowed = self.allowed(wanted)?;
+        let known = self.state.core().cluster.requested_safe_point();
+        if allowed > known {
+            self.save(&[Record::Requested(allowed)])?;
         }
-        self.save(&[Record::SafePoint(held)])?;
-        self.state.core().cluster.safe_point = held;
-        Ok(held)
+        self.state.core().cluster.gc.request(allowed);
+        Ok(allowed.max(known))
+    }
+
+    fn update_safe_point(&self, wanted: u64) -> Result<u64> {
+        let allowed = self.allowed(wanted)?;
+        let known = self.state.core().cluster.safe_point;
+        if allowed > known {
+            self.save(&[Record::SafePoint(allowed)])?;
+            self.state.core().cluster.safe_point = allowed;
+        }
+        Ok(allowed.max(known))
     }
 
     fn release_hold(&self, name: &str) -> Result<()> {
@@ -245,7 +257,8 @@ impl Recorder {
             (core.cluster.safe_point, core.cluster.holds.with(hold, seconds, now)?)
         };
         if safe_point <= timestamp || seconds == 0 {
-            self.save(&[Record::Holds(holds.clone())])?;
+            // This undoes a higher safe point whose write had an unknown outcome. No store has heard of that one.
+            self.save(&[Record::Holds(holds.clone()), Record::SafePoint(safe_point)])?;
             self.state.core().cluster.holds = holds;
         }
         Ok(safe_point)
@@ -313,6 +326,9 @@ impl Runner for Recorder {
             }
             Task::PutToken(token, reply) => reply.answer(Done(self.put_token(token))),
             Task::PutCluster(cluster, reply) => reply.answer(Done(self.put_cluster(cluster))),
+            Task::RequestSafePoint(wanted, reply) => {
+                reply.answer(Done(self.request_safe_point(wanted)));
+            }
             Task::UpdateSafePoint(wanted, reply) => {
                 reply.answer(Done(self.update_safe_point(wanted)));
             }

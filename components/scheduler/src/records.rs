@@ -6,6 +6,7 @@
 //! | `timestamp` | 8 bytes: the end of the window of timestamps, in milliseconds since 1970 |
 //! | `alloc_id` | 8 bytes: the end of the reserved batch of ids |
 //! | `gc/safe_point` | 8 bytes: the GC safe point |
+//! | `gc/requested` | 8 bytes: the highest safe point that a client has requested |
 //! | `gc/named_holds` | a `tinykvext.Hold` for each hold of the safe point, after its length |
 //! | `raft` | `metapb.Cluster`, written when the first store bootstraps the cluster |
 //! | `raft/s/<id>` | `metapb.Store`; the id has twenty digits |
@@ -39,6 +40,8 @@ pub enum Record {
     Ids(u64),
     /// The GC safe point. No transaction reads versions below it.
     SafePoint(u64),
+    /// The highest safe point that a client has requested.
+    Requested(u64),
     /// The timestamps that the safe point does not pass.
     Holds(Holds),
     /// The cluster's id and its number of replicas.
@@ -52,6 +55,7 @@ pub enum Record {
 const TIMESTAMP: &str = "timestamp";
 const IDS: &str = "alloc_id";
 const SAFE_POINT: &str = "gc/safe_point";
+const REQUESTED: &str = "gc/requested";
 const HOLDS: &str = "gc/named_holds";
 const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
@@ -64,6 +68,7 @@ impl Record {
             Record::Timestamp(_) => TIMESTAMP.to_owned(),
             Record::Ids(_) => IDS.to_owned(),
             Record::SafePoint(_) => SAFE_POINT.to_owned(),
+            Record::Requested(_) => REQUESTED.to_owned(),
             Record::Holds(_) => HOLDS.to_owned(),
             Record::Cluster(_) => CLUSTER.to_owned(),
             Record::Store(store) => format!("{STORES}{:020}", store.id),
@@ -74,9 +79,10 @@ impl Record {
     /// Returns the value of the record.
     pub fn value(&self) -> Bytes {
         match self {
-            Record::Timestamp(number) | Record::Ids(number) | Record::SafePoint(number) => {
-                Bytes::copy_from_slice(&number.to_be_bytes())
-            }
+            Record::Timestamp(number)
+            | Record::Ids(number)
+            | Record::SafePoint(number)
+            | Record::Requested(number) => Bytes::copy_from_slice(&number.to_be_bytes()),
             Record::Holds(holds) => holds.to_bytes(),
             Record::Cluster(cluster) => cluster.encode_to_vec().into(),
             Record::Store(store) => store.encode_to_vec().into(),
@@ -94,6 +100,8 @@ pub struct Loaded {
     pub ids: u64,
     /// The GC safe point.
     pub safe_point: u64,
+    /// The highest safe point that a client has requested.
+    pub requested: u64,
     /// The timestamps that the safe point does not pass.
     pub holds: Holds,
     /// The cluster, if it has been bootstrapped.
@@ -113,6 +121,7 @@ impl Loaded {
             TIMESTAMP => self.timestamp = number()?,
             IDS => self.ids = number()?,
             SAFE_POINT => self.safe_point = number()?,
+            REQUESTED => self.requested = number()?,
             HOLDS => self.holds = Holds::parse(value).ok_or_else(bad)?,
             CLUSTER => self.cluster = Some(Cluster::decode(value).map_err(|_| bad())?),
             name if name.starts_with(STORES) => {
@@ -267,7 +276,7 @@ mod tests {
         let cluster = Cluster { id: 123, max_peer_count: 3 };
         let mut all: Vec<Record> = stores.iter().cloned().map(Record::Store).collect();
         all.extend([Record::Cluster(cluster), Record::Timestamp(5), Record::Ids(6)]);
-        all.push(Record::SafePoint(u64::MAX));
+        all.extend([Record::SafePoint(u64::MAX), Record::Requested(8)]);
         let hold =
             proto::tinykvext::Hold { name: "b".to_owned(), timestamp: 7, ..Default::default() };
         let holds = Holds::default().with(hold, 10, 1).unwrap();
@@ -280,7 +289,8 @@ mod tests {
         let records = EngineRecords::new(Arc::new(engine.crash(0)));
         let cluster = Some(cluster);
         let (timestamp, ids, safe_point, tokens) = (5, 6, u64::MAX, vec![token]);
-        let expected = Loaded { timestamp, ids, safe_point, holds, cluster, stores, tokens };
+        let expected =
+            Loaded { timestamp, ids, safe_point, requested: 8, holds, cluster, stores, tokens };
         assert_eq!(records.load().unwrap(), expected);
         assert_eq!(records.owner().unwrap(), Some((123, "here".to_owned())));
         assert!(records.load_regions().unwrap().is_empty(), "it was not synced");

@@ -21,6 +21,7 @@ use util::clock::Clock;
 use crate::cluster::heartbeat::Accepted;
 use crate::core::Core;
 use crate::error::{Error, Result};
+use crate::gc;
 use crate::member::Membership;
 use crate::metrics::Meters;
 use crate::schedule::controller::Command;
@@ -48,6 +49,7 @@ pub struct State {
     pub security: Security,
     core: Mutex<Core>,
     tso: Mutex<Tso>,
+    gc_config: Mutex<gc::Config>,
     streams: Mutex<Streams>,
     unsaved: Mutex<UnsavedRegions>,
 }
@@ -86,6 +88,7 @@ impl State {
             security,
             core: Mutex::new(core),
             tso: Mutex::new(tso),
+            gc_config: Mutex::default(),
             streams: Mutex::default(),
             unsaved: Mutex::default(),
         }
@@ -99,6 +102,11 @@ impl State {
     /// Locks the timestamp oracle.
     pub fn tso(&self) -> MutexGuard<'_, Tso> {
         self.tso.lock().expect("a panic ends the process")
+    }
+
+    /// Locks the settings of the garbage collection.
+    pub fn gc_config(&self) -> MutexGuard<'_, gc::Config> {
+        self.gc_config.lock().expect("a panic ends the process")
     }
 
     /// Lets clients show these tokens in place of a certificate.

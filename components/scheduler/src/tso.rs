@@ -76,7 +76,7 @@ impl Time {
     }
 }
 
-fn ms(duration: Duration) -> u64 {
+pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -166,8 +166,12 @@ impl Tso {
 
     /// Returns whether this scheduler or a predecessor can have issued this timestamp.
     pub fn is_past(&self, timestamp: u64, time: Time) -> bool {
-        let now = |window: &Window| window.current_ms(time).max(window.physical);
-        self.window.as_ref().is_some_and(|window| timestamp >> LOGICAL_BITS <= now(window))
+        self.physical(time).is_some_and(|now| timestamp >> LOGICAL_BITS <= now)
+    }
+
+    /// Returns the time of the timestamps in milliseconds, if there is a window. It may be ahead of the wall clock.
+    pub fn physical(&self, time: Time) -> Option<u64> {
+        self.window.as_ref().map(|window| window.current_ms(time).max(window.physical))
     }
 
     /// Returns whether there is a window.

@@ -152,7 +152,8 @@ impl Client {
         Ok(Transaction::new(Arc::clone(&self.requests), start))
     }
 
-    /// Returns the data at a timestamp of the scheduler, which must not be older than the safe point.
+    /// Returns the data at a timestamp of the scheduler, which must not be older than the safe point. Unlike a transaction, a
+    /// snapshot does not [hold](SchedulerClient::hold_safe_point) the safe point.
     pub fn snapshot(&self, version: Timestamp) -> Snapshot {
         Snapshot::new(Arc::clone(&self.requests), version)
     }

@@ -42,6 +42,7 @@ use crate::rpc::{Rpc, exchange};
 use crate::scheduler::SchedulerClient;
 use crate::stores::{Stores, Stub};
 use crate::txn::key_queues::KeyQueues;
+use crate::txn::lease::Leases;
 use crate::txn::outcomes::TxnOutcomes;
 use crate::txn::shared::Callers;
 
@@ -123,6 +124,7 @@ pub(crate) struct Requests {
     pub(crate) txn_outcomes: TxnOutcomes,
     pub(crate) key_queues: KeyQueues,
     pub(crate) callers: Callers,
+    pub(crate) leases: Mutex<Leases>,
     regions: RegionCache,
     stores: Stores,
     rng: Mutex<Rng>,
@@ -152,6 +154,7 @@ impl Requests {
             txn_outcomes: TxnOutcomes::default(),
             key_queues: KeyQueues::default(),
             callers: Callers::default(),
+            leases: Mutex::default(),
             regions: RegionCache::default(),
             stores,
             rng: Mutex::new(rng),

@@ -7,10 +7,9 @@ use proto::kvrpcpb::Context;
 use proto::tinykvext::batched_request::Request as AnyRequest;
 use proto::tinykvext::batched_response::Response as AnyResponse;
 use proto::tinykvext::{
-    ChangePeerRequest, ChangePeerResponse, CollectGarbageRequest, CollectGarbageResponse,
-    ComputeHashRequest, ComputeHashResponse, ScanChangesRequest, ScanChangesResponse,
-    ScanLocksRequest, ScanLocksResponse, SplitRegionRequest, SplitRegionResponse,
-    TransferLeaderRequest, TransferLeaderResponse,
+    ChangePeerRequest, ChangePeerResponse, ComputeHashRequest, ComputeHashResponse,
+    ScanChangesRequest, ScanChangesResponse, ScanLocksRequest, ScanLocksResponse,
+    SplitRegionRequest, SplitRegionResponse, TransferLeaderRequest, TransferLeaderResponse,
 };
 use tonic::{Response, Status};
 
@@ -88,7 +87,6 @@ rpc!(ext.transfer_leader, Idempotent: TransferLeaderRequest => TransferLeaderRes
 rpc!(ext.compute_hash, Idempotent: ComputeHashRequest => ComputeHashResponse);
 rpc!(ext.scan_locks, Read: ScanLocksRequest => ScanLocksResponse);
 rpc!(ext.scan_changes, Read: ScanChangesRequest => ScanChangesResponse);
-rpc!(ext.collect_garbage, Idempotent: CollectGarbageRequest => CollectGarbageResponse);
 
 /// A request to add or to remove a peer. Both have the same message.
 #[derive(Clone)]

@@ -22,22 +22,22 @@ pub fn class(path: &str) -> Option<Class> {
 fn store(method: &str) -> Option<Class> {
     Some(match method {
         "Raft" | "Snapshot" => Class::Raft,
-        "KvGet" | "KvScan" | "KvPrewrite" | "KvCommit" | "KvCheckTxnStatus" | "KvBatchRollback"
-        | "KvResolveLock" | "RawGet" | "RawPut" | "RawDelete" | "RawScan" | "Coprocessor" => {
-            Class::Data
-        }
+        "KvCheckTxnStatus" | "KvResolveLock" => Class::Locks,
+        "KvGet" | "KvScan" | "KvPrewrite" | "KvCommit" | "KvBatchRollback" | "RawGet"
+        | "RawPut" | "RawDelete" | "RawScan" | "Coprocessor" => Class::Data,
         _ => return None,
     })
 }
 
 fn store_extension(method: &str) -> Option<Class> {
     Some(match method {
+        "ScanLocks" => Class::Locks,
         // Each request of a batch reads or writes data.
         "Batch" | "ScanChanges" => Class::Data,
         "RegionState" | "RaftState" | "StoreLoad" | "GetSafePoint" => Class::Status,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.
         "SplitRegion" | "TransferLeader" | "AddPeer" | "RemovePeer" | "ComputeHash"
-        | "UpdateSafePoint" | "ScanLocks" | "CollectGarbage" => Class::Administration,
+        | "UpdateSafePoint" | "CollectGarbage" => Class::Administration,
         _ => return None,
     })
 }
@@ -60,7 +60,8 @@ fn scheduler(method: &str) -> Option<Class> {
 
 fn scheduler_extension(method: &str) -> Option<Class> {
     Some(match method {
-        "ListStores" | "ListTokens" | "ListHolds" => Class::Status,
+        "ListStores" | "ListTokens" | "ListHolds" | "GcStatus" => Class::Status,
+        "GcHeartbeat" => Class::Registration,
         "ChangeStore" | "MovePeer" | "PutToken" | "ReleaseHold" => Class::Administration,
         // A backup needs no other permission than to read the data. A caller changes only its own holds.
         "HoldSafePoint" => Class::Data,

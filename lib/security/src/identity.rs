@@ -1,13 +1,13 @@
 //! Roles, and what each may do.
 //!
-//! | role | status | data | administration | registration | raft | ids |
-//! |---|---|---|---|---|---|---|
-//! | store | yes | | | yes | yes | yes |
-//! | admin | yes | yes | yes | | | yes |
-//! | client | yes | yes | | | | |
-//! | viewer | yes | | | | | |
+//! | role | status | data | administration | registration | raft | ids | locks |
+//! |---|---|---|---|---|---|---|---|
+//! | store | yes | | | yes | yes | yes | yes |
+//! | admin | yes | yes | yes | | | yes | yes |
+//! | client | yes | yes | | | | | yes |
+//! | viewer | yes | | | | | | |
 //!
-//! An administrator may read and write data, because removing old versions and repairing a cluster need it. No
+//! An administrator may read and write data, because restoring and repairing a cluster need it. No
 //! person has the role of a store: a forged Raft message can lose data of all clients.
 
 use std::fmt;
@@ -47,6 +47,7 @@ impl Role {
             Class::Administration => self == Role::Admin,
             Class::Registration | Class::Raft => self == Role::Store,
             Class::Ids => matches!(self, Role::Store | Role::Admin),
+            Class::Locks => self != Role::Viewer,
         }
     }
 }
@@ -72,17 +73,20 @@ pub enum Class {
     Raft,
     /// Takes ids for stores, regions and peers.
     Ids,
+    /// Lists and resolves the locks of transactions, as the garbage collection does. This shows keys, but no values.
+    Locks,
 }
 
 impl Class {
     /// All classes.
-    pub const ALL: [Class; 6] = [
+    pub const ALL: [Class; 7] = [
         Class::Status,
         Class::Data,
         Class::Administration,
         Class::Registration,
         Class::Raft,
         Class::Ids,
+        Class::Locks,
     ];
 }
 
@@ -96,6 +100,7 @@ impl fmt::Display for Class {
             Class::Registration => "registering a store",
             Class::Raft => "Raft messages",
             Class::Ids => "taking ids",
+            Class::Locks => "resolving locks",
         })
     }
 }
@@ -166,8 +171,8 @@ mod tests {
             }
         }
         assert_eq!(
-            table[0][2..8],
-            ["status", "data", "administration", "registration", "raft", "ids"]
+            table[0][2..9],
+            ["status", "data", "administration", "registration", "raft", "ids", "locks"]
         );
     }
 

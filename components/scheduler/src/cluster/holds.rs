@@ -1,4 +1,4 @@
-//! Holds of the safe point: timestamps at which backups read.
+//! Holds of the safe point: timestamps at which backups, exports and long transactions read.
 //!
 //! ```text
 //!   hold 100 until 12:00, hold 120 until 18:00
@@ -14,6 +14,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use proto::tinykvext::Hold;
+use tinykv_client::txn::LEASE_PREFIX;
 
 use crate::error::{Error, Result};
 
@@ -25,6 +26,9 @@ const SECONDS_MAX: u64 = 7 * 24 * 3600;
 
 /// Maximum number of holds of one owner, so that one client cannot take the places of all others.
 const OWNED_MAX: usize = 250;
+
+/// The number of places within both limits that transactions leave to backups.
+const RESERVED: usize = 50;
 
 /// Maximum length of a name, in bytes.
 const NAME_MAX: usize = 100;
@@ -48,7 +52,8 @@ impl Holds {
         let mut holds: Vec<Hold> = self.valid(now).filter(is_other).cloned().collect();
         if seconds > 0 {
             let owned = holds.iter().filter(|known| known.owner == hold.owner).count();
-            if holds.len() >= HOLDS_MAX || owned >= OWNED_MAX {
+            let reserved = if hold.name.starts_with(LEASE_PREFIX) { RESERVED } else { 0 };
+            if holds.len() + reserved >= HOLDS_MAX || owned + reserved >= OWNED_MAX {
                 return Err(Error::invalid("there are too many holds; see `tinykv-ctl hold list`"));
             }
             holds.push(Hold { ends: now.saturating_add(seconds), ..hold });
@@ -99,6 +104,16 @@ mod tests {
 
     fn at(timestamp: u64) -> Hold {
         Hold { name: timestamp.to_string(), owner: (timestamp % 5).to_string(), timestamp, ends: 0 }
+    }
+
+    #[test]
+    fn transactions_leave_room_for_backups() {
+        let mut holds = Holds::default();
+        for number in 0..OWNED_MAX {
+            let lease = Hold { name: format!("{LEASE_PREFIX}{number}"), ..at(5) };
+            holds = holds.with(lease, 10, 0).unwrap_or(holds);
+        }
+        assert!(holds.with(at(5), 10, 0).is_ok());
     }
 
     #[test]

@@ -20,6 +20,7 @@ use proto::metapb::{self, Region, StoreState};
 use util::clock::Instant;
 
 use crate::error::{Error, Result};
+use crate::gc::Rounds;
 use holds::Holds;
 use region::RegionInfo;
 use regions::Regions;
@@ -46,6 +47,8 @@ pub struct Cluster {
     pub safe_point: u64,
     /// The timestamps that the safe point does not pass.
     pub holds: Holds,
+    /// The rounds that advance the safe point.
+    pub gc: Rounds,
     /// The tokens of people and programs without certificates.
     pub tokens: Tokens,
     /// The heartbeats since the start.
@@ -61,6 +64,7 @@ impl Cluster {
             regions: Regions::default(),
             safe_point: 0,
             holds: Holds::default(),
+            gc: Rounds::default(),
             tokens: Tokens::default(),
             prepared: Prepared::new(now),
         }

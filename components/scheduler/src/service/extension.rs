@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use proto::tinykvext::scheduler_ext_server::{SchedulerExt, SchedulerExtServer};
 use proto::tinykvext::{
-    ChangeStoreRequest, ChangeStoreResponse, Hold, HoldSafePointRequest, HoldSafePointResponse,
+    ChangeStoreRequest, ChangeStoreResponse, GcHeartbeatRequest, GcHeartbeatResponse,
+    GcStatusRequest, GcStatusResponse, Hold, HoldSafePointRequest, HoldSafePointResponse,
     ListHoldsRequest, ListHoldsResponse, ListStoresRequest, ListStoresResponse, ListTokensRequest,
     ListTokensResponse, MovePeerRequest, MovePeerResponse, PutTokenRequest, PutTokenResponse,
     ReleaseHoldRequest, ReleaseHoldResponse, StoreChange, StoreStatus,
@@ -22,6 +23,7 @@ use crate::core::Core;
 use crate::error::Error;
 use crate::recorder::Task;
 use crate::state::State;
+use crate::tso::Time;
 
 /// Handles the calls.
 #[derive(Clone)]
@@ -127,6 +129,33 @@ impl SchedulerExt for Extension {
         let held = record(&self.recorder, task).await;
         let safe_point = held.map_err(|error| respond::status(&error))?;
         Ok(Response::new(HoldSafePointResponse { header: self.state.header(), safe_point }))
+    }
+
+    async fn gc_heartbeat(
+        &self,
+        request: Request<GcHeartbeatRequest>,
+    ) -> Answer<GcHeartbeatResponse> {
+        let GcHeartbeatRequest { header, stats } = request.into_inner();
+        respond::check(&self.state, header.as_ref())?;
+        let (stats, now) = (stats.unwrap_or_default(), self.state.clock.now());
+        let found = self.state.run_as_leader(|core| {
+            if core.cluster.stores.get(stats.store_id).is_some() {
+                core.cluster.gc.report(stats, now);
+            }
+            Ok(core.cluster.safe_point)
+        });
+        let safe_point = found.map_err(|error| respond::status(&error))?;
+        Ok(Response::new(GcHeartbeatResponse { header: self.state.header(), safe_point }))
+    }
+
+    async fn gc_status(&self, request: Request<GcStatusRequest>) -> Answer<GcStatusResponse> {
+        respond::check(&self.state, request.into_inner().header.as_ref())?;
+        let (config, time) = (*self.state.gc_config(), Time::of(self.state.clock.as_ref()));
+        let physical = self.state.tso().physical(time).unwrap_or_default();
+        let found =
+            self.state.run_as_leader(|core| Ok(core.cluster.gc_status(&config, time, physical)));
+        let found = found.map_err(|error| respond::status(&error))?;
+        Ok(Response::new(GcStatusResponse { header: self.state.header(), ..found }))
     }
 
     async fn list_holds(&self, request: Request<ListHoldsRequest>) -> Answer<ListHoldsResponse> {

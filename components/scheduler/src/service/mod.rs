@@ -39,7 +39,10 @@ pub async fn ask<T, A: Abandoned>(tasks: &Tasks<T>, task: impl FnOnce(Reply<A>) 
 }
 
 /// Sends a task to the recorder and waits for the result.
-async fn record<T>(recorder: &Tasks<Task>, task: impl FnOnce(Reply<Done<T>>) -> Task) -> Result<T> {
+pub(crate) async fn record<T>(
+    recorder: &Tasks<Task>,
+    task: impl FnOnce(Reply<Done<T>>) -> Task,
+) -> Result<T> {
     let busy = || Error::Records("too many records wait to be written".to_owned());
     ask(recorder, task).await.map_or_else(|| Err(busy()), |Done(done)| done)
 }

@@ -355,8 +355,9 @@ impl Scheduler for Service {
         request: Request<GetGcSafePointRequest>,
     ) -> Answer<GetGcSafePointResponse> {
         self.check(request.get_ref().header.as_ref())?;
-        let found =
-            self.state.run_as_leader(|core| core.cluster.meta().map(|_| core.cluster.safe_point));
+        let found = self
+            .state
+            .run_as_leader(|core| core.cluster.meta().map(|_| core.cluster.requested_safe_point()));
         let (header, safe_point) = self.header(found)?;
         Ok(Response::new(GetGcSafePointResponse { header, safe_point }))
     }
@@ -367,7 +368,7 @@ impl Scheduler for Service {
     ) -> Answer<UpdateGcSafePointResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        let done = self.record(|reply| Task::UpdateSafePoint(request.safe_point, reply)).await;
+        let done = self.record(|reply| Task::RequestSafePoint(request.safe_point, reply)).await;
         let (header, new_safe_point) = self.header(done)?;
         Ok(Response::new(UpdateGcSafePointResponse { header, new_safe_point }))
     }

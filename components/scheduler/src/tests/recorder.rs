@@ -265,6 +265,18 @@ fn a_safe_point_in_the_future_is_refused() {
 }
 
 #[test]
+fn a_request_moves_no_safe_point_and_waits_for_the_next_leader() {
+    let mut fixture = Fixture::new();
+    let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };
+    fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();
+    assert_eq!(fixture.ask(|reply| Task::RequestSafePoint(7, reply)).unwrap(), 7);
+    let fixture = fixture.crash();
+    let cluster = &mut fixture.state.core().cluster;
+    assert_eq!(cluster.safe_point, 0);
+    assert_eq!(cluster.gc.poll(&crate::gc::Config::default(), fixture.clock.now(), 0), Some(7));
+}
+
+#[test]
 fn the_safe_point_does_not_pass_a_hold() {
     let mut fixture = Fixture::new();
     let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };

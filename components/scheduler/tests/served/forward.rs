@@ -11,7 +11,7 @@ use test_etcd::Etcd;
 use tonic::Code;
 use tonic::codegen::tokio_stream::once;
 use util::clock::SystemClock;
-use util::units::ByteSize;
+use util::units::{ByteSize, Period};
 
 use crate::etcd::{put, read};
 use crate::fixture::{Fixture, channel, config, eventually};
@@ -78,4 +78,16 @@ async fn the_old_versions_of_a_key_do_not_fill_etcd() {
     let overwrite = || async { fixture.kv().put(put("/tidb/a", &"x".repeat(1000))).await };
     assert_eq!(eventually(overwrite, Result::is_err).await.unwrap_err().message(), NO_SPACE);
     assert_eq!(fixture.kv().range(read("/tidb/a")).await.unwrap().into_inner().count, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_schedulers_compact_etcd() {
+    let etcd = Etcd::start().await;
+    let mut config = Config { etcd_endpoints: etcd.urls.clone(), ..config() };
+    config.etcd.history = Period::millis(50);
+    let fixture = Fixture::with(config, Arc::new(SystemClock)).await;
+    let first =
+        || async { fixture.kv().range(RangeRequest { revision: 1, ..read("/tidb/a") }).await };
+    let refused = eventually(first, Result::is_err).await.unwrap_err();
+    assert!(refused.message().contains("compacted"), "{refused}");
 }

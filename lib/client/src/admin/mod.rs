@@ -6,16 +6,8 @@
 //!
 //! The functions find a region by its start key, which never changes: after a split, the left part keeps the
 //! id, and regions are never merged.
-//!
-//! Garbage collection has three steps. Each step must be complete everywhere before the next one starts:
-//!
-//! ```text
-//!   raise_safe_point     the scheduler, then every store     no reads and no prewrites below it
-//!   resolve_locks        region by region                    no open transaction from before it
-//!   collect_garbage      region by region                    deletes the versions that no reader can see
-//! ```
 
-mod garbage;
+mod locks;
 mod settings;
 
 use std::collections::BTreeSet;
@@ -31,7 +23,6 @@ use proto::tinykvext::{
     TransferLeaderRequest,
 };
 
-pub use self::garbage::{Collected, Resolved};
 use crate::backoff::Reason;
 use crate::error::{Attempts, Cause, Error, Result};
 use crate::failure::Failure;

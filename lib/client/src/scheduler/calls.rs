@@ -113,13 +113,13 @@ impl SchedulerClient {
         asked.await.map(drop)
     }
 
-    /// Returns the safe point, before which stores may collect garbage. Zero means that it was never set.
+    /// Returns the safe point, or a higher one that was requested. [`gc_status`](Self::gc_status) has the one in effect.
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {
         let asked = call!(self, "read the safe point", get_gc_safe_point, GetGcSafePointRequest {});
         Ok(Timestamp::new(asked.await?.safe_point))
     }
 
-    /// Raises the safe point, which never falls. Returns the new one.
+    /// Asks for a round of garbage collection up to this safe point. Returns the highest request that holds have allowed.
     pub async fn update_gc_safe_point(&self, safe_point: Timestamp) -> Result<Timestamp> {
         let asked = call!(
             self,

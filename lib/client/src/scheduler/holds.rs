@@ -1,10 +1,11 @@
-//! Holds of the safe point.
+//! The safe point, and its holds.
 
 use std::time::Duration;
 
 use proto::schedulerpb::ResponseHeader;
 use proto::tinykvext::{
-    Hold, HoldSafePointRequest, HoldSafePointResponse, ListHoldsRequest, ListHoldsResponse,
+    GcHeartbeatRequest, GcHeartbeatResponse, GcStats, GcStatusRequest, GcStatusResponse, Hold,
+    HoldSafePointRequest, HoldSafePointResponse, ListHoldsRequest, ListHoldsResponse,
     ReleaseHoldRequest, ReleaseHoldResponse,
 };
 
@@ -30,7 +31,36 @@ impl HasHeader for ReleaseHoldResponse {
     }
 }
 
+impl HasHeader for GcHeartbeatResponse {
+    fn header(&self) -> Option<&ResponseHeader> {
+        self.header.as_ref()
+    }
+}
+
+impl HasHeader for GcStatusResponse {
+    fn header(&self) -> Option<&ResponseHeader> {
+        self.header.as_ref()
+    }
+}
+
 impl SchedulerClient {
+    /// Reports how far a store has collected, and returns the safe point.
+    pub async fn gc_heartbeat(&self, stats: GcStats) -> Result<Timestamp> {
+        let sent = self.call_leader("read the safe point", |mut leader| async move {
+            let request = GcHeartbeatRequest { header: leader.header, stats: Some(stats) };
+            leader.extension.gc_heartbeat(request).await
+        });
+        Ok(Timestamp::new(sent.await?.safe_point))
+    }
+
+    /// Returns the safe point, what holds it, and how far the stores have collected.
+    pub async fn gc_status(&self) -> Result<GcStatusResponse> {
+        let asked = self.call_leader("look at the garbage collection", |mut leader| async move {
+            leader.extension.gc_status(GcStatusRequest { header: leader.header }).await
+        });
+        asked.await
+    }
+
     /// Returns the holds of all clients, the one with the oldest timestamp first.
     pub async fn holds(&self) -> Result<Vec<Hold>> {
         let listed = self.call_leader("list holds", |mut leader| async move {

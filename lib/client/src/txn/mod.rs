@@ -20,6 +20,7 @@
 //! ```text
 //!   Transaction = Snapshot (snapshot)  reads at the start timestamp
 //!               + Buffer   (buffer)    writes until the commit
+//!               + Lease    (lease)     keeps the garbage collection away
 //!       commit -> two_phase -> phase   prewrite, commit, rollback, region by region
 //!                    \________/
 //!                     resolve          locks of other transactions; caches their status in outcomes
@@ -36,6 +37,7 @@
 mod buffer;
 mod changes;
 pub(crate) mod key_queues;
+pub(crate) mod lease;
 pub(crate) mod outcomes;
 mod phase;
 mod resolve;
@@ -53,6 +55,8 @@ use util::clock::Instant;
 
 use self::buffer::{Buffer, Write};
 pub use self::changes::ChangesPage;
+pub use self::lease::LEASE_PREFIX;
+use self::lease::Lease;
 use self::shared::Reads;
 pub use self::snapshot::Snapshot;
 pub use self::two_phase::Committed;
@@ -83,13 +87,22 @@ pub struct Transaction {
     begun: Instant,
     /// What a function reads from the snapshot, if that matters for a transaction that it shares.
     reads: Option<Mutex<Reads>>,
+    _lease: Lease,
 }
 
 impl Transaction {
     pub(crate) fn new(requests: Arc<Requests>, start: Timestamp) -> Self {
         let snapshot = Snapshot::new(Arc::clone(&requests), start);
         let begun = requests.clock.now();
-        Transaction { requests, snapshot, buffer: Buffer::default(), begun, reads: None }
+        let lease = Lease::new(&requests, start);
+        Transaction {
+            requests,
+            snapshot,
+            buffer: Buffer::default(),
+            begun,
+            reads: None,
+            _lease: lease,
+        }
     }
 
     /// Returns the start timestamp, at which the transaction reads.
@@ -186,7 +199,8 @@ impl Transaction {
     fn copy(&self) -> Transaction {
         let Transaction { requests, snapshot, buffer, begun, .. } = self;
         let (requests, snapshot, buffer) = (Arc::clone(requests), snapshot.clone(), buffer.clone());
-        Transaction { requests, snapshot, buffer, begun: *begun, reads: None }
+        let lease = Lease::new(&requests, self.start());
+        Transaction { requests, snapshot, buffer, begun: *begun, reads: None, _lease: lease }
     }
 
     fn note_read(&self, note: impl FnOnce(&mut Reads)) {

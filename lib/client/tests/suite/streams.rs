@@ -147,9 +147,6 @@ absent! {
     region_state(RegionStateRequest) -> RegionStateResponse;
     raft_state(RaftStateRequest) -> RaftStateResponse;
     store_load(StoreLoadRequest) -> StoreLoadResponse;
-    get_safe_point(GetSafePointRequest) -> GetSafePointResponse;
-    update_safe_point(UpdateSafePointRequest) -> UpdateSafePointResponse;
     scan_locks(ScanLocksRequest) -> ScanLocksResponse;
-    collect_garbage(CollectGarbageRequest) -> CollectGarbageResponse;
     scan_changes(ScanChangesRequest) -> ScanChangesResponse;
 }

@@ -1,0 +1,126 @@
+//! The task that carries out the rounds. It reaches the stores as a client of its own cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::etcdserverpb::PutRequest;
+use proto::etcdserverpb::kv_server::Kv as _;
+use slog::{Logger, debug, warn};
+use tinykv_client::{Admin, Client};
+use tokio::time::sleep;
+use tonic::Request;
+use util::shutdown::Stopping;
+use util::worker::Tasks;
+
+use super::{Round, Step};
+use crate::recorder::Task;
+use crate::service::etcd::Etcd;
+use crate::service::record;
+use crate::state::State;
+use crate::tso::{Time, compose};
+
+/// How often the task checks whether a round is due.
+const POLL: Duration = Duration::from_millis(100);
+
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The key of etcd's API at which TinySQL reads the safe point, as a decimal number.
+const TINYSQL_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
+
+/// All failures are shown and retried alike.
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// Carries out rounds while this scheduler is the leader.
+pub(crate) struct Driver {
+    pub(crate) state: Arc<State>,
+    pub(crate) recorder: Tasks<Task>,
+    pub(crate) etcd: Etcd,
+    pub(crate) logger: Logger,
+}
+
+impl Driver {
+    /// Runs until the process is asked to stop.
+    pub(crate) async fn run(self, stopping: Stopping) {
+        let rounds = async {
+            loop {
+                sleep(POLL).await;
+                let Some(target) = self.due() else { continue };
+                let mut round = None;
+                while self.state.check_leader().is_ok()
+                    && let Err(error) = self.finish(&mut round, target).await
+                {
+                    warn!(self.logger, "cannot advance the safe point"; "error" => %error);
+                    self.state.core().cluster.gc.error = error.to_string();
+                    sleep(RETRY).await;
+                }
+            }
+        };
+        tokio::select! {
+            () = rounds => {}
+            () = stopping.asked() => {}
+        }
+    }
+
+    /// Returns the target of a round that is due. It is zero if the safe point cannot advance.
+    fn due(&self) -> Option<u64> {
+        self.state.check_leader().ok()?;
+        let (config, time) = (*self.state.gc_config(), Time::of(self.state.clock.as_ref()));
+        let physical = self.state.tso().physical(time)?;
+        let cluster = &mut self.state.core().cluster;
+        cluster.meta?;
+        let target = cluster.gc.poll(&config, time.now, physical)?;
+        let target = cluster.holds.limit(target, time.wall_ms / 1000);
+        Some(if target > cluster.safe_point { target } else { 0 })
+    }
+
+    /// Begins or continues a round, and publishes its result.
+    async fn finish(&self, round: &mut Option<Round>, target: u64) -> Result<(), Failure> {
+        let now = compose(self.state.take_timestamps(1)?);
+        let round = round.get_or_insert_with(|| Round::new(target, now));
+        // The certificate of a scheduler does not permit batches, which could read data.
+        let security = self.state.security.clone();
+        let config = tinykv_client::Config { batched: false, security, ..Default::default() };
+        let url = self.state.membership.me().client_urls.concat();
+        let admin = Client::connect_with(&url, config).await?.admin();
+        let wanted = loop {
+            self.state.check_leader()?;
+            let end = Box::pin(step(&admin, round)).await.inspect_err(|_| round.failed())?;
+            self.state.core().cluster.gc.progress = round.progress();
+            if let Some(wanted) = end {
+                break wanted;
+            }
+        };
+        let safe_point =
+            record(&self.recorder, |reply| Task::UpdateSafePoint(wanted, reply)).await?;
+        self.state.core().cluster.gc.error.clear();
+        debug!(self.logger, "round finished"; "safe-point" => safe_point);
+        let (key, value) = (TINYSQL_KEY.into(), safe_point.to_string().into());
+        let put = self.etcd.put(Request::new(PutRequest { key, value, ..PutRequest::default() }));
+        // Stores refuse old reads anyway, so a key space that is full or slow must not stop the collection.
+        if !matches!(tokio::time::timeout(RETRY, put).await, Ok(Ok(_))) {
+            warn!(self.logger, "cannot write the safe point for TinySQL"; "key" => TINYSQL_KEY);
+        }
+        Ok(())
+    }
+}
+
+/// Carries out one step. Returns the result of the round after the last one.
+async fn step(admin: &Admin, round: &mut Round) -> tinykv_client::Result<Option<u64>> {
+    match round.step() {
+        Step::ScanLocks { start, max_version } => {
+            let (locks, next) = admin.scan_locks(start, max_version).await?;
+            round.scanned(locks, next);
+        }
+        Step::CheckStatus { primary, lock_ts, current_ts } => {
+            let status = admin.check_txn_status(primary, lock_ts, current_ts).await?;
+            round.checked(status.lock_ttl, status.commit_version);
+        }
+        Step::ResolveLock { key, lock_ts, commit_ts } => {
+            admin.resolve_lock(key, lock_ts, commit_ts).await?;
+            round.resolved();
+        }
+        Step::Publish(safe_point) => return Ok(Some(safe_point)),
+    }
+    Ok(None)
+}

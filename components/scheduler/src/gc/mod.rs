@@ -1,0 +1,182 @@
+//! Garbage collection: the leading scheduler advances the safe point, and the stores delete what lies below it.
+//!
+//! ```text
+//!   now - gc.life-time --+
+//!                        +--> target --> round --> holds --> safe point --> stores, TinySQL
+//!   UpdateGCSafePoint ---+
+//! ```
+//!
+//! What a client publishes is only a request. The safe point itself comes from a [`Round`], so it passes neither a hold
+//! nor a living lock. A round has no durable state: the next leader starts its own.
+
+pub(crate) mod driver;
+mod round;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::tinykvext::{GcStats, GcStatusResponse};
+use serde::{Deserialize, Serialize};
+use util::clock::Instant;
+use util::units::Period;
+
+pub use self::round::{Progress, Round, Step};
+use crate::cluster::Cluster;
+use crate::tso::{LOGICAL_BITS, Time, ms};
+
+/// Timestamps have leapt if they advance by this much more than the monotonic clock.
+const LEAP: Duration = Duration::from_secs(10);
+
+/// How long the figures of a store count. Afterwards other stores lead its regions.
+const STATS_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// The settings of the garbage collection.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Config {
+    /// Whether the scheduler advances the safe point by itself. `tinykv-ctl gc` works in both cases.
+    pub enabled: bool,
+    /// How long old versions are kept. Reads at an older timestamp fail, unless they hold the safe point.
+    pub life_time: Period,
+    /// How often the scheduler advances the safe point.
+    pub period: Period,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config { enabled: true, life_time: Period::secs(600), period: Period::secs(60) }
+    }
+}
+
+/// Decides when a round begins, and keeps what rounds and stores report.
+#[derive(Debug, Default)]
+pub struct Rounds {
+    /// The highest safe point that a client has requested.
+    requested: u64,
+    /// Whether a request waits for the next round, and whether the running round serves one.
+    is_asked: bool,
+    is_serving: bool,
+    /// When this scheduler became the leader, and when the last periodic round began.
+    since: Instant,
+    last: Instant,
+    /// The physical part of the timestamps at the last poll, and the time of their last leap.
+    polled: Option<(Instant, u64)>,
+    leap: Option<Instant>,
+    progress: Progress,
+    error: String,
+    stores: BTreeMap<u64, (Instant, GcStats)>,
+}
+
+impl Rounds {
+    /// Returns the state of a new leader. It serves the request that its predecessor has left.
+    pub fn new(requested: u64, safe_point: u64, now: Instant) -> Self {
+        let is_asked = requested > safe_point;
+        Rounds { requested, is_asked, since: now, last: now, ..Rounds::default() }
+    }
+
+    /// Asks for a round.
+    pub fn request(&mut self, safe_point: u64) {
+        (self.requested, self.is_asked) = (self.requested.max(safe_point), true);
+        self.error.clear();
+    }
+
+    /// Returns the target of a round, if one begins now. `physical` is the time of the timestamps.
+    pub fn poll(&mut self, config: &Config, now: Instant, physical: u64) -> Option<u64> {
+        // After a leap, all transactions look old, and all holds look expired.
+        if let Some((then, before)) = self.polled.replace((now, physical))
+            && physical.saturating_sub(before) > ms(now.since(then) + LEAP)
+        {
+            self.leap = Some(now);
+        }
+        let life_time = config.life_time.get();
+        let is_steady = self.leap.is_none_or(|leap| now.since(leap) >= life_time);
+        self.is_serving = std::mem::take(&mut self.is_asked);
+        if config.enabled && is_steady && now.since(self.last) >= config.period.get() {
+            self.last = now;
+            let aged = physical.saturating_sub(ms(life_time)) << LOGICAL_BITS;
+            return Some(aged.max(self.requested));
+        }
+        self.is_serving.then_some(self.requested)
+    }
+
+    /// Keeps the figures of a store.
+    pub fn report(&mut self, stats: GcStats, now: Instant) {
+        self.stores.insert(stats.store_id, (now, stats));
+    }
+
+    /// Returns the recent figures of a store. They are zero while a new leader waits for the first ones.
+    fn stats(&self, store_id: u64, now: Instant) -> Option<GcStats> {
+        let awaited = (self.since, GcStats { store_id, ..GcStats::default() });
+        let (at, stats) = self.stores.get(&store_id).copied().unwrap_or(awaited);
+        (now.since(at) <= STATS_AGE_MAX).then_some(stats)
+    }
+}
+
+impl Cluster {
+    /// Returns the safe point of the course's calls, which includes a request that no round has served yet.
+    pub fn requested_safe_point(&self) -> u64 {
+        self.gc.requested.max(self.safe_point)
+    }
+
+    /// Returns the state of the garbage collection. `physical` is the time of the timestamps.
+    pub fn gc_status(&self, config: &Config, time: Time, physical: u64) -> GcStatusResponse {
+        let Cluster { gc, safe_point, holds, .. } = self;
+        let hold = holds.valid(time.wall_ms / 1000).find(|hold| hold.timestamp <= *safe_point);
+        let held_by = match (hold, gc.progress.living) {
+            (Some(hold), _) => format!("the hold {} of {}", hold.name, hold.owner),
+            _ if !gc.error.is_empty() => "an error; run `tinykv-ctl gc` to see it".to_owned(),
+            (None, Some(start)) => format!("a lock of the transaction {start}"),
+            (None, None) => String::new(),
+        };
+        let stores: Vec<GcStats> =
+            self.stores.iter().filter_map(|store| gc.stats(store.id(), time.now)).collect();
+        let sum = |of: fn(&GcStats) -> u64| stores.iter().map(of).fold(0, u64::saturating_add);
+        let age_ms = physical.saturating_sub(safe_point >> LOGICAL_BITS);
+        GcStatusResponse {
+            header: None,
+            safe_point: *safe_point,
+            age_seconds: if *safe_point == 0 { 0 } else { age_ms / 1000 },
+            held_by,
+            is_enabled: config.enabled,
+            life_time_ms: ms(config.life_time.get()),
+            is_running: gc.is_asked || gc.is_serving,
+            scans: gc.progress.scans,
+            locks: gc.progress.locks,
+            error: gc.error.clone(),
+            live_bytes: sum(|stats| stats.live_bytes),
+            garbage_bytes: sum(|stats| stats.garbage_bytes),
+            stores,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Polls with timestamps that are `ahead` of the monotonic clock. All numbers are seconds.
+    fn poll(rounds: &mut Rounds, now: u64, ahead: u64) -> Option<u64> {
+        let instant = Instant::from_start(Duration::from_secs(now));
+        let target = rounds.poll(&Config::default(), instant, (now + ahead) * 1000);
+        target.map(|target| (target >> LOGICAL_BITS) / 1000)
+    }
+
+    #[test]
+    fn rounds_follow_the_period_and_pause_for_one_life_time_after_a_leap() {
+        let (mut rounds, year) = (Rounds::default(), 365 * 86_400);
+        let targets = [59, 60, 119, 120].map(|now| poll(&mut rounds, now, 1000));
+        assert_eq!(targets, [None, Some(460), None, Some(520)]);
+        let targets = [180, 779, 780].map(|now| poll(&mut rounds, now, year));
+        assert_eq!(targets, [None, None, Some(year + 180)]);
+    }
+
+    #[test]
+    fn only_requests_start_a_round_while_the_collection_is_off() {
+        let off = Config { enabled: false, ..Config::default() };
+        let late = Instant::from_start(Duration::from_hours(1));
+        let mut rounds = Rounds::new(7, 5, Instant::default());
+        assert_eq!([(); 2].map(|()| rounds.poll(&off, late, 1 << 40)), [Some(7), None]);
+        rounds.request(9);
+        assert_eq!([(); 2].map(|()| rounds.poll(&off, late, 1 << 40)), [Some(9), None]);
+    }
+}

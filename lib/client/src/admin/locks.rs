@@ -1,0 +1,76 @@
+//! The calls with which the scheduler resolves old locks before it advances the safe point. All keys are user keys.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, ResolveLockRequest};
+use proto::metapb::Region;
+use proto::tinykvext::ScanLocksRequest;
+use tokio::time::timeout;
+
+use super::Admin;
+use crate::error::{Cause, Error, Result};
+use crate::request::check_error;
+use crate::rpc::Rpc;
+use crate::txn::{encode, first_key};
+
+/// Maximum number of locks in a response.
+const PAGE: u32 = 256;
+
+/// The name of these calls in errors.
+const OPERATION: &str = "resolve old locks";
+
+impl Admin {
+    /// Returns a page of the locks of transactions that started at or before `max_version`, and the start of the next
+    /// page, which is empty after the last region.
+    pub async fn scan_locks(
+        &self,
+        start: Bytes,
+        max_version: u64,
+    ) -> Result<(Vec<LockInfo>, Bytes)> {
+        let request =
+            ScanLocksRequest { context: None, start_key: start.clone(), max_version, limit: PAGE };
+        let (page, region) = self.send_to(start, request).await?;
+        check_error(page.error).map_err(|cause| Error::unsent(OPERATION, cause))?;
+        let next =
+            if page.next_key.is_empty() { first_key(&region.end_key) } else { page.next_key };
+        Ok((page.locks, next))
+    }
+
+    /// Returns the status of a transaction. The store rolls it back if its lock has expired at `current_ts`.
+    pub async fn check_txn_status(
+        &self,
+        primary: Bytes,
+        lock_ts: u64,
+        current_ts: u64,
+    ) -> Result<CheckTxnStatusResponse> {
+        let request = CheckTxnStatusRequest {
+            context: None,
+            primary_key: primary.clone(),
+            lock_ts,
+            current_ts,
+        };
+        Ok(self.send_to(primary, request).await?.0)
+    }
+
+    /// Commits the locks of a transaction in the region of a key, or rolls them back if `commit_version` is zero. The
+    /// outcome must come from [`check_txn_status`](Self::check_txn_status).
+    pub async fn resolve_lock(
+        &self,
+        key: Bytes,
+        start_version: u64,
+        commit_version: u64,
+    ) -> Result<()> {
+        let request = ResolveLockRequest { context: None, start_version, commit_version };
+        let Some(error) = self.send_to(key, request).await?.0.error else { return Ok(()) };
+        let text = format!("the transaction {start_version}: {}{}", error.abort, error.retryable);
+        Err(Error::unsent(OPERATION, Cause::Refused(text)))
+    }
+
+    async fn send_to<R: Rpc>(&self, key: Bytes, request: R) -> Result<(R::Response, Arc<Region>)> {
+        let (key, total) = (encode(&key), self.requests.config.operation_total);
+        let mut operation = self.requests.operation(OPERATION, total);
+        let result = timeout(total, self.requests.send(&mut operation, &key, &request)).await;
+        operation.finish(result)
+    }
+}

@@ -1,0 +1,113 @@
+//! Keeps the garbage collection away from open transactions.
+//!
+//! A client has at most one hold of the safe point, just before its oldest transaction. A task looks at the open
+//! transactions once a second, and holds only those that it sees twice. So short transactions cost no call.
+//!
+//! No transaction depends on the hold for its correctness: stores refuse reads and prewrites below the safe point.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use crate::request::Requests;
+use crate::scheduler::SchedulerClient;
+use crate::timestamp::Timestamp;
+
+/// The start of the names of the holds for open transactions.
+pub const LEASE_PREFIX: &str = "transaction-";
+
+/// How often the task looks at the open transactions.
+const TICK: Duration = Duration::from_secs(1);
+
+/// How long a hold lasts after its process has ended.
+const LEASE: Duration = Duration::from_secs(30);
+
+/// The number of ticks after which a hold is renewed.
+const RENEWAL: u64 = 10;
+
+/// The open transactions of a client.
+#[derive(Default)]
+pub(crate) struct Leases {
+    /// The number of transactions with each start timestamp.
+    open: BTreeMap<u64, usize>,
+    /// The newest of them at the last tick.
+    seen: u64,
+    has_task: bool,
+}
+
+impl Leases {
+    /// Returns the timestamp to hold. Transactions that the safe point has reached cannot be saved any more.
+    fn tick(&mut self, safe_point: u64) -> Option<u64> {
+        let newest = self.open.last_key_value().map_or(0, |(start, _)| *start);
+        let seen = std::mem::replace(&mut self.seen, newest);
+        let oldest = *self.open.keys().find(|start| **start > safe_point)?;
+        // Stores refuse a prewrite at the safe point itself.
+        (oldest <= seen).then_some(oldest - 1)
+    }
+}
+
+/// Counts a transaction as open until it is dropped.
+pub(super) struct Lease {
+    requests: Arc<Requests>,
+    start: u64,
+}
+
+impl Lease {
+    pub(super) fn new(requests: &Arc<Requests>, start: Timestamp) -> Self {
+        let (start, mut leases) = (start.get(), requests.leases.lock());
+        *leases.open.entry(start).or_default() += 1;
+        if !std::mem::replace(&mut leases.has_task, true) {
+            tokio::spawn(hold(Arc::downgrade(requests), requests.scheduler.clone(), start));
+        }
+        Lease { requests: Arc::clone(requests), start }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let open = &mut self.requests.leases.lock().open;
+        if let Some(count @ 2..) = open.remove(&self.start) {
+            open.insert(self.start, count - 1);
+        }
+    }
+}
+
+/// Moves, renews and ends the hold, until the client is dropped. No other client has the timestamp `id`.
+async fn hold(requests: Weak<Requests>, scheduler: SchedulerClient, id: u64) {
+    let name = format!("{LEASE_PREFIX}{id}");
+    let (mut held, mut safe_point, mut age) = (None, 0, 0);
+    let mut is_used = true;
+    while is_used {
+        tokio::time::sleep(TICK).await;
+        is_used = requests.strong_count() > 0;
+        let wanted =
+            requests.upgrade().and_then(|requests| requests.leases.lock().tick(safe_point));
+        age += 1;
+        if wanted == held && (held.is_none() || age < RENEWAL) {
+            continue;
+        }
+        let (at, period) = wanted.map_or((0, Duration::ZERO), |at| (at, LEASE));
+        // After an error, the next tick tries again.
+        if let Ok(reached) = scheduler.hold_safe_point(&name, Timestamp::new(at), period).await {
+            (held, safe_point, age) = (wanted, reached.get(), 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_transaction_that_lasts_for_a_tick_is_held() {
+        let mut leases = Leases::default();
+        let mut tick = |open: &[u64], safe_point| {
+            leases.open = open.iter().map(|start| (*start, 1)).collect();
+            leases.tick(safe_point)
+        };
+        assert_eq!([tick(&[10], 0), tick(&[20, 30], 0)], [None, None]);
+        assert_eq!(tick(&[20, 30], 0), Some(19));
+        assert_eq!(tick(&[20, 30], 20), Some(29), "the oldest one is lost");
+        assert_eq!(tick(&[40], 20), None);
+    }
+}
