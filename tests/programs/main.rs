@@ -6,6 +6,7 @@ mod backup;
 mod bench;
 mod ctl;
 mod gateway;
+mod gc;
 mod playground;
 mod scheduler;
 mod server;

@@ -13,6 +13,8 @@ use test_cluster::{Cluster, Settings};
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
+use crate::gc::{collect_garbage, leases_ended};
+
 type Pairs = Vec<(Bytes, Bytes)>;
 
 async fn start() -> (Cluster, Client) {
@@ -41,15 +43,6 @@ async fn fill(client: &Client) -> Pairs {
 
 async fn read(client: &Client) -> Pairs {
     client.begin().await.unwrap().scan("", "", usize::MAX).await.unwrap()
-}
-
-/// Lets stores refuse all reads at timestamps before the present.
-async fn raise_safe_point(client: &Client) {
-    let safe_point = client.scheduler().timestamp().await.unwrap();
-    client.scheduler().update_gc_safe_point(safe_point).await.unwrap();
-    for store in client.scheduler().stores(false).await.unwrap() {
-        client.admin().raise_safe_point(store.id, safe_point).await.unwrap();
-    }
 }
 
 async fn save_to(client: &Client, path: &Path) -> backup::Result<Manifest> {
@@ -245,7 +238,7 @@ async fn an_earlier_state_is_saved_until_the_garbage_collection_removes_it() {
         .unwrap();
     assert_eq!((manifest.pairs(), manifest.timestamp), (3000, before.get()));
 
-    raise_safe_point(&client).await;
+    collect_garbage(&client).await;
     let refused = save(&client, &Location::local(&late), Content::At(before), None, &mut |_| ())
         .await
         .unwrap_err();
@@ -297,8 +290,10 @@ async fn an_export_shows_one_moment_or_fails() {
         let mut txn = client.begin().await.unwrap();
         txn.put(format!("new{is_collected}"), "written meanwhile").unwrap();
         txn.commit().await.unwrap().settled().await;
+        let held = collect_garbage(&client).await.get();
         if is_collected {
-            raise_safe_point(&client).await;
+            client.scheduler().release_hold(&format!("export-{held}")).await.unwrap();
+            collect_garbage(&client).await;
         }
         drop(resume);
         match running.join_next().await.unwrap().unwrap() {
@@ -338,6 +333,7 @@ async fn an_interrupted_backup_continues_at_its_own_time() {
         resume(&client, &location, None, &mut |line| told.push(line.into_text())).await.unwrap();
     assert_eq!(told[0], "continuing after 1 files, 0 MiB");
     assert_eq!((manifest.pairs(), manifest.files.len()), (3000, 2));
+    leases_ended(&client).await;
     assert_eq!(client.scheduler().holds().await.unwrap(), []);
     let again = resume(&client, &location, None, &mut |_| ()).await.unwrap_err().to_string();
     assert!(again.contains("contains a complete backup"), "{again}");

@@ -13,6 +13,8 @@ use test_cluster::{Cluster, Settings};
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
+use crate::gc::{collect_garbage, leases_ended};
+
 type Pairs = Vec<(Bytes, Bytes)>;
 
 async fn start(stores: usize) -> (Cluster, Client) {
@@ -58,29 +60,6 @@ async fn rearrange(client: &Client, round: usize) {
     .await;
 }
 
-/// Collects as much garbage as the holds allow, and returns the safe point.
-async fn collect_garbage(client: &Client) -> Timestamp {
-    let (admin, scheduler) = (client.admin(), client.scheduler());
-    let now = scheduler.timestamp().await.unwrap();
-    let safe_point = scheduler.update_gc_safe_point(now).await.unwrap();
-    for store in scheduler.stores(false).await.unwrap() {
-        admin.raise_safe_point(store.id, safe_point).await.unwrap();
-    }
-    let mut start = Bytes::new();
-    loop {
-        start = admin.resolve_locks(&start, safe_point).await.unwrap().next;
-        if start.is_empty() {
-            break;
-        }
-    }
-    loop {
-        start = admin.collect_garbage(&start, safe_point).await.unwrap().next;
-        if start.is_empty() {
-            return safe_point;
-        }
-    }
-}
-
 /// Saves the cluster while a program changes keys.
 async fn save_busy(client: &Client, path: &Path, content: Content<'_>) -> Manifest {
     let (writer, mut running) = (client.clone(), JoinSet::new());
@@ -111,7 +90,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
         change(&client, round).await;
         rearrange(&client, round).await;
         let before = path(round.max(1) - 1);
-        let content = if round == 0 { Content::Present } else { Content::Since(&before) };
+        let content = if round == 0 { Content::FirstOfChain } else { Content::Since(&before) };
         let manifest = save_busy(&client, &path(round), content).await;
         let at = Timestamp::new(manifest.timestamp);
         saved.push((read(&client, at).await, manifest));
@@ -119,10 +98,8 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
             old.kill_scheduler();
             old.start_scheduler();
         }
-        if round > 0 {
-            // The records of deletes since this backup remain, and older ones are deleted.
-            assert_eq!(collect_garbage(&client).await, at);
-        }
+        // The records of deletes since this backup remain, and older ones are deleted.
+        assert_eq!(collect_garbage(&client).await, at);
     }
     for (pairs, manifest) in &saved[1..] {
         assert!(manifest.deleted() > 100, "{}", manifest.deleted());
@@ -244,6 +221,7 @@ async fn the_hold_of_an_interrupted_series_ends_within_minutes() {
     let home = tempfile::tempdir().unwrap();
     let (_cluster, client) = start(1).await;
     change(&client, 0).await;
+    leases_ended(&client).await;
     let (location, mut ignored) = (Location::local(home.path()), |_| ());
     let slow =
         save_and_keep(&client, &location, NonZeroUsize::MIN, true, Some(64 << 10), &mut ignored);

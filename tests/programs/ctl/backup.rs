@@ -107,11 +107,12 @@ fn an_incremental_backup_contains_changes_and_keeps_old_versions() {
 
     let (status, _, progress) = run("ctl gc --keep 0s");
     assert_eq!(status, 0, "{progress}");
-    assert!(progress.starts_with("a backup needs the versions since "), "{progress}");
+    assert!(progress.contains(", kept there by the hold chain-"), "{progress}");
     let holds = run("ctl hold list").1;
     let name = holds.split_whitespace().find(|word| word.starts_with("chain-")).unwrap();
     assert_eq!([(); 2].map(|()| run(&format!("ctl hold release {name}")).0), [0, 4]);
-    assert!(run("ctl gc --keep 0s").2.starts_with("safe point "));
+    let progress = run("ctl gc --keep 0s").2;
+    assert!(progress.contains("safe point ") && !progress.contains("chain-"), "{progress}");
 
     // A restore was killed before its first key.
     assert_eq!(run(r"ctl txn put '\xfftinykv-restore' '1-7 0 9 unwritten'").0, 0);

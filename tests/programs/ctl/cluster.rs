@@ -201,7 +201,7 @@ fn garbage(playground: &Playground) {
     }
     let (status, output, progress) = playground.run("gc --keep 0s");
     assert_eq!(status, 0, "{progress}");
-    assert!(progress.contains("known to the scheduler and 3 stores"), "{progress}");
+    assert!(output.contains("stores      3\n"), "{output}");
     let removed = output.lines().find_map(|line| line.strip_prefix("removed")).expect("a number");
     assert!(removed.trim().parse::<u64>().expect("a number") >= 4, "{output}");
     assert_eq!(playground.json("txn get old")["value"], "4", "the newest stays");

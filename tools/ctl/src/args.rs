@@ -183,12 +183,11 @@ pub enum Command {
     MovePeer(Move),
     /// Compare the replicas of every region at the same log entry, and report differences.
     Check,
-    /// Delete old versions of keys in all regions (garbage collection).
+    /// Delete old versions of keys now (garbage collection).
     ///
-    /// This raises the safe point, resolves the locks of older transactions, and deletes the versions that no
-    /// transaction can read any more.
+    /// The cluster does this by itself. The command asks for a round at once, and shows its progress.
     Gc(Gc),
-    /// List and release the holds with which backups keep old versions.
+    /// List and release the holds with which backups, exports and transactions keep old versions.
     #[command(subcommand)]
     Hold(HoldCommand),
     /// Copy all data into a new folder, and with --keep also delete old copies.
@@ -335,9 +334,9 @@ pub struct Move {
 /// The arguments of `gc`.
 #[derive(Clone, Debug, PartialEq, Args)]
 pub struct Gc {
-    /// Keep old versions for this long. Transactions that run longer fail.
-    #[arg(long, default_value = "10m", value_name = "PERIOD")]
-    pub keep: Period,
+    /// Keep old versions for this long; without it, for the scheduler's `gc.life-time`.
+    #[arg(long, value_name = "PERIOD")]
+    pub keep: Option<Period>,
     /// Delete old versions up to this timestamp, in place of --keep.
     #[arg(long, value_name = "TIMESTAMP", conflicts_with = "keep")]
     pub safe_point: Option<u64>,
@@ -376,8 +375,8 @@ mod tests {
         CommandLine::command().debug_assert();
         let text = str::to_owned;
         let location = PeerLocation { region: 2, store: 3 };
-        let gc = |keep: u64, safe_point| {
-            Command::Gc(Gc { keep: Period::from(std::time::Duration::from_secs(keep)), safe_point })
+        let gc = |keep: Option<u64>, safe_point| {
+            Command::Gc(Gc { keep: keep.map(Period::secs), safe_point })
         };
         let cert = |folder: &str, command| Command::Cert(Cert { folder: folder.into(), command });
         let cases = [
@@ -420,9 +419,9 @@ mod tests {
             ("add-peer 2 3", Command::AddPeer(location)),
             ("remove-peer 2 3 --timeout 1m", Command::RemovePeer(location)),
             ("move-peer 2 3 4", Command::MovePeer(Move { region: 2, from: 3, to: 4 })),
-            ("gc", gc(600, None)),
-            ("gc --keep 1h", gc(3600, None)),
-            ("gc --safe-point 9", gc(600, Some(9))),
+            ("gc", gc(None, None)),
+            ("gc --keep 1h", gc(Some(3600), None)),
+            ("gc --safe-point 9", gc(None, Some(9))),
             ("offline data 2", Command::Offline { dir: "data".into(), region: Some(2) }),
             (
                 "recover a b --yes --lost 4,5",

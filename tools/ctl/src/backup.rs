@@ -31,6 +31,9 @@ pub struct Backup {
     /// keys are always saved as they are now.
     #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
     pub at: Option<u64>,
+    /// Keep old versions for up to three days, so that a backup with --since can continue this one.
+    #[arg(long, conflicts_with_all = ["keep", "at", "resume"])]
+    pub hold: bool,
     /// Read at most so much per second, such as 30MiB, to leave time for other clients.
     #[arg(long, value_name = "SIZE")]
     pub rate: Option<ByteSize>,
@@ -116,6 +119,7 @@ pub(crate) async fn save(
     let content = match (&args.since, args.at) {
         (Some(since), _) => Content::Since(since),
         (None, Some(at)) => Content::At(Timestamp::new(at)),
+        (None, None) if args.hold => Content::FirstOfChain,
         (None, None) => Content::Present,
     };
     let manifest = backup::save(&session.client, &location, content, rate, progress).await?;

@@ -1,110 +1,97 @@
-//! Removes old versions in all regions.
+//! Asks the scheduler for a round of garbage collection, and shows its progress.
 //!
-//! Each of the three steps finishes in all regions or stores before the next step begins. The first step raises the
-//! safe point at the scheduler. It never falls there, so two administrators who run `gc` at the same time use the
-//! higher one, and a store that starts later gets the safe point from the scheduler. The scheduler does not raise it above
-//! the timestamps that backups need. If a store cannot be reached, `gc`
-//! stops. Otherwise this store could later serve reads below the safe point, and miss removed versions.
+//! The scheduler and the stores do the work, and continue if the command is interrupted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tinykv_client::Timestamp;
+use proto::tinykvext::{GcStats, GcStatusResponse};
+use tinykv_client::{SchedulerClient, Timestamp};
+use util::units::Period;
 
 use crate::args::Gc;
 use crate::error::CtlError;
 use crate::output::{Cell, Output};
-use crate::{PROGRESS_EVERY, Progress, Report, Result, Session};
+use crate::{Progress, Report, Result, Session};
 
-/// Removes the versions that no transaction from the safe point on can read.
+/// How often the command asks for the progress.
+const POLL: Duration = Duration::from_millis(100);
+
+/// After how many polls there is a line about the progress.
+const POLLS_PER_LINE: u64 = 30;
+
+/// Asks for a round, and waits until the running stores have deleted its garbage.
 pub(crate) async fn collect(
     session: &Session,
     args: &Gc,
     progress: Progress<'_>,
 ) -> Result<Output> {
-    let safe_point = new_safe_point(session, args).await?;
-    let admin = session.client.admin();
     let scheduler = session.client.scheduler();
-    let wanted = safe_point;
-    let safe_point = scheduler.update_gc_safe_point(wanted).await?;
-    if safe_point < wanted {
-        progress(Report::Notice(format!(
-            "a backup needs the versions since {safe_point}, so they are kept; see `hold list`"
-        )));
-    }
-    let stores = scheduler.stores(false).await?;
-    for store in &stores {
-        let raised = admin.raise_safe_point(store.id, safe_point).await;
-        raised.map_err(|error| {
-            let hint = "nothing was deleted, as GC needs every store; start this store, or run `store forget` if its \
-                        machine is gone for good, and retry";
-            CtlError::from(error).hint(hint)
-        })?;
-    }
-    progress(Report::Notice(format!(
-        "safe point {safe_point}: known to the scheduler and {} stores",
-        stores.len()
-    )));
-
-    let mut resolved = Pass::new("old locks resolved");
-    while let Some(start) = &resolved.next {
-        let region = admin.resolve_locks(start, safe_point).await?;
-        resolved.step(region.locks, region.next, progress);
-    }
-    let mut collected = Pass::new("records removed");
-    while let Some(start) = &collected.next {
-        let region = admin.collect_garbage(start, safe_point).await?;
-        collected.step(region.removed, region.next, progress);
-    }
-    Ok(Output::Record(vec![
-        ("safe_point", Cell::Number(safe_point.get())),
-        ("stores", Cell::Number(stores.len() as u64)),
-        ("regions", Cell::Number(collected.regions)),
-        ("locks", Cell::Number(resolved.found)),
-        ("removed", Cell::Number(collected.found)),
-    ]))
-}
-
-/// One pass over all regions, and its progress.
-struct Pass {
-    /// What the pass counts.
-    what: &'static str,
-    regions: u64,
-    found: u64,
-    /// The first key of the next region, or `None` after the last region.
-    next: Option<Bytes>,
-}
-
-impl Pass {
-    fn new(what: &'static str) -> Pass {
-        Pass { what, regions: 0, found: 0, next: Some(Bytes::new()) }
-    }
-
-    /// Counts a region in which `found` items were found. `next` is the region's end key, which is empty for the last
-    /// region.
-    fn step(&mut self, found: u64, next: Bytes, progress: Progress<'_>) {
-        self.regions += 1;
-        self.found += found;
-        if next.is_empty() || self.regions.is_multiple_of(PROGRESS_EVERY) {
-            progress(Report::Status(format!(
-                "{} regions: {} {}",
-                self.regions, self.found, self.what
-            )));
-        }
-        self.next = Some(next).filter(|next| !next.is_empty());
-    }
-}
-
-/// Returns the new safe point.
-async fn new_safe_point(session: &Session, args: &Gc) -> Result<Timestamp> {
-    let now = session.client.scheduler().timestamp().await?;
-    let Some(wanted) = args.safe_point else { return Ok(before(now, args.keep.get())) };
-    let wanted = Timestamp::new(wanted);
+    let (first, now) = (scheduler.gc_status().await?, scheduler.timestamp().await?);
+    let keep = args.keep.map_or(Duration::from_millis(first.life_time_ms), Period::get);
+    let wanted = args.safe_point.map_or(before(now, keep), Timestamp::new);
     if wanted > now {
         let what = format!("the safe point {wanted} is in the future; it is {now} now");
         return Err(CtlError::usage(what));
     }
-    Ok(wanted)
+    scheduler.update_gc_safe_point(wanted).await?;
+    let round = watch(scheduler, progress, |status| {
+        let is_busy = status.is_running && status.error.is_empty();
+        is_busy.then(|| format!("{} regions: {} old locks resolved", status.scans, status.locks))
+    });
+    let GcStatusResponse { safe_point, held_by, locks, error, .. } = round.await?;
+    if !error.is_empty() {
+        let hint = "the scheduler keeps trying; it needs a leader in every region, see `status`";
+        return Err(CtlError::failed(error).hint(hint));
+    }
+    let is_held = safe_point < wanted.get() && !held_by.is_empty();
+    let reason = if is_held { format!(", kept there by {held_by}") } else { String::new() };
+    progress(Report::Notice(format!("safe point {safe_point}{reason}")));
+
+    // A later round may give a store new work before the others are done.
+    let mut done = BTreeSet::new();
+    let last = watch(scheduler, progress, |status| {
+        let is_done =
+            |store: &&GcStats| store.safe_point >= safe_point && store.regions_pending == 0;
+        done.extend(status.stores.iter().filter(is_done).map(|store| store.store_id));
+        let is_busy = status.stores.iter().any(|store| !done.contains(&store.store_id));
+        is_busy.then(|| format!("{} records removed", removed(&first, status)))
+    });
+    let last = last.await?;
+    Ok(Output::Record(vec![
+        ("safe_point", Cell::Number(safe_point)),
+        ("stores", Cell::Number(last.stores.len() as u64)),
+        ("regions", Cell::Number(last.stores.iter().map(|store| store.regions).sum())),
+        ("locks", Cell::Number(locks)),
+        ("removed", Cell::Number(removed(&first, &last))),
+    ]))
+}
+
+/// Returns the first status for which `describe` has no line of progress.
+async fn watch(
+    scheduler: &SchedulerClient,
+    progress: Progress<'_>,
+    mut describe: impl FnMut(&GcStatusResponse) -> Option<String>,
+) -> Result<GcStatusResponse> {
+    let mut polls = 0_u64;
+    loop {
+        let status = scheduler.gc_status().await?;
+        let Some(line) = describe(&status) else { return Ok(status) };
+        polls += 1;
+        if polls.is_multiple_of(POLLS_PER_LINE) {
+            progress(Report::Status(line));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns how many records the stores have removed between two reports.
+fn removed(first: &GcStatusResponse, last: &GcStatusResponse) -> u64 {
+    let since = |store: &GcStats| {
+        let old = first.stores.iter().find(|old| old.store_id == store.store_id);
+        store.removed.saturating_sub(old.map_or(0, |old| old.removed))
+    };
+    last.stores.iter().map(since).sum()
 }
 
 fn before(now: Timestamp, keep: Duration) -> Timestamp {

@@ -14,7 +14,7 @@ use crate::{Result, Session};
 pub enum HoldCommand {
     /// List the holds. The first one limits the safe point.
     List,
-    /// End a hold. After the next `gc`, its backup cannot be continued. A running backup renews its hold.
+    /// End a hold. After the next round of garbage collection, its backup cannot be continued. A running backup renews its hold.
     Release {
         /// Name of the hold. The holds of all owners with this name end.
         name: String,

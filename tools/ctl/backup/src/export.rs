@@ -1,7 +1,7 @@
 //! Writes the keys of a range as lines of JSON.
 //!
 //! The export reads one page after the other, so it needs the memory of one page. All pages are read at one timestamp.
-//! If the safe point passes this timestamp, stores refuse the reads, and the export fails.
+//! The export holds the safe point there. If it loses its hold, stores refuse the reads, and the export fails.
 
 use std::io::{self, ErrorKind, Write};
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tinykv_client::Client;
 
 use crate::cluster::{Source, check_version};
+use crate::hold::{Hold, LEASE};
 use crate::pages::{PAGE_BYTES, Pages, explain};
 use crate::{Error, Kind, Progress, Report, Result, line, mark};
 
@@ -28,6 +29,10 @@ pub async fn export(
 ) -> Result<u64> {
     check_version(client).await?;
     let timestamp = client.scheduler().timestamp().await?;
+    let hold = Hold::of_export(client, timestamp);
+    // There may be too many holds. A short export needs none.
+    let _ = hold.set(LEASE).await;
+    let mut renewal = hold.clone().renew(LEASE);
     let write = async {
         mark::check_none_at(client, timestamp).await?;
         let mut keys = 0;
@@ -42,7 +47,10 @@ pub async fn export(
         mark::check_none(client).await?;
         Ok(keys)
     };
-    match write.await {
+    let written = write.await;
+    renewal.shutdown().await;
+    hold.release().await;
+    match written {
         Ok(keys) => Ok(keys),
         Err(error) => Err(explain(client, timestamp, error, "export").await),
     }

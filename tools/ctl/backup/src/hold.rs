@@ -33,6 +33,7 @@ pub(crate) const CHAIN: Duration = Duration::from_hours(72);
 const RENEWAL: Duration = Duration::from_secs(20);
 
 /// A hold of the safe point.
+#[derive(Clone)]
 pub(crate) struct Hold {
     client: Client,
     name: String,
@@ -43,6 +44,11 @@ impl Hold {
     /// Returns the hold of a running backup.
     pub(crate) fn of_run(client: &Client, run: u64, at: Timestamp) -> Self {
         Hold { client: client.clone(), name: format!("backup-{run}"), at }
+    }
+
+    /// Returns the hold of a running export.
+    pub(crate) fn of_export(client: &Client, at: Timestamp) -> Self {
+        Hold { client: client.clone(), name: format!("export-{}", at.get()), at }
     }
 
     /// Returns the hold for the backup that is going to continue the one with this timestamp.

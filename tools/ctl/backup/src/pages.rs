@@ -96,10 +96,10 @@ pub(crate) async fn explain(
     what: &str,
 ) -> Error {
     if let Error::Cluster(_) = error
-        && let Ok(safe_point) = client.scheduler().gc_safe_point().await
-        && safe_point > timestamp
+        && let Ok(status) = client.scheduler().gc_status().await
+        && status.safe_point > timestamp.get()
     {
-        return collected(timestamp, safe_point, what);
+        return collected(timestamp, Timestamp::new(status.safe_point), what);
     }
     error
 }
@@ -111,10 +111,7 @@ pub(crate) fn collected(timestamp: Timestamp, safe_point: Timestamp, what: &str)
             "the garbage collection has removed versions that the {what} needs: the timestamp {timestamp} of the \
              {what} is before the safe point {safe_point}"
         ),
-        format!(
-            "delete what it has written, run `gc` with a --keep that is longer than the {what} takes, and run the \
-             {what} again"
-        ),
+        format!("its hold has ended; delete what it has written, and run the {what} again"),
     )
 }
 

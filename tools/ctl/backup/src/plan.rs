@@ -25,6 +25,8 @@ pub enum Content<'a> {
     /// All keys, as they are now.
     #[default]
     Present,
+    /// The same, and the safe point stays there for an incremental backup.
+    FirstOfChain,
     /// All keys, as they were at a timestamp.
     At(Timestamp),
     /// What has changed since the backup in this folder, which is in the same parent folder as the new one.
@@ -65,7 +67,7 @@ impl Plan {
         // The chain is read before the timestamp is taken, because this may take long.
         let checked = match content {
             Content::Since(path) => Some(chain::check(&location.at(path))?),
-            Content::Present | Content::At(_) => None,
+            Content::Present | Content::FirstOfChain | Content::At(_) => None,
         };
         let mut plan = Plan::full(client).await?;
         if let Content::At(at) = content {

@@ -48,7 +48,8 @@ pub async fn save(
     match begin(&plan, location).await {
         Ok(parts) => {
             let saved = fill(&plan, location, parts, rate, true, progress).await;
-            end(plan, location, saved, matches!(content, Content::Since(_)), progress).await
+            let is_continued = matches!(content, Content::FirstOfChain | Content::Since(_));
+            end(plan, location, saved, is_continued, progress).await
         }
         Err(error) => {
             plan.end(false, progress).await;
