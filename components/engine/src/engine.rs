@@ -59,6 +59,12 @@ pub trait Engine: Send + Sync {
     /// memtables may be missing.
     fn approximate_size(&self, cf: Cf, range: KeyRange<'_>) -> Result<u64>;
 
+    /// Frees the disk space of deleted keys, where that is worth the work. The content does not change. The owner of
+    /// the engine calls this from time to time; a call may take seconds.
+    fn reclaim(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns statistics, if the engine has any.
     fn statistics(&self) -> Option<Statistics> {
         None

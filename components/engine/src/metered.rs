@@ -90,6 +90,10 @@ impl Engine for Metered {
         self.engine.approximate_size(cf, range)
     }
 
+    fn reclaim(&self) -> Result<()> {
+        self.engine.reclaim()
+    }
+
     fn statistics(&self) -> Option<Statistics> {
         self.engine.statistics()
     }

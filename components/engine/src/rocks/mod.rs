@@ -9,13 +9,14 @@ mod failure;
 mod open;
 mod options;
 mod read_only;
+mod reclaim;
 mod snapshot;
 mod sst;
 mod synced;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rocksdb::checkpoint::Checkpoint;
@@ -45,6 +46,7 @@ pub struct Rocks {
     /// Up to where the log is on disk. Only engines that must not lose synced writes keep it.
     synced: Option<SyncedPosition>,
     poison: Poison,
+    deleted: Mutex<reclaim::DeletedRanges>,
 }
 
 /// An open database. Snapshots share it, so that it stays open as long as they need it.
@@ -165,14 +167,16 @@ impl Engine for Rocks {
 
     fn write(&self, batch: &WriteBatch, durability: Durability) -> Result<()> {
         self.poison.check()?;
-        let batch = self.translate(batch);
+        let translated = self.translate(batch);
         self.poison.watch(match durability {
-            Durability::Synced => self.write_synced(batch),
+            Durability::Synced => self.write_synced(translated),
             Durability::Unsynced => self
                 .db()
-                .write_opt(batch, &WriteOptions::default())
+                .write_opt(translated, &WriteOptions::default())
                 .map_err(|error| on_write(self.path(), "writing a batch", &error)),
-        })
+        })?;
+        self.note_deleted_ranges(batch);
+        Ok(())
     }
 
     fn sync(&self) -> Result<()> {
@@ -233,6 +237,11 @@ impl Engine for Rocks {
         }
         let bounds = rocksdb::Range::new(range.start, explicit_end(range));
         Ok(self.db().get_approximate_sizes_cf(self.opened.handle(cf), &[bounds]).iter().sum())
+    }
+
+    fn reclaim(&self) -> Result<()> {
+        self.poison.check()?;
+        self.compact_deleted()
     }
 
     fn statistics(&self) -> Option<Statistics> {

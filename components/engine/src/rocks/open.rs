@@ -16,7 +16,7 @@
 //! This costs one more pass over the log, which is short.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rocksdb::{Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, Options, WriteBufferManager};
 
@@ -114,7 +114,7 @@ impl<'a> Opener<'a> {
             Recovery::Strict => Some(SyncedPosition::open(path)?),
         };
         let opened = Arc::new(Opened { db, path: path.to_owned(), layout, _lock: None });
-        Ok(Rocks { opened, synced, poison: Poison::default() })
+        Ok(Rocks { opened, synced, poison: Poison::default(), deleted: Mutex::default() })
     }
 }
 
@@ -158,14 +158,15 @@ impl Attempt<'_> {
 
     pub(super) fn options(&self) -> Options {
         let mut options = options::database(self.opener.config, self.layout);
+        match self.recovery {
+            Recovery::Strict => options::sync_without_growing(&mut options),
+            Recovery::PointInTime => options = options::without_preallocation(options),
+        }
         options.set_write_buffer_manager(&self.opener.buffers);
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         // The log can consist of several files. If one in the middle were missing, the files after
         // it would still reach the synced position. Therefore RocksDB keeps a list of the files.
         options.set_track_and_verify_wals_in_manifest(self.recovery == Recovery::Strict);
-        if self.recovery == Recovery::Strict {
-            options::sync_without_growing(&mut options);
-        }
         options
     }
 

@@ -30,9 +30,12 @@ const LEVELS: usize = 7;
 /// write everything at once.
 const BYTES_PER_SYNC: u64 = 1 << 20;
 
-/// The number of old logs that are kept to be overwritten. While one of them is in use, another one
-/// may just have become free.
-const RECYCLED_LOGS: usize = 2;
+/// The number of old logs that are kept to be overwritten. Each may be as large as a write buffer.
+const RECYCLED_LOGS: usize = 1;
+
+/// RocksDB compacts a file at once if three quarters of so many consecutive keys are tombstones. A cursor takes about a
+/// millisecond to skip them.
+const TOMBSTONE_WINDOW: usize = 8192;
 
 /// Creates the block cache that both engines of a store share. This type is read without a mutex,
 /// and determines the size of its entries itself.
@@ -72,6 +75,11 @@ pub(super) fn sync_without_growing(options: &mut Options) {
     options.set_recycle_log_file_num(RECYCLED_LOGS);
 }
 
+/// Returns the options for an engine that seldom syncs. It gains nothing if a new log occupies its full size at once.
+pub(super) fn without_preallocation(mut options: Options) -> Options {
+    options.get_options_from_string("allow_fallocate=false").expect("RocksDB has this option")
+}
+
 /// Returns the options of a column family.
 pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: Cf) -> Options {
     let engine = engine_config(config, layout);
@@ -83,6 +91,11 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
     options.set_max_write_buffer_number(buffers.saturating_mul(memtables.number.into()));
     options.set_target_file_size_base(engine.file_size.get());
     options.set_level_compaction_dynamic_level_bytes(true);
+    options.add_compact_on_deletion_collector_factory(
+        TOMBSTONE_WINDOW,
+        TOMBSTONE_WINDOW / 4 * 3,
+        0.0,
+    );
     let mut per_level = [compression(engine.compression); LEVELS];
     per_level[0] = DBCompressionType::None;
     options.set_compression_per_level(&per_level);

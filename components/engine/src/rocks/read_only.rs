@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rocksdb::DB;
 use rustix::fs::{FlockOperation, fcntl_lock};
@@ -44,7 +44,12 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
     let db = DB::open_cf_descriptors_read_only(&options, path, descriptors, false)
         .map_err(|error| on_open(path, &error))?;
     let seen = Opened { db, path: path.to_owned(), layout, _lock: lock };
-    Ok(Rocks { opened: Arc::new(seen), synced: None, poison: Poison::default() })
+    Ok(Rocks {
+        opened: Arc::new(seen),
+        synced: None,
+        poison: Poison::default(),
+        deleted: Mutex::default(),
+    })
 }
 
 /// Takes the lock for writers. Closing the file releases it.

@@ -4,5 +4,7 @@ mod conformance;
 mod faults;
 mod model;
 #[cfg(feature = "rocksdb")]
+mod reclaim;
+#[cfg(feature = "rocksdb")]
 mod rocks;
 mod subject;

@@ -1,0 +1,115 @@
+//! The disk space of deleted keys comes back without further writes.
+
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use rocksdb::WaitForCompactOptions;
+
+use crate::{
+    Cf, Compression, Config, Durability, Engine as _, Layout, OpenMode, Recovery, Rocks, WriteBatch,
+};
+
+const CF: Cf = Cf::Local;
+
+fn open(dir: &Path, recovery: Recovery) -> Rocks {
+    let mut config = Config::default();
+    config.raft.compression = Compression::None;
+    Rocks::open(dir, Layout::Raft, &config, OpenMode::CreateIfMissing, recovery).unwrap()
+}
+
+fn key(number: u32) -> Vec<u8> {
+    number.to_be_bytes().to_vec()
+}
+
+fn put(engine: &Rocks, numbers: Range<u32>, bytes: usize) {
+    let mut batch = WriteBatch::new();
+    numbers.for_each(|number| batch.put(CF, key(number), vec![7; bytes]));
+    engine.write(&batch, Durability::Synced).unwrap();
+}
+
+fn delete(engine: &Rocks, numbers: Range<u32>, is_range: bool) {
+    let mut batch = WriteBatch::new();
+    if is_range {
+        batch.delete_range(CF, key(numbers.start), key(numbers.end));
+    } else {
+        numbers.for_each(|number| batch.delete(CF, key(number)));
+    }
+    engine.write(&batch, Durability::Unsynced).unwrap();
+}
+
+/// Returns the number of keys and tombstones that remain in files.
+fn reclaim(engine: &Rocks) -> u64 {
+    engine.reclaim().unwrap();
+    engine.db().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+    engine.db().live_files().unwrap().iter().map(|file| file.num_entries).sum()
+}
+
+#[test]
+fn deleted_keys_leave_the_files_if_that_is_worth_the_work() {
+    for (what, keys, bytes, deleted, is_range, left) in [
+        ("most keys", 100, 10, 90, false, 10),
+        ("most keys in a small range", 100, 10_000, 90, true, 10),
+        ("a long run of keys", 40_000, 1, 8000, false, 32_000),
+        ("a large range", 150, 100_000, 50, true, 100),
+        ("a few keys", 100, 10, 5, false, 105),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path(), Recovery::PointInTime);
+        put(&engine, 0..keys, bytes);
+        engine.flush().unwrap();
+        delete(&engine, 0..deleted, is_range);
+        assert_eq!(reclaim(&engine), left, "{what}");
+    }
+}
+
+#[test]
+fn small_ranges_add_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path(), Recovery::PointInTime);
+    put(&engine, 0..100, 10_000);
+    engine.flush().unwrap();
+    delete(&engine, 0..40, true);
+    assert_eq!(reclaim(&engine), 101);
+    delete(&engine, 40..80, true);
+    assert_eq!(reclaim(&engine), 20);
+}
+
+#[test]
+fn a_snapshot_keeps_deleted_keys_and_afterwards_the_directory_is_small() {
+    for is_range in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path(), Recovery::PointInTime);
+        put(&engine, 0..100, 30_000);
+        let snapshot = engine.snapshot().unwrap();
+        delete(&engine, 0..100, is_range);
+        reclaim(&engine);
+        assert!(snapshot.get(CF, &key(50)).unwrap().is_some());
+        put(&engine, 100..101, 1);
+        drop(snapshot);
+        assert!(reclaim(&engine) <= 1);
+        // RocksDB deletes old sorted files in the background.
+        let files = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
+        let others = files.filter(|path| path.extension().is_none_or(|ending| ending != "sst"));
+        let bytes: u64 = others.map(|path| path.metadata().map_or(0, |it| it.blocks() * 512)).sum();
+        assert!(bytes < 1 << 20, "{bytes}");
+    }
+}
+
+#[test]
+fn a_strict_engine_opens_with_a_log_that_it_was_overwriting() {
+    let dir = tempfile::tempdir().unwrap();
+    for last in [0, 1] {
+        let engine = open(dir.path(), Recovery::Strict);
+        for _ in 0..4 {
+            put(&engine, 0..100, 1000);
+            delete(&engine, 0..99, true);
+            assert_eq!(reclaim(&engine), 1);
+        }
+        put(&engine, 0..last, 10);
+        drop(engine);
+        let engine = open(dir.path(), Recovery::Strict);
+        let found = [0, 1, 99].map(|number| engine.get(CF, &key(number)).unwrap().is_some());
+        assert_eq!(found, [last == 1, false, true]);
+    }
+}
