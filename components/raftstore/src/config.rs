@@ -29,6 +29,9 @@ pub struct Config {
     pub log_gc_count: u64,
     /// Size of the Raft log at which the leader truncates it, even if a follower still needs its entries.
     pub log_gc_size: ByteSize,
+    /// Size of all Raft logs of a store at which its leaders truncate the longest ones, even if a follower still needs
+    /// their entries.
+    pub log_gc_total: ByteSize,
     /// Maximum size of a command. Larger commands are refused. At most 9MiB, because a command must fit into one
     /// message between stores.
     pub entry_size_max: ByteSize,
@@ -93,6 +96,7 @@ impl Default for Config {
             log_gc_period: Period::secs(10),
             log_gc_count: 128_000,
             log_gc_size: ByteSize::mib(72),
+            log_gc_total: ByteSize::gib(1),
             entry_size_max: ByteSize::mib(8),
             split_check_period: Period::secs(10),
             region_size_max: ByteSize::mib(144),

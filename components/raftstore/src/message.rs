@@ -374,6 +374,8 @@ pub struct Applied {
     pub term: u64,
     /// The approximate number of bytes written.
     pub bytes_written: u64,
+    /// A guess of the number of bytes deleted.
+    pub bytes_deleted: u64,
     /// The other effects of the entries, in order.
     pub effects: Vec<Effect>,
 }

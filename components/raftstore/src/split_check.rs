@@ -2,7 +2,7 @@
 //!
 //! All column families for data count; their keys have one common order. The check first estimates the size
 //! from the files of the range and from the recently written bytes. It counts the keys only if the estimate
-//! is near the limit.
+//! is near the limit, or so small that the region may be merged.
 //!
 //! The split key is an encoded user key without a timestamp, so that all versions of a key stay together, and so
 //! that TinySQL can decode it. But no encoded key divides raw keys of text that share eight bytes. Two splits first
@@ -52,7 +52,7 @@ pub fn check(
         estimate += kv.approximate_size(cf, range)?;
     }
     // Files may be compressed, so an estimate of half the limit counts as near.
-    if estimate < limits.max / 2 {
+    if (limits.max / 8..limits.max / 2).contains(&estimate) {
         return Ok(SplitCheckResult { size: estimate, split_key: None });
     }
     let snapshot = kv.snapshot()?;
@@ -217,5 +217,11 @@ mod tests {
         let rows = [(Cf::Default, b"a".to_vec(), 9)];
         let found = check(&engine(&rows), &whole(), 7, LIMITS).unwrap();
         assert!(found.size >= 7 && found.split_key.is_none(), "{found:?}");
+        assert_eq!(found.size, 17);
+        assert_eq!(
+            check(&engine(&rows), &whole(), 1, LIMITS).unwrap().size,
+            10,
+            "unless it is tiny"
+        );
     }
 }

@@ -74,6 +74,9 @@ pub(crate) struct Applier {
     /// Effects that [`Applier::take_effects`] has not returned yet.
     effects: Vec<Effect>,
     bytes_written: u64,
+    /// A guess of the bytes deleted since the last report: each record counts like the last value that was written.
+    pub(crate) bytes_deleted: u64,
+    last_value_bytes: usize,
     is_destroyed: bool,
 }
 
@@ -83,7 +86,18 @@ impl Applier {
     pub(crate) fn new(peer: Peer, region: Region, state: RaftApplyState, term: u64) -> Self {
         let store = StoreId::new(peer.store_id);
         let effects = Vec::new();
-        Applier { store, peer, region, state, term, effects, bytes_written: 0, is_destroyed: false }
+        Applier {
+            store,
+            peer,
+            region,
+            state,
+            term,
+            effects,
+            bytes_written: 0,
+            bytes_deleted: 0,
+            last_value_bytes: 0,
+            is_destroyed: false,
+        }
     }
 
     pub(crate) fn region(&self) -> &Region {

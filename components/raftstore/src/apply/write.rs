@@ -24,6 +24,9 @@ const DELETE: u8 = 0x10;
 /// The bits of the first byte that contain the number of the column family.
 const CF_BITS: u8 = 0x0f;
 
+/// A deleted record counts as at least so many bytes.
+const DELETED_BYTES_MIN: usize = 256;
+
 /// A change as an entry contains it.
 struct Change<'a> {
     cf: Cf,
@@ -99,6 +102,17 @@ pub(crate) fn last_written(data: &Bytes, cf: Cf) -> Option<Bytes> {
 }
 
 impl Applier {
+    /// Counts a put, or a delete if there is no value. The true size of a deleted record would cost a read.
+    fn guess_deleted(&mut self, cf: Cf, value: Option<&[u8]>) {
+        match (cf, value) {
+            (Cf::Default | Cf::Raw, Some(value)) => self.last_value_bytes = value.len(),
+            (Cf::Default | Cf::Raw | Cf::Write, None) => {
+                self.bytes_deleted += self.last_value_bytes.max(DELETED_BYTES_MIN) as u64;
+            }
+            (Cf::Write, Some(_)) | (Cf::Lock | Cf::Local, _) => {}
+        }
+    }
+
     /// Adds all changes of a write to the batch, or none of them.
     pub(super) fn write(
         &mut self,
@@ -117,6 +131,7 @@ impl Applier {
         let before = batch.size_bytes();
         let mut rest = changes;
         while let Some(Change { cf, key, value }) = Change::take(&mut rest) {
+            self.guess_deleted(cf, value);
             let key = data.slice_ref(key);
             match value {
                 Some(value) => batch.put(cf, key, data.slice_ref(value)),

@@ -1,7 +1,6 @@
 //! Handling the effects of applied entries.
 
 use proto::metapb::Region;
-use raft::Storage as _;
 use slog::info;
 
 use super::{Peer, at};
@@ -84,12 +83,12 @@ impl Peer {
             self.pending_split = None;
         }
         if let Some((index, term)) = truncated {
-            let cut = index - self.storage().truncated().index;
             self.node.storage_mut().set_truncated(index, term);
-            self.duties.log_compacted(cut, self.storage().last_index() - index);
+            self.log_gc.compacted(index);
             out.region.push(RegionTask::DeleteLog { region: self.region_id(), end: index + 1 });
         }
         self.duties.written(applied.bytes_written);
+        self.duties.deleted(applied.bytes_deleted);
         if !store_effects.is_empty() {
             self.report(context, out);
         }

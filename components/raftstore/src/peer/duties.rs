@@ -1,10 +1,8 @@
 //! The periodic work of a peer: compacting the log, checking the size, reporting to the scheduler.
 
 use proto::RegionId;
-use proto::eraftpb::Entry;
 use proto::metapb::Peer as PeerRecord;
 use proto::schedulerpb::PeerStats;
-use raft::Storage as _;
 use raft::progress::ProgressState;
 use slog::warn;
 use util::reply::Reply;
@@ -31,23 +29,19 @@ pub(crate) struct PeerDuties {
     /// Ticks since the last message from the leader. A peer may know a leader that is silent forever: a peer
     /// that is not a member, as far as it knows, does not campaign.
     leader_silent_ticks: u64,
-    /// The approximate size of the log in bytes.
-    log_bytes: u64,
     /// An upper bound of the region's size, once it is known.
     size: Option<u64>,
     /// Bytes written since the peer was created, which may not be in files yet.
     written: u64,
     /// Bytes written since the last check of the size began.
     written_since: u64,
+    /// A guess of the bytes deleted since then.
+    deleted_since: u64,
+    /// Periods of the size check that have ended since the last write.
+    quiet_periods: u64,
     /// A check of the size is in progress, or the scheduler is asked for the ids of a split.
     is_checking: bool,
-    /// The index of a snapshot that a follower is waiting for, and the number of ticks for which the log
-    /// after this index is kept.
-    log_kept: Option<(u64, u32)>,
 }
-
-/// Maximum size of a log that is kept after a snapshot, as a multiple of `log-gc-size`.
-const LOG_KEPT_FACTOR: u64 = 8;
 
 impl PeerDuties {
     pub(crate) fn new(ticks: &Ticks, region: RegionId) -> Self {
@@ -60,35 +54,13 @@ impl PeerDuties {
         PeerDuties {
             due,
             leader_silent_ticks: 0,
-            log_bytes: 0,
             size: None,
             written: 0,
             written_since: 0,
+            deleted_since: 0,
+            quiet_periods: 0,
             is_checking: false,
-            log_kept: None,
         }
-    }
-
-    /// Keeps the log entries after `index`, because a snapshot that contains at least this entry is going to
-    /// be built, sent and installed. If the leader compacted them meanwhile, the follower would need another
-    /// snapshot, again and again while there are writes.
-    ///
-    /// A later call does not prolong the time, so that a follower that never finishes does not keep the log
-    /// forever.
-    pub(crate) fn keep_log_behind(&mut self, index: u64, ticks: u32) {
-        self.log_kept.get_or_insert((index, ticks));
-    }
-
-    /// Prolongs this time, because the snapshot is on its way. The transport limits the time of a transfer.
-    pub(crate) fn keep_log_longer(&mut self, ticks: u32) {
-        if let Some((_, left)) = &mut self.log_kept {
-            *left = ticks;
-        }
-    }
-
-    /// Counts entries that were appended to the log.
-    pub(crate) fn appended(&mut self, entries: &[Entry]) {
-        self.log_bytes += entries.iter().map(|entry| entry.data.len() as u64).sum::<u64>();
     }
 
     /// Records a message from the leader.
@@ -96,18 +68,34 @@ impl PeerDuties {
         self.leader_silent_ticks = 0;
     }
 
-    /// Estimates the size of the log after a compaction, as if all entries had the same size.
-    pub(crate) fn log_compacted(&mut self, cut: u64, left: u64) {
-        self.log_bytes = self.log_bytes / (cut + left).max(1) * left;
-    }
-
     /// Counts bytes that were written into the data.
     pub(crate) fn written(&mut self, bytes: u64) {
+        if bytes > 0 {
+            self.quiet_periods = 0;
+        }
         self.written += bytes;
         self.written_since += bytes;
         if let Some(size) = &mut self.size {
             *size += bytes;
         }
+    }
+
+    /// Counts bytes that were deleted from the data.
+    pub(crate) fn deleted(&mut self, bytes: u64) {
+        self.deleted_since = self.deleted_since.saturating_add(bytes);
+    }
+
+    /// Forgets the size. The next check counts it, because the files may contain deleted keys.
+    fn forget_size(&mut self) {
+        (self.size, self.deleted_since) = (None, u64::MAX);
+    }
+
+    /// Whether enough has changed to pay for a count. Writes may have replaced data, and deletes may have removed more
+    /// than was guessed, so less is enough the longer the region is quiet.
+    fn may_have_shrunk(&self) -> bool {
+        let size = self.size.unwrap_or(0);
+        let changed = self.written_since.saturating_add(self.deleted_since);
+        self.deleted_since > size / 4 || changed.saturating_mul(self.quiet_periods) > size
     }
 
     /// Returns the number of written bytes that may not be in files yet.
@@ -119,18 +107,19 @@ impl PeerDuties {
     /// it.
     pub(crate) fn set_written_before_split(&mut self, written: u64) {
         self.written = written;
+        self.forget_size();
     }
 
     /// Forgets the size, because the region has only a part of its keys now.
     pub(crate) fn was_split(&mut self) {
-        self.size = None;
+        self.forget_size();
         self.is_checking = false;
     }
 
     /// Forgets size and counters, because a snapshot has replaced all data.
     pub(crate) fn was_replaced(&mut self) {
-        (self.size, self.written, self.written_since) = (None, 0, 0);
-        self.log_bytes = 0;
+        (self.written, self.written_since) = (0, 0);
+        self.forget_size();
     }
 
     /// Sets the size as it was when the check began, and adds the bytes written since.
@@ -142,7 +131,7 @@ impl PeerDuties {
     /// Ends a check without a result. The next period begins another one.
     pub(crate) fn check_failed(&mut self) {
         self.is_checking = false;
-        self.size = None;
+        self.forget_size();
     }
 }
 
@@ -151,8 +140,7 @@ impl Peer {
     pub(crate) fn do_duties(&mut self, context: &Context, out: &mut Outgoing) {
         self.check_leader(context, out);
         self.tick_snapshot(context);
-        self.duties.log_kept =
-            self.duties.log_kept.and_then(|(index, ticks)| Some((index, ticks.checked_sub(1)?)));
+        self.log_gc.tick();
         for duty in self.duties.due.tick() {
             if !self.is_leader() {
                 continue;
@@ -193,43 +181,7 @@ impl Peer {
         self.node.storage_mut().tick_snapshot(is_being_sent, context.config.election_ticks);
     }
 
-    /// Proposes to compact the log. The leader deletes the entries that all followers have. If the log is too
-    /// long, the leader deletes all applied entries, but keeps those after a snapshot that a follower is
-    /// waiting for.
-    fn compact_log(&mut self, context: &Context) {
-        let config = &context.config;
-        let storage = self.storage();
-        let (applied, first) = (storage.applied_index(), storage.first_index());
-        let held = applied.saturating_sub(first - 1);
-        let is_full =
-            held >= config.log_gc_count || self.duties.log_bytes >= config.log_gc_size.get();
-        let followers = self.node.status().followers;
-        let replicated =
-            followers.iter().map(|follower| follower.match_index).min().unwrap_or(applied);
-        let is_worth_it =
-            |index: u64| index.saturating_sub(first - 1) >= (config.log_gc_count / 2).max(1);
-        let index = if is_full {
-            // The follower with the snapshot needs the entries after it. Other followers need fewer entries.
-            let is_endless = self.duties.log_bytes / LOG_KEPT_FACTOR >= config.log_gc_size.get();
-            let log_kept = self.duties.log_kept.filter(|_| !is_endless);
-            let needed = log_kept.and_then(|(index, _)| {
-                followers.iter().map(|follower| follower.match_index.max(index)).min()
-            });
-            needed.map_or(applied, |index| index.min(applied))
-        } else if is_worth_it(replicated.min(applied)) {
-            replicated.min(applied)
-        } else {
-            return;
-        };
-        if index < first {
-            return;
-        }
-        assert!(index <= applied, "P1: only applied entries are compacted");
-        let Ok(term) = self.storage().term(index) else { return };
-        self.propose_own(context, Admin::CompactLog { index, term });
-    }
-
-    fn propose_own(&mut self, context: &Context, admin: Admin) {
+    pub(super) fn propose_own(&mut self, context: &Context, admin: Admin) {
         let header = self.own_header();
         // The peer sees the result when the entry is applied.
         let reply = Reply::from_fn(|_answer: CommandResult| ());
@@ -245,7 +197,7 @@ impl Peer {
         }
     }
 
-    /// Requests a check of the region's size, if the region may have reached its limit.
+    /// Requests a check of the region's size, if the region may have reached its limit, or may have shrunk.
     fn check_size(&mut self, context: &Context, out: &mut Outgoing) {
         let (max, split) =
             (context.config.region_size_max.get(), context.config.region_size_split.get());
@@ -255,18 +207,23 @@ impl Peer {
         // data is replaced again and again, the bound is too high. Then a few new bytes do not justify
         // another count.
         let has_grown = duties.size.is_none() || duties.written_since >= split / 1024;
-        if duties.is_checking || !may_be_large || !has_grown {
+        let must_count = duties.may_have_shrunk();
+        duties.quiet_periods += 1;
+        let is_due = must_count || (may_be_large && has_grown);
+        if duties.is_checking || !is_due {
             return;
         }
         duties.is_checking = true;
-        duties.written_since = 0;
-        let written = duties.written;
+        (duties.written_since, duties.deleted_since) = (0, 0);
+        // A region that may be at its limit is counted, not estimated.
+        let written = if must_count { max } else { duties.written };
         out.region.push(RegionTask::CheckSize { region: self.region().clone(), written });
     }
 
     /// Handles the result of a size check: asks the scheduler for ids if the region must be split.
     pub(crate) fn on_size_known(
         &mut self,
+        context: &Context,
         epoch: proto::metapb::RegionEpoch,
         size: u64,
         split_key: Option<bytes::Bytes>,
@@ -276,7 +233,12 @@ impl Peer {
             self.duties.check_failed();
             return;
         }
+        let is_news = self.duties.size.is_none_or(|before| size < before / 2);
         self.duties.size_known(size);
+        if is_news {
+            // A merge may be waiting for it.
+            self.report(context, out);
+        }
         if let Some(key) = split_key
             && self.is_leader()
         {
@@ -288,7 +250,7 @@ impl Peer {
     /// Handles the report that a snapshot is still on its way.
     pub(crate) fn on_snapshot_progress(&mut self, context: &Context, to: u64) {
         self.node.report_snapshot_progress(to);
-        self.duties.keep_log_longer(context.ticks.snapshot_max);
+        self.log_gc.keep_log_longer(context.ticks.snapshot_max);
     }
 
     /// Handles a size check, or a request for ids, that was not executed.

@@ -65,6 +65,7 @@ impl Peer {
         info!(self.log, "snapshot installed"; "index" => index);
         self.node.on_applied(index);
         self.duties.was_replaced();
+        self.log_gc.compacted(index);
         out.apply.push(self.registration());
         Some(self.region().clone())
     }

@@ -17,6 +17,7 @@
 //! | [`stale`] | outdated messages |
 //! | [`last_member`] | responses of a removed peer |
 //! | [`duties`] | periodic work |
+//! | [`log_gc`] | how much of the log is kept |
 //!
 //! Invariants:
 //!
@@ -29,6 +30,7 @@ pub(crate) mod applied;
 pub(crate) mod duties;
 pub(crate) mod install;
 pub(crate) mod last_member;
+pub(crate) mod log_gc;
 pub(crate) mod proposal_batch;
 pub(crate) mod proposals;
 pub(crate) mod propose;
@@ -51,6 +53,7 @@ use crate::context::{Context, Outgoing};
 use crate::error::{Error, Result};
 use crate::message::StateHash;
 use crate::peer::duties::PeerDuties;
+use crate::peer::log_gc::LogGc;
 use crate::peer::proposal_batch::ProposalBatch;
 use crate::peer::proposals::Proposals;
 use crate::peer::read::{Leases, Reads};
@@ -72,6 +75,7 @@ pub(crate) struct Peer {
     reads: Reads,
     leases: Leases,
     duties: PeerDuties,
+    pub(crate) log_gc: LogGc,
     /// The epoch in the message that created this peer, until the peer has data.
     created_at: RegionEpoch,
     /// Peers on other stores that have sent a message but are not known as members.
@@ -114,6 +118,7 @@ impl Peer {
             reads: Reads::default(),
             leases: Leases::default(),
             duties: PeerDuties::new(&context.ticks, region),
+            log_gc: LogGc::default(),
             created_at: RegionEpoch::default(),
             sender_cache: BTreeMap::new(),
             pending_split: None,

@@ -53,7 +53,7 @@ impl Peer {
         self.record_round(out.now);
         self.on_role_changed(context, &ready, out);
         if self.node.storage_mut().take_snapshot_request() {
-            self.duties.keep_log_behind(self.storage().applied_index(), context.ticks.snapshot_max);
+            self.log_gc.keep_log_behind(self.storage().applied_index(), context.ticks.snapshot_max);
             out.region.push(RegionTask::BuildSnapshot(region));
         }
         self.publish(context);
@@ -66,7 +66,7 @@ impl Peer {
         self.send_all(messages, &mut out.messages);
         let saved = self.storage().save_ready_state(&ready, &mut out.batch);
         out.must_sync |= saved.is_some();
-        self.duties.appended(&ready.entries);
+        self.log_gc.appended(&ready.entries);
         Ok(Some(Collected { ready, saved }))
     }
 

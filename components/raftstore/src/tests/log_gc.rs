@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engine::Cf;
 use proto::RegionId;
 use proto::eraftpb::ConfChangeType::AddNode;
 use util::units::{ByteSize, Period};
@@ -9,6 +10,7 @@ use util::units::{ByteSize, Period};
 use super::cluster::{Cluster, FIRST, peer, quiet, short_logs};
 use super::net::to_store;
 use crate::config::Config;
+use crate::keys;
 use crate::snapshot::SnapKey;
 
 /// Returns the indexes of the snapshots that were sent to a store since the last call.
@@ -104,4 +106,69 @@ fn a_dead_store_costs_a_bounded_amount_of_memory_however_many_regions_miss_it() 
     // Each region may exceed its share by one entry.
     let most = (32 << 10) + keys.len() * 4096;
     assert!((4000..=most).contains(&burst), "{burst} bytes are sent at a time");
+}
+
+fn with_default_limits() -> Config {
+    Config { log_gc_period: Period::millis(500), ..quiet() }
+}
+
+fn entries_on_disk(cluster: &Cluster, store: u64) -> usize {
+    let raft = cluster.machines[&store].engines().raft;
+    (0..200).filter_map(|index| raft.get(Cf::Local, &keys::raft_log(FIRST, index)).unwrap()).count()
+}
+
+#[test]
+fn a_quiet_region_drops_what_all_peers_have_and_comes_to_rest() {
+    for (puts, bytes) in [(70, 1), (1, 70_000)] {
+        let mut cluster = Cluster::new(3, &[1, 2, 3], with_default_limits());
+        cluster.lead(FIRST, 1);
+        cluster.isolate(3);
+        (0..puts).for_each(|_| cluster.put("k", &"v".repeat(bytes)));
+        cluster.tick(15);
+        assert!(log_length(&cluster, 1) > puts, "store 3 needs the entries");
+        cluster.net.heal();
+        cluster.tick(15);
+        assert!(snapshots_to(&cluster, 3).is_empty());
+        assert_eq!([1, 2, 3].map(|store| entries_on_disk(&cluster, store)), [1; 3]);
+        let applied = cluster.applied(1, FIRST);
+        cluster.tick(15);
+        assert_eq!(cluster.applied(1, FIRST), applied);
+    }
+}
+
+#[test]
+fn a_restart_forgets_neither_the_size_of_a_log_nor_its_deletion() {
+    let mut cluster = Cluster::new(1, &[1], with_default_limits());
+    cluster.put("k", &"v".repeat(70_000));
+    cluster.restart(1, 0);
+    cluster.at(1).holds_region = true;
+    cluster.tick_until("a short log", |cluster| log_length(cluster, 1) == 1);
+    assert!(entries_on_disk(&cluster, 1) > 2);
+    cluster.at(1).engines().kv.sync().unwrap();
+    cluster.restart(1, 0);
+    cluster.at(1).holds_region = false;
+    cluster.tick(1);
+    assert_eq!(entries_on_disk(&cluster, 1) as u64, log_length(&cluster, 1));
+}
+
+#[test]
+fn the_logs_for_an_absent_store_share_one_budget_and_the_longest_goes_first() {
+    let config = Config { log_gc_total: ByteSize::kib(400), ..with_default_limits() };
+    let mut cluster = Cluster::new(3, &[1, 2, 3], config);
+    let second = RegionId::new(2);
+    cluster.lead(FIRST, 1);
+    cluster.split(FIRST, "m", 2);
+    cluster.lead(second, 2);
+    cluster.isolate(3);
+    let value = "v".repeat(70_000);
+    (0..5).for_each(|_| cluster.put("a", &value));
+    cluster.tick(15);
+    assert!(log_length(&cluster, 1) > 5, "one region may use all of it");
+    (0..2).for_each(|_| cluster.put("x", &value));
+    cluster.tick(15);
+    assert_eq!(log_length(&cluster, 1), 1);
+    assert_eq!(cluster.status(2, second).unwrap().first_index, 6);
+    cluster.net.heal();
+    cluster.converge(FIRST);
+    cluster.converge(second);
 }

@@ -23,6 +23,7 @@ mod repair;
 mod replies;
 mod scheduler;
 mod script;
+mod sizes;
 mod snapshots;
 mod splits;
 mod stale;

@@ -227,6 +227,7 @@ impl ApplyWorker {
             applier.save(batch);
             let (index, term) = applier.applied();
             let (effects, bytes_written) = applier.take_effects();
+            let bytes_deleted = std::mem::take(&mut applier.bytes_deleted);
             for effect in &effects {
                 let is_log_only = matches!(effect, Effect::LogTruncated { .. });
                 assert!(is_log_only || self.context.must_sync, "A3: {effect:?} needs a sync");
@@ -234,7 +235,7 @@ impl ApplyWorker {
             if applier.is_destroyed() {
                 self.appliers.remove(&region);
             }
-            reports.push(Applied { region, index, term, bytes_written, effects });
+            reports.push(Applied { region, index, term, bytes_written, bytes_deleted, effects });
         }
         self.kv.write(batch, durability(self.context.must_sync))?;
         batch.clear();

@@ -1,4 +1,4 @@
-//! The memory for log entries: all regions of a store share it.
+//! The memory and the disk space for log entries: all regions of a store share them.
 //!
 //! Each region has limits of its own, but a store has thousands of regions. If a store returns after a while, the leaders
 //! of all its regions send it their entries at the same time. So once a tick, each region that needs memory gets an equal
@@ -20,6 +20,22 @@ impl RaftWorker {
     pub(super) fn share_entry_memory(&mut self) {
         self.share_cache();
         self.share_in_flight();
+    }
+
+    /// Divides the disk space for logs, if there is too little. Short logs leave the rest of their share to long ones.
+    pub(super) fn share_log_space(&mut self) {
+        let mut sizes: Vec<u64> =
+            self.peers.values().map(|peer| peer.log_gc.bytes_after(0)).collect();
+        sizes.sort_unstable();
+        let mut left = self.context.config.log_gc_total.get();
+        let share = sizes.iter().enumerate().find_map(|(done, &size)| {
+            let share = left / (sizes.len() - done) as u64;
+            left = left.saturating_sub(size);
+            (size > share).then_some(share)
+        });
+        for peer in self.peers.values_mut() {
+            peer.log_gc.share = share;
+        }
     }
 
     /// A region with more than its share drops entries from its cache, and reads them from disk if they are needed.

@@ -65,6 +65,7 @@ pub struct Workers {
 enum StoreDuty {
     Report,
     CollectSnapshots,
+    ShareLogSpace,
 }
 
 /// The owner of all peers of a store.
@@ -109,6 +110,7 @@ impl RaftWorker {
     ) -> Result<Self> {
         let mut duties = Duties::new()
             .every(context.ticks.store_heartbeat, StoreDuty::Report)
+            .every(context.ticks.log_gc, StoreDuty::ShareLogSpace)
             .every(context.ticks.snapshot_gc, StoreDuty::CollectSnapshots);
         // The scheduler gives no peers to a store that has not sent a heartbeat.
         duties.run_early(StoreDuty::Report);
@@ -218,6 +220,7 @@ impl RaftWorker {
         for duty in self.duties.tick() {
             match duty {
                 StoreDuty::Report => self.report(),
+                StoreDuty::ShareLogSpace => self.share_log_space(),
                 StoreDuty::CollectSnapshots => self.out.region.push(RegionTask::CollectSnapshots),
             }
         }
@@ -505,7 +508,8 @@ impl RaftWorker {
                 return Err(Error::corrupt("region state", id.get(), why));
             }
             let storage = PeerStorage::load(self.context.engines.clone(), region.clone())?;
-            let peer = Peer::new(&self.context, own, storage, Stage::Active, true)?;
+            let mut peer = Peer::new(&self.context, own, storage, Stage::Active, true)?;
+            peer.measure_log(&self.context, &mut self.out)?;
             self.out.apply.push(peer.registration());
             self.index.put(&region);
             self.insert(peer);
@@ -749,7 +753,7 @@ impl RaftWorker {
             }
             Completion::SizeKnown { region, epoch, size, split_key } => {
                 if let Some(peer) = self.peers.get_mut(&region) {
-                    peer.on_size_known(epoch, size, split_key, &mut self.out);
+                    peer.on_size_known(&self.context, epoch, size, split_key, &mut self.out);
                 }
             }
             Completion::SizeUnknown { region } => {
