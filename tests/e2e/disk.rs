@@ -1,5 +1,6 @@
 //! Fills the disk of a store. The store stops and reports the reason, and the other stores serve. The store can start
-//! with its reserve. With free space, the store works again, and has a new reserve.
+//! with its reserve. With free space, the store works again, and has a new reserve. A disk that is only almost full
+//! stops nothing but new data.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -7,7 +8,7 @@ use std::process::{Command, Stdio};
 use test_cluster::Cluster;
 use test_cluster::eventually;
 
-use crate::world::{World, quick};
+use crate::world::{World, key, quick};
 
 /// A small disk: a file system in memory.
 struct Disk(PathBuf);
@@ -48,13 +49,15 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     let reserve = disk.0.join("data/RESERVE");
     eventually("a reserve", async || reserve.exists().then_some(())).await;
     world.wait_for_replicas().await;
-    let mut rows = world.fill(500).await;
-    let mut rounds = 0;
-    while world.cluster.store(index).exit_status().is_none() {
-        rows.extend(world.fill(500 + rounds * 500).await);
-        rounds += 1;
-        assert!(rounds < 60, "the disk must be full by now");
-    }
+    let rows = world.fill(500).await;
+    // Clients cannot fill the disk, but another program can.
+    let mut other = std::fs::File::create(disk.0.join("other")).unwrap();
+    eventually("the store stops", async || {
+        std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
+        drop(world.client.raw().delete(vec![b'k'; 4000]).await);
+        world.cluster.store(index).exit_status()
+    })
+    .await;
     let (status, log) = world.cluster.take_store(index).finish();
     assert_eq!(status.code(), Some(28), "{log:?}");
     let has_reason = log.iter().any(|line| line.contains("No space left on device"));
@@ -78,4 +81,49 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
         txn.commit().await.ok().map(drop)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
+    let home = tempfile::tempdir().unwrap();
+    let disk =
+        Disk::new(home.path().join("disk"), "256m").expect("only root can mount a file system");
+    let free = || rustix::fs::statvfs(&disk.0).map(|it| it.f_bavail * it.f_frsize).unwrap();
+    let mut settings = quick();
+    settings.store.retain(|setting| !setting.contains("region-size"));
+    settings.store.extend([
+        "reserve=16MiB",
+        "engine.raft.write-buffer=1MiB",
+        "engine.kv.write-buffer=4MiB",
+    ]);
+    // The third store joins as a follower.
+    let mut world = World::with(Cluster::start(2, &settings)).await;
+    let index = world.cluster.add_store_in(disk.0.join("data"));
+    world.wait_for_replicas().await;
+    let (raw, mut random) = (world.client.raw(), util::Rng::new(1));
+    let value: Vec<u8> = (0..1 << 17).flat_map(|_| random.next_u64().to_le_bytes()).collect();
+    let before = free();
+    for number in 0..32 {
+        raw.put(key(number), value.clone()).await.unwrap();
+    }
+    // Only without these values is there enough space: 80 MiB.
+    let other = before - (90 << 20);
+    eventually("short logs", async || (free() > other + (40 << 20)).then_some(())).await;
+    std::fs::write(disk.0.join("other"), vec![0; usize::try_from(other).unwrap()]).unwrap();
+    let refusal = format!("the disk of store {} is almost full", world.store_id(index).await);
+    let error = eventually("a refusal", async || raw.put("k", "v").await.err()).await;
+    assert!(error.to_string().contains(&refusal) && !error.is_undetermined(), "{error}");
+    let mut txn = world.client.begin().await.unwrap();
+    txn.put("k", "v").unwrap();
+    assert!(txn.commit().await.unwrap_err().to_string().contains(&refusal));
+
+    let mut txn = world.client.begin().await.unwrap();
+    txn.delete("k").unwrap();
+    txn.commit().await.unwrap();
+    for number in 0..32 {
+        raw.delete(key(number)).await.unwrap();
+    }
+    eventually("new data", async || raw.put("k", "v").await.ok()).await;
+    assert!(world.cluster.store(index).exit_status().is_none());
+    assert!(world.cluster.store(index).log().contains("the disk has space again"));
 }

@@ -36,7 +36,8 @@ pub struct Config {
     /// Whether the gRPC reflection service is enabled, with which tools list the available calls.
     pub reflection: bool,
     /// Size of a file that keeps space free on the disk. If the disk is full when the store starts, the store deletes
-    /// the file and can run. `0` disables it.
+    /// the file and can run. New data is refused while less than four times this size is free, and less than a quarter
+    /// of the disk. `0` disables both.
     pub reserve: ByteSize,
     /// Whether the store is cut off from the scheduler and from all other stores, as by a failed network. This is for
     /// drills: clients still reach the store.

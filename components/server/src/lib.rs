@@ -23,6 +23,7 @@
 
 mod address;
 pub mod config;
+mod disk;
 pub mod error;
 mod member;
 pub mod meters;

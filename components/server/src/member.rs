@@ -93,6 +93,7 @@ impl Member {
             runtime: runtime.clone(),
             meters: meters.clone(),
             cut_off: scheduler.cut_off(),
+            disk: Arc::clone(&scheduler.disk),
             log: log.clone(),
         }));
         let clock = SystemClock;

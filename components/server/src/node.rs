@@ -26,6 +26,7 @@ use util::worker::{Alarm, Worker};
 
 use crate::address;
 use crate::config::Config;
+use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::member::{ClusterContext, Member};
 use crate::reserve::Reserve;
@@ -104,27 +105,33 @@ fn run_until(
     let (source, log) = (Arc::clone(&status) as _, logger.clone());
     let pages = Pages::new(source, metrics.clone(), about.clone(), security.clone(), log);
     let port = open_port(config, pages, logger)?;
-    let environment =
-        Environment { address, security, runtime: runtime.handle(), stopping, metrics: &metrics };
+    let disk = Disk::new(config);
+    let environment = Environment {
+        address,
+        security,
+        runtime: runtime.handle(),
+        stopping,
+        metrics: &metrics,
+        disk: &disk,
+    };
     let reserve = Reserve::open(config, logger);
     let Some((backend, backend_status)) = Backend::open(config, failure, &environment, logger)?
     else {
         return Ok(());
     };
     runtime.spawn(reserve.renew());
+    runtime.spawn(Arc::clone(&disk).watch(logger.clone()));
+    for (_, engine) in &backend_status.engines {
+        runtime.spawn(Arc::clone(&disk).reclaim(Arc::clone(engine), logger.clone()));
+    }
     status.set_backend(backend_status);
     if let Backend::Member { member, .. } = &backend {
-        let rate = member.snapshot_rate();
-        let apply = move |config: &Config| rate.set_rate(config.limits.snapshot_bytes);
-        about.settings.on_change("limits.snapshot-bytes", apply);
-        let cut_off = member.cut_off();
-        cut_off.set(config.cut_off);
-        about.settings.on_change("cut-off", move |config: &Config| cut_off.set(config.cut_off));
+        follow_settings(member, config, about);
     }
     let kv = Arc::new(Kv::new(backend.storage(), storage::Limits::default()));
     let (reporter, store) = (Arc::clone(failure), backend.store());
     let service = Service::new(kv, reporter, store, Arc::clone(&limiter), &metrics, logger.clone());
-    let reflection = config.reflection;
+    let (service, reflection) = (service.with_disk(disk), config.reflection);
     let security = security.clone();
     let settings = about.settings.clone();
     let frontend = Frontend { listener, security, settings, service, limiter, status, reflection };
@@ -143,6 +150,16 @@ fn run_until(
     closed?;
     info!(logger, "stopped");
     Ok(())
+}
+
+/// Passes the settings that can change at runtime to a store.
+fn follow_settings(member: &Member, config: &Config, about: &About) {
+    let rate = member.snapshot_rate();
+    let apply = move |config: &Config| rate.set_rate(config.limits.snapshot_bytes);
+    about.settings.on_change("limits.snapshot-bytes", apply);
+    let cut_off = member.cut_off();
+    cut_off.set(config.cut_off);
+    about.settings.on_change("cut-off", move |config: &Config| cut_off.set(config.cut_off));
 }
 
 /// Opens the status port, if the settings contain one. A node runs without status pages if another store on
@@ -178,6 +195,7 @@ struct Environment<'a> {
     /// Whether a signal has arrived during the startup.
     stopping: &'a Stopping,
     metrics: &'a Metrics,
+    disk: &'a Arc<Disk>,
 }
 
 /// The storage of a node: a single engine, or the regions of a store.
@@ -201,11 +219,11 @@ impl Backend {
             return Ok(Some((Backend::Standalone { storage: Arc::new(storage), writer }, status)));
         }
         let is_stopping = || environment.stopping.is_asked();
-        let (path, security) = (config.path.clone(), environment.security);
+        let (disk, security) = (Arc::clone(environment.disk), environment.security);
         let Some(scheduler) = SchedulerAdapter::connect(
             &config.scheduler,
             security,
-            path,
+            disk,
             failure,
             logger,
             is_stopping,

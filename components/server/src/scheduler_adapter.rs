@@ -4,7 +4,6 @@
 //! runtime with one thread, which the calls of clients cannot delay. The scheduler's response to a region
 //! heartbeat contains the next step for the region. The module sends it to the region as a command.
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -27,6 +26,7 @@ use util::Rng;
 use util::clock::{Clock, SystemClock};
 use util::reply::Reply;
 
+use crate::disk::Disk;
 use crate::error::NodeError;
 use crate::transport::{AddressFuture, CutOff, Resolver, TransportError};
 
@@ -42,8 +42,8 @@ pub(crate) struct SchedulerAdapter {
     failure: Arc<Failure>,
     /// Whether the store is stopping.
     is_closed: watch::Sender<bool>,
-    /// The directory whose disk usage the store reports.
-    path: PathBuf,
+    /// The disk whose usage the store reports.
+    pub(crate) disk: Arc<Disk>,
     /// When the process started, in seconds since 1970.
     started: u32,
     cut_off: CutOff,
@@ -56,7 +56,7 @@ impl SchedulerAdapter {
     pub(crate) fn connect(
         addresses: &str,
         security: &Security,
-        path: PathBuf,
+        disk: Arc<Disk>,
         failure: &Arc<Failure>,
         log: &Logger,
         is_stopping: impl Fn() -> bool,
@@ -109,7 +109,7 @@ impl SchedulerAdapter {
             router,
             failure: Arc::clone(failure),
             is_closed,
-            path,
+            disk,
             started,
             cut_off: CutOff::default(),
         })))
@@ -222,9 +222,10 @@ impl SchedulerClient for SchedulerAdapter {
     fn store_heartbeat(&self, stats: &StoreStats) -> Result<(), SchedulerError> {
         let mut stats = stats.clone();
         stats.start_time = self.started;
-        if let Ok(disk) = rustix::fs::statvfs(&self.path) {
-            stats.capacity = disk.f_blocks.saturating_mul(disk.f_frsize);
-            stats.available = disk.f_bavail.saturating_mul(disk.f_frsize);
+        if let Some((capacity, free)) = self.disk.space() {
+            stats.capacity = capacity;
+            // The rest is not for new data. The scheduler sends no peers, and `status` asks for help.
+            stats.available = if self.disk.is_almost_full() { 0 } else { free };
         }
         self.call(self.client.store_heartbeat(&stats))
     }

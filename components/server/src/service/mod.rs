@@ -21,6 +21,7 @@ mod txn;
 use std::sync::Arc;
 
 use prost::Message;
+use proto::RegionId;
 use proto::calls::Effect;
 use proto::kvrpcpb::{Context, KvPair};
 use proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
@@ -34,6 +35,7 @@ use util::clock::{Clock, SystemClock};
 use util::metrics::{Labelled, Latency, Metrics};
 
 use crate::config::MESSAGE_BYTES_MAX;
+use crate::disk::{AlmostFull, Disk};
 use crate::respond::{ErrorFields, busy, error_fields, standalone};
 
 use self::coprocessor::Slots;
@@ -48,6 +50,7 @@ pub struct Service {
     plan_slots: Slots,
     /// The store of a cluster; `None` on a standalone node.
     store: Option<StoreHandle>,
+    disk: Arc<Disk>,
     meters: CallMeters,
     limiter: Arc<Limiter>,
     log: Logger,
@@ -68,7 +71,22 @@ impl Service {
     ) -> Self {
         let help = "Latency of calls, without refused ones";
         let meters = CallMeters::new(&metrics.latency_by("call", help, "call"));
-        Service { kv, failure, plan_slots: Slots::new(), store, meters, limiter, log }
+        let disk = Arc::default();
+        Service { kv, failure, plan_slots: Slots::new(), store, disk, meters, limiter, log }
+    }
+
+    /// Lets the service refuse new data while a disk is almost full.
+    pub(crate) fn with_disk(self, disk: Arc<Disk>) -> Self {
+        Service { disk, ..self }
+    }
+
+    /// Checks that all stores of a request's region have space for new data.
+    fn check_space(&self, context: &Context) -> Result<(), AlmostFull> {
+        let router = self.store.as_ref().map(|store| &store.router);
+        self.disk.admit(router.map(|router| router.store().get()), |store| {
+            let view = router.and_then(|router| router.view(RegionId::new(context.region_id)));
+            view.is_some_and(|view| view.region.peers.iter().any(|peer| peer.store_id == store))
+        })
     }
 
     /// Returns the gRPC service `tinykvpb.TinyKv`.
@@ -205,7 +223,7 @@ macro_rules! serve {
             })+
 
             async fn raft(&self, request: Request<Streaming<RaftMessage>>) -> CallResult<Done> {
-                self.store()?.raft(request).await.map(Response::new)
+                self.store()?.raft(request, &self.disk).await.map(Response::new)
             }
 
             async fn snapshot(

@@ -36,6 +36,10 @@ impl Service {
     ) -> Result<RawPutResponse, Status> {
         let context = context(request.context);
         let mut response = RawPutResponse::default();
+        if let Err(error) = self.check_space(&context) {
+            response.error = error.to_string();
+            return Ok(response);
+        }
         let put = self.kv.raw_put(&context, &request.cf, request.key, request.value);
         if let Err(error) = put.await {
             let errors = self.error_fields(&error)?;

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tonic::{Request, Status, Streaming};
 use util::reply::Reply;
 
+use crate::disk::Disk;
 use crate::meters::StreamMeters;
 use crate::respond::{snapshot_refused, snapshot_timeout, wrong_cluster};
 use crate::transport::{CLUSTER_KEY, CutOff, Record};
@@ -72,6 +73,7 @@ impl StoreHandle {
     pub(super) async fn raft(
         &self,
         mut request: Request<Streaming<RaftMessage>>,
+        disk: &Disk,
     ) -> Result<Done, Status> {
         self.check_cluster(&request)?;
         let mut waiting = request.extensions_mut().remove::<Arc<Permit>>().map(Waiting::new);
@@ -87,6 +89,7 @@ impl StoreHandle {
             if self.cut_off.is_on() {
                 continue;
             }
+            disk.on_message(&message);
             let bytes = message.encoded_len();
             if waiting.as_mut().is_some_and(|all| !all.add(bytes, self.router.waiting())) {
                 // Raft sends the message again.

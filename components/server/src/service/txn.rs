@@ -81,6 +81,12 @@ impl Service {
                 return Ok(response);
             }
         };
+        if mutations.iter().any(|mutation| matches!(mutation, Mutation::Put(..)))
+            && let Err(error) = self.check_space(&context)
+        {
+            response.errors = vec![abort(&error.to_string())];
+            return Ok(response);
+        }
         let prewrite = Prewrite {
             mutations,
             primary: request.primary_lock,

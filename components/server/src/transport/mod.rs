@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::StoreId;
-use proto::raft_serverpb::RaftMessage;
+use proto::raft_serverpb::{DiskUsage, RaftMessage};
 use raftstore::snapshot::SnapManager;
 use raftstore::{Router, Transport, Unsent};
 use security::Security;
@@ -31,6 +31,7 @@ use slog::Logger;
 use tokio::runtime::Handle;
 use util::units::ByteSize;
 
+use crate::disk::Disk;
 use crate::meters::StreamMeters;
 
 use connection::Connection;
@@ -115,6 +116,8 @@ pub struct Setup {
     pub meters: StreamMeters,
     /// Whether the store is cut off from the others.
     pub(crate) cut_off: CutOff,
+    /// The disk, whose state the messages report.
+    pub(crate) disk: Arc<Disk>,
     /// The log.
     pub log: Logger,
 }
@@ -126,6 +129,7 @@ pub struct GrpcTransport {
     connections: Mutex<BTreeMap<StoreId, Connection>>,
     record: Arc<Record>,
     cut_off: CutOff,
+    disk: Arc<Disk>,
 }
 
 const UNPOISONED: &str = "no thread panics while it holds the connections";
@@ -134,13 +138,13 @@ impl GrpcTransport {
     /// Returns a transport without connections.
     pub fn new(setup: Setup) -> Self {
         let Setup { cluster, security, resolver, snapshots, .. } = setup;
-        let Setup { snapshot_rate, runtime, meters, cut_off, log, .. } = setup;
+        let Setup { snapshot_rate, runtime, meters, cut_off, disk, log, .. } = setup;
         let rate_limiter = Arc::new(RateLimiter::new(snapshot_rate));
         let router = Mutex::default();
         let shared =
             Shared { cluster, security, resolver, snapshots, rate_limiter, meters, log, router };
         let (shared, record) = (Arc::new(shared), Arc::default());
-        GrpcTransport { shared, runtime, connections: Mutex::default(), record, cut_off }
+        GrpcTransport { shared, runtime, connections: Mutex::default(), record, cut_off, disk }
     }
 
     /// Returns the latest messages.
@@ -166,10 +170,13 @@ impl GrpcTransport {
 }
 
 impl Transport for GrpcTransport {
-    fn send(&self, message: RaftMessage) -> Result<(), Unsent> {
+    fn send(&self, mut message: RaftMessage) -> Result<(), Unsent> {
         let router = self.shared.router().ok_or(Unsent { why: "the store is not running" })?;
         if self.cut_off.is_on() {
             return Err(Unsent { why: "the store is cut off" });
+        }
+        if self.disk.is_almost_full() {
+            message.set_disk_usage(DiskUsage::AlmostFull);
         }
         self.record.add(&message);
         let store = StoreId::new(message.to_peer.unwrap_or_default().store_id);

@@ -267,6 +267,7 @@ fn raft_serverpb_message_and_states() {
             is_tombstone: true,
             start_key: Bytes::new(),
             end_key: "z".into(),
+            ..RaftMessage::default()
         },
         &[
             b"\x08\x02",                 // region_id

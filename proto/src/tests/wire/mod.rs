@@ -59,7 +59,7 @@ fn the_check_sees_every_package_whole() {
         ("kvrpcpb.", 2, 28),
         ("coprocessor.", 0, 3),
         ("raft_cmdpb.", 2, 24),
-        ("raft_serverpb.", 1, 12),
+        ("raft_serverpb.", 2, 12),
         ("schedulerpb.", 2, 53),
         ("tinykvpb.", 0, 0),
         ("tipb.", 8, 43),
