@@ -36,6 +36,8 @@
 //!   replicas of different generations, and recovers their region again.
 //! - *A snapshot is being installed.* It may be the newest copy of its keys, or damaged. Nothing is changed until its store
 //!   has found out. A replica with a damaged snapshot counts as removed.
+//! - *Regions are being merged.* Both begin again, because each would wait for the other. If a log commits the merge, its
+//!   store has all data of the source, and the replica covers both ranges. Replicas of a merged source are removed.
 //! - *No replica of a region is left.* The region beside it takes its keys, without data. Otherwise these keys could
 //!   never be written again, and the scheduler would wait for the region.
 //!
@@ -142,10 +144,13 @@ pub fn recover(
     let mut found = Recovery { regions: survivors.replicas.len(), ..Recovery::default() };
     // The scheduler's ids never come near this number.
     let mut next_id = epoch.version;
-    let mut restarts = Vec::new();
+    let (mut restarts, mut merged) = (Vec::new(), BTreeSet::new());
     for (id, replicas) in &survivors.replicas {
-        let won = winners.remove(id).unwrap_or_default().into_values();
-        let kept = won.map(|won| Kept::new(won, &mut next_id));
+        let won = winners.remove(id).unwrap_or_default();
+        if !won.values().any(|won| won.keeps_id) {
+            merged.insert(*id);
+        }
+        let kept = won.into_values().map(|won| Kept::new(won, &mut next_id));
         let kept = kept.collect::<Result<Vec<_>>>()?;
         if !survivors.is_intact(replicas, &kept) {
             restarts.push((replicas, kept));
@@ -179,7 +184,18 @@ pub fn recover(
         for (own, region) in damaged {
             survivors.remove(own, region)?;
         }
-        kept().try_for_each(|kept| survivors.restart(kept, &gaps, epoch))?;
+        // The sources of merges come first. Beside a recovered target, the next run could take them for an overlap.
+        let is_merged = |replica: &Replica| merged.contains(&replica.region.region_id());
+        for replica in changed().filter(|it| is_merged(it)) {
+            if !kept().any(|kept| kept.replica.has_data_of(replica)) {
+                survivors.remove(replica.own, &replica.region)?;
+            }
+        }
+        let (sources, others): (Vec<_>, Vec<_>) = kept().partition(|kept| is_merged(kept.replica));
+        sources
+            .into_iter()
+            .chain(others)
+            .try_for_each(|kept| survivors.restart(kept, &gaps, epoch))?;
         kept().try_for_each(|kept| survivors.remove_others(kept, epoch))?;
     }
     Ok(found)
@@ -189,8 +205,15 @@ pub fn recover(
 struct Replica {
     store: StoreId,
     own: Peer,
+    /// The applied region, or the result of a merge that the log commits.
     region: Region,
     storage: PeerStorage,
+}
+
+impl Replica {
+    fn has_data_of(&self, other: &Replica) -> bool {
+        self.store == other.store && self.region.contains(&other.region.start_key)
+    }
 }
 
 /// A replica whose data is being replaced by a snapshot.
@@ -226,6 +249,8 @@ struct Replayed {
     batch: WriteBatch,
     /// The right parts of splits, from right to left.
     right_parts: Vec<Region>,
+    /// The result of a merge, and its source.
+    merged: Option<(Region, RegionId)>,
 }
 
 impl<'a> Kept<'a> {
@@ -254,7 +279,7 @@ impl<'a> Kept<'a> {
     /// Returns a part as it begins again.
     fn alone(&self, part: &Region, epoch: RegionEpoch) -> Region {
         let own = part.peer_on_store(self.replica.store).copied().unwrap_or(self.replica.own);
-        Region { peers: vec![own], region_epoch: Some(epoch), ..part.clone() }
+        Region { peers: vec![own], region_epoch: Some(epoch), merge: None, ..part.clone() }
     }
 }
 
@@ -264,23 +289,35 @@ struct Survivors<'a> {
     replicas: BTreeMap<RegionId, Vec<Replica>>,
     installs: Vec<Install>,
     tombstones: BTreeMap<(RegionId, StoreId), Region>,
+    /// The regions that are known to be merged into others.
+    sources: BTreeSet<RegionId>,
 }
 
 impl<'a> Survivors<'a> {
     fn load(stores: &'a BTreeMap<StoreId, Engines>) -> Result<Self> {
         let mut replicas: BTreeMap<RegionId, Vec<Replica>> = BTreeMap::new();
         let (mut installs, mut tombstones) = (Vec::new(), BTreeMap::new());
+        let mut sources = BTreeSet::new();
         for (&store, engines) in stores {
             let markers = state::install_markers(&*engines.kv)?;
             let states = state::region_states(&*engines.kv)?.into_iter();
             for (id, state) in states.filter(|(id, _)| !markers.contains_key(id)) {
                 let region = state::region_of(&state);
                 if state::is_tombstone(&state) {
+                    sources.extend(region.epoch().has_ended().then_some(id));
                     tombstones.insert((id, store), region);
                 } else {
                     let own = own_peer(&region, store)?;
                     let storage = PeerStorage::load(engines.clone(), region.clone())?;
-                    replicas.entry(id).or_default().push(Replica { store, own, region, storage });
+                    let mut replica = Replica { store, own, region, storage };
+                    // A merge is committed only after all stores have applied its beginning.
+                    if replica.region.merge.is_some()
+                        && let Some((merged, source)) = replay(&replica)?.merged
+                    {
+                        replica.region = merged;
+                        sources.insert(source);
+                    }
+                    replicas.entry(id).or_default().push(replica);
                 }
             }
             for (id, marker) in markers {
@@ -291,7 +328,7 @@ impl<'a> Survivors<'a> {
                 installs.push(Install { store, own: own_peer(&region, store)?, region, marker });
             }
         }
-        Ok(Survivors { stores, replicas, installs, tombstones })
+        Ok(Survivors { stores, replicas, installs, tombstones, sources })
     }
 
     /// Returns an epoch after all earlier ones. The clock covers recoveries that only lost stores knew of.
@@ -324,19 +361,22 @@ impl<'a> Survivors<'a> {
             let members = replicas.iter().copied().filter(|it| group(it) == group(latest));
             chosen.insert(start.clone(), choose(&members.collect::<Vec<_>>())?);
         }
-        // A region loses its first key only to an earlier recovery, which took the key for lost.
+        // A region loses its first key to a merge, or to an earlier recovery, which took the key for lost.
         for region in self.replicas.values().map(|replicas| newest(replicas)) {
-            let first = chosen[&region.start_key].region.id;
-            if first != region.id {
-                return Err(Error::Overlap { first, second: region.id });
+            let first = &chosen[&region.start_key].region;
+            let is_merged = self.sources.contains(&region.region_id())
+                || first.epoch().generation() == region.epoch().generation();
+            if first.id != region.id && !is_merged {
+                return Err(Error::Overlap { first: first.id, second: region.id });
             }
         }
         // Each range reaches to the next chosen replica, so it includes the gap between them.
         let (mut winners, mut start) = (Winners::new(), Bytes::new());
         let ends = chosen.keys().skip(1).cloned().chain([Bytes::new()]);
-        for (&replica, end) in chosen.values().zip(ends) {
+        for ((key, &replica), end) in chosen.iter().zip(ends) {
             let of_region = winners.entry(replica.region.region_id()).or_default();
-            let new = Won { replica, keeps_id: of_region.is_empty(), ranges: Vec::new() };
+            let keeps_id = of_region.is_empty() && *key == replica.region.start_key;
+            let new = Won { replica, keeps_id, ranges: Vec::new() };
             let ranges = &mut of_region.entry(replica.store).or_insert(new).ranges;
             match ranges.last_mut() {
                 Some(last) if last.1 == start => last.1 = end.clone(),
@@ -357,6 +397,8 @@ impl<'a> Survivors<'a> {
             (*part == replayed.region || is_split_off) && self.loss(part) == Loss::Nothing
         };
         parts.iter().all(is_served)
+            && replayed.region.merge.is_none()
+            && replicas.iter().all(|it| it.storage.region().merge.is_none())
             && replicas.iter().all(|it| it.region.epoch().generation() == generation)
     }
 
@@ -509,7 +551,7 @@ fn replay(replica: &Replica) -> Result<Replayed> {
     let (applied_index, truncated_state) = (storage.applied_index(), Some(storage.truncated()));
     let state = RaftApplyState { applied_index, truncated_state };
     let mut applier =
-        Applier::new(placeholder, replica.region.clone(), state, storage.applied_term());
+        Applier::new(placeholder, storage.region().clone(), state, storage.applied_term());
     let mut context = ApplyContext::default();
     while next <= last {
         let entries = storage.entries(next, last + 1, ENTRIES_BYTES_MAX);
@@ -524,8 +566,13 @@ fn replay(replica: &Replica) -> Result<Replayed> {
         Effect::Split { right, .. } => Some(right),
         Effect::PeersChanged { .. } | Effect::LogTruncated { .. } | Effect::Destroyed => None,
     };
-    let right_parts = applier.take_effects().0.into_iter().filter_map(right_part).collect();
-    Ok(Replayed { region: applier.region().clone(), batch: context.batch, right_parts })
+    let effects = applier.take_effects().0;
+    let merged = effects.iter().find_map(|effect| {
+        let Effect::Merge { region, absorbed } = effect else { return None };
+        Some((region.clone(), (*absorbed)?))
+    });
+    let right_parts = effects.into_iter().filter_map(right_part).collect();
+    Ok(Replayed { region: applier.region().clone(), batch: context.batch, right_parts, merged })
 }
 
 /// Returns the replica with the longest log. Only a log that contains all entries that are known to be committed counts:

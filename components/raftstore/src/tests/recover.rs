@@ -12,6 +12,7 @@ use super::cluster::{Cluster, FIRST, peer, quiet, short_logs};
 use super::machine::LOSSES;
 use super::snapshots::{broken_at_rest, left_behind};
 use crate::error::{Error, Result};
+use crate::message::{Admin, Command};
 use crate::recover::{Gap, Recovery};
 
 const SECOND: RegionId = RegionId::new(2);
@@ -304,4 +305,109 @@ fn a_recovery_waits_for_a_snapshot_that_may_be_intact() {
         found,
         Recovery { installing: vec![(FIRST, StoreId::new(3))], ..Recovery::default() }
     );
+}
+
+/// Returns two regions with the keys `a` and `x`.
+fn neighbours() -> Cluster {
+    let mut cluster = Cluster::new(3, &[1, 2, 3], quiet());
+    cluster.lead(FIRST, 1);
+    cluster.split(FIRST, "m", SECOND.get());
+    cluster.lead(SECOND, 1);
+    cluster.put("a", "a");
+    cluster.put("x", "x");
+    cluster.tick(3);
+    cluster
+}
+
+fn begin_merge(cluster: &mut Cluster) {
+    let (target, header) = (cluster.region(1, FIRST), cluster.header(1, SECOND));
+    drop(cluster.send(1, header, Command::Admin(Admin::PrepareMerge { target: Box::new(target) })));
+}
+
+/// Recovers with these stores, after an attempt in which a write of store 3 fails. Checks that all keys can be used.
+fn survive(mut cluster: Cluster, stores: &[u64], failure: u64, keys: &[&str]) {
+    for store in 1..=3 {
+        cluster.at(store).crash(1);
+        cluster.at(store).holds_apply = false;
+    }
+    cluster.net.heal();
+    cluster.at(3).kv.faults.fail_write_after(failure);
+    drop(recover(&engines(&cluster, stores), true));
+    cluster.at(3).kv.faults.fail_write_after(u64::MAX);
+    cluster.at(3).crash(0);
+    assert_eq!(recover(&engines(&cluster, stores), true).unwrap().gaps, []);
+    assert_eq!(recover(&engines(&cluster, stores), true).unwrap().recovered, []);
+    for &store in stores {
+        cluster.start(store);
+    }
+    cluster.tick(30);
+    cluster.put("c", "c");
+    cluster.put("z", "z");
+    check(&mut cluster, keys);
+}
+
+/// Runs a merge in which store 3 stops applying entries once it has accepted the source.
+fn merge_without_applying(cluster: &mut Cluster) {
+    begin_merge(cluster);
+    let clock = cluster.world.clock.clone();
+    for _ in 0..1000 {
+        if cluster.region(3, FIRST).merge.is_some() && cluster.region(3, SECOND).is_frozen() {
+            cluster.at(3).holds_apply = true;
+            return cluster.tick_until("the merge", |it| it.region(1, FIRST).end_key.is_empty());
+        }
+        for store in 1..=3 {
+            cluster.at(store).step(&clock);
+        }
+        while let Some(message) = cluster.net.take() {
+            cluster.deliver(message);
+        }
+    }
+    panic!("store 3 never accepts the source");
+}
+
+#[test]
+fn a_merge_in_the_log_is_completed_with_the_writes_after_it() {
+    for stores in [&[3][..], &[2, 3]] {
+        for (failure, splits) in [(0, false), (1, false), (0, true), (1, true)] {
+            let mut cluster = neighbours();
+            merge_without_applying(&mut cluster);
+            cluster.put("b", "b");
+            cluster.put("y", "y");
+            if splits {
+                cluster.split(FIRST, "p", 3);
+            }
+            assert_eq!(cluster.region(3, FIRST).end_key, "m");
+            survive(cluster, stores, failure, &KEYS);
+        }
+    }
+}
+
+#[test]
+fn a_merge_that_is_not_committed_is_given_up() {
+    for stores in [&[3][..], &[2, 3], &[1, 2, 3]] {
+        for failure in 0..2 {
+            let mut cluster = neighbours();
+            cluster.at(2).holds_apply = true;
+            begin_merge(&mut cluster);
+            cluster.tick_until("the target accepts", |it| it.region(3, FIRST).merge.is_some());
+            survive(cluster, stores, failure, &["a", "x"]);
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_slept_through_its_removal_and_a_merge_is_no_overlap() {
+    for failure in 0..2 {
+        let mut cluster = neighbours();
+        cluster.isolate(3);
+        for region in [FIRST, SECOND] {
+            let gone = cluster.region(1, region).peers[2];
+            cluster.change(region, RemoveNode, gone);
+        }
+        begin_merge(&mut cluster);
+        cluster.tick_until("the merge", |it| it.region(2, FIRST).end_key.is_empty());
+        cluster.put("b", "b");
+        cluster.put("y", "y");
+        survive(cluster, &[2, 3], failure, &KEYS);
+    }
 }
