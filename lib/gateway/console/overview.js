@@ -20,11 +20,13 @@ export function overview(main) {
   const stores = storeTable();
   const regions = regionTable();
   const activity = activityList();
+  const garbage = element("p");
   main.append(
     element("section", { "aria-label": "Summary", role: "status" }, heading, more),
     picture.whole,
     stores.whole,
     element("div", { class: "thirds" }, ...charts.cards, activity.whole),
+    card("Garbage collection", "", garbage),
     regions.whole,
   );
 
@@ -40,6 +42,7 @@ export function overview(main) {
       write(text, assessment.text);
       write(advice, assessment.advice);
       write(facts, describe(state));
+      write(garbage, state.get("garbage") ?? "The scheduler has not reported yet.");
       picture.update(state);
       charts.update(state);
       stores.update(state);

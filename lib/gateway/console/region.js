@@ -25,7 +25,7 @@ const COLUMNS = [
   { name: "Try it", kind: "actions try" },
 ];
 
-const UNKNOWN = "There is no such region. The overview lists them.";
+const UNKNOWN = "There is no such region. It may have been merged. The overview lists all regions.";
 
 export function region(main, number) {
   const id = Number(number);

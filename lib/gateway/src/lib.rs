@@ -23,6 +23,7 @@ use tinykv_client::Client;
 pub use config::Config;
 pub use console::actions::{Action, ActionError, ActionFuture, Actions, Fault, Load};
 pub use console::assess::{Assessment, Level};
+pub use console::garbage::describe_garbage;
 pub use console::{assess_cluster, serve_playground};
 pub use server::{GatewayError, run, serve_console};
 

@@ -19,8 +19,8 @@ use crate::{Result, Session};
 /// The number of regions in one response of the scheduler.
 const PAGE: u32 = 256;
 
-/// The time limit for the search for raw borders.
-const WARNING_MAX: Duration = Duration::from_secs(3);
+/// The time limit for each part of the status that may be missing.
+const DETAIL_MAX: Duration = Duration::from_secs(3);
 
 /// Lists regions in key order.
 pub(crate) async fn regions(session: &Session, args: &Regions) -> Result<Output> {
@@ -46,6 +46,8 @@ pub(crate) async fn scan(
         let page = session.client.scheduler().scan_regions(&start, b"", left.min(PAGE)).await?;
         let Some(last) = page.last() else { return Ok(found) };
         start = last.region.end_key.to_vec();
+        // A merge may have replaced the last regions of the page before.
+        found.truncate(found.partition_point(|it| it.region.start_key < page[0].region.start_key));
         found.extend(page);
         if start.is_empty() {
             return Ok(found);
@@ -225,8 +227,11 @@ pub(crate) async fn status(session: &Session) -> Result<Output> {
         ("summary", Cell::Text(format!("{} {}", found.title, found.text))),
         ("advice", advice),
     ];
+    if let Ok(Ok(gc)) = timeout(DETAIL_MAX, session.client.scheduler().gc_status()).await {
+        record.push(("gc", Cell::Text(gateway::describe_garbage(&gc))));
+    }
     // The status must also appear if regions do not answer, or if the role may not read keys.
-    if let Ok(Ok(Some(warning))) = timeout(WARNING_MAX, warn_of_raw_border(session)).await {
+    if let Ok(Ok(Some(warning))) = timeout(DETAIL_MAX, warn_of_raw_border(session)).await {
         record.push(("warning", Cell::Text(warning)));
     }
     Ok(Output::Record(record))

@@ -38,6 +38,7 @@ pub(super) fn changes(old: &Cluster, new: &Cluster) -> Vec<String> {
         few if few <= NAMED_MAX => added.iter().map(|new| split(&old.regions, new)).collect(),
         many => vec![format!("{many} more regions have reported.")],
     });
+    found.extend(merges(&old.regions, &new.regions));
     found.extend(leaders.iter().map(|(store, regions)| match regions.as_slice() {
         [one] => format!("Store {store} leads region {one}."),
         few if few.len() <= NAMED_MAX => format!("Store {store} leads the regions {}.", list(few)),
@@ -75,6 +76,24 @@ fn split(old: &[Region], new: &Region) -> String {
         Some(left) => format!("Region {} was split at {start}. Region {id} begins there.", left.id),
         None => format!("Region {id} is new. It begins at {start}."),
     }
+}
+
+/// A region was merged if it is gone, and the region before it now reaches to its end. A region that is only gone has not
+/// reported since its split.
+fn merges(old: &[Region], new: &[Region]) -> Vec<String> {
+    let ends: BTreeMap<u64, &String> = new.iter().map(|region| (region.id, &region.end)).collect();
+    let mut found = Vec::new();
+    for run in old.chunk_by(|_, next| !ends.contains_key(&next.id)) {
+        let target = run[0].id;
+        let merged = run.iter().position(|region| ends.get(&target) == Some(&&region.end));
+        for source in run.iter().skip(1).take(merged.unwrap_or(0)) {
+            found.push(format!("Region {} was merged into region {target}.", source.id));
+        }
+    }
+    if found.len() > NAMED_MAX {
+        return vec![format!("{} regions were merged into their neighbours.", found.len())];
+    }
+    found
 }
 
 fn change_of_replicas(old: &Region, new: &Region) -> Option<String> {
@@ -140,6 +159,8 @@ mod tests {
             (cluster(&[(1, CutOff)], &[]), cluster(&[(1, Up)], &[]), "Store 1 is connected again."),
             (cluster(&[(1, Up)], &[]), cluster(&[(1, Slow)], &[]), "Store 1 became slow."),
             (on(&[1]), cluster(&[], &parts), "Region 2 was split at m. Region 8 begins there."),
+            (cluster(&[], &parts), on(&[1]), "Region 8 was merged into region 2."),
+            (cluster(&[], &parts), cluster(&[], &parts[..1]), ""),
             (led(Some(1)), led(Some(4)), "Store 4 leads region 2."),
             (led(Some(1)), led(None), ""),
             (many(1), many(4), "Store 4 leads 5 more regions."),

@@ -18,6 +18,7 @@ mod activity;
 pub(crate) mod assess;
 mod cluster;
 mod feed;
+pub(crate) mod garbage;
 mod groups;
 mod guard;
 mod heat;

@@ -19,6 +19,7 @@ use super::activity::changes;
 use super::assess::{Assessment, assess};
 use super::cluster::{Cluster, Region, Store, StoreState};
 use super::feed::{SampleFuture, Sampler};
+use super::garbage::describe_garbage;
 use super::groups::Groups;
 use super::parts::Parts;
 use super::peers::peers;
@@ -140,6 +141,11 @@ impl Observer {
             self.activity.pop_front();
         }
         let mut parts = parts(&cluster);
+        if cluster.has_scheduler
+            && let Some(gc) = soon(self.client.scheduler().gc_status()).await
+        {
+            parts.put("garbage", &describe_garbage(&gc));
+        }
         parts.put("actions", &self.actions.is_some());
         parts.put("has_load", &self.actions.as_ref().is_some_and(|actions| actions.has_load()));
         for entry in &self.activity {
@@ -311,6 +317,11 @@ async fn scan_regions(
         gaps += page.iter().zip(ends).filter(|(found, end)| found.region.start_key != *end).count();
         start = page.last().map(|last| last.region.end_key.to_vec()).unwrap_or_default();
         is_complete = start.is_empty();
+        // A merge may have replaced the last regions of the page before.
+        let first = page.first().map(|found| found.region.id);
+        if let Some(merged) = regions.iter().position(|region| Some(region.id) == first) {
+            regions.truncate(merged);
+        }
         regions.extend(page.into_iter().map(|found| {
             let region = region(found);
             let stores = region.stores.iter().copied();

@@ -7,8 +7,8 @@
 //!   100,000 regions  ──►  256 spans  ──click──►  391 regions
 //! ```
 //!
-//! So a page costs the same however large the cluster is. Regions are never merged, so the ids of two regions name a range
-//! for ever.
+//! So a page costs the same however large the cluster is. A region keeps its first key, so the ids of two regions name a
+//! range. If one of them is merged away, the range is open on that side.
 
 use std::sync::Arc;
 

@@ -1,0 +1,56 @@
+//! Says in sentences how far the garbage collection is.
+
+use proto::tinykvext::GcStatusResponse;
+use util::units::Period;
+
+/// Describes the live data and the garbage of transactions, the age of the safe point, and what holds it.
+pub fn describe_garbage(gc: &GcStatusResponse) -> String {
+    let (live, garbage) = (size(gc.live_bytes), size(gc.garbage_bytes));
+    let mut sentences =
+        vec![format!("Transactions have {live} of live data and {garbage} of garbage.")];
+    sentences.push(match gc.age_seconds / 60 {
+        _ if gc.safe_point == 0 => "There is no safe point yet.".to_owned(),
+        0 => "The safe point is less than a minute old.".to_owned(),
+        minutes => format!("The safe point is {} old.", Period::secs(minutes * 60)),
+    });
+    if !gc.held_by.is_empty() {
+        sentences.push(format!("Collection waits for {}.", gc.held_by));
+    }
+    if !gc.error.is_empty() {
+        sentences.push(format!("Collection is stuck: {}.", gc.error));
+    }
+    if !gc.is_enabled {
+        sentences.push("Automatic collection is off.".to_owned());
+    }
+    sentences.join(" ")
+}
+
+/// Returns a size in the largest unit that leaves two digits.
+fn size(bytes: u64) -> String {
+    let mut units = [(30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+    let (bits, unit) = units.find(|&(bits, _)| bytes >> bits >= 10).unwrap_or((0, "bytes"));
+    format!("{} {unit}", bytes >> bits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sentences_name_the_sizes_the_age_and_the_holder() {
+        let held = GcStatusResponse {
+            safe_point: 1,
+            age_seconds: 3725,
+            held_by: "the transaction 7".to_owned(),
+            is_enabled: true,
+            live_bytes: 500 << 10,
+            garbage_bytes: 5 << 30,
+            ..GcStatusResponse::default()
+        };
+        let expected = "Transactions have 500 KiB of live data and 5120 MiB of garbage. The safe point is 1h 2m old. \
+                        Collection waits for the transaction 7.";
+        assert_eq!(describe_garbage(&held), expected);
+        let off = describe_garbage(&GcStatusResponse::default());
+        assert!(off.ends_with("no safe point yet. Automatic collection is off."), "{off}");
+    }
+}
