@@ -41,7 +41,16 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "scheduler",
-        &["gateway", "tinykv-client", "security", "engine", "server-common", "proto", "util"],
+        &[
+            "gateway",
+            "tinykv-client",
+            "security",
+            "engine",
+            "codec",
+            "server-common",
+            "proto",
+            "util",
+        ],
     ),
     ("backup", &["tinykv-client", "codec", "security", "util"]),
     ("launcher", &[]),

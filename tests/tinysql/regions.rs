@@ -1,4 +1,4 @@
-//! Tests regions that split, and leaders that move. Each error must contain what TinySQL needs to continue.
+//! Tests regions that split and merge, and leaders that move. Each error must contain what TinySQL needs to continue.
 
 use std::process::Command;
 
@@ -89,6 +89,33 @@ async fn after_a_split_the_error_contains_both_regions() {
         assert_eq!(sql.get(key.as_bytes(), written).await, "new");
         assert_eq!(sql.get(key.as_bytes(), at).await.len(), 1 << 10);
     }
+}
+
+#[tokio::test]
+async fn after_a_merge_the_errors_of_both_regions_lead_to_the_merged_one() {
+    let (cluster, mut sql) = crate::one_store().await;
+    let ctl = |arguments: [&str; 2]| {
+        let mut command = Command::new(program("tinykv-ctl"));
+        let output =
+            command.args(arguments).args(["--scheduler", cluster.address()]).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    };
+    let at = sql.commit(&[put("a", "1"), put("x", "2")]).await.unwrap();
+    ctl(["split", "m"]);
+    let (left, right) = eventually("both regions", async || {
+        sql.forget_regions();
+        let (left, right) = (sql.locate(b"a").await, sql.locate(b"x").await);
+        (left.end == "m" && right.start == "m").then_some((left, right))
+    })
+    .await;
+    ctl(["merge", &right.region.id.to_string()]);
+
+    assert!(send_once(&mut sql, &right, b"x", at).await.region_not_found.is_some());
+    let refused = send_once(&mut sql, &left, b"a", at).await;
+    let regions = refused.epoch_not_match.expect("its epoch is old").current_regions;
+    assert!(regions.len() == 1 && regions[0].end_key.is_empty(), "{regions:?}");
+    let written = sql.commit(&[put("y", "3"), put("b", "4")]).await.unwrap();
+    assert_eq!(sql.scan(b"a", written).await.len(), 4);
 }
 
 /// TinySQL repeats such a request without a pause, so stores must rarely return this error.

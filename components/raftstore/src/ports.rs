@@ -50,6 +50,8 @@ pub struct RegionHeartbeat {
     pub pending_peers: Vec<Peer>,
     /// The approximate size of the region in bytes.
     pub approximate_size: u64,
+    /// The store's `region-size-split`, or zero until the store has measured the region.
+    pub split_size: u64,
 }
 
 /// The calls to the scheduler. A worker of its own makes them, so they may block.

@@ -19,7 +19,7 @@ use crate::schedule::config::Config;
 use crate::schedule::controller::{Command, Controller};
 use crate::schedule::coordinator::{Coordinator, TickContext};
 use crate::schedule::operator::{Kind, Operator};
-use crate::schedule::{ClusterView, Context};
+use crate::schedule::{ClusterView, Context, merge_checker};
 
 /// The cluster, the operators and the schedulers.
 #[derive(Debug)]
@@ -88,7 +88,11 @@ impl Core {
         self.cluster.meta()?;
         check(&region)?;
         region.reported = Some(now);
+        region.stable_since = merge_checker::stable_since(&self.cluster, &region).or(Some(now));
         let reported = self.cluster.region_heartbeat(region)?;
+        for evicted in &reported.evicted {
+            self.controller.finish_merge(evicted.id(), reported.region.id(), now);
+        }
         if reported.is_meta_changed {
             note_ids(&mut self.ids, &reported.region.meta);
         }
@@ -199,6 +203,16 @@ impl Core {
         let leaderless = || Error::invalid(format!("region {id} has no other peer that can lead"));
         let added = self.controller.add(view, operator.ok_or_else(leaderless)?);
         added.map_err(|rejected| Error::invalid(rejected.to_string()))
+    }
+
+    /// Starts an operator that merges a region into its left neighbour, whatever their sizes are.
+    pub fn merge(&mut self, id: u64, now: Instant) -> Result<Option<Command>> {
+        let source = self.cluster.regions.get(id).ok_or(Error::RegionNotFound(Some(id)))?;
+        let source = Arc::clone(source);
+        let refused = |why: &str| Error::invalid(format!("region {id} cannot be merged: {why}"));
+        let operator = self.context(now).merge(&source, Kind::ADMIN).map_err(refused)?;
+        let view = ClusterView { cluster: &self.cluster, now };
+        self.controller.add(view, operator).map_err(|rejected| refused(&rejected.to_string()))
     }
 
     /// Returns the ids for a split: one for the new region, and one for each of its peers.

@@ -39,7 +39,7 @@
 //!
 //! # What is left out
 //!
-//! Weights and labels of stores, merges of regions, and hot spots: TinyKV's protocol has no messages for them.
+//! Weights and labels of stores, and hot spots: TinyKV's protocol has no messages for them.
 
 pub mod cluster;
 pub mod config;

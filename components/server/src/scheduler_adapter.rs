@@ -188,6 +188,9 @@ fn execute(router: &Mutex<Option<Router>>, command: &RegionHeartbeatResponse) {
     } else if let Some(transfer) = &command.transfer_leader {
         let Some(to) = transfer.peer else { return };
         Admin::TransferLeader { to }
+    } else if let Some(merge) = &command.merge {
+        let Some(target) = merge.target.clone() else { return };
+        Admin::PrepareMerge { target: Box::new(target) }
     } else {
         return;
     };
@@ -241,6 +244,7 @@ impl SchedulerClient for SchedulerAdapter {
             down_peers: heartbeat.down_peers,
             pending_peers: heartbeat.pending_peers,
             approximate_size: heartbeat.approximate_size,
+            split_size: heartbeat.split_size,
         };
         self.heartbeats.report(request).map_err(|error| SchedulerError(error.to_string()))
     }

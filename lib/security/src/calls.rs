@@ -62,7 +62,9 @@ fn scheduler_extension(method: &str) -> Option<Class> {
     Some(match method {
         "ListStores" | "ListTokens" | "ListHolds" | "GcStatus" => Class::Status,
         "GcHeartbeat" => Class::Registration,
-        "ChangeStore" | "MovePeer" | "PutToken" | "ReleaseHold" => Class::Administration,
+        "ChangeStore" | "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold" => {
+            Class::Administration
+        }
         // A backup needs no other permission than to read the data. A caller changes only its own holds.
         "HoldSafePoint" => Class::Data,
         _ => return None,

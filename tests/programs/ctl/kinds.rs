@@ -59,3 +59,35 @@ async fn both_kinds_of_keys_work_at_any_border() {
     let parts = client.admin().split("c").await.unwrap();
     assert_eq!(parts[1].start_key, codec::border::at(b"c"), "the region holds a transactional key");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn small_regions_merge_by_themselves_and_a_client_follows() {
+    let store =
+        vec!["raftstore.region-heartbeat-period=200ms", "raftstore.split-check-period=200ms"];
+    let cluster = Cluster::start(3, &Settings { store, ..Settings::default() });
+    let client = Client::connect(cluster.address()).await.unwrap();
+    let has_regions = async |count: usize| {
+        let regions = client.scheduler().scan_regions(b"", b"", 0).await.ok()?;
+        let is_replicated = regions.iter().all(|found| found.region.peers.len() == 3);
+        (is_replicated && regions.len() == count).then_some(())
+    };
+    eventually("three replicas", async || has_regions(1).await).await;
+    for (count, border) in (2..).zip(["g", "user00001 --raw", "w"]) {
+        ctl(&cluster, &format!("split {border}"));
+        eventually("the new region", async || has_regions(count).await).await;
+    }
+    let keys = ["z", "v", "h", "a"];
+    for key in keys {
+        client.raw().put(key, "raw").await.unwrap();
+        ctl(&cluster, &format!("txn put {key} txn"));
+    }
+    ctl(&cluster, "config set schedulers schedule.split-merge-interval=1ms");
+    eventually("one region", async || has_regions(1).await).await;
+    let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
+    for key in keys {
+        assert_eq!(client.raw().get(key).await.unwrap().unwrap(), "raw");
+        assert_eq!(snapshot.get(key).await.unwrap().unwrap(), "txn");
+    }
+    assert_eq!(ctl(&cluster, "check")["replicas"], 3);
+    assert!(ctl(&cluster, "status")["gc"].as_str().unwrap().contains("of live data"));
+}

@@ -181,6 +181,11 @@ pub enum Command {
     ///
     /// The command can be interrupted: the scheduler continues.
     MovePeer(Move),
+    /// Merge a region into its left neighbour, and wait until they are one region.
+    Merge {
+        /// Id of the right one of the two regions.
+        region: u64,
+    },
     /// Compare the replicas of every region at the same log entry, and report differences.
     Check,
     /// Delete old versions of keys now (garbage collection).
@@ -415,6 +420,7 @@ mod tests {
             ("--scheduler a:1 members", Command::Members),
             ("operators", Command::Operators { region: None }),
             ("split m --raw", Command::Split { key: text("m"), raw: true }),
+            ("merge 7", Command::Merge { region: 7 }),
             ("transfer-leader 2 3", Command::TransferLeader(location)),
             ("add-peer 2 3", Command::AddPeer(location)),
             ("remove-peer 2 3 --timeout 1m", Command::RemovePeer(location)),

@@ -24,7 +24,7 @@ const KEYS_MAX: usize = 10_000;
 /// The encoding of a key up to this length only appends padding, so the encoded key divides raw keys as well.
 const PADDED_MAX: usize = 7;
 
-/// The pause between two looks at a peer that moves.
+/// The pause between two looks at an operator.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Splits a region in two.
@@ -59,6 +59,26 @@ pub(crate) async fn halve(session: &Session, id: u64) -> Result<()> {
     };
     client.admin().split(key.clone()).await?;
     Ok(())
+}
+
+/// Merges a region into its left neighbour.
+pub(crate) async fn merge(session: &Session, id: u64) -> Result<Output> {
+    let scheduler = session.client.scheduler();
+    let start = find(session, id).await?.start_key;
+    scheduler.merge_region(id).await?;
+    loop {
+        let operator = scheduler.operator(id).await?;
+        let found = scheduler.region(&start).await?;
+        if let Some(merged) = found.filter(|found| found.region.id != id) {
+            return Ok(table_of(session, merged.region));
+        }
+        if operator.is_none_or(|operator| operator.status() != OperatorStatus::Running) {
+            let what = format!("the scheduler has given up merging region {id}");
+            let hint = "a merge needs all stores of both regions; `regions` shows whether they have completed it since";
+            return Err(CtlError::failed(what).hint(hint));
+        }
+        sleep(PAUSE).await;
+    }
 }
 
 /// Transfers the leadership of a region.

@@ -85,6 +85,7 @@ impl Session {
             Command::Members => show::members(self).await,
             Command::Operators { region } => show::operators(self, *region).await,
             Command::Split { key, raw } => change::split(self, key, *raw).await,
+            Command::Merge { region } => change::merge(self, *region).await,
             Command::TransferLeader(location) => change::transfer_leader(self, *location).await,
             Command::AddPeer(location) => change::add_peer(self, *location).await,
             Command::RemovePeer(location) => change::remove_peer(self, *location).await,
@@ -165,6 +166,7 @@ impl Session {
             | Command::Members
             | Command::Operators { .. }
             | Command::Split { .. }
+            | Command::Merge { .. }
             | Command::TransferLeader(_)
             | Command::AddPeer(_)
             | Command::RemovePeer(_)

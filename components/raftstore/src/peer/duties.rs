@@ -291,6 +291,7 @@ impl Peer {
             down_peers: self.down_peers(context),
             pending_peers: self.pending_peers(),
             approximate_size: self.duties.size.unwrap_or(self.duties.written),
+            split_size: self.duties.size.map_or(0, |_| context.config.region_size_split.get()),
         };
         out.scheduler.push(SchedulerTask::Heartbeat(Box::new(heartbeat)));
     }

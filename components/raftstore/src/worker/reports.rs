@@ -78,6 +78,7 @@ mod tests {
             down_peers: Vec::new(),
             pending_peers: Vec::new(),
             approximate_size: 0,
+            split_size: 0,
         }))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Heartbeats can overtake each other. The network delays one, a deposed leader continues to send them, and
 //! after a split two leaders report parts of a region that a third leader still reports as a whole. The epoch
-//! orders them: `version` counts splits, and `conf_ver` counts membership changes.
+//! orders them: `version` counts splits and merges, and `conf_ver` counts membership changes.
 //!
 //! A heartbeat is *stale* if a part of its epoch is smaller than that of
 //!

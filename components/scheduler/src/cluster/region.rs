@@ -23,6 +23,12 @@ pub struct RegionInfo {
     pub down: Vec<PeerStats>,
     /// The approximate size in mebibytes, at least 1.
     pub size_mib: u64,
+    /// The approximate size in bytes.
+    pub size: u64,
+    /// The size of the left part of a split, in bytes. Zero until the leader has measured the region.
+    pub split_size: u64,
+    /// The time of the first heartbeat, of the last split, or of the last attempt to merge the region into another.
+    pub stable_since: Option<Instant>,
     /// The time of the heartbeat. `None` until the first heartbeat after a start of the scheduler.
     pub reported: Option<Instant>,
 }
@@ -30,9 +36,11 @@ pub struct RegionInfo {
 impl RegionInfo {
     /// Creates a region without information about its peers.
     pub fn new(meta: Region, leader: Option<Peer>) -> Self {
-        let (pending, down) = (Vec::new(), Vec::new());
-        let (size_mib, reported) = (1, None);
-        RegionInfo { meta: copy_keys(meta), leader, pending, down, size_mib, reported }
+        Self::from_heartbeat(RegionHeartbeatRequest {
+            region: Some(meta),
+            leader,
+            ..RegionHeartbeatRequest::default()
+        })
     }
 
     /// Creates the region that a heartbeat describes.
@@ -43,6 +51,9 @@ impl RegionInfo {
             pending: heartbeat.pending_peers,
             down: heartbeat.down_peers,
             size_mib: (heartbeat.approximate_size / MIB).max(1),
+            size: heartbeat.approximate_size,
+            split_size: heartbeat.split_size,
+            stable_since: None,
             reported: None,
         }
     }

@@ -19,6 +19,10 @@ pub struct Config {
     pub region_schedule_limit: u64,
     /// Maximum number of regions that are repaired at a time. `0` disables repair.
     pub replica_schedule_limit: u64,
+    /// Maximum number of merges of small regions at a time. `0` disables automatic merges.
+    pub merge_schedule_limit: u64,
+    /// Time for which a region is not merged after a split, after a failed merge, and after a start of the scheduler.
+    pub split_merge_interval: Period,
     /// Time without a heartbeat after which a store is shown as down, gets no peers or leaders, and can be forgotten.
     /// Choose at least twice the heartbeat periods of the stores.
     pub max_store_disconnect_time: Period,
@@ -39,6 +43,8 @@ impl Default for Config {
             leader_tolerance: 1,
             region_schedule_limit: 16,
             replica_schedule_limit: 64,
+            merge_schedule_limit: 8,
+            split_merge_interval: Period::secs(10 * 60),
             max_store_disconnect_time: DISCONNECTED_AFTER.into(),
             max_store_down_time: Period::secs(30 * 60),
             patrol_region_interval: Period::millis(100),

@@ -20,7 +20,9 @@ use std::time::Duration;
 
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::Peer;
-use proto::schedulerpb::{ChangePeer, OperatorStatus, RegionHeartbeatResponse, TransferLeader};
+use proto::schedulerpb::{
+    ChangePeer, Merge, OperatorStatus, RegionHeartbeatResponse, TransferLeader,
+};
 use util::clock::Instant;
 
 use super::builder::ClusterView;
@@ -29,7 +31,7 @@ use crate::cluster::Cluster;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Load;
 
-/// A transfer takes milliseconds, so it is repeated after this time without a heartbeat.
+/// A transfer or a merge takes milliseconds, so it is repeated after this time without a heartbeat.
 const REPEAT_TRANSFER: Duration = Duration::from_secs(2);
 /// A membership change can need a snapshot, so it is repeated after this time without a heartbeat.
 const REPEAT_CHANGE: Duration = Duration::from_secs(5);
@@ -176,13 +178,24 @@ impl Controller {
         self.end(region, OperatorStatus::Cancel, now)
     }
 
+    /// Ends the operator that merges `source` into `target`, because the target has reported the keys of both.
+    pub fn finish_merge(&mut self, source: u64, target: u64, now: Instant) {
+        if self.get(source).and_then(Operator::merge_target) == Some(target) {
+            self.end(source, OperatorStatus::Success, now);
+        }
+    }
+
     /// Handles a heartbeat, and returns the next command for the region's leader.
     pub fn dispatch(&mut self, view: ClusterView<'_>, region: &RegionInfo) -> Option<Command> {
         let operator = &mut self.running.get_mut(&region.id())?.operator;
         operator.check(region);
-        // O2: another membership change has happened, so the operator no longer fits the region.
+        // O2: another membership change has happened, so the operator no longer fits the region. The steps of a
+        // merge change `conf_ver`, too.
         let changes = region.epoch().conf_ver.saturating_sub(operator.epoch.conf_ver);
-        if !operator.is_done() && changes > operator.conf_changes(region) {
+        if !operator.is_done()
+            && !region.meta.is_frozen()
+            && changes > operator.conf_changes(region)
+        {
             self.end(region.id(), OperatorStatus::Cancel, view.now);
             return None;
         }
@@ -225,8 +238,12 @@ impl Controller {
             self.end(region.id(), OperatorStatus::Cancel, view.now);
             return None;
         }
+        if view.has_merge_failed(&running.operator, region) {
+            self.end(region.id(), OperatorStatus::Cancel, view.now);
+            return None;
+        }
         let pause = match step {
-            Step::TransferLeader { .. } => REPEAT_TRANSFER,
+            Step::TransferLeader { .. } | Step::Merge { .. } => REPEAT_TRANSFER,
             Step::AddPeer { .. } | Step::RemovePeer { .. } => REPEAT_CHANGE,
         };
         running.resend_at = view.now + pause;
@@ -290,6 +307,15 @@ fn command(view: ClusterView<'_>, region: &RegionInfo, step: Step) -> Option<Com
             transfer(view.first_healthy(region.follower_stores(), region)?)?
         }
         Step::RemovePeer { store } => change(ConfChangeType::RemoveNode, *region.peer_on(store)?),
+        // The stores complete a merge that they have begun, or roll it back.
+        Step::Merge { .. } if region.meta.is_frozen() => return None,
+        Step::Merge { target } => {
+            let target = Some(view.cluster.regions.get(target)?.meta.clone());
+            RegionHeartbeatResponse {
+                merge: Some(Merge { target }),
+                ..RegionHeartbeatResponse::default()
+            }
+        }
     };
     let message = RegionHeartbeatResponse {
         region_id: region.id(),

@@ -1,6 +1,6 @@
 //! Decides when each scheduler runs.
 //!
-//! The patrol checks the next regions in each interval, and repairs them. Each balancer creates at most one
+//! The patrol checks the next regions in each interval, and repairs or merges them. Each balancer creates at most one
 //! operator per tick. Its pause grows as long as it finds no operator, and is short again after it has found
 //! one. The scheduler that drains stores has no pause. The numbers of operators in progress are limited.
 //!
@@ -188,17 +188,20 @@ impl Coordinator {
         let regions: Vec<_> = regions.take(PATROL_REGIONS).cloned().collect();
         self.patrol_from = Bytes::new();
         for region in regions {
-            if tick.controller.count(Kind::REPLICA) >= tick.config.replica_schedule_limit {
+            let limit = tick.config.replica_schedule_limit;
+            if limit > 0 && tick.controller.count(Kind::REPLICA) >= limit {
                 // Too many repairs are in progress. The next patrol continues here.
                 self.patrol_from = region.meta.start_key.clone();
                 return;
             }
             self.patrol_from = region.meta.end_key.clone();
             let current = tick.controller.get(region.id());
-            if current.is_none_or(|operator| operator.allows_next_peer(&region)) {
+            if limit > 0 && current.is_none_or(|operator| operator.allows_next_peer(&region)) {
                 let operator = tick.context(now).repair(&region);
                 tick.start(operator, now, commands);
             }
+            let operator = tick.context(now).merge_if_small(&region);
+            tick.start(operator, now, commands);
         }
     }
 }

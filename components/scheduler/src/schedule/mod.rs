@@ -5,6 +5,7 @@
 //!         |        balance_leader ---+--> Operator --> Controller --> Command to a leader
 //!         |        balance_region ---+                 one per region      |
 //!         |        drain ------------+                                     |
+//!         |        merge_checker ----+                                     |
 //!         |        scatter ----------+                                     |
 //!         +<------------------------- heartbeats <-------------------------+
 //! ```
@@ -20,6 +21,7 @@ pub mod controller;
 pub mod coordinator;
 pub mod drain;
 pub mod filter;
+pub mod merge_checker;
 pub mod operator;
 pub mod replica_checker;
 pub mod scatter;

@@ -27,7 +27,7 @@ use util::clock::Instant;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Load;
 
-/// Timeout of an operator that only transfers the leadership.
+/// Timeout of an operator that moves no data.
 pub const LEADER_OPERATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout of an operator that adds or removes peers, which can need a snapshot.
@@ -55,6 +55,11 @@ pub enum Step {
         /// The store of the peer.
         store: u64,
     },
+    /// Merges the region into its left neighbour, which is on the same stores.
+    Merge {
+        /// The id of the neighbour.
+        target: u64,
+    },
 }
 
 impl Step {
@@ -65,6 +70,8 @@ impl Step {
             // A peer that lags far behind cannot replace the one that will be removed.
             Step::AddPeer { peer, .. } => self.is_applied(region) && !region.is_pending(peer),
             Step::RemovePeer { store } => region.peer_on(store).is_none(),
+            // A region that is merged sends no more heartbeats.
+            Step::Merge { .. } => false,
         }
     }
 
@@ -90,13 +97,14 @@ impl Step {
                 load.regions = load.regions.saturating_sub(1);
                 load.region_mib = load.region_mib.saturating_sub(mib);
             }),
+            Step::Merge { .. } => {}
         }
     }
 
     /// Returns whether the region shows the step's membership change.
     fn is_applied(self, region: &RegionInfo) -> bool {
         match self {
-            Step::TransferLeader { .. } => false,
+            Step::TransferLeader { .. } | Step::Merge { .. } => false,
             Step::AddPeer { store, peer } => {
                 region.peer_on(store).is_some_and(|found| found.id == peer)
             }
@@ -113,6 +121,7 @@ impl fmt::Display for Step {
             }
             Step::AddPeer { store, peer } => write!(f, "add peer {peer} on store {store}"),
             Step::RemovePeer { store } => write!(f, "remove peer on store {store}"),
+            Step::Merge { target } => write!(f, "merge into region {target}"),
         }
     }
 }
@@ -132,14 +141,17 @@ impl Kind {
     pub const REPLICA: Kind = Kind(1 << 4);
     /// A balance scheduler created the operator.
     pub const BALANCE: Kind = Kind(1 << 5);
+    /// The operator merges two regions.
+    pub const MERGE: Kind = Kind(1 << 6);
 
     /// The names of the flags, in the order of the output.
-    const FLAGS: [(Kind, &str); 5] = [
+    const FLAGS: [(Kind, &str); 6] = [
         (Kind::LEADER, "leader"),
         (Kind::REGION, "region"),
         (Kind::ADMIN, "admin"),
         (Kind::REPLICA, "replica"),
         (Kind::BALANCE, "balance"),
+        (Kind::MERGE, "merge"),
     ];
 
     /// Returns the union of two sets.
@@ -235,6 +247,12 @@ impl Operator {
     /// Returns the steps that are not complete.
     pub fn remaining_steps(&self) -> &[Step] {
         &self.steps[self.current..]
+    }
+
+    /// Returns the region into which the operator merges its region.
+    pub fn merge_target(&self) -> Option<u64> {
+        let Step::Merge { target } = self.steps.last()? else { return None };
+        Some(*target)
     }
 
     /// Returns whether the operator still has to add a peer.

@@ -8,8 +8,9 @@ use proto::tinykvext::{
     ChangeStoreRequest, ChangeStoreResponse, GcHeartbeatRequest, GcHeartbeatResponse,
     GcStatusRequest, GcStatusResponse, Hold, HoldSafePointRequest, HoldSafePointResponse,
     ListHoldsRequest, ListHoldsResponse, ListStoresRequest, ListStoresResponse, ListTokensRequest,
-    ListTokensResponse, MovePeerRequest, MovePeerResponse, PutTokenRequest, PutTokenResponse,
-    ReleaseHoldRequest, ReleaseHoldResponse, StoreChange, StoreStatus,
+    ListTokensResponse, MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse,
+    PutTokenRequest, PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, StoreChange,
+    StoreStatus,
 };
 use security::{Class, Identity, Peer, Security};
 use tonic::{Request, Response};
@@ -88,6 +89,18 @@ impl SchedulerExt for Extension {
         });
         self.state.send(command.map_err(|error| respond::status(&error))?);
         Ok(Response::new(MovePeerResponse { header: self.state.header() }))
+    }
+
+    async fn merge_region(
+        &self,
+        request: Request<MergeRegionRequest>,
+    ) -> Answer<MergeRegionResponse> {
+        let MergeRegionRequest { header, region_id } = request.into_inner();
+        respond::check(&self.state, header.as_ref())?;
+        let now = self.state.clock.now();
+        let command = self.state.run_as_leader(|core| core.merge(region_id, now));
+        self.state.send(command.map_err(|error| respond::status(&error))?);
+        Ok(Response::new(MergeRegionResponse { header: self.state.header() }))
     }
 
     async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Answer<ListTokensResponse> {

@@ -4,6 +4,7 @@ mod balance;
 mod convergence;
 mod fixture;
 mod life;
+mod merges;
 mod operators;
 mod project3c;
 mod recorder;

@@ -3,7 +3,8 @@
 use proto::schedulerpb::ResponseHeader;
 use proto::tinykvext::{
     ChangeStoreRequest, ChangeStoreResponse, ListStoresRequest, ListStoresResponse,
-    MovePeerRequest, MovePeerResponse, StoreChange, StoreStatus,
+    MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse, StoreChange,
+    StoreStatus,
 };
 
 use super::{HasHeader, SchedulerClient};
@@ -22,6 +23,12 @@ impl HasHeader for ChangeStoreResponse {
 }
 
 impl HasHeader for MovePeerResponse {
+    fn header(&self) -> Option<&ResponseHeader> {
+        self.header.as_ref()
+    }
+}
+
+impl HasHeader for MergeRegionResponse {
     fn header(&self) -> Option<&ResponseHeader> {
         self.header.as_ref()
     }
@@ -65,6 +72,15 @@ impl SchedulerClient {
             leader.extension.move_peer(request).await
         });
         moved.await.map(drop)
+    }
+
+    /// Starts to merge a region into its left neighbour. [`operator`](Self::operator) shows how far it is.
+    pub async fn merge_region(&self, region: u64) -> Result<()> {
+        let started = self.call_leader("merge a region", |mut leader| async move {
+            let request = MergeRegionRequest { header: leader.header, region_id: region };
+            leader.extension.merge_region(request).await
+        });
+        started.await.map(drop)
     }
 
     async fn list_stores(&self, id: u64) -> Result<ListStoresResponse> {

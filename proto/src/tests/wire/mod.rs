@@ -60,12 +60,12 @@ fn the_check_sees_every_package_whole() {
         ("coprocessor.", 0, 3),
         ("raft_cmdpb.", 2, 24),
         ("raft_serverpb.", 2, 12),
-        ("schedulerpb.", 2, 53),
+        ("schedulerpb.", 2, 54),
         ("tinykvpb.", 0, 0),
         ("tipb.", 8, 43),
         ("etcdserverpb.", 5, 43),
         ("mvccpb.", 1, 2),
-        ("tinykvext.", 3, 60),
+        ("tinykvext.", 3, 62),
     ] {
         assert_eq!(count(&document, "enum", package), enums, "enums of {package}");
         assert_eq!(count(&document, "message", package), messages, "messages of {package}");

@@ -17,7 +17,8 @@ use crate::workload::Workload;
 const REGIONS: u64 = 8;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let settings = Settings { stores: &REPORTS, ..Settings::default() };
+    let scheduler = &["schedule.merge-schedule-limit=0"];
+    let settings = Settings { scheduler, stores: &REPORTS, ..Settings::default() };
     let one = context.start_cluster(settings).await?;
     let eight = context.start_cluster(settings).await?;
     split_keys(context, &eight).await?;

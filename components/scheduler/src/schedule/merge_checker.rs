@@ -1,0 +1,119 @@
+//! The merge checker: small neighbours become one region.
+//!
+//! The right region, the *source*, merges into the left one, the *target*. The operator belongs to the source. It moves
+//! the peers to the stores of the target, and then starts the merge, which the stores complete without the scheduler:
+//!
+//! ```text
+//!   region 2 [a, m) on 1 2 3                                             region 2 [a, z) on 1 2 3
+//!   region 7 [m, z) on 1 2 4   --> add on 3, remove from 4, merge -->
+//! ```
+//!
+//! Merges and splits do not undo each other: a merged region has at most half the size that a split leaves, and a region
+//! is not merged for `split-merge-interval` after a split.
+
+use proto::region::ends_within;
+use util::clock::Instant;
+
+use super::operator::{Kind, Operator, Step};
+use super::{ClusterView, Context};
+use crate::cluster::Cluster;
+use crate::cluster::region::RegionInfo;
+
+/// Returns the known [`RegionInfo::stable_since`] of a reported region, or `None` if its pause begins now. A region
+/// that has grown may merge again at once.
+pub fn stable_since(cluster: &Cluster, region: &RegionInfo) -> Option<Instant> {
+    let known = cluster.regions.get(region.id())?;
+    let has_grown = !ends_within(&region.meta.end_key, &known.meta.end_key);
+    known.stable_since.filter(|_| has_grown || known.epoch().version == region.epoch().version)
+}
+
+impl Context<'_> {
+    /// Returns an operator that merges a region into its left neighbour, if both are small and healthy.
+    pub fn merge_if_small(&mut self, source: &RegionInfo) -> Option<Operator> {
+        let ClusterView { cluster, now } = self.view;
+        let target = cluster.regions.before(&source.meta.start_key)?;
+        let pause = self.config.split_merge_interval.get();
+        let may_merge = |region: &RegionInfo| {
+            source.size.saturating_add(target.size) < region.split_size / 2
+                && region.stable_since.is_some_and(|since| now.since(since) >= pause)
+                && region.is_healthy()
+                && self.operators.get(region.id()).is_none()
+        };
+        let is_allowed = may_merge(source)
+            && may_merge(target)
+            && source.meta.peers.len() == target.meta.peers.len()
+            && self.operators.count(Kind::MERGE) < self.config.merge_schedule_limit;
+        if is_allowed { self.merge(source, Kind::default()).ok() } else { None }
+    }
+
+    /// Returns an operator that merges a region into its left neighbour, or the reason why there is none.
+    pub fn merge(&mut self, source: &RegionInfo, kind: Kind) -> Result<Operator, &'static str> {
+        let target = self.view.merge_target(source)?;
+        let is_in_the_way = |operator: &Operator| {
+            operator.merge_target() == Some(source.id())
+                || operator.region == target.id()
+                    && operator.kind.intersects(Kind::REGION.union(Kind::MERGE))
+        };
+        if source.meta.merge.is_some()
+            || target.meta.merge.is_some()
+            || self.operators.iter().any(is_in_the_way)
+        {
+            return Err("one of the two regions is being changed; try again later");
+        }
+        let surplus = source.stores().filter(|&store| target.peer_on(store).is_none());
+        let mut removals = surplus.map(|store| Step::RemovePeer { store });
+        let mut steps = Vec::new();
+        for store in target.stores().filter(|&store| source.peer_on(store).is_none()) {
+            if !self.may_get_peer(store) {
+                return Err("a store of its left neighbour is busy or full; try again later");
+            }
+            let peer = self.ids.take().ok_or("no ids are left; try again later")?;
+            steps.push(Step::AddPeer { store, peer });
+            steps.extend(removals.next());
+        }
+        steps.extend(removals);
+        let kind = if steps.is_empty() { kind } else { kind.union(Kind::REGION) };
+        steps.push(Step::Merge { target: target.id() });
+        Ok(Operator::new("merge-region", source, kind.union(Kind::MERGE), steps))
+    }
+}
+
+impl<'a> ClusterView<'a> {
+    /// Returns the region into which `source` can merge, or the reason why there is none.
+    fn merge_target(self, source: &RegionInfo) -> Result<&'a RegionInfo, &'static str> {
+        let target = self.cluster.regions.before(&source.meta.start_key);
+        let target = target.ok_or("it has no left neighbour; name the right one of two regions")?;
+        // Without the fence, transactional keys would be in a region whose border TinySQL cannot decode.
+        let is_raw =
+            |border: &[u8]| !border.is_empty() && codec::border::user_key(border).is_none();
+        if !is_raw(&source.meta.start_key)
+            && (is_raw(&target.meta.start_key) || is_raw(&source.meta.end_key))
+        {
+            return Err(
+                "its first key fences off a raw border; merge the regions at that border first",
+            );
+        }
+        let is_up = |id: u64| {
+            let store = self.cluster.stores.get(id);
+            store.is_some_and(|store| store.has_recent_heartbeat(self.now)) && !self.is_leaving(id)
+        };
+        if !source.stores().chain(target.stores()).all(is_up) {
+            return Err(
+                "a store of the two regions is down, drained or leaving; a merge needs all of them",
+            );
+        }
+        Ok(target)
+    }
+
+    /// Returns whether an operator is a merge that the stores have rolled back, or that can no longer begin.
+    pub(super) fn has_merge_failed(self, operator: &Operator, source: &RegionInfo) -> bool {
+        let Some(id) = operator.merge_target() else { return false };
+        let is_moving = operator.remaining_steps().len() > 1;
+        let fits = |target: &RegionInfo| {
+            target.id() == id
+                && source.epoch().version == operator.epoch.version
+                && (is_moving || source.meta.is_on_same_stores_as(&target.meta))
+        };
+        !source.meta.is_frozen() && !self.merge_target(source).is_ok_and(fits)
+    }
+}
