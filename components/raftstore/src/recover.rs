@@ -52,7 +52,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::{Cf, Durability, Engines, Layout, Memory, WriteBatch};
 use proto::metapb::{Peer, Region, RegionEpoch};
-use proto::raft_serverpb::{RaftApplyState, RaftLocalState};
+use proto::raft_serverpb::RaftLocalState;
 use proto::region::is_before_end;
 use proto::{RegionId, StoreId};
 use raft::{Storage as _, StorageError};
@@ -548,8 +548,7 @@ fn replay(replica: &Replica) -> Result<Replayed> {
     let no_tombstones = Memory::new(Layout::Kv);
     let storage = &replica.storage;
     let (mut next, last) = (storage.applied_index() + 1, storage.last_index());
-    let (applied_index, truncated_state) = (storage.applied_index(), Some(storage.truncated()));
-    let state = RaftApplyState { applied_index, truncated_state };
+    let state = storage.apply_state();
     let mut applier =
         Applier::new(placeholder, storage.region().clone(), state, storage.applied_term());
     let mut context = ApplyContext::default();

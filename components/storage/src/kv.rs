@@ -20,8 +20,8 @@ use crate::error::{Abort, KeyError, Result};
 use crate::limits::Limits;
 use crate::storage::{Changes, Reader, Storage};
 use crate::txn::{
-    CollectGarbage, Command, Latches, LocksFound, Paged, Query, ResolveLock, Rollback, ScanLocks,
-    View,
+    CollectGarbage, Command, DeleteRange, Latches, LocksFound, Paged, Query, ResolveLock, Rollback,
+    ScanLocks, View,
 };
 use crate::yield_now::YieldNow;
 
@@ -137,6 +137,24 @@ impl Kv {
     /// Resolves all locks of a transaction in the region.
     pub async fn resolve_lock(&self, context: &Context, resolve: ResolveLock) -> Result<()> {
         self.run_pages(context, resolve).await.map(drop)
+    }
+
+    /// Deletes the part of a range that is in the region.
+    pub async fn delete_range(&self, context: &Context, mut range: DeleteRange) -> Result<()> {
+        range.check(&self.limits)?;
+        loop {
+            let latches = Some(self.latches.acquire_range(&range.start, &range.end).await);
+            let reader = self.storage.snapshot(context).await?;
+            let (outcome, stamp) = (range.execute(&*reader).await?, reader.stamp());
+            drop(reader);
+            if !outcome.writes.is_empty() {
+                self.storage
+                    .write(context, Changes { stamp, batch: outcome.writes, latches })
+                    .await?;
+            }
+            let Some(next) = outcome.answer else { return Ok(()) };
+            range.start = next;
+        }
     }
 
     /// Returns old locks, a limited number at a time.

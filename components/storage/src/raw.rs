@@ -54,6 +54,22 @@ impl Kv {
         self.storage().write(context, Changes::blind(batch)).await
     }
 
+    /// Deletes the keys of the region from `start` to `end`, exclusive. An empty `end` means no end.
+    pub async fn raw_delete_range(
+        &self,
+        context: &Context,
+        cf: &str,
+        start: Bytes,
+        end: Bytes,
+    ) -> Result<()> {
+        let cf = self.raw_cf(cf)?;
+        self.limits().check_border(&start)?;
+        self.limits().check_border(&end)?;
+        let mut batch = WriteBatch::new();
+        batch.delete_range(cf, start, end);
+        self.storage().write(context, Changes::blind(batch)).await
+    }
+
     /// Returns the first `limit` keys that are greater than or equal to `start`. It returns fewer
     /// only at the end of the region.
     pub async fn raw_scan<'a>(

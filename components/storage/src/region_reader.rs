@@ -12,7 +12,7 @@ use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
 use raftstore::RegionSnapshot;
 
-use crate::error::{RegionError, Result};
+use crate::error::{Error, RegionError, Result};
 use crate::mvcc::{decode_user_key, encode_user_key};
 use crate::storage::{Reader, Stamp};
 
@@ -41,6 +41,11 @@ impl RegionReader {
 impl Reader for RegionReader {
     fn stamp(&self) -> Stamp {
         Stamp { term: self.0.term, epoch: self.0.region.epoch() }
+    }
+
+    fn range_deletes(&self) -> Result<u64> {
+        let count = raftstore::state::range_deletes(&self.0)?;
+        count.ok_or_else(|| Error::corrupt("apply state", "it is missing or does not parse"))
     }
 
     fn check(&self, region_key: &[u8]) -> Result<()> {

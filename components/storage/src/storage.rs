@@ -64,6 +64,11 @@ pub trait Reader: Send + Sync {
     /// Returns the term and the epoch of the snapshot.
     fn stamp(&self) -> Stamp;
 
+    /// Returns how many writes of the region have deleted a range; zero for a storage without regions.
+    fn range_deletes(&self) -> Result<u64> {
+        Ok(0)
+    }
+
     /// Fails if a key is outside the region. Regions contain raw keys as they are, and the keys of
     /// transactions in encoded form without a timestamp.
     fn check(&self, region_key: &[u8]) -> Result<()>;
@@ -119,10 +124,9 @@ impl Changes {
         assert!(!self.batch.is_empty(), "a storage is not asked to write nothing");
         for op in self.batch.ops() {
             match op {
-                Op::Put { cf, .. } | Op::Delete { cf, .. } => {
+                Op::Put { cf, .. } | Op::Delete { cf, .. } | Op::DeleteRange { cf, .. } => {
                     assert!(Cf::DATA.contains(cf), "a command writes only data column families");
                 }
-                Op::DeleteRange { .. } => panic!("a command deletes key by key"),
             }
         }
     }

@@ -66,6 +66,7 @@ pub mod admin;
 mod backoff;
 mod batch;
 mod config;
+mod delete_range;
 pub mod dial;
 pub mod error;
 pub mod failure;

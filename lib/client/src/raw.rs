@@ -27,7 +27,7 @@ const PAGE: u32 = 1024;
 /// Reads and writes raw keys. Raw keys and transactional keys are separate: neither kind sees the other.
 #[derive(Clone)]
 pub struct Raw {
-    requests: Arc<Requests>,
+    pub(crate) requests: Arc<Requests>,
 }
 
 impl Raw {

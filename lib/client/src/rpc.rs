@@ -8,8 +8,10 @@ use proto::tinykvext::batched_request::Request as AnyRequest;
 use proto::tinykvext::batched_response::Response as AnyResponse;
 use proto::tinykvext::{
     ChangePeerRequest, ChangePeerResponse, ComputeHashRequest, ComputeHashResponse,
-    ScanChangesRequest, ScanChangesResponse, ScanLocksRequest, ScanLocksResponse,
-    SplitRegionRequest, SplitRegionResponse, TransferLeaderRequest, TransferLeaderResponse,
+    CountRangeDeletesRequest, CountRangeDeletesResponse, DeleteRangeRequest, DeleteRangeResponse,
+    RawDeleteRangeRequest, ScanChangesRequest, ScanChangesResponse, ScanLocksRequest,
+    ScanLocksResponse, SplitRegionRequest, SplitRegionResponse, TransferLeaderRequest,
+    TransferLeaderResponse,
 };
 use tonic::{Response, Status};
 
@@ -82,6 +84,9 @@ macro_rules! kv {
 
 proto::for_each_call!(kv);
 
+rpc!(ext.kv_delete_range, Idempotent: DeleteRangeRequest => DeleteRangeResponse);
+rpc!(ext.raw_delete_range, NonIdempotent: RawDeleteRangeRequest => DeleteRangeResponse);
+rpc!(ext.count_range_deletes, Read: CountRangeDeletesRequest => CountRangeDeletesResponse);
 rpc!(ext.split_region, NonIdempotent: SplitRegionRequest => SplitRegionResponse);
 rpc!(ext.transfer_leader, Idempotent: TransferLeaderRequest => TransferLeaderResponse);
 rpc!(ext.compute_hash, Idempotent: ComputeHashRequest => ComputeHashResponse);

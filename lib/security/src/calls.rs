@@ -33,7 +33,9 @@ fn store_extension(method: &str) -> Option<Class> {
     Some(match method {
         "ScanLocks" => Class::Locks,
         // Each request of a batch reads or writes data.
-        "Batch" | "ScanChanges" => Class::Data,
+        "Batch" | "ScanChanges" | "KvDeleteRange" | "RawDeleteRange" | "CountRangeDeletes" => {
+            Class::Data
+        }
         "RegionState" | "RaftState" | "StoreLoad" | "GetSafePoint" => Class::Status,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.
         "SplitRegion" | "TransferLeader" | "AddPeer" | "RemovePeer" | "ComputeHash"

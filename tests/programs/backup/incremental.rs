@@ -233,3 +233,24 @@ async fn the_hold_of_an_interrupted_series_ends_within_minutes() {
     assert!(hold.ends < Timestamp::new(hold.timestamp).physical_ms() / 1000 + 300, "{hold:?}");
     assert_eq!(hold.owner, "unverified", "the identity of a connection without TLS");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_delete_fails_a_running_backup_and_makes_the_next_one_full() {
+    let home = tempfile::tempdir().unwrap();
+    let (_cluster, client) = start(1).await;
+    change(&client, 0).await;
+    let at = |name: &str| Location::local(&home.path().join(name));
+    save(&client, &at("first"), Content::Present, None, &mut |_| ()).await.unwrap();
+    let mut delete = |_| {
+        let runtime = tokio::runtime::Handle::current();
+        tokio::task::block_in_place(|| runtime.block_on(client.delete_range("k05", ""))).unwrap();
+    };
+    let error =
+        save(&client, &at("failed"), Content::Present, None, &mut delete).await.unwrap_err();
+    assert!(error.to_string().contains("a range was deleted during the backup"), "{error}");
+    for (base, name, is_full) in [("first", "second", true), ("second", "third", false)] {
+        let base = home.path().join(base);
+        let saved = save(&client, &at(name), Content::Since(&base), None, &mut |_| ()).await;
+        assert_eq!(saved.unwrap().since.is_none(), is_full, "{name}");
+    }
+}

@@ -58,6 +58,17 @@ async fn both_kinds_of_keys_work_at_any_border() {
     }
     let parts = client.admin().split("c").await.unwrap();
     assert_eq!(parts[1].start_key, codec::border::at(b"c"), "the region holds a transactional key");
+
+    for kind in ["raw", "txn"] {
+        let scan = || ctl(&cluster, &format!("{kind} scan"));
+        assert_eq!(scan().as_array().unwrap().len(), 4);
+        ctl(&cluster, &format!("{kind} delete-range m z"));
+        assert_eq!(scan(), json!(["a", "z"].map(|key| json!({"key": key, "value": kind}))));
+    }
+    assert!(client.delete_range("z", "a").await.is_err());
+    client.delete_range("", "").await.unwrap();
+    client.raw().delete_range("", "").await.unwrap();
+    assert_eq!([ctl(&cluster, "txn scan"), ctl(&cluster, "raw scan")], [json!([]), json!([])]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

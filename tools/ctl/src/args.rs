@@ -271,6 +271,16 @@ pub enum Data {
         /// Key to delete.
         key: String,
     },
+    /// Delete all keys of a range, with their old versions.
+    ///
+    /// This is no transaction: after an error, a part of the range may be deleted. A running backup fails, and the next
+    /// one is full.
+    DeleteRange {
+        /// First key; "" means the beginning of the key space.
+        start: String,
+        /// Key before which the range ends; "" means the end of the key space.
+        end: String,
+    },
     /// List keys and values in key order.
     Scan {
         /// First key; empty means the beginning of the key space.

@@ -28,6 +28,10 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
             raw.delete(form.read(key)?).await?;
             Ok(Output::Record(vec![("deleted", Cell::Key(key.clone()))]))
         }
+        Data::DeleteRange { start, end } => {
+            raw.delete_range(form.read(start)?, form.read(end)?).await?;
+            Ok(deleted(start, end))
+        }
         Data::Scan { start, end, limit, at: None } => {
             let pairs = raw.scan(form.read(start)?, form.read(end)?, *limit).await?;
             Ok(many(form, &pairs))
@@ -56,6 +60,10 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             let done = vec![("deleted", Cell::Key(key.clone()))];
             commit(txn, done).await
         }
+        Data::DeleteRange { start, end } => {
+            session.client.delete_range(form.read(start)?, form.read(end)?).await?;
+            Ok(deleted(start, end))
+        }
         Data::Scan { start, end, limit, at } => {
             let snapshot = snapshot(session, *at).await?;
             let pairs = snapshot.scan(form.read(start)?, form.read(end)?, *limit).await?;
@@ -81,6 +89,13 @@ async fn commit(
     // The commit must be complete in the background, too, or the user's next command would find its locks.
     committed.settled().await;
     Ok(Output::Record(done))
+}
+
+fn deleted(start: &str, end: &str) -> Output {
+    Output::Record(vec![
+        ("deleted_from", Cell::Key(start.into())),
+        ("before", Cell::Key(end.into())),
+    ])
 }
 
 fn one(form: Form, key: &[u8], value: Option<Bytes>) -> Result<Output> {

@@ -6,6 +6,8 @@
 //!      region                                                keys and values: the length, and the bytes
 //! ```
 //!
+//! The delete of a range has its start as the key, and its end as the value. It ends with the region at the latest.
+//!
 //! Numbers are varints. Lengths are the signed ones of [`codec::varint`]. A replica takes keys and values
 //! out of the entry without copying them.
 
@@ -21,6 +23,8 @@ use crate::error::RegionError;
 const PUT: u8 = 0x00;
 /// The first byte of a change that deletes a key, without the number of the column family.
 const DELETE: u8 = 0x10;
+/// The first byte of a change that deletes a range, without the number of the column family.
+const DELETE_RANGE: u8 = 0x20;
 /// The bits of the first byte that contain the number of the column family.
 const CF_BITS: u8 = 0x0f;
 
@@ -33,6 +37,8 @@ struct Change<'a> {
     key: &'a [u8],
     /// `None` deletes the key.
     value: Option<&'a [u8]>,
+    /// With an end, the change deletes the range that begins at the key.
+    end: Option<&'a [u8]>,
 }
 
 /// Encodes a batch as the data of an entry. [`Peer::admit`](crate::peer::Peer::admit) has checked its changes.
@@ -49,7 +55,11 @@ pub(crate) fn encode_write(version: u64, batch: &WriteBatch) -> Bytes {
                 data.push(DELETE | number(*cf));
                 varint::encode_compact(&mut data, key);
             }
-            Op::DeleteRange { .. } => unreachable!("a write that deletes a range is refused"),
+            Op::DeleteRange { cf, start, end } => {
+                data.push(DELETE_RANGE | number(*cf));
+                varint::encode_compact(&mut data, start);
+                varint::encode_compact(&mut data, end);
+            }
         }
     }
     data.into()
@@ -79,13 +89,17 @@ impl<'a> Change<'a> {
             _ => return None,
         };
         let key = varint::decode_compact(&mut rest).ok()?;
-        let value = match what & !CF_BITS {
-            PUT => Some(varint::decode_compact(&mut rest).ok()?),
-            DELETE => None,
+        let (value, end) = match what & !CF_BITS {
+            PUT => (Some(varint::decode_compact(&mut rest).ok()?), None),
+            DELETE => (None, None),
+            DELETE_RANGE => {
+                let end = varint::decode_compact(&mut rest).ok();
+                (None, Some(end.filter(|end| end.len() <= engine::MAX_KEY_BYTES)?))
+            }
             _ => return None,
         };
         *input = rest;
-        Some(Change { cf, key, value })
+        Some(Change { cf, key, value, end })
     }
 }
 
@@ -129,14 +143,27 @@ impl Applier {
             return Err(malformed());
         }
         let before = batch.size_bytes();
+        let mut has_range = false;
         let mut rest = changes;
-        while let Some(Change { cf, key, value }) = Change::take(&mut rest) {
+        while let Some(Change { cf, key, value, end }) = Change::take(&mut rest) {
             self.guess_deleted(cf, value);
             let key = data.slice_ref(key);
+            if let Some(end) = end {
+                let is_inside = proto::region::ends_within(end, &self.region.end_key);
+                let end = if is_inside { data.slice_ref(end) } else { self.region.end_key.clone() };
+                batch.delete_range(cf, key, end);
+                has_range = true;
+                continue;
+            }
             match value {
                 Some(value) => batch.put(cf, key, data.slice_ref(value)),
                 None => batch.delete(cf, key),
             }
+        }
+        if has_range {
+            self.state.range_deletes += 1;
+            // The range may have contained anything, so the region is measured again.
+            self.bytes_deleted += 1 << 40;
         }
         self.bytes_written += (batch.size_bytes() - before) as u64;
         Ok(Executed::Written)
@@ -181,7 +208,7 @@ mod tests {
             let (decoded, mut rest) = entry::split_version(&data).unwrap();
             prop_assert_eq!(decoded, version);
             for op in batch.ops() {
-                let Change { cf, key, value } = Change::take(&mut rest).unwrap();
+                let Change { cf, key, value, .. } = Change::take(&mut rest).unwrap();
                 let (key, value) = (data.slice_ref(key), value.map(|value| data.slice_ref(value)));
                 let decoded = match value {
                     Some(value) => Op::Put { cf, key, value },

@@ -102,10 +102,13 @@ fn check_batch(region: &Region, batch: &WriteBatch) -> Result<(), RegionError> {
         return Err(RegionError::Refused("a write without changes"));
     }
     batch.ops().iter().try_for_each(|op| match op {
-        Op::Put { cf: Cf::Local, .. } | Op::Delete { cf: Cf::Local, .. } => {
+        Op::Put { cf: Cf::Local, .. }
+        | Op::Delete { cf: Cf::Local, .. }
+        | Op::DeleteRange { cf: Cf::Local, .. } => {
             Err(RegionError::Refused("a write into the store's own records"))
         }
-        Op::DeleteRange { .. } => Err(RegionError::Refused("a write that deletes a range")),
-        Op::Put { key, .. } | Op::Delete { key, .. } => apply::check_key(region, key),
+        Op::Put { key, .. } | Op::Delete { key, .. } | Op::DeleteRange { start: key, .. } => {
+            apply::check_key(region, key)
+        }
     })
 }

@@ -75,10 +75,7 @@ impl Peer {
         assert!(self.stage.is_active(), "E1: only an active peer applies entries");
         assert!(self.storage().is_initialized(), "E1: an active peer has data");
         let storage = self.storage();
-        let state = proto::raft_serverpb::RaftApplyState {
-            applied_index: storage.applied_index(),
-            truncated_state: Some(storage.truncated()),
-        };
+        let state = storage.apply_state();
         ApplyTask::Register {
             peer: self.own,
             region: self.region().clone(),

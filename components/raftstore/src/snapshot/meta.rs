@@ -99,8 +99,8 @@ impl Manifest {
         RaftSnapshotData {
             region: Some(region.clone()),
             file_size: self.bytes,
-            data: Vec::new(),
             meta: Some(self.to_message()),
+            ..RaftSnapshotData::default()
         }
     }
 

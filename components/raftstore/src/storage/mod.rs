@@ -165,6 +165,11 @@ impl PeerStorage {
         self.apply_state.truncated_state.unwrap_or_default()
     }
 
+    /// Returns the state with which an applier begins. From then on, only the applier counts range deletes.
+    pub(crate) fn apply_state(&self) -> RaftApplyState {
+        self.apply_state
+    }
+
     /// Sets the applied index, after the changes are written.
     pub(crate) fn set_applied(&mut self, index: u64, term: u64) {
         assert!(index >= self.apply_state.applied_index, "P1: applied goes from {index} back");

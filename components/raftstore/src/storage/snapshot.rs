@@ -234,7 +234,12 @@ fn merge_hard_state(marker: &mut InstallMarker, saved: Option<RaftLocalState>) {
 
 /// Returns the apply state after the install of a snapshot.
 fn installed_apply_state(snapshot: &Snapshot) -> RaftApplyState {
-    RaftApplyState { applied_index: snapshot.index(), truncated_state: Some(base_of(snapshot)) }
+    let data = RaftSnapshotData::decode(snapshot.data.clone()).unwrap_or_default();
+    RaftApplyState {
+        applied_index: snapshot.index(),
+        truncated_state: Some(base_of(snapshot)),
+        range_deletes: data.range_deletes,
+    }
 }
 
 /// Adds the records of step 6 to a batch that must be synced.

@@ -157,12 +157,12 @@ fn commands_that_can_never_be_done_are_refused() {
     let cut = |index, term| Command::Admin(Admin::CompactLog { index, term });
     let applied = cluster.status(1, FIRST).unwrap().applied;
     let (mut range, mut own_record) = (batch(&[("a", "1")]), batch(&[("a", "1")]));
-    range.delete_range(Cf::Default, "a", "b");
+    range.delete_range(Cf::Local, "a", "b");
     own_record.put(Cf::Local, "a", "1");
     for (what, command) in [
         ("nothing to do", Command::Write(WriteBatch::new())),
         ("too large", put("a", &"v".repeat(1100))),
-        ("a range", Command::Write(range)),
+        ("a range of records of the store", Command::Write(range)),
         ("a record of the store", Command::Write(own_record)),
         ("a key too long", log_read(&long)),
         (

@@ -39,7 +39,7 @@ fn storage_with(log: &[(u64, u64)]) -> (PeerStorage, Engines) {
     let raft = append(&empty, &engines, &log[1..]);
     let ((index, term), (last, last_term)) = (log[0], *log.last().unwrap());
     let truncated_state = Some(RaftTruncatedState { index, term });
-    let applied = RaftApplyState { applied_index: last, truncated_state };
+    let applied = RaftApplyState { applied_index: last, truncated_state, range_deletes: 0 };
     (PeerStorage::with(engines.clone(), region, raft, applied, last_term), engines)
 }
 
@@ -56,10 +56,7 @@ fn appended(storage: &PeerStorage, engines: &Engines, log: &[(u64, u64)]) -> Pee
     let mut batch = WriteBatch::new();
     state::put_raft_state(&mut batch, REGION, &after);
     engines.raft.write(&batch, Durability::Synced).unwrap();
-    let applied = RaftApplyState {
-        applied_index: storage.applied_index(),
-        truncated_state: Some(storage.truncated()),
-    };
+    let applied = storage.apply_state();
     let (region, term) = (storage.region().clone(), storage.applied_term());
     PeerStorage::with(engines.clone(), region, after, applied, term)
 }

@@ -18,6 +18,7 @@ mod log_gc;
 mod look;
 mod machine;
 mod net;
+mod range_deletes;
 mod recover;
 mod repair;
 mod replies;

@@ -122,6 +122,7 @@ impl RegionWorker {
         let data = snapshot::build(&*view, &*self.engines.kv, &region, key, &self.snapshots)?;
         let offer = self.snapshots.offer(key)?;
         let members = ConfState::new(region.peers.iter().map(|peer| peer.id));
+        let data = RaftSnapshotData { range_deletes: applied.range_deletes, ..data };
         Ok(Some((Snapshot::new(term, key.index, members, data.encode_to_vec()), offer)))
     }
 

@@ -22,12 +22,13 @@ use proto::raft_serverpb::{PeerState, RaftApplyState};
 use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{
     BatchRequest, ChangePeerRequest, ChangePeerResponse, CollectGarbageRequest,
-    CollectGarbageResponse, ComputeHashRequest, ComputeHashResponse, GetSafePointRequest,
+    CollectGarbageResponse, ComputeHashRequest, ComputeHashResponse, CountRangeDeletesRequest,
+    CountRangeDeletesResponse, DeleteRangeRequest, DeleteRangeResponse, GetSafePointRequest,
     GetSafePointResponse, KeyChange, Progress, ProgressState, RaftStateRequest, RaftStateResponse,
-    RegionLoad, RegionStateRequest, RegionStateResponse, Role, ScanChangesRequest,
-    ScanChangesResponse, ScanLocksRequest, ScanLocksResponse, SplitRegionRequest,
-    SplitRegionResponse, StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
-    TransferLeaderResponse, UpdateSafePointRequest, UpdateSafePointResponse,
+    RawDeleteRangeRequest, RegionLoad, RegionStateRequest, RegionStateResponse, Role,
+    ScanChangesRequest, ScanChangesResponse, ScanLocksRequest, ScanLocksResponse,
+    SplitRegionRequest, SplitRegionResponse, StoreLoadRequest, StoreLoadResponse,
+    TransferLeaderRequest, TransferLeaderResponse, UpdateSafePointRequest, UpdateSafePointResponse,
 };
 use raft::StateRole;
 use raft::progress::ProgressState as FollowerState;
@@ -36,7 +37,7 @@ use raftstore::{
     PeerStatusResult, RegionError, RegionTraffic, StateHash,
 };
 use server_common::limiter::{Bounded, Permit};
-use storage::txn::{ScanChanges, ScanLocks};
+use storage::txn::{DeleteRange, ScanChanges, ScanLocks};
 use storage::{RequestContext, check_safe_point};
 use tonic::{Request, Response, Status, Streaming};
 use util::clock::{Clock, SystemClock};
@@ -108,6 +109,25 @@ impl Service {
         Ok(Response::new(response))
     }
 
+    /// Executes the delete of a range within the limits of a scan, because it may read the whole region.
+    async fn delete_range(
+        &self,
+        permit: Option<Arc<Permit>>,
+        delete: impl Future<Output = storage::Result<()>>,
+    ) -> CallResult<DeleteRangeResponse> {
+        let mut response = DeleteRangeResponse::default();
+        let Some(permit) = permit.filter(|permit| permit.acquire_slot()) else {
+            response.region_error = Some(busy(TOO_MANY_CALLS));
+            return Ok(Response::new(response));
+        };
+        let _scans = permit.begin_scan().await;
+        if let Err(error) = delete.await {
+            let errors = self.error_fields(&error)?;
+            (response.region_error, response.error) = (errors.region, errors.text);
+        }
+        Ok(Response::new(response))
+    }
+
     async fn peer_status(&self, region: RegionId) -> Result<Option<PeerStatus>, Status> {
         let (reply, status) = Reply::new();
         self.store()?.router.peer_status(region, reply);
@@ -157,6 +177,7 @@ fn raft_state(status: PeerStatus) -> RaftStateResponse {
         apply_state: Some(RaftApplyState {
             applied_index: raft.applied,
             truncated_state: Some(truncated),
+            ..RaftApplyState::default()
         }),
         progress: progress.collect(),
         sent: Vec::new(),
@@ -169,6 +190,44 @@ impl TinyKvExt for Service {
 
     async fn batch(&self, request: Request<Streaming<BatchRequest>>) -> CallResult<Responses> {
         self.responses(request).map(Response::new)
+    }
+
+    async fn kv_delete_range(
+        &self,
+        mut request: Request<DeleteRangeRequest>,
+    ) -> CallResult<DeleteRangeResponse> {
+        let (permit, request) = (request.extensions_mut().remove(), request.into_inner());
+        let range = DeleteRange {
+            start: request.start_key,
+            end: request.end_key,
+            version: request.version,
+        };
+        self.delete_range(permit, self.kv.delete_range(&context(request.context), range)).await
+    }
+
+    async fn raw_delete_range(
+        &self,
+        mut request: Request<RawDeleteRangeRequest>,
+    ) -> CallResult<DeleteRangeResponse> {
+        let (permit, request) = (request.extensions_mut().remove(), request.into_inner());
+        let (context, start, end) = (context(request.context), request.start_key, request.end_key);
+        self.delete_range(permit, self.kv.raw_delete_range(&context, &request.cf, start, end)).await
+    }
+
+    async fn count_range_deletes(
+        &self,
+        request: Request<CountRangeDeletesRequest>,
+    ) -> CallResult<CountRangeDeletesResponse> {
+        let reader = self.kv.storage().snapshot(&context(request.into_inner().context)).await;
+        let mut response = CountRangeDeletesResponse::default();
+        match reader.and_then(|reader| reader.range_deletes()) {
+            Ok(count) => response.range_deletes = count,
+            Err(error) => {
+                let errors = self.error_fields(&error)?;
+                (response.region_error, response.error) = (errors.region, errors.text);
+            }
+        }
+        Ok(Response::new(response))
     }
 
     async fn split_region(

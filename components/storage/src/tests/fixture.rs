@@ -68,9 +68,9 @@ impl Recorder {
         self.writes.fetch_add(1, Ordering::Relaxed);
         let mut written = self.written.lock().unwrap();
         for op in changes.batch.ops() {
-            let (Op::Put { cf, key, .. } | Op::Delete { cf, key }) = op else {
-                panic!("a command deletes key by key");
-            };
+            let (Op::Put { cf, key, .. }
+            | Op::Delete { cf, key }
+            | Op::DeleteRange { cf, start: key, .. }) = op;
             if let Some(latches) = &changes.latches {
                 let user_key = match cf {
                     Cf::Default | Cf::Write => decode_user_key(key).unwrap(),

@@ -54,6 +54,19 @@ fn a_waiting_command_is_woken_once_when_it_has_all_latches() {
 }
 
 #[test]
+fn a_range_waits_for_earlier_commands_and_refuses_later_ones() {
+    let (latches, bell) = (latches(), Arc::<Bell>::default());
+    let earlier = latches.try_acquire(keys(&[b"a", b"c"])).unwrap();
+    let mut range = latches.acquire_range(&"b".into(), &"d".into());
+    assert!(granted(&mut range, &bell).is_none());
+    assert!(latches.acquire(keys(&[b"b"])).is_err());
+    assert!(latches.try_acquire(keys(&[b"d"])).is_some());
+    drop(earlier);
+    drop(granted(&mut range, &bell).unwrap());
+    assert!(latches.try_acquire(keys(&[b"b"])).is_some());
+}
+
+#[test]
 fn no_command_overtakes_an_earlier_one_with_a_common_key() {
     let (latches, bell) = (latches(), Arc::<Bell>::default());
     let first = latches.try_acquire(keys(&[b"b"])).unwrap();

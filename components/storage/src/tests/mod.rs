@@ -7,6 +7,7 @@
 
 mod budget;
 mod contract;
+mod delete_range;
 mod directed;
 mod fixture;
 mod latches;

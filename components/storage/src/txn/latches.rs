@@ -30,6 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use engine::KeyRange;
 
 use crate::error::{RegionError, Result};
 
@@ -50,6 +51,8 @@ pub struct Latches {
 struct Queues {
     by_key: BTreeMap<Bytes, VecDeque<u64>>,
     commands: BTreeMap<u64, Waiting>,
+    /// The start and the end of each command that latches a range.
+    ranges: BTreeMap<u64, (Bytes, Bytes)>,
     last: u64,
     /// The number of waiting commands.
     waiting: usize,
@@ -73,6 +76,9 @@ impl Latches {
     pub fn acquire(self: &Arc<Self>, keys: impl IntoIterator<Item = Bytes>) -> Result<Acquire> {
         let keys: BTreeSet<Bytes> = keys.into_iter().collect();
         let mut queues = self.lock();
+        if queues.is_in_range(&keys) {
+            return Err(RegionError::Busy("the range of a key is being deleted").into());
+        }
         if queues.waiting >= self.waiting_max && queues.is_contended(&keys) {
             util::mark!("too many commands wait for latches");
             return Err(RegionError::Busy("too many commands wait for the same keys").into());
@@ -82,6 +88,16 @@ impl Latches {
         Ok(Acquire(Some(LatchGuard { latches: Arc::clone(self), command })))
     }
 
+    /// Waits for the commands with keys in a range. Later ones are refused as busy. Ranges may overlap each other.
+    pub fn acquire_range(self: &Arc<Self>, start: &Bytes, end: &Bytes) -> Acquire {
+        let (mut queues, range) = (self.lock(), KeyRange::new(start, end));
+        let keys = queues.by_key.keys().filter(|key| range.contains(key)).cloned().collect();
+        let command = queues.enter(keys);
+        queues.ranges.insert(command, (start.clone(), end.clone()));
+        drop(queues);
+        Acquire(Some(LatchGuard { latches: Arc::clone(self), command }))
+    }
+
     /// Returns the latches of `keys` if no other command holds or needs any of them.
     pub fn try_acquire(
         self: &Arc<Self>,
@@ -89,7 +105,7 @@ impl Latches {
     ) -> Option<LatchGuard> {
         let keys: BTreeSet<Bytes> = keys.into_iter().collect();
         let mut queues = self.lock();
-        if queues.is_contended(&keys) {
+        if queues.is_contended(&keys) || queues.is_in_range(&keys) {
             return None;
         }
         let command = queues.enter(keys);
@@ -112,6 +128,11 @@ impl Queues {
         keys.iter().any(|key| self.by_key.contains_key(key))
     }
 
+    fn is_in_range(&self, keys: &BTreeSet<Bytes>) -> bool {
+        let mut ranges = self.ranges.values().map(|(start, end)| KeyRange::new(start, end));
+        ranges.any(|range| keys.iter().any(|key| range.contains(key)))
+    }
+
     fn enter(&mut self, keys: BTreeSet<Bytes>) -> u64 {
         self.last += 1;
         let mut missing = 0;
@@ -132,6 +153,7 @@ impl Queues {
     /// Removes a command from all its queues. Returns the wakers of the commands that can run now.
     fn leave(&mut self, command: u64) -> Vec<Waker> {
         let left = self.commands.remove(&command).expect("L1: a guard has its command");
+        self.ranges.remove(&command);
         self.waiting -= usize::from(left.missing > 0);
         left.keys.iter().filter_map(|key| self.leave_queue(command, key)).collect()
     }
@@ -191,7 +213,10 @@ pub struct LatchGuard {
 impl LatchGuard {
     /// Returns whether the command holds the latch of `key`.
     pub fn covers(&self, key: &[u8]) -> bool {
-        self.latches.lock().commands[&self.command].keys.contains(key)
+        let queues = self.latches.lock();
+        let range = queues.ranges.get(&self.command);
+        queues.commands[&self.command].keys.contains(key)
+            || range.is_some_and(|(start, end)| KeyRange::new(start, end).contains(key))
     }
 
     /// Releases some of the latches. Keys without a latch of this command are ignored.

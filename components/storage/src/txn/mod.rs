@@ -40,6 +40,7 @@
 
 pub mod check_status;
 pub mod commit;
+pub mod delete_range;
 pub mod gc;
 pub mod get;
 pub mod latches;
@@ -55,6 +56,7 @@ use engine::WriteBatch;
 
 pub use check_status::{CheckStatus, TxnStatus};
 pub use commit::Commit;
+pub use delete_range::DeleteRange;
 pub use gc::CollectGarbage;
 pub use get::Get;
 pub use latches::{Acquire, LatchGuard, Latches};

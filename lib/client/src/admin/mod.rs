@@ -10,17 +10,16 @@
 mod locks;
 mod settings;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::eraftpb::ConfChangeType;
-use proto::kvrpcpb::RawScanRequest;
 use proto::metapb::{Peer, Region, StoreState};
 use proto::tinykvext::{
-    ChangePeerRequest, ComputeHashRequest, RaftStateRequest, RaftStateResponse, RegionStateRequest,
-    RegionStateResponse, SplitRegionRequest, StoreLoadRequest, StoreLoadResponse,
-    TransferLeaderRequest,
+    ChangePeerRequest, ComputeHashRequest, CountRangeDeletesRequest, RaftStateRequest,
+    RaftStateResponse, RegionStateRequest, RegionStateResponse, SplitRegionRequest,
+    StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
 };
 
 use crate::backoff::Reason;
@@ -28,6 +27,15 @@ use crate::error::{Attempts, Cause, Error, Result};
 use crate::failure::Failure;
 use crate::request::{Operation, Requests, check_error};
 use crate::rpc::ChangePeer;
+
+/// Counts the events in which a cluster has lost keys without a record for each key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Losses {
+    /// A number that each `tinykv-ctl recover` raises; zero if there was none.
+    pub recovery: u64,
+    /// A number that each delete of a range raises. Only a recovery can lower it.
+    pub range_deletes: u64,
+}
 
 /// Administration of a cluster.
 #[derive(Clone)]
@@ -123,24 +131,27 @@ impl Admin {
         self.requests.run(name, attempt).await
     }
 
-    /// Returns a number that each `tinykv-ctl recover` raises; zero if there was none. The leader of every region confirms
-    /// its epoch for this, because the scheduler learns of a recovery only later.
-    pub async fn last_recovery(&self) -> Result<u64> {
-        let (mut generation, mut request) = (0, RawScanRequest::default());
+    /// Asks the leader of every region for the losses so far. The scheduler learns of a recovery only later.
+    pub async fn losses(&self) -> Result<Losses> {
+        let (mut losses, mut start) = (Losses::default(), Bytes::new());
+        // The sum before each region that is counted.
+        let mut sums = BTreeMap::new();
         loop {
-            // A scan with the limit zero reads no data.
-            let confirm = async |operation: &mut Operation| {
-                let (response, region) =
-                    self.requests.send(operation, &request.start_key, &request).await?;
+            let count = async |operation: &mut Operation| {
+                let request = CountRangeDeletesRequest::default();
+                let (response, region) = self.requests.send(operation, &start, &request).await?;
                 check_error(response.error)?;
-                Ok(region)
+                Ok((response.range_deletes, region))
             };
-            let region = self.requests.run("look for a recovery", confirm).await?;
-            generation = region.epoch().generation().max(generation);
+            let (count, region) = self.requests.run("look for lost keys", count).await?;
+            // After a merge, a region comes a second time, and its count includes the earlier one.
+            let before = *sums.entry(region.id).or_insert(losses.range_deletes);
+            losses.range_deletes = before + count;
+            losses.recovery = region.epoch().generation().max(losses.recovery);
             if region.end_key.is_empty() {
-                return Ok(generation);
+                return Ok(losses);
             }
-            request.start_key = region.end_key.clone();
+            start = region.end_key.clone();
         }
     }
 

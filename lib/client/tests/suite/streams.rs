@@ -139,6 +139,9 @@ macro_rules! absent {
 }
 
 absent! {
+    kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
+    raw_delete_range(RawDeleteRangeRequest) -> DeleteRangeResponse;
+    count_range_deletes(CountRangeDeletesRequest) -> CountRangeDeletesResponse;
     split_region(SplitRegionRequest) -> SplitRegionResponse;
     transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse;
     add_peer(ChangePeerRequest) -> ChangePeerResponse;

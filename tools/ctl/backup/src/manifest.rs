@@ -32,6 +32,9 @@ pub struct Manifest {
     /// The generation of the last `recover` before the backup, or zero. The versions 1 and 2 do not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<u64>,
+    /// The cluster's count of range deletes before the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub range_deletes: Option<u64>,
     /// The id of the cluster that the data comes from.
     pub cluster: u64,
     /// The timestamp at which the transactional keys were read.

@@ -1,6 +1,6 @@
 //! The mark of a restore: a transactional key, from the beginning of the restore until its end.
 //!
-//! The value names the backup, the last `recover` and the *session*, which is one run of `restore`. It also says how
+//! The value names the backup, the losses of the cluster and the *session*, which is one run of `restore`. It also says how
 //! many files are complete, or that no session has begun to write.
 //!
 //! ```text
@@ -15,7 +15,7 @@
 //! - Raw keys have no transactions. There, nothing prevents two sessions at the same time from mixing their data.
 //! - A backup is refused while there is a mark, because it would contain half of the data. The exception is a restore
 //!   that has written no key.
-//! - A `recover` may lose keys of complete files. So the next session begins with the first file.
+//! - A `recover` or a range delete may take keys of complete files. So the next session begins with the first file.
 
 use bytes::Bytes;
 use tinykv_client::{Client, Timestamp};
@@ -36,10 +36,10 @@ const ATTEMPTS: usize = 10;
 #[derive(Clone)]
 pub(crate) struct Mark {
     client: Client,
-    /// The backup, the recovery and the session.
+    /// The backup, the losses and the session.
     owner: String,
     /// The generation of the last `recover` when the session began.
-    recovery: u64,
+    losses: u64,
 }
 
 fn is_unwritten(value: &[u8]) -> bool {
@@ -59,6 +59,12 @@ pub async fn abandon(client: &Client) -> Result<()> {
     Ok(())
 }
 
+/// Returns a number that changes with each `recover` and each delete of a range.
+async fn count_losses(client: &Client) -> Result<u64> {
+    let losses = client.admin().losses().await?;
+    Ok(losses.recovery ^ losses.range_deletes.reverse_bits())
+}
+
 /// Fails if a restore may not begin. Returns the number of files that are restored already. Writes nothing.
 pub(crate) async fn peek(
     client: &Client,
@@ -67,8 +73,8 @@ pub(crate) async fn peek(
 ) -> Result<usize> {
     let has_data = has_keys(client).await?;
     let found = read(client).await?;
-    let recovery = client.admin().last_recovery().await?;
-    decide(found.as_deref(), has_data, &manifest.id(), recovery, into_existing)
+    let losses = count_losses(client).await?;
+    decide(found.as_deref(), has_data, &manifest.id(), losses, into_existing)
 }
 
 /// Fails if a restore is unfinished, even before its first key: the restore would later overwrite new keys.
@@ -104,11 +110,11 @@ impl Mark {
     ) -> Result<(Self, usize)> {
         let session = client.scheduler().timestamp().await?;
         let backup = manifest.id();
-        let recovery = client.admin().last_recovery().await?;
-        let owner = format!("{backup} {recovery} {session}");
-        let mark = Mark { client: client.clone(), owner, recovery };
+        let losses = count_losses(client).await?;
+        let owner = format!("{backup} {losses} {session}");
+        let mark = Mark { client: client.clone(), owner, losses };
         let decide = |found: Option<Bytes>, has_data: bool| {
-            decide(found.as_deref(), has_data, &backup, recovery, into_existing)
+            decide(found.as_deref(), has_data, &backup, losses, into_existing)
         };
         let has_raw = !client.raw().scan("", "", 1).await?.is_empty();
         let take = async |txn: &mut tinykv_client::Transaction| {
@@ -141,12 +147,15 @@ impl Mark {
         Err(Error::refused("another restore has begun, so this one has stopped", advice))
     }
 
-    /// Fails if a `recover` has happened during the session.
-    pub(crate) async fn check_recovery(&self) -> Result<()> {
-        if self.client.admin().last_recovery().await? == self.recovery {
+    /// Fails if the cluster has lost keys during the session.
+    pub(crate) async fn check_losses(&self) -> Result<()> {
+        if count_losses(&self.client).await? == self.losses {
             return Ok(());
         }
-        Err(Error::refused("the cluster was recovered during the restore", "run the restore again"))
+        Err(Error::refused(
+            "a range was deleted or the cluster was recovered during the restore",
+            "run the restore again",
+        ))
     }
 
     /// Records how many files are restored.
@@ -195,13 +204,13 @@ fn decide(
     found: Option<&[u8]>,
     has_data: bool,
     backup: &str,
-    recovery: u64,
+    losses: u64,
     into_existing: bool,
 ) -> Result<usize> {
     let found = found.map(String::from_utf8_lossy);
     let words: Option<Vec<&str>> = found.as_ref().map(|value| value.split(' ').collect());
     match words.as_deref() {
-        Some([name, seen, _, done]) if *name == backup && seen.parse::<u64>() == Ok(recovery) => {
+        Some([name, seen, _, done]) if *name == backup && seen.parse::<u64>() == Ok(losses) => {
             Ok(done.parse().unwrap_or_default())
         }
         Some([name, ..]) if *name == backup => Ok(0),

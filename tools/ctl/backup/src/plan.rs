@@ -3,10 +3,12 @@
 //! A backup may build on earlier files: those of the backups before it, or its own after an interruption. It does so
 //! only if it has verified these files, and if no `recover` has happened since they were written. A recovered cluster may
 //! have lost writes that the files contain, and nothing records that loss as a change. Otherwise the backup is full.
+//! The same holds for the delete of a range.
 
 use std::path::Path;
 use std::time::Duration;
 
+use tinykv_client::admin::Losses;
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
@@ -41,8 +43,8 @@ pub(crate) struct Plan {
     pub(crate) since: Option<Base>,
     /// A timestamp that identifies this run.
     run: u64,
-    /// The generation of the last `recover` when the run began.
-    recovery: u64,
+    /// The losses when the run began.
+    losses: Losses,
     renewal: JoinSet<()>,
 }
 
@@ -50,10 +52,10 @@ impl Plan {
     /// Returns the plan of a full backup of the present state, without a hold.
     async fn full(client: &Client) -> Result<Self> {
         check_version(client).await?;
-        let recovery = client.admin().last_recovery().await?;
+        let losses = client.admin().losses().await?;
         let timestamp = client.scheduler().timestamp().await?;
         let (client, run) = (client.clone(), timestamp.get());
-        Ok(Plan { client, timestamp, since: None, run, recovery, renewal: JoinSet::new() })
+        Ok(Plan { client, timestamp, since: None, run, losses, renewal: JoinSet::new() })
     }
 
     /// Checks that a backup into `location` is possible, and holds the safe point until `lease` after the run.
@@ -134,25 +136,33 @@ impl Plan {
         if earlier.recovery.is_none() {
             return Some("an older version has written the earlier files".to_owned());
         }
-        if earlier.recovery != Some(self.recovery) {
+        if earlier.recovery != Some(self.losses.recovery) {
             return Some("the cluster was recovered after the earlier files".to_owned());
+        }
+        if earlier.range_deletes != Some(self.losses.range_deletes) {
+            return Some("a range was deleted after the earlier files".to_owned());
         }
         damaged.first().map(ToString::to_string)
     }
 
-    /// Fails if a `recover` has happened during the run.
-    pub(crate) async fn check_recovery(&self) -> Result<()> {
-        if self.client.admin().last_recovery().await? == self.recovery {
+    /// Fails if the cluster was recovered, or a range was deleted, during the run.
+    pub(crate) async fn check_losses(&self) -> Result<()> {
+        let losses = self.client.admin().losses().await?;
+        if losses == self.losses {
             return Ok(());
         }
-        Err(Error::refused("the cluster was recovered during the backup", "run the backup again"))
+        let is_same = losses.recovery == self.losses.recovery;
+        let what = if is_same { "a range was deleted" } else { "the cluster was recovered" };
+        Err(Error::refused(format!("{what} during the backup"), "run the backup again"))
     }
 
     /// Returns the state of the backup before its first file.
     pub(crate) fn checkpoint(&self) -> Checkpoint {
         let (cluster, since) = (self.client.scheduler().cluster_id(), self.since.clone());
-        let (timestamp, recovery) = (self.timestamp.get(), Some(self.recovery));
-        let manifest = Manifest { recovery, cluster, timestamp, since, ..Manifest::default() };
+        let (timestamp, recovery) = (self.timestamp.get(), Some(self.losses.recovery));
+        let range_deletes = Some(self.losses.range_deletes);
+        let manifest =
+            Manifest { recovery, range_deletes, cluster, timestamp, since, ..Manifest::default() };
         Checkpoint { manifest, done: Vec::new(), owner: self.run, is_past: timestamp != self.run }
     }
 

@@ -68,7 +68,7 @@ pub async fn restore(
         files.restore(link, newest, first, progress).await?;
         first += link.files_for(newest).len();
     }
-    mark.check_recovery().await?;
+    mark.check_losses().await?;
     mark.remove().await?;
     Ok(Restored::new(links, files.missing))
 }

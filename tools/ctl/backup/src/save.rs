@@ -145,7 +145,7 @@ async fn fill(
         if checkpoint.manifest.raw_pairs() > 0 {
             mark::check_none(client).await?;
         }
-        plan.check_recovery().await
+        plan.check_losses().await
     };
     let read = read.await;
     let recorded = record(&checkpoint);

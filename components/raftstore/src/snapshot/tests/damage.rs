@@ -213,8 +213,8 @@ fn announcement(files: &[(&str, u64, u32)]) -> RaftSnapshotData {
     RaftSnapshotData {
         region: Some(super::region(b"a", b"z")),
         file_size: files.iter().fold(0, |sum: u64, file| sum.wrapping_add(file.1)),
-        data: Vec::new(),
         meta: Some(SnapshotMeta { cf_files: files.iter().map(file).collect() }),
+        ..RaftSnapshotData::default()
     }
 }
 

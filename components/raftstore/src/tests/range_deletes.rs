@@ -1,0 +1,46 @@
+//! Writes that delete a range.
+
+use engine::{Cf, WriteBatch};
+use proto::RegionId;
+
+use super::cluster::{Cluster, FIRST, short_logs};
+use super::snapshots::left_behind;
+use crate::message::Command;
+use crate::state;
+
+fn delete_from(cluster: &mut Cluster, start: &'static str) {
+    let mut batch = WriteBatch::new();
+    batch.delete_range(Cf::Default, start, "");
+    cluster.must(start, &Command::Write(batch));
+}
+
+fn count(cluster: &Cluster, store: u64, region: RegionId) -> u64 {
+    state::apply_state(&*cluster.machines[&store].kv.engine, region).unwrap().unwrap().range_deletes
+}
+
+#[test]
+fn a_deleted_range_ends_with_its_region() {
+    let mut cluster = Cluster::three();
+    cluster.lead(FIRST, 1);
+    let keys = ["a", "b", "c", "m"];
+    for key in keys {
+        cluster.put(key, "1");
+    }
+    cluster.split(FIRST, "m", 2);
+    delete_from(&mut cluster, "b");
+    assert_eq!(keys.map(|key| cluster.get(key).is_some()), [true, false, false, true]);
+}
+
+#[test]
+fn snapshots_restarts_and_splits_keep_the_number_of_range_deletes() {
+    let mut cluster = left_behind(short_logs());
+    delete_from(&mut cluster, "c");
+    cluster.net.heal();
+    cluster.converge(FIRST);
+    cluster.restart(2, 0);
+    cluster.split(FIRST, "m", 2);
+    cluster.converge(FIRST);
+    for store in 1..=3 {
+        assert_eq!([FIRST, RegionId::new(2)].map(|region| count(&cluster, store, region)), [1, 0]);
+    }
+}

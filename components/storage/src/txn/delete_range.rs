@@ -1,0 +1,143 @@
+//! Deletes a range of keys with their history, without splitting any transaction in two.
+//!
+//! The client takes a timestamp, and then resolves the locks that depend on the range. So no lock needs a commit record
+//! up to this timestamp. All other records may still decide about keys outside the range, and stay:
+//!
+//! ```text
+//!   version 20   records            result
+//!    a  b  c     commits up to 20   one range of the engine goes
+//!    d           25 put,  9 put     25 stays: its other keys may still be locked
+//!    e           lock,    9 put     the lock stays, with its value
+//!    f           18 rollback        stays: a late commit must fail
+//! ```
+//!
+//! A repeated request deletes nothing more. Left out: isolation. An older snapshot misses the deleted keys.
+
+use bytes::Bytes;
+use engine::{Cf, Cursor, KeyRange, WriteBatch};
+
+use super::{KEYS_PER_TURN, Outcome, check_write_ts};
+use crate::error::{Error, Result};
+use crate::limits::Limits;
+use crate::mvcc::{Write, WriteKind, decode_user_key, encode_key, encode_user_key, split_key};
+use crate::storage::Reader;
+use crate::yield_now::YieldNow;
+
+/// The size at which a write is full. Only a range in which thousands of records stay needs a second write.
+const WRITE_BYTES_MAX: usize = 1 << 20;
+
+/// Deletes the committed versions of a range of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeleteRange {
+    /// The first user key.
+    pub start: Bytes,
+    /// The user key before which the range ends. Empty means no end.
+    pub end: Bytes,
+    /// Commits after this timestamp stay.
+    pub version: u64,
+}
+
+impl DeleteRange {
+    pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
+        if self.version == 0 {
+            return Err(Error::invalid("the delete of a range needs a timestamp"));
+        }
+        check_write_ts(self.version)?;
+        limits.check_start(&self.start)?;
+        limits.check_start(&self.end)
+    }
+
+    /// Returns the deletes, and the user key at which to continue if the write is full. The caller latches the range.
+    pub(crate) async fn execute(&self, reader: &dyn Reader) -> Result<Outcome<Option<Bytes>>> {
+        let start = encode_user_key(&self.start);
+        reader.check(&start)?;
+        let end = if self.end.is_empty() { Vec::new() } else { encode_user_key(&self.end) };
+        let mut locks = reader.cursor(Cf::Lock, KeyRange::new(&self.start, &self.end))?;
+        let mut records = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;
+        let mut versions = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;
+        locks.seek_to_first()?;
+        records.seek_to_first()?;
+        let (mut deletes, mut next, mut count) = (Deletes::default(), None, 0_usize);
+        while records.is_valid() && next.is_none() {
+            let encoded = split_key(records.key())?.0.to_vec();
+            let key = decode_user_key(&encoded)?;
+            let mut goes_whole = true;
+            while locks.is_valid() && locks.key() <= key.as_slice() {
+                deletes.end_run();
+                goes_whole = locks.key() != key;
+                locks.next()?;
+            }
+            while records.is_valid() && records.key().starts_with(&encoded) {
+                goes_whole &= self.old_commit(records.as_ref())?.is_some();
+                records.next()?;
+                count += 1;
+                if count.is_multiple_of(KEYS_PER_TURN) {
+                    YieldNow::default().await;
+                }
+            }
+            if goes_whole {
+                deletes.extend_run(encoded);
+            } else {
+                deletes.end_run();
+                self.delete_versions(versions.as_mut(), &key, &mut deletes)?;
+            }
+            next = deletes.is_full().then(|| Bytes::from(key));
+        }
+        deletes.end_run();
+        if !deletes.batch.is_empty() {
+            // With this empty range, the region also counts a write that deletes only single versions.
+            deletes.batch.delete_range(Cf::Write, start.clone(), start);
+        }
+        Ok(Outcome { writes: deletes.batch, answer: next })
+    }
+
+    /// Returns the record at the cursor if it is to be deleted.
+    fn old_commit(&self, cursor: &dyn Cursor) -> Result<Option<Write>> {
+        let (write, ts) = (Write::parse(cursor.value())?, split_key(cursor.key())?.1);
+        Ok((ts <= self.version && write.kind != WriteKind::Rollback).then_some(write))
+    }
+
+    /// Deletes the oldest version first, so that a full write uncovers no old value.
+    fn delete_versions(
+        &self,
+        cursor: &mut dyn Cursor,
+        key: &[u8],
+        deletes: &mut Deletes,
+    ) -> Result<()> {
+        let newest = encode_key(key, self.version);
+        cursor.seek_for_prev(&encode_key(key, 0))?;
+        while cursor.is_valid() && cursor.key() >= newest.as_slice() && !deletes.is_full() {
+            if let Some(write) = self.old_commit(cursor)? {
+                deletes.batch.delete(Cf::Write, cursor.key().to_vec());
+                deletes.batch.delete(Cf::Default, encode_key(key, write.start_ts));
+            }
+            cursor.prev()?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct Deletes {
+    batch: WriteBatch,
+    /// The first and the last of consecutive encoded keys of which nothing stays.
+    run: Option<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Deletes {
+    fn extend_run(&mut self, encoded: Vec<u8>) {
+        let first = self.run.take().map_or_else(|| encoded.clone(), |(first, _)| first);
+        self.run = Some((first, encoded));
+    }
+
+    fn end_run(&mut self) {
+        let Some((start, mut end)) = self.run.take() else { return };
+        end.extend([0xff; 9]); // after all timestamps
+        self.batch.delete_range(Cf::Write, start.clone(), end.clone());
+        self.batch.delete_range(Cf::Default, start, end);
+    }
+
+    fn is_full(&self) -> bool {
+        self.batch.size_bytes() >= WRITE_BYTES_MAX
+    }
+}
