@@ -174,7 +174,8 @@ bench-cluster: build etcd redis
 # Each trial starts clusters of its own. A quick look: SECONDS=2 ROUNDS=1 KILLS=2 ENDURANCE=30.
 bench-trials: build etcd
 	bin/tinykv-bench trial $(or $(ONLY),all) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
-		--rounds $(or $(ROUNDS),3) --kills $(or $(KILLS),10) --endurance $(or $(ENDURANCE),600)
+		--rounds $(or $(ROUNDS),3) --kills $(or $(KILLS),10) --endurance $(or $(ENDURANCE),600) \
+		$(if $(ENDURANCE),--steady $(ENDURANCE))
 bench-micro: packages
 	$(CARGO) bench --features criterion --bench micro -- $(if $(QUICK),--quick) $(ONLY)
 bench-coprocessor bench-engine bench-raftstore bench-scheduler: packages

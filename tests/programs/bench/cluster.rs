@@ -31,6 +31,13 @@ fn a_trial_starts_a_cluster_and_compares_a_figure_with_its_target() {
     assert_eq!(cells[3..5], ["at most 0.05", "missed"], "{text}");
 }
 
+#[test]
+fn the_trial_of_aging_runs_only_the_selected_part() {
+    let text = run(&["trial", "aging", "--parts=rest", "--puts=1000", "--rest=0"]);
+    assert!(text.contains("| queue at rest: regions | 1.00 | at most 2 | reached |"), "{text}");
+    assert!(text.contains("| queue, after 1000 keys |") && !text.contains("top rate"), "{text}");
+}
+
 /// Returns whether operations have succeeded, and the failures, for each row with separate and with batched requests.
 fn figures(text: &str) -> Vec<(bool, String)> {
     let rows = text.lines().filter_map(|line| {

@@ -213,8 +213,23 @@ pub(crate) enum Trial {
     ReadIndex,
     /// Throughput and memory during ten minutes of puts.
     Endurance,
+    /// Latency, disk and memory while transactions overwrite and delete keys.
+    Aging,
     /// All trials.
     All,
+}
+
+/// A part of the trial `aging`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Part {
+    /// First key, disk and regions of a queue after a rest, compared with the young queue.
+    Rest,
+    /// Growth of disk, memory and p99 under steady overwrites.
+    Overwrites,
+    /// Growth of disk, memory and p99 under a steady queue.
+    Queue,
+    /// Throughput with garbage collection, compared with none.
+    Cost,
 }
 
 /// The arguments of the subcommand `trial`.
@@ -251,7 +266,7 @@ pub(crate) struct Trials {
           value_parser = clap::value_parser!(u64).range(8..=1_000_000_000))]
     pub(crate) keys: u64,
 
-    /// Trial `memory`: number of keys to write.
+    /// Trials `memory` and `aging`: number of keys to write.
     #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(crate) puts: u64,
@@ -269,6 +284,27 @@ pub(crate) struct Trials {
     /// Trial `endurance`: length of the load, in seconds.
     #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = some_seconds)]
     pub(crate) endurance: Duration,
+
+    /// Trial `aging`: parts to run, separated by commas.
+    #[arg(
+        long,
+        value_name = "PART",
+        value_delimiter = ',',
+        default_value = "rest,overwrites,queue,cost"
+    )]
+    pub(crate) parts: Vec<Part>,
+
+    /// Trial `aging`: life time of old versions, period of their collection, and pause before a merge, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = some_seconds)]
+    pub(crate) period: Duration,
+
+    /// Trial `aging`: length of the rest after the last write, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "180", value_parser = seconds)]
+    pub(crate) rest: Duration,
+
+    /// Trial `aging`: length of each steady load, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "1200", value_parser = some_seconds)]
+    pub(crate) steady: Duration,
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! A TinyKV cluster: a scheduler and stores, each a process of its own. Stores can be killed and restarted.
 
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) use launcher::REPORTS;
@@ -218,6 +220,11 @@ impl<'a> Cluster<'a> {
         found.map(|(id, memory)| memory.ok_or_else(|| missing(id))).collect()
     }
 
+    /// Returns the bytes that all servers occupy on the disk.
+    pub(crate) fn disk(&self) -> u64 {
+        allocated(self.home.path())
+    }
+
     /// Turns the cluster into one of the systems of a benchmark.
     pub(crate) fn into_started(self) -> Started {
         let stores = self.stores.len();
@@ -229,6 +236,13 @@ impl<'a> Cluster<'a> {
         started.security = self.encryption.client;
         started
     }
+}
+
+/// Counts as `du` does. Files may disappear meanwhile.
+fn allocated(path: &Path) -> u64 {
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let below: u64 = entries.map(|entry| allocated(&entry.path())).sum();
+    below + path.metadata().map_or(0, |file| file.blocks() * 512)
 }
 
 /// Starts a server, and waits until it is ready for requests.

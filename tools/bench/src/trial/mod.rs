@@ -10,12 +10,15 @@
 //! | [`half_load`] | puts at half of the maximum rate, compared with etcd | p99 latency |
 //! | [`read_index`] | gets that a majority confirms, in turn with gets under a lease | gets/s |
 //! | [`endurance`] | puts for ten minutes | puts/s and memory in each minute |
+//! | [`aging`] | a queue, and overwrites | first key, disk, regions, memory, p99, and the cost of garbage collection |
 //!
 //! Each trial starts its own clusters with the programs in this program's directory, and deletes their data. The
 //! clusters have the default settings, unless the trial needs others. One setting always differs: stores report to the
 //! scheduler every second, so that new regions get their replicas within seconds. A missed target is a line of the
 //! report and not an error, because the reason may be the machine.
 
+mod aging;
+mod churn;
 mod contest;
 mod context;
 mod endurance;
@@ -77,6 +80,7 @@ async fn run_one(trial: Trial, context: &Context<'_>) -> Result<Report> {
         Trial::HalfLoad => half_load::run(context).await,
         Trial::ReadIndex => read_index::run(context).await,
         Trial::Endurance => endurance::run(context).await,
+        Trial::Aging => Box::pin(aging::run(context)).await,
         Trial::All => unreachable!("`selected` replaces it"),
     }
 }
