@@ -10,7 +10,7 @@
 //!   state that the key had while the backup ran. After damage, a restore may fail, but never gives other data.
 //! - M2: the last restorable backup is never deleted, nor one that a restorable backup continues.
 //! - M3: after `recover`, each key is as the whole log of the newest surviving replica of this key leaves it. No other
-//!   command of an administrator changes a key.
+//!   command of an administrator changes a key, except that `delete-range` removes the keys of its range and kind.
 //!
 //! A seed decides the commands, but not the timing of the processes. So a replay may differ in its leaders, and in how far
 //! an interrupted command gets.
@@ -19,6 +19,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 
+mod aging;
 mod backups;
 mod ctl;
 mod history;
@@ -132,6 +133,9 @@ async fn steps(world: &mut World<'_>) {
             11 => world.restore_any().await,
             12 | 13 => world.damage_backup().await,
             _ => world.any_backup().await,
+        }
+        if world.is_aging {
+            Box::pin(world.age()).await;
         }
         if world.rng.chance(1, 2) {
             world.write().await;

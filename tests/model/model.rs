@@ -51,6 +51,12 @@ impl Model {
         self.keys.entry(key).or_default().insert(timestamp, value);
     }
 
+    /// Removes a key with its history.
+    pub(crate) fn erase(&mut self, key: &Key) {
+        self.earlier.push(self.at(0));
+        self.keys.remove(key);
+    }
+
     /// Returns the transactional keys at a timestamp, and the present raw keys.
     fn at(&self, timestamp: u64) -> Pairs {
         let pair = |(key, versions): (&Key, &Versions)| {

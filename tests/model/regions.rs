@@ -94,7 +94,7 @@ impl World<'_> {
     }
 
     /// Runs a command that may be refused.
-    async fn change(&mut self, command: &'static str, arguments: &str) {
+    pub(crate) async fn change(&mut self, command: &'static str, arguments: &str) {
         let output = self.ctl(&format!("{command} {arguments}")).finish().await;
         self.history.count(command, output.is_some());
         self.settle().await;
@@ -123,6 +123,17 @@ impl World<'_> {
             return Err(format!("the scheduler knows only {regions:?}").into());
         }
         let (admin, running) = (self.main.client.admin(), self.stores_in(State::Running));
+        if regions.iter().any(|region| region.merge.is_some()) {
+            return Err(format!("a merge has not ended: {regions:?}").into());
+        }
+        // `recover` may bring a merged region back.
+        for &id in self.merged.iter().filter(|id| regions.iter().all(|region| region.id != **id)) {
+            for &store in &running {
+                if let Some(found) = self.replica(store, id).await? {
+                    return Err(format!("store {store} keeps the merged {found:?}").into());
+                }
+            }
+        }
         let mut last_indexes = Vec::new();
         for found in found {
             let leader = found.leader.filter(|leader| running.contains(&leader.store_id));

@@ -17,8 +17,10 @@ use crate::stores::{State, Store};
 const ENGINE: [&str; 3] =
     ["engine.block-cache=1MiB", "engine.kv.write-buffer=256KiB", "engine.raft.write-buffer=256KiB"];
 
-/// Only the commands of the run move replicas.
-const SCHEDULER: [&str; 4] = [
+/// Only the commands of the run move replicas, merge regions and collect garbage.
+const SCHEDULER: [&str; 6] = [
+    "gc.enabled=false",
+    "schedule.merge-schedule-limit=0",
     "schedule.leader-schedule-limit=0",
     "schedule.region-schedule-limit=0",
     "schedule.replica-schedule-limit=0",
@@ -109,6 +111,10 @@ pub(crate) struct World<'a> {
     pub(crate) timestamps: Vec<u64>,
     /// The highest safe point that `gc` was asked for.
     pub(crate) safe_point: u64,
+    /// Only half of the runs merge regions and delete ranges, because these steps keep chains of backups short.
+    pub(crate) is_aging: bool,
+    /// The regions that were merged into others.
+    pub(crate) merged: Vec<u64>,
 }
 
 impl<'a> World<'a> {
@@ -125,6 +131,8 @@ impl<'a> World<'a> {
             regions: Vec::new(),
             timestamps: Vec::new(),
             safe_point: 0,
+            is_aging: seed.is_multiple_of(2),
+            merged: Vec::new(),
         };
         world.grow().await;
         // Only a region without transactional keys is split at a raw key.
@@ -149,7 +157,7 @@ impl<'a> World<'a> {
         self.write_keys(keys).await;
     }
 
-    async fn write_keys(&mut self, keys: Vec<Key>) {
+    pub(crate) async fn write_keys(&mut self, keys: Vec<Key>) {
         let value = format!("v{}", self.timestamps.len());
         let change = |key| (key, self.rng.chance(3, 4).then(|| value.clone()));
         let changes: Vec<_> = keys.into_iter().map(change).collect();
@@ -166,16 +174,15 @@ impl<'a> World<'a> {
         assert_eq!(found, self.model.present(), "M3: the cluster (left) differs from the model");
     }
 
-    /// Removes all old versions, unless a store is stopped: `gc` needs every store.
+    /// Removes all old versions.
     pub(crate) async fn collect_garbage(&mut self) {
         self.forget_lost_stores().await;
-        if self.stores_in(State::Stopped).is_empty() {
-            self.safe_point = *self.timestamps.last().unwrap();
-            let line = format!("gc --safe-point {}", self.safe_point);
-            self.ctl(&line).finish().await.expect("gc works at any border");
-            self.history.count("gc", true);
-            self.compare().await;
-        }
+        self.safe_point = *self.timestamps.last().unwrap();
+        let line = format!("gc --safe-point {}", self.safe_point);
+        self.ctl(&line).finish().await.expect("gc needs only majorities, and works at any border");
+        self.history.count("gc", true);
+        self.history.count("gc: a store is stopped", !self.stores_in(State::Stopped).is_empty());
+        self.compare().await;
     }
 }
 

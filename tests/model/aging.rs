@@ -1,0 +1,141 @@
+//! The steps that merge regions and delete ranges, and clients that die before their records are removed.
+
+use bytes::Bytes;
+use proto::kvrpcpb::{CommitRequest, Context, Mutation, Op, PrewriteRequest};
+use proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use tonic::transport::Endpoint;
+
+use crate::backups::{Fault, Form};
+use crate::ctl::{Attempt, until};
+use crate::history::History;
+use crate::model::{Key, NAMES};
+use crate::regions::members;
+use crate::stores::State;
+use crate::world::World;
+
+impl World<'_> {
+    pub(crate) async fn age(&mut self) {
+        let mut names = NAMES;
+        self.rng.shuffle(&mut names);
+        let (start, end) = (names[0].min(names[1]), names[0].max(names[1]));
+        match self.rng.below(8) {
+            0 => self.delete_range("raw", start, end).await,
+            1 => {
+                self.abandon(start, names[2]).await;
+                self.delete_range("txn", start, end).await;
+            }
+            2 => self.collect_primary(start, names[2]).await,
+            3 => self.split().await,
+            _ => self.merge(end).await,
+        }
+    }
+
+    /// Merges the region of a key into its left neighbour.
+    async fn merge(&mut self, name: &str) {
+        let (source, running) =
+            (self.region_of(&Key::Txn(name.into())), self.stores_in(State::Running));
+        let Some(pair) = self.regions.windows(2).find(|pair| pair[1] == source) else { return };
+        // The scheduler's operator would wait for a missing member.
+        if pair.iter().flat_map(members).all(|store| running.contains(&store)) {
+            let differ = !pair[0].is_on_same_stores_as(&source);
+            self.merged.push(source.id);
+            self.change("merge", &source.id.to_string()).await;
+            let is_gone = self.regions.iter().all(|region| region.id != source.id);
+            self.history.count("merge: the stores differ", differ && is_gone);
+            self.compare().await;
+        }
+    }
+
+    async fn delete_range(&mut self, kind: &str, start: &str, end: &str) {
+        let line = format!("{kind} delete-range {start} {end}");
+        until("the delete of a range", async || {
+            Ok(self.ctl(&line).finish().await.ok_or("failed")?)
+        })
+        .await;
+        let key = if kind == "raw" { Key::Raw } else { Key::Txn };
+        for name in NAMES.into_iter().filter(|name| (start..end).contains(name)) {
+            self.model.erase(&key(name.into()));
+        }
+        self.history.count("delete-range", true);
+        self.compare().await;
+    }
+
+    /// Collects garbage while the record that decides about a lock is garbage.
+    async fn collect_primary(&mut self, primary: &'static str, secondary: &'static str) {
+        self.abandon(primary, secondary).await;
+        self.write_keys(vec![Key::Txn(primary.into())]).await;
+        self.collect_garbage().await;
+    }
+
+    /// Commits the primary key of a transaction, and leaves the other key locked.
+    async fn abandon(&mut self, primary: &'static str, secondary: &'static str) {
+        let now = async || Ok(self.main.client.scheduler().timestamp().await?.get());
+        let start_version = until("a timestamp", now).await;
+        let value = format!("v{}", self.timestamps.len());
+        for name in [primary, secondary] {
+            until("a prewrite", async || {
+                let (mut store, context) = self.leader_of(name).await?;
+                let put =
+                    Mutation { op: Op::Put.into(), key: name.into(), value: value.clone().into() };
+                let (mutations, primary_lock) = (vec![put], primary.into());
+                let request = PrewriteRequest {
+                    context,
+                    mutations,
+                    primary_lock,
+                    start_version,
+                    lock_ttl: 60_000,
+                };
+                succeeded(&store.kv_prewrite(request).await?.into_inner())
+            })
+            .await;
+        }
+        let commit_version = until("a timestamp", now).await;
+        until("a commit", async || {
+            let (mut store, context) = self.leader_of(primary).await?;
+            let keys = vec![Bytes::from(primary)];
+            let request = CommitRequest { context, start_version, keys, commit_version };
+            succeeded(&store.kv_commit(request).await?.into_inner())
+        })
+        .await;
+        self.history
+            .note(&format!("committed at {commit_version}: {primary}; locked: {secondary}"));
+        self.history.count("a client dies after its commit point", true);
+        self.timestamps.push(commit_version);
+        for name in [primary, secondary] {
+            self.model.write(Key::Txn(name.into()), commit_version, Some(value.clone()));
+        }
+    }
+
+    async fn leader_of(&self, name: &str) -> Attempt<(TinyKvClient, Option<Context>)> {
+        let scheduler = self.main.client.scheduler();
+        let found =
+            scheduler.region(&Key::Txn(name.into()).position()).await?.ok_or("no region")?;
+        let (leader, stores) = (found.leader.ok_or("no leader")?, scheduler.stores(false).await?);
+        let store = stores.iter().find(|store| store.id == leader.store_id).ok_or("no store")?;
+        let channel = Endpoint::try_from(format!("http://{}", store.address))?.connect().await?;
+        let (region_id, region_epoch) = (found.region.id, found.region.region_epoch);
+        let context = Context { region_id, region_epoch, peer: Some(leader), ..Context::default() };
+        Ok((TinyKvClient::new(channel), Some(context)))
+    }
+}
+
+/// The response to a write contains nothing but errors.
+fn succeeded<T: Default + PartialEq + std::fmt::Debug>(response: &T) -> Attempt<()> {
+    if *response == T::default() { Ok(()) } else { Err(format!("{response:?}").into()) }
+}
+
+/// Fixed steps, so that the planted bugs depend on no seed.
+#[tokio::test]
+async fn collection_range_deletes_and_merges_keep_other_keys_and_backups_right() {
+    let history = History::new();
+    let mut world = Box::pin(World::start(0, &history)).await;
+    world.change("split", "g").await;
+    world.collect_primary("b", "h").await;
+    world.backup(Form::Nightly, Fault::None).await;
+    world.abandon("h", "a").await;
+    world.delete_range("txn", "h", "i").await;
+    let regions = world.regions.len();
+    world.merge("h").await;
+    assert_eq!(world.regions.len(), regions - 1, "{}", history.text());
+    world.backup(Form::Nightly, Fault::None).await;
+}
