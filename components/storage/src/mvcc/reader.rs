@@ -82,18 +82,23 @@ impl<'a> MvccReader<'a> {
     /// Returns the record of the transaction with this start timestamp, and the timestamp of the
     /// record.
     ///
-    /// The record is never older than the start, so older records are not read.
+    /// The record is at the start or soon after it. So the search begins there, and does not read
+    /// the later versions of a hot key.
     pub fn write_of(&mut self, user_key: &[u8], start_ts: u64) -> Result<Option<(Write, u64)>> {
-        let found = self.walk(user_key, TS_MAX, |write, ts| {
-            if ts < start_ts {
-                ControlFlow::Break(None)
-            } else if write.start_ts == start_ts {
-                ControlFlow::Break(Some((write, ts)))
-            } else {
-                ControlFlow::Continue(())
+        encode_key_into(&mut self.target, user_key, start_ts);
+        let user = split_key(&self.target)?.0.len();
+        self.target.push(0);
+        let since_start = KeyRange::new(&self.target[..user], &self.target);
+        let mut cursor = self.reader.cursor(Cf::Write, since_start)?;
+        let mut is_valid = cursor.seek_to_last()?;
+        while is_valid {
+            let write = Write::parse(cursor.value())?;
+            if write.start_ts == start_ts {
+                return Ok(Some((write, split_key(cursor.key())?.1)));
             }
-        })?;
-        Ok(found.flatten())
+            is_valid = cursor.prev()?;
+        }
+        Ok(None)
     }
 
     /// Returns the record with exactly this timestamp.
