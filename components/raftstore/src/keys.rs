@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | kv | `01 01` | [`Region`](proto::metapb::Region): the first region, until the scheduler has confirmed it |
 //! | kv | `01 02` | [`StoreIdent`](proto::raft_serverpb::StoreIdent): cluster id and store id |
+//! | kv | `01 gc-safe-point` | the [safe point](crate::safe_point), which TinyKV does not have |
 //! | raft | `01 04` | the longest promise not to vote that may still hold after a restart, in microseconds |
 //! | raft | `01 02 region 01 index` | [`Entry`](proto::eraftpb::Entry): the log |
 //! | raft | `01 02 region 02` | [`RaftLocalState`](proto::raft_serverpb::RaftLocalState): term, vote, and the end of the log |
@@ -42,6 +43,9 @@ pub const STORE_IDENT: &[u8] = &[LOCAL, 0x02];
 
 /// The longest time for which peers of this store may have promised not to vote.
 pub const PROMISE: &[u8] = &[LOCAL, 0x04];
+
+/// The [safe point](crate::safe_point) of the store.
+pub const SAFE_POINT: &[u8] = b"\x01gc-safe-point";
 
 fn region_key(kind: u8, region: RegionId, suffix: u8) -> Vec<u8> {
     let mut key = Vec::with_capacity(19);

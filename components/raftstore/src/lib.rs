@@ -80,6 +80,7 @@
 pub mod bootstrap;
 pub mod keys;
 pub mod recover;
+pub mod safe_point;
 pub mod snapshot;
 pub mod split_check;
 pub mod state;

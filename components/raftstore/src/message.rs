@@ -36,6 +36,7 @@ pub struct Header {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
     /// Makes all changes of a batch, or none. Each change puts or deletes one key of a column family for data.
+    /// The batch may also contain a [safe point](crate::safe_point::put).
     Write(WriteBatch),
     /// Reads the newest state, without a log entry.
     Read,

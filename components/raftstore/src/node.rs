@@ -103,6 +103,7 @@ pub struct RaftWorkerBuilder {
 impl RaftWorkerBuilder {
     /// Creates the worker, with a peer for each region on disk.
     pub fn build(self, workers: Workers) -> Result<RaftWorker> {
+        self.context.router.raise_safe_point(state::safe_point(&*self.context.engines.kv)?);
         RaftWorker::new(self.context, self.inbox, self.completions, workers, self.meters)
     }
 }
@@ -131,7 +132,8 @@ impl Setup {
             Tasks::clone(&reports),
             log.clone(),
         );
-        let apply = ApplyWorker::new(kv, Tasks::clone(&reports), apply_meters, log.clone());
+        let apply =
+            ApplyWorker::new(kv, router.clone(), Tasks::clone(&reports), apply_meters, log.clone());
         let scheduler = SchedulerWorker::new(scheduler, reports, log.clone());
         let ticks = config.ticks();
         let context = Context {

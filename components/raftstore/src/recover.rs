@@ -247,6 +247,7 @@ struct Kept<'a> {
 struct Replayed {
     region: Region,
     batch: WriteBatch,
+    safe_point: u64,
     /// The right parts of splits, from right to left.
     right_parts: Vec<Region>,
     /// The result of a merge, and its source.
@@ -460,6 +461,7 @@ impl<'a> Survivors<'a> {
     fn restart(&self, kept: &Kept<'_>, gaps: &[Region], epoch: RegionEpoch) -> Result<()> {
         let Replica { store, own, region: old, storage } = kept.replica;
         let (mut batch, mut log) = (kept.replayed.batch.clone(), WriteBatch::new());
+        crate::safe_point::raise(&*self.stores[store].kv, &mut batch, kept.replayed.safe_point)?;
         // Of the regions that the log creates, only those among the parts remain.
         for id in kept.replayed.right_parts.iter().map(Region::region_id) {
             batch.delete(Cf::Local, keys::apply_state(id));
@@ -571,7 +573,13 @@ fn replay(replica: &Replica) -> Result<Replayed> {
         Some((region.clone(), (*absorbed)?))
     });
     let right_parts = effects.into_iter().filter_map(right_part).collect();
-    Ok(Replayed { region: applier.region().clone(), batch: context.batch, right_parts, merged })
+    Ok(Replayed {
+        region: applier.region().clone(),
+        batch: context.batch,
+        safe_point: context.safe_point,
+        right_parts,
+        merged,
+    })
 }
 
 /// Returns the replica with the longest log. Only a log that contains all entries that are known to be committed counts:

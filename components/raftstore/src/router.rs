@@ -22,7 +22,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
 use engine::Engine;
@@ -91,12 +91,14 @@ struct Shared {
     inbox: Tasks<Inbound>,
     slots: RwLock<BTreeMap<RegionId, Arc<Slot>>>,
     is_caught_up: AtomicBool,
+    safe_point: AtomicU64,
 }
 
 /// What the threads share of a region.
 struct Slot {
     view: RwLock<RegionView>,
     traffic: Traffic,
+    records_written: AtomicU64,
 }
 
 impl Slot {
@@ -116,7 +118,8 @@ impl Router {
         inbox: Tasks<Inbound>,
     ) -> Self {
         let (slots, is_caught_up) = (RwLock::default(), AtomicBool::new(false));
-        Router(Arc::new(Shared { store, kv, clock, inbox, slots, is_caught_up }))
+        let safe_point = AtomicU64::new(0);
+        Router(Arc::new(Shared { store, kv, clock, inbox, slots, is_caught_up, safe_point }))
     }
 
     /// Returns the id of the store.
@@ -284,7 +287,8 @@ impl Router {
             *slot.view.write().expect(UNPOISONED) = view;
             return;
         }
-        let slot = Slot { view: RwLock::new(view), traffic: Traffic::default() };
+        let (traffic, records_written) = (Traffic::default(), AtomicU64::new(0));
+        let slot = Slot { view: RwLock::new(view), traffic, records_written };
         self.0.slots.write().expect(UNPOISONED).insert(region, Arc::new(slot));
     }
 
@@ -308,6 +312,40 @@ impl Router {
                 Err(RegionError::StoreNotMatch { asked: peer.store_id, actual })
             }
             Some(_) | None => Ok(()),
+        }
+    }
+}
+
+/// What garbage collection needs of a store.
+impl Router {
+    /// Returns the [safe point](crate::safe_point). It holds for all snapshots that were taken before this call.
+    pub fn safe_point(&self) -> u64 {
+        self.0.safe_point.load(Ordering::SeqCst)
+    }
+
+    /// Raises the safe point in memory, and returns the new one. It never decreases.
+    pub fn raise_safe_point(&self, safe_point: u64) -> u64 {
+        self.0.safe_point.fetch_max(safe_point, Ordering::SeqCst).max(safe_point)
+    }
+
+    /// Returns what this store has applied of a region, without proof that this is the newest state.
+    pub fn read_stale(&self, view: &RegionView) -> engine::Result<RegionSnapshot> {
+        let region = Arc::clone(&view.region);
+        Ok(RegionSnapshot { region, term: view.term, snapshot: self.0.kv.snapshot()? })
+    }
+
+    /// Returns the number of records that a region has put into the column family `write`, since this store started or
+    /// got the region. A later snapshot contains all of them.
+    pub fn records_written(&self, region: RegionId) -> u64 {
+        self.slot(region).map_or(0, |slot| slot.records_written.load(Ordering::SeqCst))
+    }
+
+    /// Counts such records after they are written.
+    pub(crate) fn count_records(&self, region: RegionId, records: u64) {
+        if records > 0
+            && let Some(slot) = self.slot(region)
+        {
+            slot.records_written.fetch_add(records, Ordering::SeqCst);
         }
     }
 }

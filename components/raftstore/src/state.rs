@@ -70,6 +70,13 @@ pub fn store_ident(kv: &dyn Engine) -> Result<Option<StoreIdent>> {
     load(kv, keys::STORE_IDENT, "store ident", RegionId::INVALID)
 }
 
+/// Returns the [safe point](crate::safe_point) on disk; zero on a new disk.
+pub fn safe_point(kv: &dyn Engine) -> Result<u64> {
+    let Some(bytes) = kv.get(Cf::Local, keys::SAFE_POINT)? else { return Ok(0) };
+    let safe_point = crate::safe_point::parse(keys::SAFE_POINT, &bytes);
+    safe_point.ok_or_else(|| Error::corrupt("safe point", 0, "it is not a number"))
+}
+
 /// Returns the longest time for which a peer of this store may have promised not to vote; zero on a new disk.
 pub(crate) fn promise(raft: &dyn Engine) -> Result<Duration> {
     let Some(bytes) = raft.get(Cf::Local, keys::PROMISE)? else { return Ok(Duration::ZERO) };

@@ -22,6 +22,7 @@
 //! once. This loses no acknowledged write.
 
 mod address;
+mod collector;
 pub mod config;
 mod disk;
 pub mod error;

@@ -16,14 +16,14 @@ use raftstore::{
 };
 use security::Security;
 use slog::{Logger, info, warn};
-use storage::Replicated;
+use storage::{Collector, Replicated};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use util::Rng;
 use util::clock::{Clock, SystemClock};
 use util::metrics::Metrics;
 use util::reply::Reply;
-use util::worker::Alarm;
+use util::worker::{Alarm, Thread};
 
 use crate::config::Config;
 use crate::error::NodeError;
@@ -52,6 +52,7 @@ pub(crate) struct ClusterContext<'a> {
 /// A running store of a cluster.
 pub(crate) struct Member {
     node: Node,
+    collector: Thread,
     engines: Engines,
     transport: Arc<GrpcTransport>,
     snapshots: Arc<SnapManager>,
@@ -112,15 +113,14 @@ impl Member {
         let node = Node::start(setup, alarm, metrics)?;
         transport.set_router(node.router().clone());
         scheduler.set_router(node.router().clone());
-        let storage = Replicated::new(node.router().clone(), Arc::clone(&engines.kv))?;
-        let (storage, responses) = storage.for_runtime();
+        let (storage, responses) = Replicated::new(node.router().clone()).for_runtime();
         runtime.spawn(responses);
-        // This comes after the registration. A client that raises the safe point tells all registered stores.
-        scheduler.raise_safe_point(&storage)?;
+        let collector = spawn_collector(node.router(), &scheduler, alarm, log)?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
         let member = Member {
             node,
+            collector,
             engines,
             transport,
             snapshots,
@@ -203,8 +203,9 @@ impl Member {
     pub(crate) fn stop(self) -> Result<(), NodeError> {
         self.transport.close();
         self.scheduler.close();
+        let collected = self.collector.join();
         self.node.stop()?;
-        Ok(())
+        Ok(collected?)
     }
 }
 
@@ -232,6 +233,20 @@ fn transfer_leader(router: &Router, view: RegionView, mut others: Vec<Peer>) {
         }
     });
     router.command(header, command, reply);
+}
+
+/// Starts the thread that collects garbage until `scheduler` is closed.
+fn spawn_collector(
+    router: &Router,
+    scheduler: &Arc<SchedulerAdapter>,
+    alarm: &Alarm,
+    log: &Logger,
+) -> std::io::Result<Thread> {
+    let collector = Collector::new(router.clone());
+    let (scheduler, log) = (Arc::clone(scheduler), log.clone());
+    Thread::spawn("collector", alarm, move || {
+        scheduler.run_until_closed(crate::collector::run(collector, &scheduler, &log));
+    })
 }
 
 fn open_snapshots(config: &Config, log: &Logger) -> Result<Arc<SnapManager>, NodeError> {

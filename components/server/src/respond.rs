@@ -208,11 +208,6 @@ pub fn failure(status: &Status) -> tinykvext::Failure {
     tinykvext::Failure { code, message: status.message().to_owned() }
 }
 
-/// Returns the status for an error of a call whose response has no error field.
-pub fn status_only(error: &Error) -> Status {
-    error_fields(error).map_or_else(|status| status, |fields| Status::unavailable(fields.text))
-}
-
 /// A record of a region cannot be decoded.
 pub fn data_loss(error: &raftstore::Error) -> Status {
     Status::data_loss(error.to_string())

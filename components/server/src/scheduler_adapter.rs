@@ -10,6 +10,7 @@ use std::time::Duration;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
+use proto::tinykvext::GcStats;
 use proto::{RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
@@ -17,7 +18,6 @@ use raftstore::{
 use security::Security;
 use server_common::Failure;
 use slog::{Logger, debug, info, warn};
-use storage::{Replicated, Storage as _};
 use tinykv_client::error::Cause;
 use tinykv_client::scheduler::heartbeats::RegionHeartbeats;
 use tokio::runtime::Runtime;
@@ -27,7 +27,6 @@ use util::clock::{Clock, SystemClock};
 use util::reply::Reply;
 
 use crate::disk::Disk;
-use crate::error::NodeError;
 use crate::transport::{AddressFuture, CutOff, Resolver, TransportError};
 
 /// The pause between two attempts to connect to the scheduler.
@@ -125,14 +124,24 @@ impl SchedulerAdapter {
         self.client.cluster_id()
     }
 
-    /// Raises the safe point of the storage to that of the cluster. Other stores may have collected garbage
-    /// while this store was offline, or before it joined. Readers below the safe point would miss versions.
-    pub(crate) fn raise_safe_point(&self, storage: &Replicated) -> Result<(), NodeError> {
-        let safe_point = self.runtime.block_on(self.client.gc_safe_point());
-        let safe_point =
-            safe_point.map_err(|error| raftstore::Error::Scheduler(error.to_string()))?;
-        self.runtime.block_on(storage.raise_safe_point(safe_point.get()))?;
-        Ok(())
+    /// Reports the progress of garbage collection, and returns the safe point of the cluster.
+    pub(crate) async fn gc_heartbeat(&self, stats: GcStats) -> Result<u64, SchedulerError> {
+        if self.cut_off.is_on() {
+            return Err(cut_off());
+        }
+        let safe_point = self.client.gc_heartbeat(stats).await;
+        Ok(safe_point.map_err(|error| SchedulerError(error.to_string()))?.get())
+    }
+
+    /// Runs `work` on the calling thread until the store stops.
+    pub(crate) fn run_until_closed(&self, work: impl Future<Output = ()>) {
+        let mut is_closed = self.is_closed.subscribe();
+        self.runtime.block_on(async {
+            tokio::select! {
+                () = work => {}
+                _ = is_closed.wait_for(|is_closed| *is_closed) => {}
+            }
+        });
     }
 
     /// Sets the router for the commands of the scheduler.

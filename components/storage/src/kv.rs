@@ -16,12 +16,12 @@ use std::sync::Arc;
 use proto::kvrpcpb::Context;
 
 use crate::budget::{Budget, RequestContext, Unlimited};
-use crate::error::{Abort, KeyError, Result};
+use crate::error::{Abort, Error, KeyError, Result};
 use crate::limits::Limits;
 use crate::storage::{Changes, Reader, Storage};
+use crate::txn::gc::{GC_PAGE_RECORDS, Pass};
 use crate::txn::{
-    CollectGarbage, Command, DeleteRange, Latches, LocksFound, Paged, Query, ResolveLock, Rollback,
-    ScanLocks, View,
+    Command, DeleteRange, Latches, LocksFound, Paged, Query, ResolveLock, Rollback, ScanLocks, View,
 };
 use crate::yield_now::YieldNow;
 
@@ -175,10 +175,17 @@ impl Kv {
     }
 
     /// Deletes the versions that only snapshots before `safe_point` see, and returns the number of
-    /// deleted records. The safe point must already be raised to this value, and the region must
-    /// contain no locks that are as old.
+    /// deleted records. The safe point must already be raised to this value. This is a whole pass at
+    /// once, for tests; a store has a [`Collector`](crate::Collector).
     pub async fn collect_garbage(&self, context: &Context, safe_point: u64) -> Result<u64> {
-        let collected = self.run_pages(context, CollectGarbage::new(safe_point)).await?;
-        Ok(collected.removed())
+        if safe_point > self.storage.safe_point() {
+            return Err(Error::invalid("the safe point must be raised before it is collected to"));
+        }
+        let mut pass = Pass::new(safe_point);
+        while !pass.is_finished {
+            let reader = self.storage.snapshot(context).await?;
+            pass.collect_page(&*self.storage, context, &*reader, GC_PAGE_RECORDS).await?;
+        }
+        Ok(pass.counts.removed)
     }
 }

@@ -61,6 +61,7 @@
 
 mod border;
 mod budget;
+mod collector;
 mod error;
 mod kv;
 mod limits;
@@ -76,12 +77,12 @@ mod wrapper;
 mod yield_now;
 
 pub use crate::budget::{Budget, RequestContext, Reservation, Unlimited};
+pub use crate::collector::Collector;
 pub use crate::error::{Abort, Conflict, Error, KeyError, Locked, RegionError, Result, Retryable};
 pub use crate::kv::Kv;
 pub use crate::limits::Limits;
 pub use crate::raw::RawPair;
 pub use crate::replicated::Replicated;
-pub use crate::safe_point::check_safe_point;
 pub use crate::standalone::{GroupWriter, Standalone, WriteTask, Written};
 pub use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 pub use crate::wrapper::Wrapper;

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use engine::{Cf, Engine};
+use engine::{Cf, Op};
 use proto::RegionId;
 use proto::kvrpcpb::Context;
 use raftstore::{Command, CommandResult, Header, LocalRead, Router};
@@ -16,7 +16,6 @@ use util::reply::{self, Handover, Reply};
 
 use crate::error::{Error, RegionError, Result};
 use crate::region_reader::{RegionReader, lock_key};
-use crate::safe_point::SafePoint;
 use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 
 /// Maximum number of answers that wait for tasks of the runtime. A connection may have the same number of calls in
@@ -26,14 +25,13 @@ const ANSWERS_WAITING_MAX: usize = 1024;
 /// The storage of the regions of one store.
 pub struct Replicated {
     router: Router,
-    safe_point: SafePoint,
     handover: Option<Handover<CommandResult>>,
 }
 
 impl Replicated {
-    /// Creates a storage of the regions behind `router`. `kv` is the engine with their data.
-    pub fn new(router: Router, kv: Arc<dyn Engine>) -> Result<Self> {
-        Ok(Replicated { router, safe_point: SafePoint::load(kv)?, handover: None })
+    /// Creates a storage of the regions behind `router`.
+    pub fn new(router: Router) -> Self {
+        Replicated { router, handover: None }
     }
 
     /// Makes the storage deliver its answers to tasks of a runtime in batches. The runtime must run the returned
@@ -107,6 +105,10 @@ impl Storage for Replicated {
         let Changes { stamp, mut batch, latches } = changes;
         // Regions are split at encoded keys, so a lock must be under the encoded key as well.
         batch.map_keys(Cf::Lock, lock_key);
+        // GC1: a replica that applies the deletes of garbage collection must refuse older reads.
+        if batch.ops().iter().any(|op| matches!(op, Op::Delete { cf: Cf::Write, .. })) {
+            raftstore::safe_point::put(&mut batch, self.router.safe_point());
+        }
         let mut header = header(context);
         if stamp != Stamp::NONE {
             (header.term, header.epoch) = (stamp.term, stamp.epoch);
@@ -130,10 +132,10 @@ impl Storage for Replicated {
     }
 
     fn safe_point(&self) -> u64 {
-        self.safe_point.get()
+        self.router.safe_point()
     }
 
     fn raise_safe_point(&self, safe_point: u64) -> Pending<'_, u64> {
-        Box::pin(std::future::ready(self.safe_point.raise(safe_point)))
+        Box::pin(std::future::ready(Ok(self.router.raise_safe_point(safe_point))))
     }
 }

@@ -54,8 +54,8 @@ pub trait Storage: Send + Sync {
     /// Returns the safe point. Versions that only older snapshots see may be deleted.
     fn safe_point(&self) -> u64;
 
-    /// Raises the safe point, which never decreases, and returns the new one. It is durable when
-    /// this call returns, because GC relies on it.
+    /// Raises the safe point, which never decreases, and returns the new one. Each replica has it
+    /// on disk no later than the next delete in the column family `write`.
     fn raise_safe_point(&self, safe_point: u64) -> Pending<'_, u64>;
 }
 

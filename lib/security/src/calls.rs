@@ -36,10 +36,11 @@ fn store_extension(method: &str) -> Option<Class> {
         "Batch" | "ScanChanges" | "KvDeleteRange" | "RawDeleteRange" | "CountRangeDeletes" => {
             Class::Data
         }
-        "RegionState" | "RaftState" | "StoreLoad" | "GetSafePoint" => Class::Status,
+        "RegionState" | "RaftState" | "StoreLoad" => Class::Status,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.
-        "SplitRegion" | "TransferLeader" | "AddPeer" | "RemovePeer" | "ComputeHash"
-        | "UpdateSafePoint" | "CollectGarbage" => Class::Administration,
+        "SplitRegion" | "TransferLeader" | "AddPeer" | "RemovePeer" | "ComputeHash" => {
+            Class::Administration
+        }
         _ => return None,
     })
 }

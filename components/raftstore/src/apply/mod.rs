@@ -47,6 +47,8 @@ pub(crate) struct ApplyContext {
     pub(crate) batch: WriteBatch,
     /// The batch changes the state of a region, so it must be synced before anything depends on it.
     pub(crate) must_sync: bool,
+    /// The highest [safe point](crate::safe_point) in the entries. It must be written with the batch.
+    pub(crate) safe_point: u64,
 }
 
 /// The result of one entry, for the clients that wait for it.
@@ -74,6 +76,8 @@ pub(crate) struct Applier {
     /// Effects that [`Applier::take_effects`] has not returned yet.
     effects: Vec<Effect>,
     bytes_written: u64,
+    /// The puts into the column family `write` that the worker has not counted yet.
+    pub(crate) records_written: u64,
     /// A guess of the bytes deleted since the last report: each record counts like the last value that was written.
     pub(crate) bytes_deleted: u64,
     last_value_bytes: usize,
@@ -94,6 +98,7 @@ impl Applier {
             term,
             effects,
             bytes_written: 0,
+            records_written: 0,
             bytes_deleted: 0,
             last_value_bytes: 0,
             is_destroyed: false,
@@ -156,7 +161,7 @@ impl Applier {
         let executed = match entry.data.first() {
             None => Ok(Executed::Written),
             Some(_) if entry.is_conf_change() => self.change_peer(entry, context),
-            Some(&entry::WRITE) => self.write(&entry.data, &mut context.batch),
+            Some(&entry::WRITE) => self.write(&entry.data, context),
             Some(&entry::ADMIN) => return self.administer(entry.data.slice(1..), kv, context),
             Some(&entry::READ) => self.read(&entry.data),
             Some(_) => Err(malformed()),

@@ -16,8 +16,9 @@ use codec::varint;
 use engine::{Cf, Op, WriteBatch};
 
 use super::entry::{self, WRITE};
-use super::{Applier, Executed, check_key, malformed};
+use super::{Applier, ApplyContext, Executed, check_key, malformed};
 use crate::error::RegionError;
+use crate::safe_point;
 
 /// The first byte of a change that gives a key a value, without the number of the column family.
 const PUT: u8 = 0x00;
@@ -72,7 +73,7 @@ fn number(cf: Cf) -> u8 {
         Cf::Lock => 1,
         Cf::Write => 2,
         Cf::Raw => 3,
-        Cf::Local => unreachable!("a write into the store's own records is refused"),
+        Cf::Local => 4,
     }
 }
 
@@ -86,6 +87,7 @@ impl<'a> Change<'a> {
             1 => Cf::Lock,
             2 => Cf::Write,
             3 => Cf::Raw,
+            4 => Cf::Local,
             _ => return None,
         };
         let key = varint::decode_compact(&mut rest).ok()?;
@@ -131,21 +133,32 @@ impl Applier {
     pub(super) fn write(
         &mut self,
         data: &Bytes,
-        batch: &mut WriteBatch,
+        context: &mut ApplyContext,
     ) -> Result<Executed, RegionError> {
         let (version, changes) = entry::split_version(data).ok_or_else(malformed)?;
         self.check_version(version)?;
-        let mut rest = changes;
+        let (mut rest, mut raised) = (changes, context.safe_point);
         while let Some(change) = Change::take(&mut rest) {
+            if change.cf == Cf::Local {
+                let found = change.value.and_then(|value| safe_point::parse(change.key, value));
+                raised = raised.max(found.ok_or_else(malformed)?);
+                continue;
+            }
             check_key(&self.region, change.key)?;
         }
         if !rest.is_empty() {
             return Err(malformed());
         }
+        context.safe_point = raised;
+        let batch = &mut context.batch;
         let before = batch.size_bytes();
         let mut has_range = false;
         let mut rest = changes;
         while let Some(Change { cf, key, value, end }) = Change::take(&mut rest) {
+            if cf == Cf::Local {
+                continue;
+            }
+            self.records_written += u64::from(cf == Cf::Write && value.is_some());
             self.guess_deleted(cf, value);
             let key = data.slice_ref(key);
             if let Some(end) = end {

@@ -12,6 +12,7 @@ use super::Peer;
 use crate::apply;
 use crate::error::RegionError;
 use crate::message::{Admin, Command, Header};
+use crate::safe_point;
 
 impl Peer {
     /// Returns an error if the command must be refused.
@@ -102,6 +103,7 @@ fn check_batch(region: &Region, batch: &WriteBatch) -> Result<(), RegionError> {
         return Err(RegionError::Refused("a write without changes"));
     }
     batch.ops().iter().try_for_each(|op| match op {
+        Op::Put { cf: Cf::Local, key, value } if safe_point::parse(key, value).is_some() => Ok(()),
         Op::Put { cf: Cf::Local, .. }
         | Op::Delete { cf: Cf::Local, .. }
         | Op::DeleteRange { cf: Cf::Local, .. } => {

@@ -24,6 +24,7 @@ use crate::message::{
     Admin, AdminResponse, Applied, CommandResponse, Completion, Effect, Header, Proposal,
 };
 use crate::meters::{self, ApplyMeters};
+use crate::router::Router;
 use crate::state;
 use crate::task::ApplyTask;
 use crate::worker::apply::ApplyWorker;
@@ -57,7 +58,9 @@ impl Bench {
         let kv = Arc::new(Faulty::new(Layout::Kv, faults));
         let (reports, completions) = queue(1000, true);
         let log = Logger::root(Discard, o!());
-        let worker = ApplyWorker::new(Arc::clone(&kv) as Arc<dyn Engine>, reports, unread(), log);
+        let (engine, clock) = (Arc::clone(&kv) as Arc<dyn Engine>, Arc::new(ManualClock::new()));
+        let router = Router::new(StoreId::new(1), Arc::clone(&engine), clock, queue(1, true).0);
+        let worker = ApplyWorker::new(engine, router, reports, unread(), log);
         let (tasks, worker) = Inline::new(100, worker);
         let region = Region::new(REGION, "", "").with_peers([peer(1), peer(2)]);
         let bench = Bench { kv, tasks, worker, completions, region, next: 6, term: 6 };

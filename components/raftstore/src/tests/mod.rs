@@ -22,6 +22,7 @@ mod range_deletes;
 mod recover;
 mod repair;
 mod replies;
+mod safe_point;
 mod scheduler;
 mod script;
 mod sizes;

@@ -30,6 +30,8 @@ use crate::message::{
     RegionSnapshot, answer_all,
 };
 use crate::meters::ApplyMeters;
+use crate::router::Router;
+use crate::safe_point;
 use crate::state::{self, InstallMarker};
 use crate::storage::cleared_by;
 use crate::task::ApplyTask;
@@ -40,6 +42,7 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The owner of the state machines of all regions of a store.
 pub struct ApplyWorker {
     kv: Arc<dyn Engine>,
+    router: Router,
     completions: Tasks<Completion>,
     meters: ApplyMeters,
     log: Logger,
@@ -73,12 +76,14 @@ impl ApplyWorker {
     /// Creates a worker without regions.
     pub(crate) fn new(
         kv: Arc<dyn Engine>,
+        router: Router,
         completions: Tasks<Completion>,
         meters: ApplyMeters,
         log: Logger,
     ) -> Self {
         ApplyWorker {
             kv,
+            router,
             completions,
             meters,
             log,
@@ -198,6 +203,9 @@ impl ApplyWorker {
         let cleared = cleared_by(applier.as_ref().map(Applier::region), new_region);
         (marker.clear_start, marker.clear_end) = (cleared.start, cleared.end);
         let mut batch = WriteBatch::new();
+        let raised = marker.snapshot.as_ref().map_or(0, safe_point::of_snapshot);
+        self.router.raise_safe_point(raised);
+        safe_point::raise(&*self.kv, &mut batch, raised)?;
         batch.put(Cf::Local, keys::install_marker(region), marker.encode_to_vec());
         self.kv.write(&batch, Durability::Synced)?;
         self.report(Completion::ApplierStopped { region, marker });
@@ -221,6 +229,10 @@ impl ApplyWorker {
             return Ok(());
         }
         let batch = &mut self.context.batch;
+        // GC1: readers learn of the safe point before the deletes are written.
+        let raised = std::mem::take(&mut self.context.safe_point);
+        self.router.raise_safe_point(raised);
+        safe_point::raise(&*self.kv, batch, raised)?;
         let mut reports = Vec::with_capacity(self.touched.len());
         for region in self.touched.drain(..) {
             let Some(applier) = self.appliers.get_mut(&region) else { continue };
@@ -240,6 +252,11 @@ impl ApplyWorker {
         self.kv.write(batch, durability(self.context.must_sync))?;
         batch.clear();
         self.context.must_sync = false;
+        for Applied { region, .. } in &reports {
+            if let Some(applier) = self.appliers.get_mut(region) {
+                self.router.count_records(*region, std::mem::take(&mut applier.records_written));
+            }
+        }
         let written = self.meters.written();
         // The report comes before the answers: when a client has its answer, the peer must know the result.
         self.report(Completion::Applied(reports));

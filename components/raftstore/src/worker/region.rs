@@ -119,7 +119,8 @@ impl RegionWorker {
         let Some(term) = self.term_of(id, &applied)? else { return Ok(None) };
         let key = SnapKey { region: id.get(), term, index: applied.applied_index };
         debug!(self.log, "building a snapshot"; "region" => id.get(), "index" => key.index);
-        let data = snapshot::build(&*view, &*self.engines.kv, &region, key, &self.snapshots)?;
+        let mut data = snapshot::build(&*view, &*self.engines.kv, &region, key, &self.snapshots)?;
+        data.safe_point = state::safe_point(&*self.engines.kv)?;
         let offer = self.snapshots.offer(key)?;
         let members = ConfState::new(region.peers.iter().map(|peer| peer.id));
         let data = RaftSnapshotData { range_deletes: applied.range_deletes, ..data };

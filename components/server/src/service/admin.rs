@@ -6,9 +6,6 @@
 //!
 //! A peer that is no leader also reports its state. If the store has no peer of the region, it reads the tombstone
 //! from disk.
-//!
-//! Garbage collection consists of three calls. A tool completes each of them on *all* stores or for *all* regions
-//! before it makes the next one: raise the safe point, scan for old locks and resolve them, collect garbage.
 
 use std::sync::Arc;
 
@@ -21,14 +18,13 @@ use proto::metapb::Peer;
 use proto::raft_serverpb::{PeerState, RaftApplyState};
 use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{
-    BatchRequest, ChangePeerRequest, ChangePeerResponse, CollectGarbageRequest,
-    CollectGarbageResponse, ComputeHashRequest, ComputeHashResponse, CountRangeDeletesRequest,
-    CountRangeDeletesResponse, DeleteRangeRequest, DeleteRangeResponse, GetSafePointRequest,
-    GetSafePointResponse, KeyChange, Progress, ProgressState, RaftStateRequest, RaftStateResponse,
-    RawDeleteRangeRequest, RegionLoad, RegionStateRequest, RegionStateResponse, Role,
-    ScanChangesRequest, ScanChangesResponse, ScanLocksRequest, ScanLocksResponse,
-    SplitRegionRequest, SplitRegionResponse, StoreLoadRequest, StoreLoadResponse,
-    TransferLeaderRequest, TransferLeaderResponse, UpdateSafePointRequest, UpdateSafePointResponse,
+    BatchRequest, ChangePeerRequest, ChangePeerResponse, ComputeHashRequest, ComputeHashResponse,
+    CountRangeDeletesRequest, CountRangeDeletesResponse, DeleteRangeRequest, DeleteRangeResponse,
+    KeyChange, Progress, ProgressState, RaftStateRequest, RaftStateResponse, RawDeleteRangeRequest,
+    RegionLoad, RegionStateRequest, RegionStateResponse, Role, ScanChangesRequest,
+    ScanChangesResponse, ScanLocksRequest, ScanLocksResponse, SplitRegionRequest,
+    SplitRegionResponse, StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
+    TransferLeaderResponse,
 };
 use raft::StateRole;
 use raft::progress::ProgressState as FollowerState;
@@ -37,10 +33,9 @@ use raftstore::{
     PeerStatusResult, RegionError, RegionTraffic, StateHash,
 };
 use server_common::limiter::{Bounded, Permit};
+use storage::RequestContext;
 use storage::txn::{DeleteRange, ScanChanges, ScanLocks};
-use storage::{RequestContext, check_safe_point};
 use tonic::{Request, Response, Status, Streaming};
-use util::clock::{Clock, SystemClock};
 use util::metrics::Counts;
 use util::reply::Reply;
 
@@ -48,9 +43,7 @@ use super::batch::Responses;
 use super::limiter::bounded;
 use super::{CallResult, Service, TOO_MANY_CALLS, context};
 use crate::config::MESSAGE_BYTES_MAX;
-use crate::respond::{
-    ErrorFields, admin_error_fields, busy, data_loss, lock_info, region_error, status_only,
-};
+use crate::respond::{ErrorFields, admin_error_fields, busy, data_loss, lock_info, region_error};
 
 /// Maximum number of regions whose load a response has.
 const LOADS_MAX: usize = 1024;
@@ -388,28 +381,6 @@ impl TinyKvExt for Service {
         Ok(Response::new(StoreLoadResponse { reads, writes, regions, regions_left_out }))
     }
 
-    async fn get_safe_point(
-        &self,
-        _: Request<GetSafePointRequest>,
-    ) -> CallResult<GetSafePointResponse> {
-        let safe_point = self.kv.storage().safe_point();
-        Ok(Response::new(GetSafePointResponse { safe_point }))
-    }
-
-    async fn update_safe_point(
-        &self,
-        request: Request<UpdateSafePointRequest>,
-    ) -> CallResult<UpdateSafePointResponse> {
-        let safe_point = request.into_inner().safe_point;
-        check_safe_point(safe_point, SystemClock.wall()).map_err(|error| status_only(&error))?;
-        let raised = self.kv.raise_safe_point(safe_point).await;
-        let new_safe_point = raised.map_err(|error| {
-            self.log_error(&error);
-            status_only(&error)
-        })?;
-        Ok(Response::new(UpdateSafePointResponse { new_safe_point }))
-    }
-
     async fn scan_locks(
         &self,
         mut request: Request<ScanLocksRequest>,
@@ -429,23 +400,6 @@ impl TinyKvExt for Service {
                 response.locks = found.locks.iter().map(lock_info).collect();
                 response.next_key = found.next.unwrap_or_default();
             }
-            Err(error) => {
-                let errors = self.error_fields(&error)?;
-                (response.region_error, response.error) = (errors.region, errors.text);
-            }
-        }
-        Ok(Response::new(response))
-    }
-
-    async fn collect_garbage(
-        &self,
-        request: Request<CollectGarbageRequest>,
-    ) -> CallResult<CollectGarbageResponse> {
-        let request = request.into_inner();
-        let context = context(request.context);
-        let mut response = CollectGarbageResponse::default();
-        match self.kv.collect_garbage(&context, request.safe_point).await {
-            Ok(removed) => response.removed = removed,
             Err(error) => {
                 let errors = self.error_fields(&error)?;
                 (response.region_error, response.error) = (errors.region, errors.text);

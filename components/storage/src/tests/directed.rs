@@ -151,8 +151,21 @@ fn a_repeated_commit_below_the_safe_point_is_not_called_rolled_back() {
     wait(builder.kv.raise_safe_point(20)).unwrap();
     let k = Bytes::from_static(b"k");
     let commit = Commit { keys: vec![k.clone(), k], start_ts: 10, commit_ts: 12 };
-    let refused = builder.run(commit).unwrap_err().to_string();
+    let refused = builder.run(commit.clone()).unwrap_err().to_string();
     assert!(refused.contains("older than the safe point"), "{refused}");
+    // A slow reader leaves a rollback record.
+    builder.run(CheckStatus { primary: "k".into(), lock_ts: 10, current_ts: 40 }).unwrap();
+    assert_eq!(builder.run(commit).unwrap_err().to_string(), refused);
+}
+
+#[test]
+fn the_record_of_a_transaction_is_found_without_reading_later_versions() {
+    let builder = Builder::with(&[write(b"k", 11, Rollback, 11), write(b"k", 12, Delete, 10)]);
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Write, encode_key(b"k", 20), "unreadable");
+    wait(builder.storage.write(&Context::default(), Changes::blind(batch))).unwrap();
+    let status = builder.run(CheckStatus { primary: "k".into(), lock_ts: 10, current_ts: 40 });
+    assert_eq!(status.unwrap(), TxnStatus::Committed { commit_ts: 12 });
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! course runs without a label are in `unlabelled`.
 
 mod budget;
+mod collector;
 mod contract;
 mod delete_range;
 mod directed;

@@ -19,7 +19,7 @@ use crate::mvcc::{
     split_key,
 };
 use crate::storage::{Reader, Storage};
-use crate::txn::{CollectGarbage, ScanChanges};
+use crate::txn::ScanChanges;
 
 /// Keys with common prefixes, with zero bytes, and with lengths around the groups of eight bytes.
 const KEYS: [&[u8]; 7] =
@@ -242,7 +242,7 @@ proptest! {
         let safe_point = at.min(model.end);
         wait(builder.kv.raise_safe_point(safe_point)).unwrap();
         let region = Context::default();
-        wait(builder.kv.run_pages(&region, CollectGarbage::new(safe_point))).unwrap();
+        wait(builder.kv.collect_garbage(&region, safe_point)).unwrap();
         model.check(&*reader(&builder), safe_point);
         model.check_changes(&builder, safe_point);
 

@@ -67,7 +67,7 @@ impl SchedulerClient for Nowhere {
 }
 
 /// A store without threads.
-struct Stepped {
+pub(super) struct Stepped {
     clock: ManualClock,
     raft: RaftWorker,
     apply: Inline<ApplyWorker>,
@@ -84,7 +84,7 @@ impl Stepped {
     }
 
     /// Executes all workers until they have no work left.
-    fn turn(&mut self) {
+    pub(super) fn turn(&mut self) {
         loop {
             self.raft.turn(self.clock.now()).unwrap();
             let batches = self.apply.run_all() + self.region.run_all() + self.scheduler.run_all();
@@ -96,7 +96,7 @@ impl Stepped {
 }
 
 /// Returns a store that leads one region, its storage and its kv engine.
-fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
+pub(super) fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
     let kv: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
     let engines = Engines::new(Arc::clone(&kv), Arc::new(Memory::new(Layout::Raft)));
     let store = StoreId::new(1);
@@ -135,11 +135,11 @@ fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
     for _ in 0..100 {
         stepped.tick();
     }
-    let storage = Replicated::new(router, Arc::clone(&kv)).unwrap();
+    let storage = Replicated::new(router);
     (stepped, storage, kv)
 }
 
-fn context(storage: &Replicated) -> Context {
+pub(super) fn context(storage: &Replicated) -> Context {
     let view = storage.router().view(REGION).unwrap();
     assert_eq!(view.leader, Some(view.peer), "a group of one elects itself");
     Context {

@@ -77,16 +77,18 @@ impl Commit {
     ) -> Result<()> {
         let start_ts = self.start_ts;
         let refused = match (txn.current_write(key)?, holder_ts) {
+            (None | Some((Write { kind: WriteKind::Rollback, .. }, _)), _)
+                if view.may_be_collected(start_ts) =>
+            {
+                // GC may have deleted the record of its commit. A status check then writes a rollback.
+                let safe_point = view.safe_point;
+                KeyError::Abort(Abort::BelowSafePoint { ts: start_ts, safe_point })
+            }
             (Some((Write { kind: WriteKind::Rollback, .. }, _)), _) => {
                 KeyError::Retryable(Retryable::RolledBack { start_ts })
             }
             (Some((_, commit_ts)), _) if commit_ts == self.commit_ts => return Ok(()),
             (Some((_, commit_ts)), _) => KeyError::Abort(Abort::Committed { start_ts, commit_ts }),
-            (None, _) if view.may_be_collected(start_ts) => {
-                // GC may have deleted the record of its commit or rollback.
-                let safe_point = view.safe_point;
-                KeyError::Abort(Abort::BelowSafePoint { ts: start_ts, safe_point })
-            }
             (None, Some(holder_ts)) => {
                 KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts })
             }

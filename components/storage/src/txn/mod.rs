@@ -32,7 +32,7 @@
 //! |---|---|---|---|
 //! | [`Query`] | none | nothing | [`Get`], [`Scan`], [`ScanChanges`] |
 //! | [`Command`] | of all its keys | once | [`Prewrite`], [`Commit`], [`Rollback`], [`CheckStatus`] |
-//! | [`Paged`] | page by page | once per page | [`ResolveLock`], [`CollectGarbage`] |
+//! | [`Paged`] | page by page | once per page | [`ResolveLock`] |
 //!
 //! No command waits, so a test can run commands one after the other. [`Kv`](crate::Kv) takes the
 //! [`Latches`] and a snapshot, runs the command, and writes the changes. A prewrite or commit is a
@@ -57,7 +57,6 @@ use engine::WriteBatch;
 pub use check_status::{CheckStatus, TxnStatus};
 pub use commit::Commit;
 pub use delete_range::DeleteRange;
-pub use gc::CollectGarbage;
 pub use get::Get;
 pub use latches::{Acquire, LatchGuard, Latches};
 pub use prewrite::{Mutation, Prewrite};

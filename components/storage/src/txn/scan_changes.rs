@@ -17,7 +17,6 @@
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
 
-use super::gc::seek_past;
 use super::resolve_lock::find_locks;
 use super::{Query, View};
 use crate::error::{Error, Locked, Result};
@@ -156,5 +155,6 @@ fn leave(cursor: &mut dyn Cursor, user: &[u8]) -> Result<bool> {
         }
         cursor.next()?;
     }
-    seek_past(cursor, user.to_vec())
+    // The oldest possible version has the timestamp zero, which is inverted.
+    Ok(cursor.seek(&[user, &u64::MAX.to_be_bytes(), &[0]].concat())?)
 }

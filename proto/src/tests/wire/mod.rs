@@ -65,7 +65,7 @@ fn the_check_sees_every_package_whole() {
         ("tipb.", 8, 43),
         ("etcdserverpb.", 5, 43),
         ("mvccpb.", 1, 2),
-        ("tinykvext.", 3, 67),
+        ("tinykvext.", 3, 62),
     ] {
         assert_eq!(count(&document, "enum", package), enums, "enums of {package}");
         assert_eq!(count(&document, "message", package), messages, "messages of {package}");
@@ -74,7 +74,7 @@ fn the_check_sees_every_package_whole() {
         ("/schedulerpb.Scheduler/", 21),
         ("/tinykvpb.TinyKv/", 14),
         ("/etcdserverpb.", 17),
-        ("/tinykvext.TinyKvExt/", 17),
+        ("/tinykvext.TinyKvExt/", 14),
         ("/tinykvext.SchedulerExt/", 10),
         ("/tinykvext.Settings/", 2),
     ] {

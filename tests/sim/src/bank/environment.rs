@@ -197,13 +197,12 @@ impl Environment {
                 continue;
             }
             known.life = life;
-            known.kv = machine.running.as_ref().and_then(|running| {
-                // A store whose disk has just failed cannot answer until its next start.
-                let inner = Replicated::new(running.router.clone(), world.engines(*store).kv);
+            known.kv = machine.running.as_ref().map(|running| {
+                let inner = Replicated::new(running.router.clone());
                 let rng = self.rng.borrow().fork(&format!("life {life} of store {store}"));
                 let (time, rng) = (Arc::clone(&self.time), Mutex::new(rng));
-                let slow = SlowStorage { inner: inner.ok()?, time, rng, most: self.election * 4 };
-                Some(Rc::new(Kv::new(Arc::new(slow), Limits::default())))
+                let slow = SlowStorage { inner, time, rng, most: self.election * 4 };
+                Rc::new(Kv::new(Arc::new(slow), Limits::default()))
             });
             for task in self.tasks.borrow().values() {
                 task.flag.0.store(true, Ordering::Relaxed);

@@ -39,7 +39,7 @@ fn region_of(world: &mut World, user_key: &[u8]) -> (Region, Kv, Context) {
     });
     let (region, leader) = found.unwrap().expect("there is a leader");
     let router = world.router(leader.store_id).unwrap().clone();
-    let storage = Replicated::new(router, world.engines(leader.store_id).kv).unwrap();
+    let storage = Replicated::new(router);
     let context = Context {
         region_id: region.id,
         region_epoch: Some(region.epoch()),

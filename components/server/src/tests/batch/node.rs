@@ -9,7 +9,7 @@ use engine::{Engine, Layout, Memory};
 use proto::kvrpcpb::{Context, RawGetRequest, RawGetResponse};
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvext::{
-    BatchRequest, BatchResponse, BatchedRequest, BatchedResponse, GetSafePointResponse,
+    BatchRequest, BatchResponse, BatchedRequest, BatchedResponse, RegionStateRequest,
 };
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use security::Security;
@@ -167,10 +167,10 @@ pub(crate) async fn nonsense(address: &str) -> Status {
     let mut grpc = tonic::client::Grpc::new(connect(address).await);
     grpc.ready().await.expect("the node serves");
     // The first field of this message is a number. In a batch it is a message.
-    let message = GetSafePointResponse { safe_point: 1 };
+    let message = RegionStateRequest { region_id: 1 };
     let (sender, receiver) = mpsc::channel(1);
     sender.send(message).await.expect("there is room");
-    let codec = tonic_prost::ProstCodec::<GetSafePointResponse, BatchResponse>::new();
+    let codec = tonic_prost::ProstCodec::<RegionStateRequest, BatchResponse>::new();
     let path = PathAndQuery::from_static("/tinykvext.TinyKvExt/Batch");
     let request = Request::new(ReceiverStream::new(receiver));
     let opened = grpc.streaming(request, path, codec).await;

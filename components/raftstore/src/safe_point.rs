@@ -1,0 +1,47 @@
+//! The safe point of a store. Garbage collection may have deleted what a reader before this timestamp needs.
+//!
+//! A safe point holds for the whole cluster, so a store keeps only the highest one that it has seen in any region.
+//! Splits and merges do not affect it.
+//!
+//! Invariant GC1: a store has a safe point no later than data that was collected to it, on disk and in its
+//! [`Router`](crate::Router). Data reaches a store in two ways:
+//!
+//! ```text
+//!   log entry   safe point, deletes    the apply worker writes both in one batch
+//!   snapshot    safe point, files      the apply worker writes the safe point with the install marker
+//! ```
+//!
+//! So a store that cannot reach the scheduler still refuses the reads that it would answer wrongly.
+
+use engine::{Cf, Engine, WriteBatch};
+use prost::Message as _;
+use proto::eraftpb::Snapshot;
+use proto::raft_serverpb::RaftSnapshotData;
+
+use crate::error::Result;
+use crate::{keys, state};
+
+/// Adds a safe point to a batch. In a [`Command::Write`](crate::Command::Write), it raises the safe point of each store
+/// that applies the command.
+pub fn put(batch: &mut WriteBatch, safe_point: u64) {
+    batch.put(Cf::Local, keys::SAFE_POINT, safe_point.to_be_bytes().to_vec());
+}
+
+/// Returns the safe point in a record of the column family `local`, if it is one.
+pub(crate) fn parse(key: &[u8], value: &[u8]) -> Option<u64> {
+    let bytes = value.try_into().ok()?;
+    (key == keys::SAFE_POINT).then_some(u64::from_be_bytes(bytes))
+}
+
+/// Returns the safe point of the store that has built a snapshot.
+pub(crate) fn of_snapshot(snapshot: &Snapshot) -> u64 {
+    RaftSnapshotData::decode(snapshot.data.clone()).map_or(0, |data| data.safe_point)
+}
+
+/// Adds a safe point to the next batch for `kv`, unless another region has brought a higher one.
+pub(crate) fn raise(kv: &dyn Engine, batch: &mut WriteBatch, safe_point: u64) -> Result<()> {
+    if safe_point > 0 && safe_point > state::safe_point(kv)? {
+        put(batch, safe_point);
+    }
+    Ok(())
+}

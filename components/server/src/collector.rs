@@ -1,0 +1,56 @@
+//! Drives the garbage collection of a store: asks the scheduler for the safe point, and collects page by page.
+//!
+//! A page may wait for the disk, so this loop has a thread of its own.
+
+use std::time::Duration;
+
+use slog::{Logger, debug, warn};
+use storage::{Collector, Error};
+use tokio::time::{sleep, timeout};
+use util::clock::{Clock, SystemClock};
+
+use crate::scheduler_adapter::SchedulerAdapter;
+
+/// How often the store reports its progress, and learns the safe point.
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
+
+/// How long a region without a majority may delay the others.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause after a region has refused a page.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Collects garbage until the future is dropped.
+pub(crate) async fn run(mut collector: Collector, scheduler: &SchedulerAdapter, log: &Logger) {
+    let mut safe_point = 0;
+    loop {
+        let reported = collector.stats(SystemClock.now());
+        match scheduler.gc_heartbeat(reported).await {
+            Ok(published) => safe_point = published,
+            Err(error) => debug!(log, "the scheduler gives no safe point"; "error" => %error),
+        }
+        collect(&mut collector, safe_point, log).await;
+        // News is reported at once, because `tinykv-ctl gc` waits for it.
+        if reported.regions_pending == 0 && collector.stats(SystemClock.now()) == reported {
+            sleep(HEARTBEAT_PERIOD).await;
+        }
+    }
+}
+
+/// Collects until no region is due, or the next heartbeat is.
+async fn collect(collector: &mut Collector, safe_point: u64, log: &Logger) {
+    let end = SystemClock.now() + HEARTBEAT_PERIOD;
+    while SystemClock.now() < end {
+        let step = collector.step(safe_point, SystemClock.now());
+        let pause = match timeout(PAGE_TIMEOUT, step).await {
+            Ok(Ok(None)) => return,
+            Ok(Ok(Some(pause))) => pause,
+            Ok(Err(Error::Region(_))) | Err(_) => RETRY_PAUSE,
+            Ok(Err(error)) => {
+                warn!(log, "the garbage of a region cannot be collected"; "error" => %error);
+                HEARTBEAT_PERIOD
+            }
+        };
+        sleep(pause).await;
+    }
+}
