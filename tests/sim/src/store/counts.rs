@@ -52,8 +52,16 @@ counts! {
     pauses: "pauses",
     /// Faults of the network.
     cuts: "network cuts",
-    /// Regions at the end, without the first one.
+    /// Regions that have existed, without the first one.
     splits: "splits",
+    /// Regions that were merged into others.
+    merges: "merges",
+    /// Faults and operators in the middle of a merge.
+    merges_disturbed: "merges disturbed",
+    /// Replicas of a source that have rolled a merge back.
+    sources_thawed: "sources rolled back",
+    /// Replicas of a source that have learned of its end from a snapshot, another store or the scheduler.
+    merges_missed: "merges missed",
     /// Changes of the peers of regions.
     changes: "membership changes",
     /// New records of regions on a disk.
@@ -75,6 +83,8 @@ counts! {
     done: "operations completed",
     /// Appends among these operations.
     appends: "appends",
+    /// Range deletes among these operations.
+    range_deletes: "range deletes",
     /// Reads that were answered under a lease.
     lease_reads: "reads under a lease",
     /// Operations that certainly had no effect.
@@ -87,11 +97,12 @@ impl Counts {
     /// Returns the events that occurred less than once in two seeds. For events that need a region
     /// of four members with a snapshot at that moment, the limit is once in fifty seeds. Of the
     /// snapshots, only one in twenty is damaged on its way, so there the limit is once in five seeds.
+    /// The same limits apply to missed merges and to merges, which need all peers of two regions.
     pub fn missing(&self) -> Vec<&'static str> {
         let wanted = |name: &str| {
             let seeds = match name {
-                "snapshots damaged on disk" | "silent peers removed" => 50,
-                "snapshots damaged" => 5,
+                "snapshots damaged on disk" | "silent peers removed" | "merges missed" => 50,
+                "snapshots damaged" | "merges" => 5,
                 _ => 2,
             };
             self.seeds / seeds

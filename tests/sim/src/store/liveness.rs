@@ -42,6 +42,7 @@ impl Simulation {
         self.wait_until("a snapshot file is left over", |simulation| {
             Ok(simulation.leftover_file())
         })?;
+        self.wait_until("data is left over", |simulation| simulation.leftover_key())?;
         self.world.counts.silent = self.world.scheduler().removed();
         self.checks.registers.verify()?;
         self.checks.lists.verify(&self.workload.finally)
@@ -88,8 +89,8 @@ impl Simulation {
             let living =
                 records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
             for region in living {
-                let is_member = newest[&region.id].peer_on_store(StoreId::new(store))
-                    == region.peer_on_store(StoreId::new(store));
+                let own = |region: &Region| region.peer_on_store(StoreId::new(store)).copied();
+                let is_member = newest.get(&region.id).and_then(own) == own(&region);
                 if !is_member {
                     let what = format!("store {store} still has {region:?}");
                     return Ok(Some(what));
@@ -110,6 +111,9 @@ impl Simulation {
     /// Returns what a region lacks: all its peers must exist, know the same region and follow the
     /// same leader.
     fn missing_of(&self, region: &Region) -> Option<String> {
+        if region.merge.is_some() {
+            return Some(format!("the merge of {region:?} has not ended"));
+        }
         let id = region.region_id();
         let views: Vec<_> =
             region.peers.iter().map(|peer| (peer, self.view(peer.store_id, id))).collect();
@@ -130,6 +134,17 @@ impl Simulation {
             }
         }
         None
+    }
+
+    /// Returns a key that a store keeps outside its regions.
+    fn leftover_key(&self) -> Verdict<Option<String>> {
+        for store in self.living_stores() {
+            let orphan = records::orphan(&*self.world.engines(store).kv);
+            if let Some(key) = orphan.map_err(|error| STORES.violated(error.to_string()))? {
+                return Ok(Some(format!("{key} on store {store}")));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns a remaining snapshot file, which is no longer needed.

@@ -37,6 +37,7 @@ mod hard;
 mod liveness;
 mod log_lines;
 mod machine;
+mod merges;
 mod nemesis;
 mod network;
 mod operators;

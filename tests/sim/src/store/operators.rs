@@ -19,6 +19,11 @@ impl Simulation {
     /// Starts a random operator.
     pub(super) fn operate(&mut self) {
         let Some(region) = self.world.scheduler().random_region(&mut self.rng) else { return };
+        self.operate_on(&region);
+    }
+
+    /// Starts a random operator for this region.
+    pub(super) fn operate_on(&mut self, region: &Region) {
         let mut place = self.rng.below(self.params.operators.iter().sum());
         let kind = self.params.operators.iter().position(|weight| {
             let is_here = place < *weight;
@@ -26,8 +31,8 @@ impl Simulation {
             is_here
         });
         let operator = match kind {
-            Some(0) => self.add_peer(&region),
-            Some(1) => self.remove_peer(&region),
+            Some(0) => self.add_peer(region),
+            Some(1) => self.remove_peer(region),
             Some(2) => self.rng.pick(&region.peers).copied().map(Operator::TransferLeader),
             Some(_) | None => {
                 let region = self.waiting_region().unwrap_or_else(|| region.clone());

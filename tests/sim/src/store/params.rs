@@ -30,6 +30,8 @@ pub(crate) struct Params {
     /// The maximum time between two operators, and the weight of each type.
     pub(crate) operator_pace: Duration,
     pub(crate) operators: [u64; 4],
+    /// The probability that a merge is planned in a tick, in thousandths. Zero means no merges.
+    pub(crate) merges: u64,
 }
 
 pub(crate) fn pick(rng: &mut Rng, values: &[u64]) -> u64 {
@@ -76,6 +78,7 @@ impl Params {
             faults: weights(rng, [20, 5, 5, 15, 20, 20, 10, 10, 10, 5, 20]),
             operator_pace: election * small(pick(rng, &[1, 1, 2, 5])),
             operators: weights(rng, [20, 20, 20, 10]),
+            merges: pick(rng, &[0, 20, 100, 500]),
         }
     }
 }
@@ -134,6 +137,7 @@ fn config(rng: &mut Rng, millis: u64) -> Config {
         election_ticks,
         log_gc_period: period(pick(rng, &[5, 10, 20])),
         log_gc_count: pick(rng, &[5, 10, 20, 50, 100_000]),
+        log_gc_total: ByteSize::new(pick(&mut rng.fork("logs"), &[entry, 1 << 30])),
         entry_size_max: ByteSize::new(entry),
         split_check_period: period(pick(rng, &[2, 10, 50])),
         region_size_max: ByteSize::new(max),

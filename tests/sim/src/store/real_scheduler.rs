@@ -71,18 +71,19 @@ pub(crate) enum Report {
 /// The counts of the scheduler. A run in which an event hardly occurs proves too little, and fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SchedulerCounts {
-    /// The number of commands that add a peer, transfer a leader, and remove a peer.
-    pub commands: [u64; 3],
+    /// The number of commands that add a peer, transfer a leader, remove a peer, and start a merge.
+    pub commands: [u64; 4],
     /// The number of stores that failed permanently, of stores that were asked to leave, and of
     /// restarts of the scheduler.
     pub trials: [u64; 3],
 }
 
 impl SchedulerCounts {
-    const NAMES: [&str; 6] = [
+    const NAMES: [&str; 7] = [
         "peers added",
         "leaders transferred",
         "peers removed",
+        "merges requested",
         "stores lost",
         "stores asked to leave",
         "scheduler restarts",
@@ -100,9 +101,9 @@ impl SchedulerCounts {
 
 impl AddAssign for SchedulerCounts {
     fn add_assign(&mut self, other: Self) {
-        for place in 0..3 {
-            self.commands[place] += other.commands[place];
-            self.trials[place] += other.trials[place];
+        let own = self.commands.iter_mut().chain(&mut self.trials);
+        for (own, (count, _)) in own.zip(other.all()) {
+            *own += count;
         }
     }
 }
@@ -145,7 +146,7 @@ impl RealScheduler {
         let regions = usize::try_from(pick(&mut rng, &[1, 6, 20, 40])).expect("a small number");
         let period = params.settings.config.store_heartbeat_period.get();
         let mut real_scheduler = RealScheduler {
-            core: Core::new(config(), rng.fork("core"), Instant::default()),
+            core: Core::new(config(params.merges), rng.fork("core"), Instant::default()),
             rng: rng.fork("trials"),
             report: whole_micros(period),
             regions,
@@ -203,6 +204,7 @@ impl RealScheduler {
                     down_peers,
                     pending_peers,
                     approximate_size,
+                    split_size: heartbeat.split_size,
                     ..RegionHeartbeatRequest::default()
                 };
                 // The scheduler refuses an outdated report.
@@ -218,15 +220,22 @@ impl RealScheduler {
     }
 }
 
-fn config() -> Config {
-    let seconds = DOWN_MAX.as_secs();
-    Config { max_store_down_time: Period::secs(seconds), ..Config::default() }
+/// Returns the settings. The more `merges` a seed wants, the shorter is the pause after a split.
+fn config(merges: u64) -> Config {
+    Config {
+        max_store_down_time: Period::secs(DOWN_MAX.as_secs()),
+        merge_schedule_limit: merges.min(8),
+        split_merge_interval: Period::secs(5000 / merges.max(1)),
+        ..Config::default()
+    }
 }
 
 /// Converts a command of the scheduler to a command for a store.
 fn admin(command: &RegionHeartbeatResponse) -> Option<(Header, Admin)> {
     let admin = if let Some(change) = &command.change_peer {
         Admin::ChangePeer { change: change.change_type(), peer: change.peer? }
+    } else if let Some(merge) = &command.merge {
+        Admin::PrepareMerge { target: Box::new(merge.target.clone()?) }
     } else {
         Admin::TransferLeader { to: command.transfer_leader.as_ref()?.peer? }
     };
@@ -292,7 +301,11 @@ impl Simulation {
                 2
             }
             Admin::TransferLeader { .. } => 1,
-            Admin::Split { .. } | Admin::CompactLog { .. } | Admin::ComputeHash => {
+            Admin::PrepareMerge { .. } => 3,
+            Admin::ContinueMerge(_)
+            | Admin::Split { .. }
+            | Admin::CompactLog { .. }
+            | Admin::ComputeHash => {
                 return Err(STORES.violated(format!("the scheduler sends {admin:?}")));
             }
         };

@@ -27,6 +27,7 @@ const CHECKS: u64 = 4;
 pub(super) const DAMAGE_RETRIES: u64 = 100;
 const SCHEDULER_TICKS: u64 = 5;
 const HARD_FAULTS: u64 = 6;
+const MERGES: u64 = 7;
 /// The first alarm that restarts a store. The difference is the id of the store.
 pub(super) const RESTARTS: u64 = 1000;
 
@@ -49,8 +50,12 @@ pub(crate) struct Simulation {
     pub(super) hard: Option<Hard>,
     /// The stores that stay broken during a trial.
     pub(super) malfunctions: BTreeMap<u64, Malfunction>,
-    /// The last observed `conf_ver` of each region.
-    conf_vers: BTreeMap<u64, u64>,
+    /// The region that is to be merged into its left neighbour.
+    pub(super) merge_source: Option<u64>,
+    /// The stores whose data may have changed since the bank has emptied this set.
+    pub(crate) changed: BTreeSet<u64>,
+    /// The last observed peers of each region that has existed.
+    members: BTreeMap<u64, BTreeSet<u64>>,
 }
 
 impl Simulation {
@@ -78,7 +83,9 @@ impl Simulation {
             real_scheduler,
             hard,
             malfunctions: BTreeMap::new(),
-            conf_vers: BTreeMap::new(),
+            merge_source: None,
+            changed: BTreeSet::new(),
+            members: BTreeMap::new(),
         };
         if simulation.real_scheduler.is_some() {
             simulation.world.scheduler().keep_reports();
@@ -92,6 +99,10 @@ impl Simulation {
         }
         if simulation.hard.is_some() {
             simulation.world.alarm(Duration::from_millis(1), HARD_FAULTS);
+        }
+        if simulation.params.merges > 0 {
+            simulation.world.scheduler().expect_merges();
+            simulation.world.alarm(Duration::from_millis(1), MERGES);
         }
         Ok(simulation)
     }
@@ -164,6 +175,14 @@ impl Simulation {
                 let pause = self.hard.as_mut().map(Hard::pause).unwrap_or_default();
                 self.world.alarm(pause, HARD_FAULTS);
             }
+            MERGES if !self.is_healed => {
+                if self.real_scheduler.is_none() {
+                    self.advance_merge();
+                }
+                self.disturb_merge();
+                let most = self.params.settings.config.tick.get() * 2;
+                self.world.alarm(draw(&mut self.rng, &(Duration::ZERO..most)), MERGES);
+            }
             CHECKS => {
                 self.check_all()?;
                 self.world.alarm(self.params.settings.config.tick.get() * 10, CHECKS);
@@ -215,9 +234,8 @@ impl Simulation {
             return Ok(());
         }
         let kv = self.world.engines(store).kv;
-        let (buried, installed) = self.checks.records.observe(store, &*kv)?;
-        self.world.counts.peers_removed += buried;
-        self.world.counts.peers_created += installed;
+        self.changed.insert(store);
+        self.checks.records.observe(store, &*kv, &mut self.world.counts)?;
         let regions = records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
         if let Some(region) = self.rng.pick(&regions) {
             self.checks.replicas.observe(store, &*kv, region)?;
@@ -228,31 +246,37 @@ impl Simulation {
     /// Performs the checks that concern all stores together.
     fn check_all(&mut self) -> Verdict {
         let newest = self.newest()?;
-        if !self.stores().into_iter().any(|store| self.world.has_failed_disk(store)) {
-            cover::check(&newest)?;
-        }
-        self.world.counts.splits = (newest.len() as u64).saturating_sub(1);
         let violations = self.world.scheduler().violations();
         STORES.require(violations.is_empty(), || violations.join("; "))?;
-        for region in newest.values() {
-            let now = region.epoch().conf_ver;
-            let before = self.conf_vers.insert(region.id, now).unwrap_or(now);
-            self.world.counts.changes += now.saturating_sub(before);
+        if self.stores().into_iter().any(|store| self.world.has_failed_disk(store)) {
+            return Ok(());
         }
+        cover::check(&newest)?;
+        let counts = &mut self.world.counts;
+        for region in newest.values() {
+            let now: BTreeSet<u64> = region.peers.iter().map(|peer| peer.id).collect();
+            if let Some(before) = self.members.insert(region.id, now.clone()) {
+                counts.changes += now.symmetric_difference(&before).count() as u64;
+            }
+        }
+        counts.splits = self.members.len() as u64 - 1;
+        counts.merges = (self.members.len() - newest.len()) as u64;
         Ok(())
     }
 
-    /// Returns the newest record of each region on any disk.
+    /// Returns the newest record of each region on any disk, without regions that were merged away.
     pub(crate) fn newest(&self) -> Verdict<BTreeMap<u64, proto::metapb::Region>> {
-        let mut all = Vec::new();
+        let failed = |error: raftstore::Error| STORES.violated(error.to_string());
+        let (mut all, mut merged) = (Vec::new(), BTreeSet::new());
         for store in self.stores() {
             if self.world.has_failed_disk(store) {
                 continue;
             }
             let kv = self.world.engines(store).kv;
-            let living = records::living(&*kv).map_err(|error| STORES.violated(error.to_string()));
-            all.extend(living?);
+            all.extend(records::living(&*kv).map_err(failed)?);
+            merged.extend(records::merged(&*kv).map_err(failed)?);
         }
+        all.retain(|region| !merged.contains(&region.id));
         Ok(cover::newest(all))
     }
 

@@ -41,6 +41,9 @@ pub(crate) fn check_epoch(
         CommandResponse::Admin(AdminResponse::ChangePeer(region)) => {
             is_exactly(region.epoch(), asked.after_peer_change())
         }
+        CommandResponse::Admin(AdminResponse::Merge(source)) => {
+            is_exactly(source.epoch(), RegionEpoch { version: asked.version + 1, ..asked })
+        }
         CommandResponse::Admin(AdminResponse::Split(regions)) => {
             let wants_split = matches!(command, Command::Admin(Admin::Split { .. }));
             EPOCHS.require(wants_split && regions.len() == 2, || {

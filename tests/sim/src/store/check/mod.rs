@@ -7,6 +7,7 @@
 //! | a region has at most one leader in a term | `leaders` | after each step of the raft thread |
 //! | a key has at most one lease | `leaders` | after each step of the raft thread |
 //! | the regions of a store do not overlap, epochs never go back, tombstones remain | `records` | after each change of the disk |
+//! | a sealed merge is never rolled back, and its source never returns | `merges` | after each change of the disk |
 //! | the newest regions cover all keys | `cover` | periodically, and at the end |
 //! | replicas with the same applied index have the same data | `replicas` | after each change of the disk, and at the end |
 //! | a snapshot is sent only in the epoch that it contains | `shown` | when its files arrive |
@@ -24,6 +25,7 @@ pub(crate) mod leaders;
 pub(crate) mod lists;
 pub(crate) mod liveness;
 pub(crate) mod majority;
+pub(crate) mod merges;
 pub(crate) mod records;
 pub(crate) mod replicas;
 pub(crate) mod shown;

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use engine::Engine;
+use engine::{Cf, Engine, KeyRange};
 use proto::RegionId;
 use proto::StoreId;
 use proto::metapb::Region;
 use proto::raft_serverpb::{PeerState, RegionLocalState};
 use raftstore::state;
 
+use super::merges::Merges;
 use super::{Property, Verdict};
+use crate::store::Counts;
 
 pub(crate) static OVERLAP: Property = Property {
     name: "no two regions of a store overlap",
@@ -29,6 +31,7 @@ pub(crate) static TOMBSTONES: Property =
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     seen: BTreeMap<(u64, RegionId), RegionLocalState>,
+    merges: Merges,
 }
 
 fn region_of(state: &RegionLocalState) -> Region {
@@ -46,21 +49,52 @@ pub(crate) fn living(kv: &dyn Engine) -> raftstore::Result<Vec<Region>> {
     Ok(living.map(|(_, state)| region_of(state)).collect())
 }
 
+/// Returns the regions of which a disk knows that they were merged into others.
+pub(crate) fn merged(kv: &dyn Engine) -> raftstore::Result<Vec<u64>> {
+    let regions = state::region_states(kv)?.into_iter().filter_map(|(_, state)| state.region);
+    Ok(regions.filter(|region| region.epoch().has_ended()).map(|region| region.id).collect())
+}
+
+/// Returns a key of a disk that belongs to none of its regions.
+pub(crate) fn orphan(kv: &dyn Engine) -> raftstore::Result<Option<String>> {
+    let (regions, view) = (living(kv)?, kv.snapshot()?);
+    for cf in Cf::DATA {
+        let mut cursor = view.cursor(cf, KeyRange::new(b"", b""))?;
+        let mut is_valid = cursor.seek_to_first()?;
+        while is_valid {
+            if !regions.iter().any(|region| region.contains(cursor.key())) {
+                return Ok(Some(cursor.key().escape_ascii().to_string()));
+            }
+            is_valid = cursor.next()?;
+        }
+    }
+    Ok(None)
+}
+
 impl Records {
-    /// Checks the disk of a store. Returns the number of new tombstones since the last check, and
-    /// the number of new peers.
-    pub(crate) fn observe(&mut self, store: u64, kv: &dyn Engine) -> Verdict<(u64, u64)> {
+    /// Checks the disk of a store, and counts the changes since the last check.
+    pub(crate) fn observe(&mut self, store: u64, kv: &dyn Engine, counts: &mut Counts) -> Verdict {
         let states =
             state::region_states(kv).map_err(|error| super::STORES.violated(error.to_string()))?;
         check_overlap(store, &states)?;
-        let (mut buried, mut new) = (0, 0);
         for (region, now) in &states {
             let Some(before) = self.seen.get(&(store, *region)) else {
-                new += 1;
+                counts.peers_created += 1;
                 continue;
             };
+            if before == now {
+                continue;
+            }
             check_succession(store, before, now)?;
-            buried += u64::from(is_tombstone(now) && !is_tombstone(before));
+            let (old, new) = (region_of(before), region_of(now));
+            self.merges.observe(&old, &new)?;
+            if !is_tombstone(now) {
+                counts.sources_thawed += u64::from(old.is_frozen() && !new.is_frozen());
+            } else if !new.epoch().has_ended() {
+                counts.peers_removed += u64::from(!is_tombstone(before));
+            } else if !new.is_sealed() {
+                counts.merges_missed += 1;
+            }
         }
         for (of, region) in self.seen.keys().filter(|(of, _)| *of == store) {
             let is_there = states.iter().any(|(id, _)| id == region);
@@ -71,7 +105,7 @@ impl Records {
         for (region, state) in states {
             self.seen.insert((store, region), state);
         }
-        Ok((buried, new))
+        Ok(())
     }
 }
 

@@ -69,6 +69,7 @@ fn observe(store: u64, kv: &dyn Engine, region: &Region) -> raftstore::Result<Op
     let mut seen = Seen { applied: applied.applied_index, hash: 0, keys: 0, store };
     let epoch = region.epoch();
     seen.add(format!("{}.{}.{:?}", epoch.conf_ver, epoch.version, region.peers).as_bytes());
+    seen.add(&applied.range_deletes.to_be_bytes());
     for cf in Cf::DATA {
         let range = KeyRange::new(&region.start_key, &region.end_key);
         let mut cursor = view.cursor(cf, range)?;

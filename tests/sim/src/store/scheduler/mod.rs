@@ -113,6 +113,11 @@ impl Scripted {
         self.state().reports = Some(Vec::new());
     }
 
+    /// From now on accepts the epochs that merges lead to.
+    pub(super) fn expect_merges(&self) {
+        self.state().regions.has_merges = true;
+    }
+
     /// Returns the reports since the last call.
     pub(super) fn take_reports(&self) -> Vec<Report> {
         self.state().reports.as_mut().map(std::mem::take).unwrap_or_default()
@@ -290,6 +295,10 @@ impl SchedulerClient for Scripted {
     fn region(&self, id: RegionId) -> Result<Option<Region>, SchedulerError> {
         Ok(self.region_by_id(id))
     }
+
+    fn region_at(&self, key: &[u8]) -> Result<Option<Region>, SchedulerError> {
+        Ok(self.region_by_key(key))
+    }
 }
 
 #[cfg(test)]
@@ -306,6 +315,7 @@ mod tests {
             down_peers: Vec::new(),
             pending_peers: Vec::new(),
             approximate_size: 0,
+            split_size: 0,
         };
         drop(scheduler.region_heartbeat(heartbeat));
     }

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `00r`, `02r`, … | a register: each write has a unique value | `check::zones` |
 //! | `01l`, `03l`, … | a list: a client reads it, computes, and writes it back as rule S14 requires | `check::lists`, `check::zones` |
-//! | `00s`, `01s`, … | data in all column families that is written and deleted, but never read | `check::replicas` |
+//! | `00s`, `01s`, … | data in all column families that is written and deleted, also by ranges, but never read | `check::replicas` |
 //!
 //! Clients do not wait for each other or for responses. Each operation has a beginning and, if
 //! there is a response, an end. An append first reads the lists. Later, perhaps much later, it

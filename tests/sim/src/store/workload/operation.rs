@@ -34,6 +34,8 @@ pub(crate) enum Operation {
     Append { id: u64, keys: Vec<usize> },
     /// Writes data that no client reads.
     Scratch,
+    /// Deletes a range of such data.
+    DeleteRange,
     /// Changes the region.
     Admin,
 }
@@ -73,6 +75,7 @@ impl Workload {
             Some(2) => return self.read(world, checks, &target, ReadMethod::Index),
             Some(3) => return self.read(world, checks, &target, ReadMethod::Log),
             Some(4) => self.begin_append(world, &target),
+            Some(_) if self.rng.chance(1, 8) => self.delete_range(world, &target, key),
             Some(_) | None => self.scratch(world, &target),
         }
         Ok(())
@@ -262,6 +265,21 @@ impl Workload {
         }
         checks.lists.begin(id, &keys);
         self.send(world, store, header, Operation::Append { id, keys }, Command::Write(batch));
+    }
+
+    /// Deletes a range that begins at `key`, and may end in another region, which must keep its data.
+    fn delete_range(&mut self, world: &mut World, target: &Target, key: usize) {
+        let cf = if self.rng.chance(1, 2) { Cf::Write } else { Cf::Lock };
+        let end = (key + 1 + self.some_key()).min(self.rates.keys);
+        let mut batch = WriteBatch::new();
+        batch.delete_range(cf, name(key), name(end));
+        self.send(
+            world,
+            target.store,
+            target.header,
+            Operation::DeleteRange,
+            Command::Write(batch),
+        );
     }
 
     fn scratch(&mut self, world: &mut World, target: &Target) {

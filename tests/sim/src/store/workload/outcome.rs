@@ -76,6 +76,7 @@ impl Workload {
                     }
                 }
             }
+            Operation::DeleteRange => world.counts.range_deletes += u64::from(outcome.is_ok()),
             Operation::Scratch | Operation::Admin => {}
         }
         Ok(())
