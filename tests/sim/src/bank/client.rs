@@ -4,13 +4,14 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use storage::mvcc::{Direction, Row, physical_ms};
+use storage::mvcc::{Direction, Row};
+use storage::txn::TxnStatus;
 use storage::txn::{CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Rollback, Scan};
-use storage::txn::{ScanLocks, TxnStatus};
-use storage::{KeyError, Kv, Locked};
+use storage::{Abort, KeyError, Kv, Locked};
 use util::Rng;
 
 use super::environment::Environment;
+use super::garbage::RECEIPTS;
 use super::history::Outcome;
 use crate::store::Property;
 
@@ -110,6 +111,10 @@ impl Client {
             .chain(held.map(Mutation::Lock))
             .collect();
         self.rng.shuffle(&mut mutations);
+        if self.rng.chance(1, 4) {
+            let receipt = format!("{RECEIPTS}{}", self.id);
+            mutations.insert(0, Mutation::Put(receipt.into(), "paid".into()));
+        }
         Some(mutations)
     }
 
@@ -128,7 +133,10 @@ impl Client {
                     async move { kv.read(&context, scan).await }
                 },
             );
-            let Some(Ok(answers)) = call.await else { return false };
+            let Some(answers) = call.await else { return false };
+            let Ok(answers) = answers.inspect_err(|error| self.refused("a scan", error)) else {
+                return false;
+            };
             left.clear();
             let mut locks = Vec::new();
             for (keys, rows) in answers {
@@ -199,7 +207,7 @@ impl Client {
                 }
                 Err(KeyError::Locked(locked)) => self.resolve_lock(&locked).await,
                 Err(error) => {
-                    self.report_violation(&format!("a read was refused: {error}"));
+                    self.refused("a read", &error);
                     return None;
                 }
             }
@@ -248,8 +256,11 @@ impl Client {
         let attempts = usize::try_from(self.rng.range(1..6)).expect("a few");
         match self.commit(&[mutation], commit_ts, attempts).await {
             Some(Ok(())) => return true,
-            Some(Err(_)) => {
-                self.report_outcome(Outcome::RolledBack);
+            Some(Err(error)) => {
+                let is_deleted = commit_ts <= self.environment.garbage.borrow().deleted_at(primary);
+                if !self.is_too_old(&error) && !is_deleted {
+                    self.report_outcome(Outcome::RolledBack);
+                }
                 return false;
             }
             None => self.environment.update_counts(|counts| counts.unknown += 1),
@@ -264,7 +275,10 @@ impl Client {
                     return true;
                 }
                 Some(TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen) => {
-                    self.report_outcome(Outcome::RolledBack);
+                    // A commit whose record is gone looks like a rollback.
+                    if commit_ts > self.environment.garbage.borrow().horizon(&primary) {
+                        self.report_outcome(Outcome::RolledBack);
+                    }
                     return false;
                 }
                 Some(TxnStatus::Alive { .. }) | None => {}
@@ -291,7 +305,7 @@ impl Client {
         let answer = call.await?.map(drop);
         let reported = self.environment.history.borrow().transactions[self.id].reported;
         if let (Err(error), Some(Outcome::CommittedAt(_))) = (&answer, reported) {
-            self.report_violation(&format!("a secondary key was refused: {error}"));
+            self.refused("a secondary key", error);
         }
         Some(answer)
     }
@@ -366,29 +380,18 @@ impl Client {
         }
     }
 
-    /// Resolves all remaining locks.
-    pub(super) async fn resolve_all_locks(self) {
-        loop {
-            let max_ts = self.environment.next_ts();
-            let call = self.environment.request(
-                &self.accounts,
-                |key| key,
-                move |kv, context, _| async move {
-                    let scan = ScanLocks { start: Bytes::new(), max_ts, limit: 4 };
-                    kv.scan_locks(&context, scan).await
-                },
-            );
-            let Some(Ok(answers)) = call.await else { continue };
-            let locks: Vec<Locked> =
-                answers.into_iter().flat_map(|(_, found)| found.locks).collect();
-            if locks.is_empty() {
-                return;
-            }
-            for locked in locks {
-                self.environment
-                    .record(physical_ms(locked.lock.ts), || format!("remaining lock: {locked:?}"));
-                self.resolve_lock(&locked).await;
-            }
+    /// Returns whether an error says that the safe point has passed the transaction, and this is true.
+    fn is_too_old(&self, error: &KeyError) -> bool {
+        let is_too_old = matches!(error, KeyError::Abort(Abort::BelowSafePoint { .. }))
+            && self.start_ts <= self.environment.garbage.borrow().safe_point;
+        self.environment.update_counts(|counts| counts.too_old += u64::from(is_too_old));
+        is_too_old
+    }
+
+    /// Handles the error of a request that only the safe point may refuse.
+    fn refused(&self, what: &str, error: &KeyError) {
+        if !self.is_too_old(error) {
+            self.report_violation(&format!("{what} was refused: {error}"));
         }
     }
 

@@ -20,6 +20,7 @@ use storage::mvcc::LOGICAL_BITS;
 use storage::{Kv, Limits, Replicated};
 use util::Rng;
 
+use super::garbage::Garbage;
 use super::history::{Counts, History};
 use super::slow::SlowStorage;
 use super::time::Time;
@@ -27,13 +28,21 @@ use crate::store::World;
 use crate::store::scheduler::Scripted;
 use crate::store::settings::draw;
 
-/// A task: a client or a request.
+/// What a task does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Client,
+    Request,
+    Collector,
+}
+
+/// A future that the executor polls.
 struct Task {
     future: Pin<Box<dyn Future<Output = ()>>>,
     flag: Arc<Flag>,
     /// The number of polls after which the task is dropped, to simulate a crash of the client.
     polls: Option<u64>,
-    is_client: bool,
+    role: Role,
 }
 
 /// Whether the task was woken.
@@ -57,6 +66,7 @@ struct StoreLife {
 pub(super) struct Environment {
     pub(super) time: Arc<Time>,
     pub(super) history: RefCell<History>,
+    pub(super) garbage: RefCell<Garbage>,
     /// The approximate time of an election.
     pub(super) election: Duration,
     /// Whether all faults are repaired. Clients then never give up.
@@ -80,6 +90,7 @@ impl Environment {
         Rc::new(Environment {
             time: Arc::default(),
             history: RefCell::default(),
+            garbage: RefCell::default(),
             election: config.tick.get() * config.election_ticks,
             is_healed: Cell::new(false),
             scheduler: Arc::clone(world.scheduler()),
@@ -110,32 +121,32 @@ impl Environment {
 
     /// Starts a client, which crashes after `polls` polls.
     pub(super) fn begin(&self, client: impl Future<Output = ()> + 'static, polls: Option<u64>) {
-        self.spawn(Box::pin(client), polls, true);
+        self.spawn(Box::pin(client), polls, Role::Client);
     }
 
-    fn spawn(
-        &self,
-        future: Pin<Box<dyn Future<Output = ()>>>,
-        polls: Option<u64>,
-        is_client: bool,
-    ) {
+    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()>>>, polls: Option<u64>, role: Role) {
         let flag = Arc::new(Flag(AtomicBool::new(true)));
         let number = self.next_task.replace(self.next_task.get() + 1);
-        self.tasks.borrow_mut().insert(number, Task { future, flag, polls, is_client });
+        self.tasks.borrow_mut().insert(number, Task { future, flag, polls, role });
     }
 
     /// Returns the number of running clients.
     pub(super) fn clients(&self) -> usize {
-        self.tasks.borrow().values().filter(|task| task.is_client).count()
+        self.tasks.borrow().values().filter(|task| task.role == Role::Client).count()
     }
 
     /// Returns whether no client and no request is running.
     pub(super) fn is_idle(&self) -> bool {
-        self.tasks.borrow().is_empty()
+        self.tasks.borrow().values().all(|task| task.role == Role::Collector)
+    }
+
+    /// Drops all tasks, which would keep the environment alive.
+    pub(super) fn end(&self) {
+        drop(self.tasks.take());
     }
 
     /// Polls all tasks that were woken by the last event of the simulation.
-    pub(super) fn poll_tasks(&self, world: &mut World) {
+    pub(super) fn poll_tasks(self: &Rc<Self>, world: &mut World) {
         self.time.pass_to(world.now());
         self.update_stores(world);
         let mut has_run = false;
@@ -187,7 +198,7 @@ impl Environment {
 
     /// Records which stores have started or stopped, and wakes all tasks, because their store may
     /// have stopped.
-    fn update_stores(&self, world: &World) {
+    fn update_stores(self: &Rc<Self>, world: &World) {
         let mut lives = self.lives.borrow_mut();
         for (store, machine) in &world.machines {
             let known = lives.entry(*store).or_default();
@@ -198,6 +209,9 @@ impl Environment {
             }
             known.life = life;
             known.kv = machine.running.as_ref().map(|running| {
+                let collector = Rc::clone(self).collect(running.router.clone());
+                let collector = Rc::clone(self).on_store(*store, life, collector);
+                self.spawn(Box::pin(async { drop(collector.await) }), None, Role::Collector);
                 let inner = Replicated::new(running.router.clone());
                 let rng = self.rng.borrow().fork(&format!("life {life} of store {store}"));
                 let (time, rng) = (Arc::clone(&self.time), Mutex::new(rng));
@@ -242,6 +256,6 @@ impl Environment {
 
     /// Starts a request, which continues even if its client crashes.
     pub(super) fn begin_request(&self, request: impl Future<Output = ()> + 'static) {
-        self.spawn(Box::pin(request), None, false);
+        self.spawn(Box::pin(request), None, Role::Request);
     }
 }

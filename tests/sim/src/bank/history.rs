@@ -90,10 +90,20 @@ pub struct Counts {
     pub lost: u64,
     /// Transactions that have written in several regions.
     pub wide: u64,
+    /// Rounds that have raised the safe point, during the phase with faults.
+    pub safe_points: u64,
+    /// Records that collectors have deleted in this phase.
+    pub collected: u64,
+    /// Range deletes in this phase.
+    pub range_deletes: u64,
+    /// Requests that a store has refused because of its safe point.
+    pub too_old: u64,
+    /// Regions that were merged into others.
+    pub merges: u64,
 }
 
 impl Counts {
-    fn all(&self) -> [(u64, &'static str); 13] {
+    fn all(&self) -> [(u64, &'static str); 18] {
         [
             (self.seeds, "seeds"),
             (self.committed, "commits"),
@@ -108,13 +118,19 @@ impl Counts {
             (self.refusals, "region errors"),
             (self.lost, "lost responses"),
             (self.wide, "transactions over several regions"),
+            (self.safe_points, "safe points"),
+            (self.collected, "records collected"),
+            (self.range_deletes, "range deletes"),
+            (self.too_old, "requests below the safe point"),
+            (self.merges, "merges"),
         ]
     }
 
-    /// Returns the events that occurred less than once in two seeds. For waits the limit is once in ten seeds, because
-    /// few transactions run at the same time in the harder world.
+    /// Returns the events that occurred less than once in two seeds. The limit is once in ten seeds for events
+    /// that need several working regions or transactions at the same time, which is rare in the hard world.
     pub fn missing(&self) -> Vec<&'static str> {
-        let wanted = |name| self.seeds / if name == "waits for a lock" { 10 } else { 2 };
+        let seldom = ["waits for a lock", "range deletes", "merges"];
+        let wanted = |name| self.seeds / if seldom.contains(&name) { 10 } else { 2 };
         let rare = self.all().into_iter().filter(|(count, name)| *count < wanted(*name));
         rare.map(|(_, name)| name).collect()
     }
@@ -135,6 +151,11 @@ impl AddAssign for Counts {
         self.refusals += other.refusals;
         self.lost += other.lost;
         self.wide += other.wide;
+        self.safe_points += other.safe_points;
+        self.collected += other.collected;
+        self.range_deletes += other.range_deletes;
+        self.too_old += other.too_old;
+        self.merges += other.merges;
     }
 }
 

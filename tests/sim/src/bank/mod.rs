@@ -1,5 +1,5 @@
 //! A bank on simulated stores: its clients run Percolator transactions on accounts in many regions,
-//! while regions split, leaders and peers change, and machines and clients crash.
+//! while regions split and merge, leaders and peers change, and machines and clients crash.
 //!
 //! ```text
 //!   Client ─┐  one transaction each: reads, decides, prewrites, commits; or reads all accounts
@@ -29,12 +29,14 @@
 //! 3. If two transactions write the same key, one is committed before the other starts.
 //! 4. No lock remains, and every remaining value belongs to a put.
 //! 5. Every snapshot of all accounts has the same sum.
+//! 6. Garbage collection and range deletes remove no record that is newer than their timestamps.
+//!    After a last round, only the newest value of each account remains.
 //!
-//! The simulation does not include garbage collection, because the checks need all records. It also
-//! does not include what the simulation of [`store`](crate::store) leaves out.
+//! The simulation does not include what the simulation of [`store`](crate::store) leaves out.
 
 mod client;
 mod environment;
+mod garbage;
 mod history;
 mod requests;
 mod rules;
@@ -49,7 +51,7 @@ use util::Rng;
 use self::client::Client;
 use self::environment::Environment;
 use self::history::{History, Transaction};
-use self::rules::Records;
+use self::rules::{Archive, Records};
 use crate::outcome::{self, Failure};
 use crate::store::check::STORES;
 use crate::store::simulation::Simulation;
@@ -70,6 +72,11 @@ const TIMEOUTS_MAX: u32 = 400;
 static ENDS: Property = Property {
     name: "after all faults are repaired, every transaction ends",
     source: "any client can resolve a lock, and no wake-up is lost",
+};
+
+static COLLECTED: Property = Property {
+    name: "after all faults are repaired, all garbage is removed",
+    source: "a collector skips only regions without garbage",
 };
 
 type Verdict<T = ()> = Result<T, Violation>;
@@ -96,6 +103,7 @@ fn play(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
     let begun = Bank::new(kind, seed, lines);
     let mut bank = begun.map_err(|violation| failure(violation, "nothing".into(), Vec::new()))?;
     let judged = outcome::catch_panic(&STORES, || bank.run());
+    bank.environment.end();
     let world = bank.simulation.world;
     match judged {
         Ok(counts) => Ok(Run { counts, trace: world.trace.hash() }),
@@ -110,6 +118,7 @@ fn play(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
 struct Bank {
     simulation: Simulation,
     environment: Rc<Environment>,
+    archive: Archive,
     rng: Rng,
     accounts: Vec<Bytes>,
     /// The maximum number of clients that run at the same time.
@@ -128,6 +137,7 @@ impl Bank {
         Ok(Bank {
             environment: Environment::new(&simulation.world, rng.fork("city")),
             simulation,
+            archive: Archive::default(),
             rng,
             accounts: (0..keys).map(name).collect(),
             clients_max,
@@ -135,6 +145,9 @@ impl Bank {
     }
 
     fn run(&mut self) -> Verdict<Counts> {
+        if self.rng.chance(3, 4) {
+            self.environment.begin_request(Rc::clone(&self.environment).remove_repeatedly());
+        }
         while self.simulation.world.now() < self.simulation.params.length {
             self.start_clients();
             self.step()?;
@@ -143,17 +156,45 @@ impl Bank {
         self.simulation.recover()?;
         self.environment.is_healed.set(true);
         self.wait_for("some transactions have not ended")?;
-        let (resolver, auditor) = (self.client(), self.client());
-        self.environment.begin(resolver.resolve_all_locks(), None);
+        self.environment.begin(Rc::clone(&self.environment).resolve_all_locks(), None);
         self.wait_for("some locks are not resolved")?;
+        self.audit()?;
+        self.remove_all_garbage()?;
+        self.audit()?;
+        self.verify()
+    }
+
+    /// Reads all accounts, and checks the records on the disks.
+    fn audit(&mut self) -> Verdict {
+        let auditor = self.client(self.environment.next_ts());
         self.environment.begin(run_audit(auditor), None);
         self.wait_for("the final audit has not ended")?;
-        self.verify()
+        self.records()?.verify(&self.archive, &self.environment.garbage.borrow())
+    }
+
+    fn remove_all_garbage(&mut self) -> Verdict {
+        self.environment.begin(Rc::clone(&self.environment).remove_all(), None);
+        self.wait_for("the receipts are not deleted")?;
+        let end = self.simulation.world.now() + self.environment.election * TIMEOUTS_MAX;
+        while let Some(record) = self.records()?.garbage() {
+            COLLECTED.require(self.simulation.world.now() < end, || record)?;
+            (0..100).try_for_each(|_| self.step())?;
+        }
+        Ok(())
+    }
+
+    fn records(&self) -> Verdict<Records> {
+        Records::read(&self.simulation.world, self.simulation.newest()?.values())
     }
 
     /// Performs one event, and polls the clients.
     fn step(&mut self) -> Verdict {
         self.simulation.step()?;
+        // The archive sees each record before a collector can.
+        for store in std::mem::take(&mut self.simulation.changed) {
+            let kv = self.simulation.world.engines(store).kv;
+            self.archive.observe(&*kv, &self.environment.garbage.borrow())?;
+        }
         self.environment.poll_tasks(&mut self.simulation.world);
         let violation = self.environment.history.borrow_mut().violation.take();
         violation.map_or(Ok(()), Err)
@@ -165,20 +206,36 @@ impl Bank {
             environment.history.borrow().transactions.len() >= TRANSACTIONS_MAX
         };
         while self.environment.clients() < self.clients_max && !is_full(&self.environment) {
-            let client = self.client();
             let dies = self.rng.chance(1, 5);
             let polls = dies.then(|| self.rng.below(60));
             if self.rng.chance(1, 4) {
-                self.environment.begin(run_audit(client), polls);
+                let auditor = self.auditor();
+                self.environment.begin(run_audit(auditor), polls);
             } else {
+                let client = self.client(self.environment.next_ts());
                 self.environment.begin(client.transfer(), polls);
             }
         }
     }
 
-    fn client(&mut self) -> Client {
+    /// Returns a reader of the present, which may hold the safe point, or a reader of the past.
+    fn auditor(&mut self) -> Client {
+        let (now, safe_point) =
+            (self.environment.next_ts(), self.environment.garbage.borrow().safe_point);
+        let start_ts = match self.rng.below(8) {
+            0 if safe_point > 0 => safe_point,
+            1..4 if safe_point > 0 => self.rng.range(safe_point / 2..now),
+            4 => {
+                self.environment.hold(now);
+                now
+            }
+            _ => now,
+        };
+        self.client(start_ts)
+    }
+
+    fn client(&mut self, start_ts: u64) -> Client {
         let environment = Rc::clone(&self.environment);
-        let start_ts = environment.next_ts();
         let mut history = environment.history.borrow_mut();
         let id = history.transactions.len();
         history.transactions.push(Transaction { start_ts, ..Transaction::default() });
@@ -204,11 +261,10 @@ impl Bank {
     }
 
     fn verify(&mut self) -> Verdict<Counts> {
-        let regions = self.simulation.newest()?;
-        let records = Records::read(&self.simulation.world, regions.values())?;
         let history: History = self.environment.history.take();
-        let (committed, rolled_back) = records.verify(&history)?;
-        Ok(Counts { seeds: 1, committed, rolled_back, ..history.counts })
+        let (committed, rolled_back) = std::mem::take(&mut self.archive).verify(&history)?;
+        let merges = self.simulation.world.counts.merges;
+        Ok(Counts { seeds: 1, committed, rolled_back, merges, ..history.counts })
     }
 }
 

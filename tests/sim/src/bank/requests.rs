@@ -68,6 +68,16 @@ impl<T, F: Future<Output = Result<T>>> Future for OnStore<F> {
 }
 
 impl Environment {
+    /// Runs `work` on a store. The result is `None` if the store stops first.
+    pub(super) async fn on_store<T>(
+        self: Rc<Self>,
+        store: u64,
+        life: u64,
+        work: impl Future<Output = Result<T>>,
+    ) -> Option<Result<T>> {
+        OnStore { environment: self, store, life, inner: Box::pin(work) }.await
+    }
+
     /// Sends a request for all `items`, one for each region, and repeats it after region errors.
     pub(super) async fn request<I, T, F>(
         self: &Rc<Self>,
@@ -148,9 +158,7 @@ impl Environment {
         let environment = Rc::clone(self);
         self.begin_request(async move {
             environment.time.sleep(there).await;
-            let inner = Box::pin(call);
-            let outcome =
-                OnStore { environment: Rc::clone(&environment), store, life, inner }.await;
+            let outcome = Rc::clone(&environment).on_store(store, life, call).await;
             environment.time.sleep(back).await;
             if !is_lost {
                 reply.answer(Response(outcome));

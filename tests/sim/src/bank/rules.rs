@@ -1,5 +1,5 @@
 //! The rules of snapshot isolation. The check compares the history of the clients with all records
-//! on the disks. It needs only the timestamps, because no record was garbage collected.
+//! that were ever on a disk. The [`Archive`] keeps those that garbage collection removes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ use proto::metapb::Region;
 use storage::mvcc::{Write, WriteKind, decode_user_key, split_key};
 use storage::txn::Mutation;
 
+use super::garbage::{Garbage, RECEIPTS};
 use super::history::{History, Outcome, Transaction};
 use crate::store::{Property, Violation, World};
 
@@ -42,12 +43,27 @@ static LEFT: Property = Property {
 static READABLE: Property =
     Property { name: "the disks can be read", source: "the records of components/storage" };
 
-/// All records of all accounts.
+static KEPT: Property = Property {
+    name: "only garbage and deleted ranges are removed",
+    source: "docs/transactions.md",
+};
+
+/// All commit and rollback records that were ever on a disk.
 #[derive(Default)]
-pub(super) struct Records {
+pub(super) struct Archive {
+    /// The records by their keys in the engine.
+    writes: BTreeMap<Vec<u8>, Write>,
     /// The committed keys with their commit timestamps, by start timestamp.
     commits: BTreeMap<u64, BTreeMap<Bytes, u64>>,
-    rollbacks: BTreeSet<(u64, Bytes)>,
+    /// The rollbacks, each with the [horizon](Garbage::horizon) at the time when it appeared.
+    rollbacks: BTreeMap<(u64, Bytes), u64>,
+}
+
+/// The present records of all regions.
+#[derive(Default)]
+pub(super) struct Records {
+    /// The keys and timestamps of all commit and rollback records.
+    writes: BTreeMap<(Bytes, u64), WriteKind>,
     /// The keys and start timestamps of all puts, and of all values.
     puts: BTreeSet<(Bytes, u64)>,
     values: BTreeSet<(Bytes, u64)>,
@@ -95,7 +111,11 @@ impl Records {
                 } else {
                     let ts = split_key(cursor.key()).map_err(unreadable)?.1;
                     if cf == Cf::Write {
-                        self.add_write(key, ts, Write::parse(cursor.value()).map_err(unreadable)?)?;
+                        let write = Write::parse(cursor.value()).map_err(unreadable)?;
+                        if write.kind == WriteKind::Put {
+                            self.puts.insert((key.clone(), write.start_ts));
+                        }
+                        self.writes.insert((key, ts), write.kind);
                     } else {
                         self.values.insert((key, ts));
                     }
@@ -106,16 +126,55 @@ impl Records {
         Ok(())
     }
 
-    fn add_write(&mut self, key: Bytes, ts: u64, write: Write) -> Verdict {
-        match write.kind {
-            WriteKind::Rollback => {
-                self.rollbacks.insert((write.start_ts, key));
-                return Ok(());
+    /// Checks that nothing is left of unfinished transactions, and that nothing is missing.
+    pub(super) fn verify(&self, archive: &Archive, garbage: &Garbage) -> Verdict {
+        LEFT.require(self.locks.is_empty(), || format!("locks on {:?}", self.locks))?;
+        LEFT.require(self.puts == self.values, || {
+            let odd: Vec<_> = self.puts.symmetric_difference(&self.values).collect();
+            format!("puts without a value, or values without a put: {odd:?}")
+        })?;
+        for (key, ts) in archive.commits.values().flatten() {
+            let is_kept = self.writes.contains_key(&(key.clone(), *ts));
+            KEPT.require(is_kept || *ts <= garbage.horizon(key), || format!("{key:?} at {ts}"))?;
+        }
+        Ok(())
+    }
+
+    /// Returns a record other than the only value of an account.
+    pub(super) fn garbage(&self) -> Option<String> {
+        let mut accounts = BTreeSet::new();
+        let found = self.writes.iter().find(|((key, _), kind)| {
+            **kind != WriteKind::Put
+                || key.starts_with(RECEIPTS.as_bytes())
+                || !accounts.insert(key)
+        });
+        found.map(|record| format!("{record:?}"))
+    }
+}
+
+impl Archive {
+    /// Adds the new records of a disk.
+    pub(super) fn observe(&mut self, kv: &dyn Engine, garbage: &Garbage) -> Verdict {
+        let view = kv.snapshot().map_err(unreadable)?;
+        let mut cursor = view.cursor(Cf::Write, KeyRange::new(b"", b"")).map_err(unreadable)?;
+        let mut is_valid = cursor.seek_to_first().map_err(unreadable)?;
+        while is_valid {
+            let write = Write::parse(cursor.value()).map_err(unreadable)?;
+            if self.writes.get(cursor.key()) != Some(&write) {
+                self.writes.insert(cursor.key().to_vec(), write);
+                let key = decode_user_key(cursor.key()).map_err(unreadable)?.into();
+                self.add(key, split_key(cursor.key()).map_err(unreadable)?.1, write, garbage)?;
             }
-            WriteKind::Put => {
-                self.puts.insert((key.clone(), write.start_ts));
-            }
-            WriteKind::Delete | WriteKind::Lock => {}
+            is_valid = cursor.next().map_err(unreadable)?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, key: Bytes, ts: u64, write: Write, garbage: &Garbage) -> Verdict {
+        if write.kind == WriteKind::Rollback {
+            let horizon = garbage.horizon(&key);
+            self.rollbacks.insert((write.start_ts, key), horizon);
+            return Ok(());
         }
         let of_transaction = self.commits.entry(write.start_ts).or_default();
         let before = of_transaction.insert(key.clone(), ts);
@@ -124,11 +183,6 @@ impl Records {
 
     /// Checks all rules. Returns the number of committed and of uncommitted transactions.
     pub(super) fn verify(mut self, history: &History) -> Verdict<(u64, u64)> {
-        LEFT.require(self.locks.is_empty(), || format!("locks on {:?}", self.locks))?;
-        LEFT.require(self.puts == self.values, || {
-            let odd: Vec<_> = self.puts.symmetric_difference(&self.values).collect();
-            format!("puts without a value, or values without a put: {odd:?}")
-        })?;
         let (mut commit_timestamps, mut rolled_back) = (BTreeMap::new(), 0);
         for transaction in &history.transactions {
             match self.commit_ts_of(transaction)? {
@@ -159,7 +213,9 @@ impl Records {
             && start_ts < commit_ts;
         WHOLE.require(is_whole, || format!("{keys:?} of {transaction:?}"))?;
         for key in keys.keys() {
-            let is_rolled_back = self.rollbacks.contains(&(start_ts, key.clone()));
+            // A check of the status writes a rollback if the commit record is gone.
+            let horizon = self.rollbacks.get(&(start_ts, key.clone()));
+            let is_rolled_back = horizon.is_some_and(|horizon| commit_ts > *horizon);
             WHOLE.require(!is_rolled_back, || {
                 format!("{key:?} also has a rollback of {transaction:?}")
             })?;

@@ -1,0 +1,200 @@
+//! What removes records from the bank: garbage collection and range deletes.
+//!
+//! The scheduler's [`Round`] and each store's [`Collector`] are the production code. Versions live
+//! for a few elections at most, so the safe point overtakes running transactions. Some stores never
+//! hear from the scheduler, and learn the safe point only from logs and snapshots.
+//!
+//! The primary key of some transfers is a *receipt*, a new key behind all accounts. Range deletes
+//! remove the receipts, and with them the records that decide about the locks on accounts.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::kvrpcpb::{Context, LockInfo};
+use proto::tinykvext::Hold;
+use raftstore::Router;
+use scheduler::cluster::holds::Holds;
+use scheduler::gc::{Round, Step};
+use storage::txn::{CheckStatus, DeleteRange, ResolveLock, ScanLocks, TxnStatus};
+use storage::{Collector, Kv, Locked};
+use util::clock::Instant;
+
+use super::environment::Environment;
+
+/// The prefix of all receipts.
+pub(super) const RECEIPTS: &str = "r";
+
+/// The time after which a hold ends, in seconds.
+const HOLD_SECONDS: u64 = 2;
+
+/// What may be removed.
+#[derive(Default)]
+pub(super) struct Garbage {
+    /// The safe point that the scheduler has published.
+    pub(super) safe_point: u64,
+    /// The version of the last range delete, which may be incomplete.
+    pub(super) deleted: u64,
+    holds: Holds,
+}
+
+impl Garbage {
+    /// Returns the timestamp up to which the commit records of a key may be gone.
+    pub(super) fn horizon(&self, key: &[u8]) -> u64 {
+        self.safe_point.max(self.deleted_at(key))
+    }
+
+    /// Returns the timestamp up to which a range delete may have removed the records of a key.
+    pub(super) fn deleted_at(&self, key: &[u8]) -> u64 {
+        if key.starts_with(RECEIPTS.as_bytes()) { self.deleted } else { 0 }
+    }
+}
+
+impl Environment {
+    /// Holds the safe point for a while, as a backup does.
+    pub(super) fn hold(&self, timestamp: u64) {
+        let hold = Hold { name: "audit".to_owned(), timestamp, ..Hold::default() };
+        let holds = &mut self.garbage.borrow_mut().holds;
+        *holds = holds.with(hold, HOLD_SECONDS, self.time.now().as_secs()).expect("one hold fits");
+    }
+
+    /// Advances the safe point and deletes receipts, until all faults are repaired.
+    pub(super) async fn remove_repeatedly(self: Rc<Self>) {
+        while !self.is_healed.get() {
+            let target = self.next_ts();
+            self.time.sleep(self.some_time(4000)).await;
+            let Some(resolved) = self.resolve_locks(target).await else { continue };
+            if self.chance(1, 4) {
+                self.delete_receipts(resolved).await;
+            } else {
+                self.publish(resolved);
+            }
+        }
+    }
+
+    /// Resolves all locks, and waits for those that are alive.
+    pub(super) async fn resolve_all_locks(self: Rc<Self>) {
+        let now = self.next_ts();
+        while self.resolve_locks(now).await != Some(now) {}
+    }
+
+    /// Deletes all receipts, and declares all old versions garbage. There must be no locks.
+    pub(super) async fn remove_all(self: Rc<Self>) {
+        self.garbage.borrow_mut().holds = Holds::default();
+        self.publish(self.next_ts());
+        self.delete_receipts(self.next_ts()).await;
+    }
+
+    fn publish(&self, resolved: u64) {
+        let mut garbage = self.garbage.borrow_mut();
+        let allowed = garbage.holds.limit(resolved, self.time.now().as_secs());
+        self.update_counts(|counts| {
+            counts.safe_points += u64::from(allowed > garbage.safe_point && !self.is_healed.get());
+        });
+        garbage.safe_point = garbage.safe_point.max(allowed);
+        self.record(allowed, || format!("the safe point is {}", garbage.safe_point));
+    }
+
+    /// Runs a round. Returns the timestamp up to which committed transactions have no locks, or
+    /// `None` if the scheduler has lost its leadership.
+    async fn resolve_locks(self: &Rc<Self>, target: u64) -> Option<u64> {
+        let mut round = Round::new(target, self.next_ts());
+        while self.is_healed.get() || !self.chance(1, 100) {
+            match round.step() {
+                Step::Publish(resolved) => return Some(resolved),
+                Step::ScanLocks { start, max_version } => {
+                    let scan = ScanLocks { start: start.clone(), max_ts: max_version, limit: 3 };
+                    let call = self.ask(start, scan, |kv, context, scan| async move {
+                        kv.scan_locks(&context, scan).await
+                    });
+                    let Some((found, end)) = call.await else { continue };
+                    let locks = found.locks.into_iter().map(lock_info).collect();
+                    round.scanned(locks, found.next.unwrap_or(end));
+                }
+                Step::CheckStatus { primary, lock_ts, current_ts } => {
+                    let check = CheckStatus { primary: primary.clone(), lock_ts, current_ts };
+                    let call = self.ask(primary, check, |kv, context, check| async move {
+                        kv.run(&context, check).await
+                    });
+                    let Some((status, _)) = call.await else { continue };
+                    match status {
+                        TxnStatus::Alive { ttl } => round.checked(ttl, 0),
+                        TxnStatus::Committed { commit_ts } => round.checked(0, commit_ts),
+                        TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen => {
+                            round.checked(0, 0);
+                        }
+                    }
+                }
+                Step::ResolveLock { key, lock_ts, commit_ts } => {
+                    let resolve = ResolveLock::new(lock_ts, (commit_ts > 0).then_some(commit_ts));
+                    let call = self.ask(key, resolve, |kv, context, resolve| async move {
+                        kv.resolve_lock(&context, resolve).await
+                    });
+                    if call.await.is_some() {
+                        round.resolved();
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// Deletes the receipts that were committed up to `version`, region by region.
+    async fn delete_receipts(self: &Rc<Self>, version: u64) {
+        let version = self.garbage.borrow().deleted.max(version).max(1);
+        self.garbage.borrow_mut().deleted = version;
+        self.record(version, || format!("receipts up to {version} are deleted"));
+        self.update_counts(|counts| counts.range_deletes += u64::from(!self.is_healed.get()));
+        let mut start = Bytes::from(RECEIPTS);
+        while !start.is_empty() {
+            let delete = DeleteRange { start: start.clone(), end: Bytes::new(), version };
+            let call = self.ask(start.clone(), delete, |kv, context, delete| async move {
+                kv.delete_range(&context, delete).await
+            });
+            if let Some(((), end)) = call.await {
+                start = end;
+            }
+        }
+    }
+
+    /// Sends a request to the region of a key. Returns the answer, and the first key behind the region.
+    async fn ask<R: Clone, T: 'static, F: Future<Output = storage::Result<T>> + 'static>(
+        self: &Rc<Self>,
+        key: Bytes,
+        request: R,
+        call: impl Fn(Rc<Kv>, Context, R) -> F,
+    ) -> Option<(T, Bytes)> {
+        let send = |kv, context: Context, _| {
+            let region = self.scheduler.region_by_id(context.region_id.into());
+            let region = region.filter(|region| region.region_epoch == context.region_epoch);
+            let answer = call(kv, context, request.clone());
+            async move { answer.await.map(|answer| (answer, region)) }
+        };
+        let answers = self.request(&[key], |key| key, send).await?;
+        let (_, (answer, region)) = answers.expect("no key refuses these requests").pop()?;
+        Some((answer, codec::border::first_key(&region?.end_key).into()))
+    }
+
+    /// Runs the collector of a store, which never ends by itself.
+    pub(super) async fn collect(self: Rc<Self>, router: Router) -> storage::Result<()> {
+        let page = self.pick(&[2, 5, 100]).expect("not empty");
+        let mut collector = Collector::new(router).with_page(page);
+        let hears_scheduler = self.chance(2, 3);
+        loop {
+            let hears = hears_scheduler || self.is_healed.get();
+            let safe_point = if hears { self.garbage.borrow().safe_point } else { 0 };
+            let now = Instant::default() + self.time.now();
+            let before = collector.stats(now).removed;
+            let pause = collector.step(safe_point, now).await.ok().flatten();
+            if !self.is_healed.get() {
+                let removed = collector.stats(now).removed - before;
+                self.update_counts(|counts| counts.collected += removed);
+            }
+            self.time.sleep(pause.unwrap_or(self.election).max(Duration::from_millis(1))).await;
+        }
+    }
+}
+
+fn lock_info(Locked { key, lock }: Locked) -> LockInfo {
+    LockInfo { primary_lock: lock.primary, lock_version: lock.ts, key, lock_ttl: lock.ttl }
+}
