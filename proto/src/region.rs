@@ -22,13 +22,13 @@
 //! [`RegionEpoch::is_same_range_as`] for commands on keys, and the whole epoch for a change of the
 //! region itself.
 //!
-//! This module does not order overlapping regions with different ids. After a split, the region
+//! This module does not order overlapping regions with different ids. After a split or a merge, the region
 //! with the higher `version` is newer; the scheduler and the router use this rule.
 
 use bytes::Bytes;
 
 use crate::ids::{PeerId, RegionId, StoreId};
-use crate::metapb::{Peer, Region, RegionEpoch};
+use crate::metapb::{MergeStage, Peer, Region, RegionEpoch};
 
 /// Returns whether a key is before the end of a range. An empty end is infinite.
 pub fn is_before_end(key: &[u8], end: &[u8]) -> bool {
@@ -49,6 +49,7 @@ impl Region {
             end_key: end.into(),
             region_epoch: Some(RegionEpoch::FIRST),
             peers: Vec::new(),
+            merge: None,
         }
     }
 
@@ -102,6 +103,37 @@ impl Region {
     }
 }
 
+// Merges; see `docs/merges.md`.
+impl Region {
+    /// Returns whether both regions have their peers on the same stores.
+    pub fn is_on_same_stores_as(&self, other: &Region) -> bool {
+        self.peers.len() == other.peers.len()
+            && self.peers.iter().all(|peer| other.peer_on_store(peer.on_store()).is_some())
+    }
+
+    /// Returns whether the region is the source of a merge, and so serves nothing.
+    pub fn is_frozen(&self) -> bool {
+        self.merge.is_some_and(|merge| merge.stage() != MergeStage::Accepting)
+    }
+
+    /// Returns whether the region is the source of a merge that can no longer fail.
+    pub fn is_sealed(&self) -> bool {
+        self.merge.is_some_and(|merge| merge.stage() == MergeStage::Sealed)
+    }
+
+    /// Returns the source, if the region is the target of a merge.
+    pub fn accepted_source(&self) -> Option<RegionId> {
+        self.merge.filter(|_| !self.is_frozen()).map(|merge| RegionId::new(merge.partner_id))
+    }
+
+    /// Returns whether the region is the target of this source, and not of an earlier attempt.
+    pub fn accepts(&self, source: &Region) -> bool {
+        let accepted = self.merge.and_then(|merge| merge.partner_epoch).unwrap_or_default();
+        self.accepted_source() == Some(source.region_id())
+            && accepted.is_same_range_as(&source.epoch())
+    }
+}
+
 impl Peer {
     /// Creates a peer on a store.
     pub fn new(id: PeerId, store: StoreId) -> Self {
@@ -147,6 +179,19 @@ impl RegionEpoch {
     #[must_use]
     pub fn after_peer_change(self) -> Self {
         Self { conf_ver: self.conf_ver + 1, ..self }
+    }
+
+    /// Returns the epoch of a region that has merged into another one: the last `conf_ver` of its
+    /// generation, so that all its peers count as removed.
+    #[must_use]
+    pub fn ended(self) -> Self {
+        let first = self.generation() * Self::GENERATION;
+        Self { conf_ver: first.saturating_add(Self::GENERATION - 1), ..self }
+    }
+
+    /// Returns whether the region has merged into another one.
+    pub fn has_ended(&self) -> bool {
+        *self == self.ended()
     }
 
     /// Returns the epoch of both parts after a split.

@@ -72,7 +72,6 @@
 //!
 //! # What is left out
 //!
-//! - *Merging regions.* Regions are only split.
 //! - *Learners and joint consensus*, as in [`raft`].
 //! - *Reads from followers.* Each would need a message to the leader.
 //! - *Hibernation.* An idle region still ticks; a tick visits all regions in one pass.

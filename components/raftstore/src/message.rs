@@ -11,6 +11,7 @@ use engine::{Snapshot, WriteBatch};
 use proto::RegionId;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Peer, Region, RegionEpoch};
+use proto::raft_cmdpb::MergeRequest;
 use proto::raft_serverpb::{RaftMessage, RaftTruncatedState};
 use util::reply::{Abandoned, Reply};
 
@@ -68,6 +69,13 @@ pub enum Admin {
         /// The ids of the right part's peers, in the order of the region's peers.
         new_peers: Vec<u64>,
     },
+    /// Freezes the region. The stores then merge it into its left neighbour, or roll back.
+    PrepareMerge {
+        /// The left neighbour.
+        target: Box<Region>,
+    },
+    /// A later step of a merge, which only the store itself proposes.
+    ContinueMerge(Box<MergeRequest>),
     /// Deletes the beginning of the log.
     CompactLog {
         /// The index of the last deleted entry.
@@ -102,6 +110,8 @@ pub enum AdminResponse {
     ChangePeer(Region),
     /// Both parts, the left one first.
     Split(Vec<Region>),
+    /// The region after a step of a merge. The merge may still be rolled back.
+    Merge(Region),
     /// The beginning of the log is, or will be, deleted.
     CompactLog,
     /// Every peer computes its hash at this entry.
@@ -357,7 +367,7 @@ pub enum Completion {
     Membership {
         /// The region.
         region: RegionId,
-        /// The region as the scheduler knows it.
+        /// The region as the scheduler knows it, or else the region that has its first key.
         current: Option<Region>,
     },
     /// A disk has failed, so the store must stop.
@@ -404,6 +414,13 @@ pub enum Effect {
         /// Whether this store has the right part. It has not if the peer of the right part was removed before
         /// this store applied the split.
         is_right_here: bool,
+    },
+    /// A step of a merge was applied.
+    Merge {
+        /// The region after the step.
+        region: Region,
+        /// The source, if the step has committed the merge. Its tombstone is on disk.
+        absorbed: Option<RegionId>,
     },
     /// Entries at the beginning of the log are no longer needed.
     LogTruncated {

@@ -80,6 +80,9 @@ pub trait SchedulerClient: Send + Sync {
     /// Returns an id for the right part of a split, and one for each of its peers.
     fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError>;
 
+    /// Returns the region that contains a key, as the scheduler knows it.
+    fn region_at(&self, key: &[u8]) -> Result<Option<Region>, SchedulerError>;
+
     /// Returns a region as the scheduler knows it.
     fn region(&self, id: RegionId) -> Result<Option<Region>, SchedulerError>;
 }

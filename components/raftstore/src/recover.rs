@@ -565,7 +565,10 @@ fn replay(replica: &Replica) -> Result<Replayed> {
     applier.save(&mut context.batch);
     let right_part = |effect| match effect {
         Effect::Split { right, .. } => Some(right),
-        Effect::PeersChanged { .. } | Effect::LogTruncated { .. } | Effect::Destroyed => None,
+        Effect::PeersChanged { .. }
+        | Effect::LogTruncated { .. }
+        | Effect::Merge { .. }
+        | Effect::Destroyed => None,
     };
     let effects = applier.take_effects().0;
     let merged = effects.iter().find_map(|effect| {

@@ -96,7 +96,10 @@ impl RegionIndex {
 
     /// Whether another region than `region` occupies a part of the range, or has reserved it.
     pub(crate) fn is_taken(&self, region: RegionId, start: &[u8], end: &[u8]) -> bool {
-        let present = self.overlapping(start, end).any(|other| other.region_id() != region);
+        // A snapshot of the target of a merge may replace the source.
+        let source = self.starts.get(&region).and_then(|at| self.by_start[at].accepted_source());
+        let mut others = self.overlapping(start, end).map(Region::region_id);
+        let present = others.any(|other| other != region && Some(other) != source);
         let to_come = self.reserved.iter().any(|(other, range)| {
             *other != region
                 && proto::region::is_before_end(start, &range.end)

@@ -109,6 +109,6 @@ pub enum SchedulerTask {
         /// The split key.
         key: Bytes,
     },
-    /// Asks whether a peer without a leader is still a member of its region.
-    AskMembership(RegionId),
+    /// Asks whether a peer without a leader is still a member of its region, which begins at this key.
+    AskMembership(RegionId, Bytes),
 }

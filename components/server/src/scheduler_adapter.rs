@@ -263,6 +263,10 @@ impl SchedulerClient for SchedulerAdapter {
         Ok((RegionId::new(region), peers))
     }
 
+    fn region_at(&self, key: &[u8]) -> Result<Option<Region>, SchedulerError> {
+        Ok(self.call(self.client.region(key))?.map(|found| found.region))
+    }
+
     fn region(&self, id: RegionId) -> Result<Option<Region>, SchedulerError> {
         let found = self.call(self.client.region_by_id(id.get()))?;
         Ok(found.map(|found| found.region))

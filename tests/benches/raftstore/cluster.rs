@@ -91,6 +91,10 @@ impl SchedulerClient for Numbers {
         let peers = region.peers.iter().map(|_| self.alloc_id()).collect::<Result<_, _>>()?;
         Ok((id, peers))
     }
+    fn region_at(&self, _key: &[u8]) -> Result<Option<Region>, SchedulerError> {
+        Ok(None)
+    }
+
     fn region(&self, _id: RegionId) -> Result<Option<Region>, SchedulerError> {
         Ok(None)
     }

@@ -19,8 +19,8 @@ use prost::Message;
 use proto::eraftpb::{ConfChange, ConfChangeType, Entry};
 use proto::metapb::Peer;
 use proto::raft_cmdpb::{
-    AdminCmdType, AdminRequest, ChangePeerRequest, CompactLogRequest, RaftCmdRequest,
-    RaftRequestHeader, SplitRequest,
+    AdminCmdType, AdminRequest, ChangePeerRequest, CompactLogRequest, MergeRequest, MergeStep,
+    RaftCmdRequest, RaftRequestHeader, SplitRequest,
 };
 
 use crate::message::{Admin, Header};
@@ -68,6 +68,15 @@ pub(crate) fn encode_admin(header: &Header, peer: Peer, admin: &Admin) -> Option
                 new_region_id: new_region.get(),
                 new_peer_ids: new_peers.clone(),
             });
+        }
+        Admin::PrepareMerge { target } => {
+            request.cmd_type = AdminCmdType::Merge.into();
+            let partner = Some((**target).clone());
+            request.merge = Some(MergeRequest { step: MergeStep::Prepare.into(), partner });
+        }
+        Admin::ContinueMerge(step) => {
+            request.cmd_type = AdminCmdType::Merge.into();
+            request.merge = Some((**step).clone());
         }
         Admin::CompactLog { index, term } => {
             request.cmd_type = AdminCmdType::CompactLog.into();

@@ -18,6 +18,7 @@
 mod compact_log;
 mod conf_change;
 mod entry;
+mod merge;
 mod read;
 mod split;
 mod write;
@@ -33,6 +34,7 @@ use proto::{RegionId, StoreId};
 
 pub(crate) use conf_change::changed;
 pub(crate) use entry::{HEAD_BYTES_MAX, changes_region, encode_admin, encode_change_peer};
+pub(crate) use merge::{MERGING, after_merge_step};
 pub(crate) use read::encode_read;
 pub(crate) use write::{encode_write, last_written};
 
@@ -160,6 +162,7 @@ impl Applier {
     ) -> Result<Executed> {
         let executed = match entry.data.first() {
             None => Ok(Executed::Written),
+            Some(_) if self.is_barred_by_merge(entry) => Err(MERGING),
             Some(_) if entry.is_conf_change() => self.change_peer(entry, context),
             Some(&entry::WRITE) => self.write(&entry.data, context),
             Some(&entry::ADMIN) => return self.administer(entry.data.slice(1..), kv, context),
@@ -186,6 +189,7 @@ impl Applier {
                 Some(split) => return self.split(epoch, split, kv, context),
                 None => Err(malformed()),
             },
+            Ok(AdminCmdType::Merge) => self.merge(epoch, request.merge, context),
             Ok(AdminCmdType::CompactLog) => self.compact_log(request.compact_log.as_ref()),
             // The epoch is checked, so that all hashes of a comparison are of the same region.
             Ok(AdminCmdType::ComputeHash) => self.check_epoch(epoch).map(|()| {

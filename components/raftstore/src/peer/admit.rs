@@ -19,6 +19,10 @@ impl Peer {
     pub(crate) fn admit(&self, header: &Header, command: &Command) -> Result<(), RegionError> {
         self.admit_leader(header)?;
         self.admit_epoch(header.epoch, command)?;
+        let is_transfer = matches!(command, Command::Admin(Admin::TransferLeader { .. }));
+        if self.region().is_frozen() && !is_transfer {
+            return Err(apply::MERGING);
+        }
         match command {
             Command::Write(batch) => check_batch(self.region(), batch),
             Command::LogRead { keys } => {
@@ -54,6 +58,8 @@ impl Peer {
             Command::Admin(
                 Admin::ChangePeer { .. }
                 | Admin::Split { .. }
+                | Admin::PrepareMerge { .. }
+                | Admin::ContinueMerge(_)
                 | Admin::ComputeHash
                 | Admin::TransferLeader { .. },
             ) => asked == current,
@@ -75,7 +81,8 @@ impl Peer {
                 }
                 Ok(())
             }
-            Admin::ComputeHash => Ok(()),
+            Admin::ComputeHash | Admin::PrepareMerge { .. } => Ok(()),
+            Admin::ContinueMerge(_) => Err(RegionError::Refused("only stores continue a merge")),
             Admin::TransferLeader { to } => {
                 if self.region().peers.contains(to) {
                     Ok(())

@@ -1,5 +1,6 @@
 //! Handling the effects of applied entries.
 
+use proto::RegionId;
 use proto::metapb::Region;
 use slog::info;
 
@@ -23,6 +24,8 @@ pub(crate) enum StoreEffect {
         /// Number of bytes written into the whole region, of which some may be in the right part.
         written: u64,
     },
+    /// The region has applied a step of a merge, which may have absorbed the source.
+    Merge { region: Region, absorbed: Option<RegionId> },
     /// The peer is removed, and its data is deleted.
     Destroyed,
 }
@@ -69,6 +72,10 @@ impl Peer {
                             written,
                         });
                     }
+                }
+                Effect::Merge { region, absorbed } => {
+                    self.on_merge_step(region.clone());
+                    store_effects.push(StoreEffect::Merge { region, absorbed });
                 }
                 Effect::LogTruncated { index, term } => truncated = Some((index, term)),
                 Effect::Destroyed => {

@@ -156,7 +156,8 @@ impl Peer {
     /// Asks the scheduler about the region if no leader has been heard for long, because the peer may have
     /// been removed.
     fn check_leader(&mut self, context: &Context, out: &mut Outgoing) {
-        if self.is_leader() {
+        // Peers that have missed the end of a merge may still elect a leader.
+        if self.is_leader() && !self.region().is_sealed() {
             self.duties.leader_silent_ticks = 0;
             return;
         }
@@ -164,7 +165,8 @@ impl Peer {
         if self.duties.leader_silent_ticks >= context.ticks.leader_missing {
             self.duties.leader_silent_ticks = 0;
             warn!(self.log, "no leader for long, asking the scheduler");
-            out.scheduler.push(SchedulerTask::AskMembership(self.region_id()));
+            let start = self.known_region().start_key.clone();
+            out.scheduler.push(SchedulerTask::AskMembership(self.region_id(), start));
         }
     }
 
@@ -181,7 +183,7 @@ impl Peer {
         self.node.storage_mut().tick_snapshot(is_being_sent, context.config.election_ticks);
     }
 
-    pub(super) fn propose_own(&mut self, context: &Context, admin: Admin) {
+    pub(crate) fn propose_own(&mut self, context: &Context, admin: Admin) {
         let header = self.own_header();
         // The peer sees the result when the entry is applied.
         let reply = Reply::from_fn(|_answer: CommandResult| ());

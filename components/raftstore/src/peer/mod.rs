@@ -18,6 +18,7 @@
 //! | [`last_member`] | responses of a removed peer |
 //! | [`duties`] | periodic work |
 //! | [`log_gc`] | how much of the log is kept |
+//! | [`merge`] | the part of a peer in a merge |
 //!
 //! Invariants:
 //!
@@ -31,6 +32,7 @@ pub(crate) mod duties;
 pub(crate) mod install;
 pub(crate) mod last_member;
 pub(crate) mod log_gc;
+pub(crate) mod merge;
 pub(crate) mod proposal_batch;
 pub(crate) mod proposals;
 pub(crate) mod propose;
@@ -43,7 +45,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::eraftpb::MessageType;
-use proto::metapb::{Peer as PeerRecord, Region, RegionEpoch};
+use proto::metapb::{Peer as PeerRecord, Region};
 use proto::raft_serverpb::RaftMessage;
 use proto::{PeerId, RegionId};
 use raft::{RawNode, Role, Storage as _};
@@ -54,6 +56,7 @@ use crate::error::{Error, Result};
 use crate::message::StateHash;
 use crate::peer::duties::PeerDuties;
 use crate::peer::log_gc::LogGc;
+use crate::peer::merge::MergeProgress;
 use crate::peer::proposal_batch::ProposalBatch;
 use crate::peer::proposals::Proposals;
 use crate::peer::read::{Leases, Reads};
@@ -76,8 +79,9 @@ pub(crate) struct Peer {
     leases: Leases,
     duties: PeerDuties,
     pub(crate) log_gc: LogGc,
-    /// The epoch in the message that created this peer, until the peer has data.
-    created_at: RegionEpoch,
+    pub(crate) merge: MergeProgress,
+    /// The region in the message that created this peer, until the peer has data.
+    created_at: Region,
     /// Peers on other stores that have sent a message but are not known as members.
     sender_cache: BTreeMap<u64, PeerRecord>,
     /// The index of a split that this leader has proposed, until the split is applied.
@@ -119,7 +123,8 @@ impl Peer {
             leases: Leases::default(),
             duties: PeerDuties::new(&context.ticks, region),
             log_gc: LogGc::default(),
-            created_at: RegionEpoch::default(),
+            merge: MergeProgress::default(),
+            created_at: Region::default(),
             sender_cache: BTreeMap::new(),
             pending_split: None,
             hash: None,
@@ -141,15 +146,20 @@ impl Peer {
         self.storage().region()
     }
 
-    /// Sets the epoch in the message that created the peer.
-    pub(crate) fn set_created_at(&mut self, epoch: RegionEpoch) {
-        self.created_at = epoch;
+    /// Sets the region in the message that created the peer.
+    pub(crate) fn set_created_at(&mut self, region: Region) {
+        self.created_at = region;
+    }
+
+    /// Returns the region; a peer without data knows only its epoch and its first key.
+    pub(crate) fn known_region(&self) -> &Region {
+        if self.storage().is_initialized() { self.region() } else { &self.created_at }
     }
 
     /// Returns the highest known `conf_ver`. The membership change with this `conf_ver` may have created the
     /// peer.
     pub(crate) fn known_conf_ver(&self) -> u64 {
-        self.region().epoch().conf_ver.max(self.created_at.conf_ver)
+        self.region().epoch().conf_ver.max(self.created_at.epoch().conf_ver)
     }
 
     pub(crate) fn region_id(&self) -> RegionId {

@@ -128,6 +128,9 @@ impl Peer {
         if let Admin::ChangePeer { change, peer } = admin {
             return self.propose_change(context, header, *change, *peer);
         }
+        if let Admin::PrepareMerge { target } = admin {
+            self.check_prepare_merge(context, target)?;
+        }
         if let Admin::Split { new_region, .. } = admin
             && is_known(context, *new_region)
         {
@@ -225,7 +228,7 @@ impl Peer {
 /// Whether a follower has answered this leader, and did so within the last two heartbeat intervals. The leader
 /// proposes nothing during a transfer, so a transferee that is down would stop the region for an election timeout,
 /// at each attempt.
-fn is_responsive(context: &Context, follower: &FollowerStatus) -> bool {
+pub(super) fn is_responsive(context: &Context, follower: &FollowerStatus) -> bool {
     follower.has_answered && follower.silent_ticks <= 2 * context.config.heartbeat_ticks
 }
 

@@ -180,7 +180,7 @@ impl Peer {
 
     /// Returns the end of the lease, as far as it is confirmed.
     pub(crate) fn lease_until(&mut self, context: &Context) -> Option<Instant> {
-        let lease = self.node.lease();
+        let lease = self.node.lease().filter(|_| !self.region().is_frozen());
         let has_applied_own = self.storage().applied_term() == self.term();
         // The followers have promised this region not to elect another leader, but not the right part of a split.
         let is_split = self.pending_split.is_some();
@@ -189,7 +189,7 @@ impl Peer {
             return None;
         }
         let Some(lease) = lease else {
-            // A leader transfer is in progress, or the leadership was never confirmed.
+            // A leader transfer or a merge is in progress, or the leadership was never confirmed.
             self.leases.until = None;
             return None;
         };

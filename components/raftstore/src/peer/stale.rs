@@ -74,6 +74,10 @@ pub(crate) fn check_tombstone(
     wants_vote: bool,
 ) -> Verdict {
     let epoch = message.region_epoch.unwrap_or_default();
+    if tombstone.epoch().has_ended() && epoch.conf_ver < tombstone.epoch().conf_ver {
+        // The region has merged into another one, so it has no members.
+        return Verdict::StaleSender;
+    }
     // If the tombstone does not contain the members, it cannot tell whether the sender is one.
     if state::knows_members(tombstone)
         && is_stale_vote_request(epoch, tombstone, message, wants_vote)

@@ -8,6 +8,7 @@
 
 use super::cluster::{Cluster, FIRST, Plan, peer, quiet, short_logs};
 use super::machine::LOSSES;
+use super::merges::{self, SECOND};
 use proto::RegionId;
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 
@@ -116,6 +117,33 @@ fn a_split_survives_a_crash_at_every_point() {
         });
         assert!(crashes > 20, "only {crashes} crashes");
     }
+}
+
+#[test]
+fn a_merge_survives_a_crash_at_every_point() {
+    // The leader of the target, and the leader of the source. Each is a follower of the other region.
+    for store in [1, 2] {
+        let begin = || merges::pair(quiet());
+        let crashes = crash_everywhere(store, begin, |cluster| {
+            merges::merge(cluster);
+            cluster.converge(FIRST);
+            assert!(cluster.is_buried(store, SECOND));
+            check_all(cluster, &["a", "x"]);
+        });
+        assert!(crashes > 40, "only {crashes} crashes");
+    }
+}
+
+#[test]
+fn a_snapshot_of_merged_regions_survives_a_crash_at_every_point() {
+    let begin = || merges::slept_through(None);
+    let crashes = crash_everywhere(3, begin, |cluster| {
+        cluster.net.heal();
+        cluster.converge(FIRST);
+        assert!(cluster.is_buried(3, SECOND));
+        check_all(cluster, &["a", "x", "y"]);
+    });
+    assert!(crashes > 20, "only {crashes} crashes");
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod leases;
 mod log_gc;
 mod look;
 mod machine;
+mod merges;
 mod net;
 mod range_deletes;
 mod recover;

@@ -55,6 +55,11 @@ impl TestScheduler {
         self.state().regions.insert(region.id, region.clone());
     }
 
+    /// Forgets a region, as the scheduler does after a merge.
+    pub(crate) fn forget(&self, region: RegionId) {
+        self.state().regions.remove(&region.get());
+    }
+
     pub(crate) fn bootstrapped(&self) -> Option<Region> {
         self.state().bootstrapped.clone()
     }
@@ -112,6 +117,10 @@ impl SchedulerClient for TestScheduler {
         let id = self.alloc_id()?;
         let peers = region.peers.iter().map(|_| self.alloc_id()).collect::<Result<_, _>>()?;
         Ok((RegionId::new(id), peers))
+    }
+
+    fn region_at(&self, key: &[u8]) -> Result<Option<Region>, SchedulerError> {
+        Ok(self.reached()?.regions.values().find(|region| region.contains(key)).cloned())
     }
 
     fn region(&self, id: RegionId) -> Result<Option<Region>, SchedulerError> {

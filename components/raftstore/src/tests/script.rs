@@ -213,7 +213,10 @@ fn change(cluster: &mut Cluster, name: &str, args: &mut ArgumentConsumer<'_>) ->
         }
         Admin::ChangePeer { change, peer } => cluster.change(region, change, peer),
         Admin::TransferLeader { to } => cluster.lead(region, to.store_id),
-        Admin::CompactLog { .. } | Admin::ComputeHash => {}
+        Admin::CompactLog { .. }
+        | Admin::ComputeHash
+        | Admin::PrepareMerge { .. }
+        | Admin::ContinueMerge(_) => {}
     }
     Ok(String::new())
 }

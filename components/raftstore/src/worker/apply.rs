@@ -151,6 +151,7 @@ impl ApplyWorker {
                 return Ok(());
             }
             let executed = applier.apply(entry, &*self.kv, &mut self.context)?;
+            let absorbed = applier.absorbed_by(&executed);
             let is_hashed = matches!(executed, Executed::Admin(AdminResponse::ComputeHash { .. }));
             if self.touched.last() != Some(&region) && !self.touched.contains(&region) {
                 self.touched.push(region);
@@ -162,6 +163,11 @@ impl ApplyWorker {
                 self.has_reads |= matches!(executed, Executed::Read);
                 let replies = std::mem::take(&mut proposal.replies);
                 self.waiting.push((replies, answer(executed, applier.region(), entry.term)));
+            }
+            if let Some(source) = absorbed {
+                // No later entry of the source may overwrite its tombstone.
+                let source = self.appliers.remove(&source).expect("J4: the store has the source");
+                self.appliers.entry(region).and_modify(|target| target.absorb(&source));
             }
             if self.context.batch.size_bytes() > BATCH_BYTES_MAX || is_hashed {
                 self.write()?;
@@ -201,13 +207,23 @@ impl ApplyWorker {
         };
         assert_eq!(new_region.region_id(), region, "P3: a snapshot is of its own region");
         let cleared = cleared_by(applier.as_ref().map(Applier::region), new_region);
+        // J4: the source of a merge ends in the batch after which its target can no longer apply Commit.
+        let source = applier.and_then(|target| target.source_replaced_by(new_region));
+        let source = source.and_then(|id| self.appliers.remove(&id)).map(Applier::into_tombstone);
         (marker.clear_start, marker.clear_end) = (cleared.start, cleared.end);
-        let mut batch = WriteBatch::new();
+        let mut batch = match &source {
+            Some((_, tombstone)) => state::removal(&*self.kv, tombstone.region_id(), tombstone)?,
+            None => WriteBatch::new(),
+        };
         let raised = marker.snapshot.as_ref().map_or(0, safe_point::of_snapshot);
         self.router.raise_safe_point(raised);
         safe_point::raise(&*self.kv, &mut batch, raised)?;
         batch.put(Cf::Local, keys::install_marker(region), marker.encode_to_vec());
         self.kv.write(&batch, Durability::Synced)?;
+        if let Some((peer, tombstone)) = source {
+            util::mark!("a snapshot replaces the source of a merge");
+            self.report(Completion::Destroyed { region: tombstone.region_id(), peer });
+        }
         self.report(Completion::ApplierStopped { region, marker });
         Ok(())
     }

@@ -16,11 +16,13 @@
 //! | file | handles |
 //! |---|---|
 //! | `store` | messages for regions that this store does not have |
+//! | `merge` | the steps of merges, which depend on two peers |
 //! | `entry_memory` | the memory for log entries, which all regions share |
 //! | `status` | questions of tools, tests and the simulation |
 
 pub mod apply;
 mod entry_memory;
+mod merge;
 mod pending_votes;
 pub mod raft;
 pub mod region;

@@ -215,6 +215,7 @@ impl RaftWorker {
             peer.tick(&self.context, &mut self.out)?;
             self.dirty.insert(*id);
         }
+        self.tick_merges();
         self.share_entry_memory();
         self.tick_restart_wait();
         for duty in self.duties.tick() {
@@ -277,7 +278,10 @@ impl RaftWorker {
     }
 
     /// Begins the removal of a peer. The apply worker writes the tombstone.
-    fn destroy(&mut self, id: RegionId, ended_by: proto::metapb::RegionEpoch) {
+    pub(super) fn destroy(&mut self, id: RegionId, ended_by: proto::metapb::RegionEpoch) {
+        if ended_by.has_ended() && self.waits_for_target(id) {
+            return;
+        }
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if !peer.stage.may_be_destroyed() {
             return;
@@ -291,9 +295,9 @@ impl RaftWorker {
         self.out.apply.push(ApplyTask::Destroy { region: id, peer: own, tombstone });
     }
 
-    /// Deletes the log of a removed peer, and the peer. The tombstone is on disk.
-    fn remove_peer(&mut self, id: RegionId) -> Result<()> {
-        let Some(mut peer) = self.peers.remove(&id) else { return Ok(()) };
+    /// Deletes the log of a removed peer, and takes the peer out. The tombstone is on disk.
+    pub(super) fn remove_peer(&mut self, id: RegionId) -> Result<Option<Peer>> {
+        let Some(mut peer) = self.peers.remove(&id) else { return Ok(None) };
         peer.refuse_waiting();
         // A message may create a new peer of this region afterwards, whose log must not begin with these
         // entries.
@@ -302,7 +306,7 @@ impl RaftWorker {
         self.release(id);
         self.context.router.withdraw(id);
         self.dirty.remove(&id);
-        Ok(())
+        Ok(Some(peer))
     }
 
     /// Executes the effects of all peers together.
@@ -641,6 +645,11 @@ impl RaftWorker {
             return Ok(());
         };
         let Some(peer) = self.peers.get_mut(&id) else { return self.on_unknown(envelope) };
+        if envelope.is_ready_to_merge {
+            peer.on_ready_to_merge(from, envelope.region_epoch.unwrap_or_default().version);
+            self.advance_merge(id);
+            return Ok(());
+        }
         if envelope.is_tombstone {
             if stale::is_newer_removal(&envelope, peer.region(), peer.own()) {
                 self.destroy(id, envelope.region_epoch.unwrap_or_default());
@@ -792,7 +801,8 @@ impl RaftWorker {
                 StoreEffect::NewSplitRegion { right, campaigns, written } => {
                     self.create_split_peer(&right, campaigns, written)?;
                 }
-                StoreEffect::Destroyed => self.remove_peer(id)?,
+                StoreEffect::Merge { region, absorbed } => self.on_merge_step(&region, absorbed)?,
+                StoreEffect::Destroyed => drop(self.remove_peer(id)?),
             }
         }
         Ok(())
@@ -842,6 +852,9 @@ impl RaftWorker {
     /// Handles the scheduler's answer to a peer without a leader.
     fn on_membership(&mut self, id: RegionId, current: Option<Region>) {
         let (Some(peer), Some(current)) = (self.peers.get(&id), current) else { return };
+        if current.region_id() != id {
+            return self.on_successor(id, &current);
+        }
         // The scheduler may not know the membership change yet that has created this peer.
         let is_newer = current.epoch().conf_ver > peer.known_conf_ver();
         if is_newer && !current.peers.contains(&peer.own()) {

@@ -35,7 +35,7 @@ impl Subject {
             SchedulerTask::Heartbeat(report) => Subject::Region(report.region.region_id()),
             SchedulerTask::StoreHeartbeat(_) => Subject::Store,
             SchedulerTask::AskSplit { region, .. } => Subject::Split(region.region_id()),
-            SchedulerTask::AskMembership(region) => Subject::Membership(*region),
+            SchedulerTask::AskMembership(region, _) => Subject::Membership(*region),
         }
     }
 }

@@ -58,8 +58,13 @@ impl Runner for SchedulerWorker {
                 let report = Completion::SplitIds { region: id, epoch, key, ids };
                 drop(self.completions.send(report));
             }
-            SchedulerTask::AskMembership(region) => {
-                let current = self.ok_or_log("region", self.client.region(region)).flatten();
+            SchedulerTask::AskMembership(region, start) => {
+                let found = match self.client.region(region) {
+                    // The region may have merged into another one.
+                    Ok(None) => self.client.region_at(&start),
+                    found => found,
+                };
+                let current = self.ok_or_log("region", found).flatten();
                 drop(self.completions.send(Completion::Membership { region, current }));
             }
         }

@@ -31,7 +31,7 @@ pub(super) fn validate(envelope: &RaftMessage, store: StoreId) -> Option<PeerRec
         && envelope.region_epoch.is_some();
     let agrees = match &envelope.message {
         Some(message) => message.from == from.id && message.to == to.id,
-        None => envelope.is_tombstone,
+        None => envelope.is_tombstone || envelope.is_ready_to_merge,
     };
     (is_complete && agrees).then_some(from)
 }
@@ -85,15 +85,17 @@ impl RaftWorker {
         let region = Region { id: envelope.region_id, ..Region::default() };
         assert!(!self.peers.contains_key(&region.region_id()), "one peer per region and store");
         let mut storage = PeerStorage::load(self.context.engines.clone(), region)?;
-        storage.set_owner(Region {
+        let announced = Region {
             id: envelope.region_id,
+            start_key: envelope.start_key.clone(),
             region_epoch: envelope.region_epoch,
             peers: vec![own],
             ..Region::default()
-        });
+        };
+        storage.set_owner(announced.clone());
         let has_history = !storage.hard_state().is_empty();
         let mut peer = Peer::new(&self.context, own, storage, Stage::Uninitialized, has_history)?;
-        peer.set_created_at(envelope.region_epoch.unwrap_or_default());
+        peer.set_created_at(announced);
         info!(self.context.log, "peer created by a message";
             "region" => envelope.region_id, "peer" => own.id);
         self.insert(peer);
@@ -124,6 +126,10 @@ impl RaftWorker {
             && region.peers.contains(&peer.own())
             && proto::region::is_before_end(&region.start_key, &region.end_key);
         if !is_ours || !peer.could_use_snapshot(snapshot.index()) {
+            return false;
+        }
+        if region.is_frozen() {
+            // J2: the target of the merge could take the keys in the middle of the install.
             return false;
         }
         if !peer.stage.takes_snapshots() {

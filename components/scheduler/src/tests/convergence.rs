@@ -68,6 +68,7 @@ impl World {
                 end_key: key(id + 1),
                 region_epoch: Some(RegionEpoch { conf_ver: 3, version: 1 }),
                 peers: peers.clone(),
+                merge: None,
             };
             let info = RegionInfo::new(meta, Some(peers[0]));
             (info.id(), RegionInfo { size_mib: SIZE_MIB, ..info })

@@ -134,6 +134,7 @@ impl World {
             end_key: key(id + 1),
             region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
             peers,
+            merge: None,
         };
         RegionInfo { size_mib: SIZE, ..RegionInfo::new(meta, None) }
     }

@@ -32,6 +32,7 @@ mod heartbeats {
                 end_key: Bytes::copy_from_slice(&[number + 1]),
                 region_epoch: Some(RegionEpoch { conf_ver: 2, version: 2 }),
                 peers: peers.clone(),
+                merge: None,
             };
             RegionInfo::new(meta, peers.first().copied())
         };
@@ -228,6 +229,7 @@ mod heartbeats {
             end_key: Bytes::from_static(end.as_bytes()),
             region_epoch: Some(RegionEpoch { conf_ver: 1, version }),
             peers: Vec::new(),
+            merge: None,
         };
         RegionInfo::new(meta, None)
     }

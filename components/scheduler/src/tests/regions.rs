@@ -118,6 +118,7 @@ fn ten() -> Vec<RegionInfo> {
             end_key: vec![number + 1].into(),
             region_epoch: None,
             peers: peers.clone(),
+            merge: None,
         };
         RegionInfo::new(meta, Some(peers[0]))
     };

@@ -358,7 +358,7 @@ fn region(id: u64, stores: &[u64], (start, end): (&str, &str)) -> RegionInfo {
     let key = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     let (start_key, end_key) = (key(start), key(end));
     let region_epoch = Some(RegionEpoch { conf_ver: 1, version: 1 });
-    RegionInfo::new(Region { id, start_key, end_key, region_epoch, peers }, leader)
+    RegionInfo::new(Region { id, start_key, end_key, region_epoch, peers, merge: None }, leader)
 }
 
 fn described(id: u64, args: &mut ArgumentConsumer<'_>) -> Result<RegionInfo, Box<dyn Error>> {

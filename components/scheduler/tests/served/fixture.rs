@@ -237,6 +237,7 @@ pub(crate) fn region(id: u64, start: &[u8], end: &[u8], stores: &[u64]) -> Regio
         end_key: end.to_vec().into(),
         region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
         peers: stores.iter().map(peer).collect(),
+        merge: None,
     }
 }
 

@@ -61,6 +61,10 @@ impl SchedulerClient for Nowhere {
     fn ask_split(&self, _region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError> {
         Err(SchedulerError("there is no scheduler".to_owned()))
     }
+    fn region_at(&self, _key: &[u8]) -> Result<Option<Region>, SchedulerError> {
+        Ok(None)
+    }
+
     fn region(&self, _id: RegionId) -> Result<Option<Region>, SchedulerError> {
         Ok(None)
     }

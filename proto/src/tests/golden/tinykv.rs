@@ -265,6 +265,7 @@ fn raft_serverpb_message_and_states() {
             message: None,
             region_epoch: Some(RegionEpoch::FIRST),
             is_tombstone: true,
+            is_ready_to_merge: false,
             start_key: Bytes::new(),
             end_key: "z".into(),
             ..RaftMessage::default()

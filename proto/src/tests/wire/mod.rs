@@ -53,12 +53,12 @@ fn the_check_sees_every_package_whole() {
     let document = table::facts(DOCUMENT).expect("docs/wire.md should be readable");
     assert_eq!(count(&document, "package", ""), 13);
     for (package, enums, messages) in [
-        ("metapb.", 1, 5),
+        ("metapb.", 2, 6),
         ("eraftpb.", 3, 7),
         ("errorpb.", 0, 7),
         ("kvrpcpb.", 2, 28),
         ("coprocessor.", 0, 3),
-        ("raft_cmdpb.", 2, 24),
+        ("raft_cmdpb.", 3, 25),
         ("raft_serverpb.", 2, 12),
         ("schedulerpb.", 2, 54),
         ("tinykvpb.", 0, 0),
