@@ -177,6 +177,7 @@ impl Applier {
             self.state.range_deletes += 1;
             // The range may have contained anything, so the region is measured again.
             self.bytes_deleted += 1 << 40;
+            self.records_written += u64::from(u32::MAX);
         }
         self.bytes_written += (batch.size_bytes() - before) as u64;
         Ok(Executed::Written)
