@@ -14,7 +14,7 @@ use proto::kvrpcpb::Context;
 use raftstore::{Command, CommandResult, Header, LocalRead, Router};
 use util::reply::{self, Handover, Reply};
 
-use crate::error::{Error, RegionError, Result};
+use crate::error::{Error, RegionError};
 use crate::region_reader::{RegionReader, lock_key};
 use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 

@@ -45,6 +45,7 @@ fn region(id: u64) -> RegionInfo {
         end_key: if id == REGIONS { Bytes::new() } else { key(id + 1) },
         region_epoch: Some(RegionEpoch { conf_ver: 3, version: 1 }),
         peers: (0..3).map(peer).collect(),
+        merge: None,
     };
     let leader = meta.peers.first().copied();
     RegionInfo { size_mib: 96, ..RegionInfo::new(meta, leader) }

@@ -239,7 +239,7 @@ async fn a_range_delete_fails_a_running_backup_and_makes_the_next_one_full() {
     let home = tempfile::tempdir().unwrap();
     let (_cluster, client) = start(1).await;
     change(&client, 0).await;
-    let at = |name: &str| Location::local(&home.path().join(name));
+    let at = |name: &str| Location::local(home.path().join(name));
     save(&client, &at("first"), Content::Present, None, &mut |_| ()).await.unwrap();
     let mut delete = |_| {
         let runtime = tokio::runtime::Handle::current();

@@ -354,7 +354,6 @@ fn region(found: RegionAndLeader) -> Region {
         leader: leader.map(|leader| leader.store_id),
         is_electing: false,
         useless: Vec::new(),
-        merge: None,
     }
 }
 
