@@ -386,8 +386,12 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_parsed() {
+    fn the_arguments_do_not_contradict_each_other() {
         CommandLine::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_is_parsed() {
         let text = str::to_owned;
         let location = PeerLocation { region: 2, store: 3 };
         let gc = |keep: Option<u64>, safe_point| {
