@@ -47,6 +47,8 @@ impl Context<'_> {
             return None;
         }
         let (cluster, operators) = (self.view.cluster, self.operators);
+        // The target of a merge stays where it is, or its source would follow it forever.
+        let merging: Vec<u64> = operators.iter().filter_map(Operator::merge_target).collect();
         let roles = [PeerRole::Pending, PeerRole::Follower, PeerRole::Leader];
         let (region, target) = roles.into_iter().find_map(|role| {
             let regions = cluster.regions.sample(source, role, self.rng);
@@ -56,6 +58,7 @@ impl Context<'_> {
                     && (role == PeerRole::Pending
                         || region.is_healthy() && self.view.may_add_peer(region))
                     && operators.get(region.id()).is_none()
+                    && !merging.contains(&region.id())
             });
             let moves = movable.filter_map(|region| {
                 let target = targets.iter().find(|(store, _)| region.peer_on(*store).is_none())?;

@@ -157,3 +157,11 @@ fn a_merge_is_canceled_when_a_store_fails_or_the_target_changes() {
         assert_eq!(status(&world, 2), OperatorStatus::Cancel);
     }
 }
+
+#[test]
+fn the_balancer_does_not_move_the_target_away() {
+    let mut world = small_regions(2);
+    assert!(world.balance_region().is_some());
+    assert_eq!(merges(&mut world), [(1, 2)]);
+    assert!(world.balance_region().is_none());
+}
