@@ -175,8 +175,8 @@ fn full_disks(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     let is_full = |store: &&Store| store.available < store.capacity / DISK_PARTS;
     let store = cluster.stores.iter().find(is_full)?;
     let title = format!("The disk of store {} is almost full.", store.id);
-    let text = "A store stops when it cannot write. Its other replicas then take over.";
-    let advice = "Free space on this disk, or add a store.";
+    let text = "When no space is available, its regions refuse new data.";
+    let advice = "Delete data, free space on this disk, or add a store.";
     Some(assessment(Level::Action, title, text, advice))
 }
 
@@ -471,8 +471,8 @@ mod tests {
             ),
             (
                 full,
-                "The disk of store 4 is almost full. A store stops when it cannot write. Its other \
-                 replicas then take over. Free space on this disk, or add a store.",
+                "The disk of store 4 is almost full. When no space is available, its regions \
+                 refuse new data. Delete data, free space on this disk, or add a store.",
             ),
             (
                 cluster(&[1], &[], &[&[1]]),
