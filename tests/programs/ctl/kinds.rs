@@ -7,12 +7,16 @@ use test_cluster::{Cluster, Settings, eventually, program};
 use tinykv_client::Client;
 
 /// Runs a command that must succeed.
-fn ctl(cluster: &Cluster, line: &str) -> Value {
+fn run(cluster: &Cluster, line: &str) -> Vec<u8> {
     let mut command = Command::new(program("tinykv-ctl"));
     command.args(line.split(' ')).args(["--scheduler", cluster.address(), "-o", "json"]);
     let output = command.output().expect("the program is built");
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).expect("the output is JSON")
+    output.stdout
+}
+
+fn ctl(cluster: &Cluster, line: &str) -> Value {
+    serde_json::from_slice(&run(cluster, line)).expect("the output is JSON")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -92,7 +96,7 @@ async fn small_regions_merge_by_themselves_and_a_client_follows() {
         client.raw().put(key, "raw").await.unwrap();
         ctl(&cluster, &format!("txn put {key} txn"));
     }
-    ctl(&cluster, "config set schedulers schedule.split-merge-interval=1ms");
+    run(&cluster, "config set schedulers schedule.split-merge-interval=1ms");
     eventually("one region", async || has_regions(1).await).await;
     let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
     for key in keys {

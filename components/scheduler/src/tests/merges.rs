@@ -8,6 +8,7 @@ use proto::schedulerpb::OperatorStatus;
 
 use super::fixture::{World, done};
 use crate::cluster::region::RegionInfo;
+use crate::id::Ids;
 use crate::schedule::config::Config;
 use crate::schedule::controller::Command;
 
@@ -30,6 +31,9 @@ fn small_regions(count: u64) -> World {
         let region = RegionInfo { size: 10, split_size: 100, ..world.region(id, &[1, 2, 3]) };
         world.core.region_heartbeat(region, world.now).unwrap();
     }
+    // The heartbeats have shown ids beyond the reserved ones.
+    world.core.ids = Ids::after(2_000_000);
+    world.core.ids.extended(2_001_000);
     assert!(merges(&mut world).is_empty(), "the regions may just have been split");
     world.pass(PAUSE);
     world
