@@ -212,6 +212,6 @@ mod tests {
         let mut bash = bash.expect("there is a bash");
         bash.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
         let words = String::from_utf8(bash.wait_with_output().unwrap().stdout).unwrap();
-        assert!(words.contains("get put delete scan"), "{words}");
+        assert!(words.contains("get put delete delete-range scan"), "{words}");
     }
 }

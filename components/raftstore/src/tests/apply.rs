@@ -446,7 +446,8 @@ fn requests_that_make_no_sense_are_refused() {
     let mut cases = vec![
         ("an unknown command", vec![0x09]),
         ("the store's own records", write_of(0x04, b"k", Some(b"v"))),
-        ("neither put nor delete", write_of(0x20, b"k", Some(b"v"))),
+        ("neither put nor delete", write_of(0x30, b"k", Some(b"v"))),
+        ("a range without an end", write_of(0x20, b"k", None)),
         ("a value behind a delete", write_of(0x10, b"k", Some(b"value"))),
         ("a good change, and half of one", [whole.clone(), whole[2..4].to_vec()].concat()),
         ("an administration command without content", vec![0x02]),

@@ -75,7 +75,7 @@ fn the_check_sees_every_package_whole() {
         ("/tinykvpb.TinyKv/", 14),
         ("/etcdserverpb.", 17),
         ("/tinykvext.TinyKvExt/", 14),
-        ("/tinykvext.SchedulerExt/", 10),
+        ("/tinykvext.SchedulerExt/", 11),
         ("/tinykvext.Settings/", 2),
     ] {
         assert_eq!(count(&document, "call", service), calls, "calls of {service}");
