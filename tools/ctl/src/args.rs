@@ -280,6 +280,9 @@ pub enum Data {
         start: String,
         /// Key before which the range ends; "" means the end of the key space.
         end: String,
+        /// Confirm an empty START or END, which may also be a variable that is not set.
+        #[arg(long, required_if_eq_any([("start", ""), ("end", "")]))]
+        yes: bool,
     },
     /// List keys and values in key order.
     Scan {
@@ -523,5 +526,14 @@ mod tests {
         for (line, kind) in cases {
             assert_eq!(parse(line), Err(kind), "{line}");
         }
+    }
+
+    #[test]
+    fn deleting_an_open_range_needs_a_confirmation() {
+        let is_accepted = |words: &[&str]| {
+            Args::try_parse_from(["tinykv-ctl", "txn", "delete-range"].iter().chain(words)).is_ok()
+        };
+        assert!(is_accepted(&["a", "b"]) && is_accepted(&["", "", "--yes"]));
+        assert!(!is_accepted(&["a", ""]) && !is_accepted(&["", "b"]));
     }
 }

@@ -28,7 +28,7 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
             raw.delete(form.read(key)?).await?;
             Ok(Output::Record(vec![("deleted", Cell::Key(key.clone()))]))
         }
-        Data::DeleteRange { start, end } => {
+        Data::DeleteRange { start, end, .. } => {
             raw.delete_range(form.read(start)?, form.read(end)?).await?;
             Ok(deleted(start, end))
         }
@@ -60,7 +60,7 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             let done = vec![("deleted", Cell::Key(key.clone()))];
             commit(txn, done).await
         }
-        Data::DeleteRange { start, end } => {
+        Data::DeleteRange { start, end, .. } => {
             session.client.delete_range(form.read(start)?, form.read(end)?).await?;
             Ok(deleted(start, end))
         }
