@@ -531,7 +531,8 @@ mod tests {
     #[test]
     fn deleting_an_open_range_needs_a_confirmation() {
         let is_accepted = |words: &[&str]| {
-            Args::try_parse_from(["tinykv-ctl", "txn", "delete-range"].iter().chain(words)).is_ok()
+            CommandLine::try_parse_from(["tinykv-ctl", "txn", "delete-range"].iter().chain(words))
+                .is_ok()
         };
         assert!(is_accepted(&["a", "b"]) && is_accepted(&["", "", "--yes"]));
         assert!(!is_accepted(&["a", ""]) && !is_accepted(&["", "b"]));
