@@ -1,25 +1,35 @@
 //! The scheduler's records in an external etcd.
+//!
+//! A write that has timed out may still reach etcd, after a later one, and would set a record back. So the writes are
+//! numbered, and etcd accepts only a higher number than the last one.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use proto::etcdserverpb::{RequestOp, TxnRequest, TxnResponse};
+use bytes::{Buf, Bytes};
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
 
 use super::{Etcd, EtcdClient, created_at, first_range, put, read_txn};
 use crate::error::{Error, Result};
 use crate::records::{Loaded, Record, Records};
+
+/// The name of the key with the number of the last write.
+const SEQUENCE: &str = "sequence";
 
 /// Records in an external etcd. Only the leader can access them.
 pub struct EtcdRecords<E> {
     client: EtcdClient<E>,
     /// The create revision of the leader key, or 0 if this scheduler is not the leader.
     guard: Arc<AtomicI64>,
+    sequence: AtomicU64,
 }
 
 impl<E: Etcd> EtcdRecords<E> {
     /// Creates a handle for the records of the client's cluster.
     pub fn new(client: EtcdClient<E>) -> Self {
-        EtcdRecords { client, guard: Arc::default() }
+        EtcdRecords { client, guard: Arc::default(), sequence: AtomicU64::new(0) }
     }
 
     /// Returns the create revision of the leader key, which the election sets.
@@ -27,12 +37,13 @@ impl<E: Etcd> EtcdRecords<E> {
         Arc::clone(&self.guard)
     }
 
-    fn guarded(&self, success: Vec<RequestOp>) -> Result<TxnResponse> {
+    fn guarded(&self, also: Option<Compare>, success: Vec<RequestOp>) -> Result<TxnResponse> {
         let guard = self.guard.load(Ordering::SeqCst);
         if guard == 0 {
             return Err(Error::NotLeader);
         }
         let compare = vec![created_at(&self.client.leader_key(), guard)];
+        let compare = compare.into_iter().chain(also).collect();
         let request = TxnRequest { compare, success, failure: Vec::new() };
         let etcd = &self.client.etcd;
         let response = etcd.wait(etcd.txn(request));
@@ -44,13 +55,26 @@ impl<E: Etcd> EtcdRecords<E> {
 impl<E: Etcd> Records for EtcdRecords<E> {
     fn load(&self) -> Result<Loaded> {
         let root = &self.client.root;
+        let mut requests = read_txn(EtcdClient::<E>::prefix_range(root)).success;
+        // Every comparison with the value of a missing key fails.
+        let sequence = format!("{root}{SEQUENCE}");
+        let create = TxnRequest {
+            compare: vec![created_at(&sequence, 0)],
+            success: vec![put(&sequence, Bytes::from_static(&[0; 8]), 0)],
+            failure: Vec::new(),
+        };
+        requests.push(RequestOp { request: Some(Request::RequestTxn(create)) });
         // The transaction also checks the leader key, so no other scheduler changes what it reads.
-        let response = self.guarded(read_txn(EtcdClient::<E>::prefix_range(root)).success)?;
+        let response = self.guarded(None, requests)?;
         let mut loaded = Loaded::default();
         for kv in first_range(&response).map_or(&[][..], |range| &range.kvs) {
             if let Some(name) = kv.key.strip_prefix(root.as_bytes())
                 && let Ok(name) = std::str::from_utf8(name)
             {
+                if name == SEQUENCE {
+                    let last = (&kv.value[..]).try_get_u64().unwrap_or_default();
+                    self.sequence.fetch_max(last, Ordering::SeqCst);
+                }
                 loaded.add(name, &kv.value)?;
             }
         }
@@ -60,6 +84,17 @@ impl<E: Etcd> Records for EtcdRecords<E> {
     fn save(&self, records: &[Record]) -> Result<()> {
         let name = |record: &Record| format!("{}{}", self.client.root, record.name());
         let puts = records.iter().map(|record| put(&name(record), record.value(), 0));
-        self.guarded(puts.collect()).map(|_| ())
+        let sequence = format!("{}{SEQUENCE}", self.client.root);
+        let number = self.sequence.fetch_add(1, Ordering::SeqCst) + 1;
+        let number = Bytes::copy_from_slice(&number.to_be_bytes());
+        let puts = puts.chain([put(&sequence, number.clone(), 0)]);
+        let is_newest = Compare {
+            result: CompareResult::Less.into(),
+            target: CompareTarget::Value.into(),
+            key: sequence.into(),
+            target_union: Some(TargetUnion::Value(number)),
+            range_end: Bytes::new(),
+        };
+        self.guarded(Some(is_newest), puts.collect()).map(|_| ())
     }
 }
