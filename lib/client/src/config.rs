@@ -36,6 +36,8 @@ pub struct Config {
     /// Whether concurrent requests to one store share messages on a stream, if the store supports it. `false`
     /// sends each request as a unary call, which costs more on both sides. The guarantees are the same.
     pub batched: bool,
+    /// Whether long transactions hold the safe point. A hold outlives its program by up to 30 seconds.
+    pub holds_safe_point: bool,
     /// The certificates, if the cluster requires encryption.
     pub security: Security,
 }
@@ -87,6 +89,7 @@ impl Default for Config {
             transact_total: Duration::from_mins(1),
             attempts_max: 1000,
             batched: true,
+            holds_safe_point: true,
             security: Security::default(),
         }
     }

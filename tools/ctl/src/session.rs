@@ -47,6 +47,8 @@ impl Session {
             scheduler_total: SCHEDULER_MAX.min(total),
             operation_total: total,
             commit_total: total.max(defaults.commit_total),
+            // The hold would outlive the command. Backups and exports have their own.
+            holds_safe_point: false,
             ..defaults
         };
         let files = options.security.clone();

@@ -46,6 +46,7 @@ impl Driver {
             loop {
                 sleep(POLL).await;
                 let Some(target) = self.due() else { continue };
+                self.state.core().cluster.gc.progress.scans = 0;
                 let mut round = None;
                 while self.state.check_leader().is_ok()
                     && let Err(error) = self.finish(&mut round, target).await

@@ -56,7 +56,7 @@ impl Lease {
     pub(super) fn new(requests: &Arc<Requests>, start: Timestamp) -> Self {
         let (start, mut leases) = (start.get(), requests.leases.lock());
         *leases.open.entry(start).or_default() += 1;
-        if !std::mem::replace(&mut leases.has_task, true) {
+        if requests.config.holds_safe_point && !std::mem::replace(&mut leases.has_task, true) {
             tokio::spawn(hold(Arc::downgrade(requests), requests.scheduler.clone(), start));
         }
         Lease { requests: Arc::clone(requests), start }

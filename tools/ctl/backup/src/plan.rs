@@ -41,6 +41,8 @@ pub(crate) struct Plan {
     pub(crate) timestamp: Timestamp,
     /// The backup that this one continues.
     pub(crate) since: Option<Base>,
+    /// The timestamp of the backup that this one was asked to continue, also if it is full instead.
+    replaced: Option<u64>,
     /// A timestamp that identifies this run.
     run: u64,
     /// The losses when the run began.
@@ -55,7 +57,15 @@ impl Plan {
         let losses = client.admin().losses().await?;
         let timestamp = client.scheduler().timestamp().await?;
         let (client, run) = (client.clone(), timestamp.get());
-        Ok(Plan { client, timestamp, since: None, run, losses, renewal: JoinSet::new() })
+        Ok(Plan {
+            client,
+            timestamp,
+            since: None,
+            replaced: None,
+            run,
+            losses,
+            renewal: JoinSet::new(),
+        })
     }
 
     /// Checks that a backup into `location` is possible, and holds the safe point until `lease` after the run.
@@ -79,6 +89,7 @@ impl Plan {
         if let (Content::Since(path), Some(checked)) = (content, checked) {
             let base =
                 find_base(&location.at(path), client.scheduler().cluster_id(), plan.timestamp)?;
+            plan.replaced = Some(base.timestamp);
             match plan.obstacle(&checked.manifest, &checked.missing) {
                 None => plan.since = Some(base),
                 Some(reason) => progress(Report::Notice(format!("this backup is full: {reason}"))),
@@ -218,8 +229,10 @@ impl Plan {
                 progress(Report::Notice(format!(
                     "the next backup may have to be a full one: {error}"
                 )));
-            } else if let Some(base) = &self.since {
-                Hold::of_chain(&self.client, base.timestamp).release().await;
+            } else if let Some(base) =
+                self.since.as_ref().map(|base| base.timestamp).or(self.replaced)
+            {
+                Hold::of_chain(&self.client, base).release().await;
             }
         }
         Hold::of_run(&self.client, self.run, self.oldest()).release().await;
