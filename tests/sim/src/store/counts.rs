@@ -102,7 +102,7 @@ impl Counts {
         let wanted = |name: &str| {
             let seeds = match name {
                 "snapshots damaged on disk" | "silent peers removed" | "merges missed" => 50,
-                "snapshots damaged" | "merges" => 5,
+                "snapshots damaged" | "merges" | "sources rolled back" => 5,
                 _ => 2,
             };
             self.seeds / seeds

@@ -2,11 +2,11 @@
 //!
 //! A merge needs all peers of two regions, and takes a few ticks. Random operators would rarely
 //! start one, and random faults would rarely meet one. So the simulation stays with one source for
-//! a while, and disturbs the regions that are in the middle of a merge.
+//! a while, and adds faults at the moment when a store has applied a step of a merge.
 
 use proto::metapb::{Peer, Region};
 use proto::{RegionId, StoreId};
-use raftstore::{Admin, Header, RegionView, Router};
+use raftstore::{Admin, Header, state};
 
 use super::scheduler::Operator;
 use super::simulation::Simulation;
@@ -24,11 +24,22 @@ impl Simulation {
     /// Performs the next step towards a merge: chooses a source, moves one of its peers to the
     /// stores of the target, or asks its leader.
     pub(super) fn advance_merge(&mut self) {
+        if let Some(target) = self.missed_target {
+            return self.leave_behind(target);
+        }
+        if self.real_scheduler.is_some() {
+            return;
+        }
         if self.rng.chance(1, ATTEMPTS) {
             self.merge_source = None;
         }
         if self.merge_source.is_none() && self.rng.chance(self.params.merges, 1000) {
             let region = self.world.scheduler().random_region(&mut self.rng);
+            if let Some(region) = &region
+                && self.world.scheduler().regions().len() < 3
+            {
+                self.split(region);
+            }
             self.merge_source = region.map(|region| region.id);
         }
         let Some(id) = self.merge_source else { return };
@@ -51,6 +62,9 @@ impl Simulation {
                 scheduler.set_operator(region, Operator::RemovePeer(peer));
             }
         } else {
+            if self.rng.chance(1, 20) {
+                self.reconnect();
+            }
             self.prepare_merge(source, target);
         }
     }
@@ -63,18 +77,38 @@ impl Simulation {
         self.workload.change(&mut self.world, leader.store_id, header, admin);
     }
 
-    /// Sometimes adds a fault or an operator to a region that takes part in a merge.
-    pub(super) fn disturb_merge(&mut self) {
-        let store = self.some_store();
-        let mut views = self.world.router(store).map(Router::views).unwrap_or_default();
-        views.retain(|view| view.region.merge.is_some());
-        let Some(RegionView { region, .. }) = self.rng.pick(&views) else { return };
+    /// Changes the target of a merge while a store is cut off, so that the store needs a snapshot.
+    fn leave_behind(&mut self, region: RegionId) {
+        if self.rng.chance(1, 40) {
+            self.missed_target = None;
+            return self.reconnect();
+        }
+        let Some(leader) = self.leading(region) else { return };
+        let (store, epoch) = (leader.peer.store_id, leader.region.epoch());
+        let applied = state::apply_state(&*self.world.engines(store).kv, region);
+        match (self.rng.below(40), applied) {
+            (0, _) => self.split(&leader.region),
+            (1, _) if self.real_scheduler.is_none() => self.operate_on(&leader.region),
+            (2..8, Ok(Some(applied))) => {
+                let header = Header { region, peer: Some(leader.peer), epoch, term: 0 };
+                let admin = Admin::CompactLog { index: applied.applied_index, term: leader.term };
+                self.workload.change(&mut self.world, store, header, admin);
+            }
+            _ => {}
+        }
+    }
+
+    /// Sometimes adds a fault or an operator, if a disk is the first to show this step of a merge.
+    pub(super) fn disturb_merge(&mut self, region: &Region) {
+        let Some(merge) = region.merge.filter(|_| !self.is_healed) else { return };
+        let step = (region.id, region.epoch().version, region.epoch().conf_ver);
         // Before the seal, most faults only lead to a rollback.
-        if !self.rng.chance(1, if region.is_sealed() { 2 } else { 12 }) {
+        let share = if region.is_sealed() { 4 } else { 1 };
+        if !self.merge_steps.insert(step) || !self.rng.chance(share, 5) {
             return;
         }
         let Some(&Peer { store_id: victim, .. }) = self.rng.pick(&region.peers) else { return };
-        let kind = self.rng.below(8);
+        let kind = self.rng.below(10);
         self.world.trace.event(kind, || format!("disturbing the merge of {}: {kind}", region.id));
         self.world.counts.merges_disturbed += 1;
         match kind {
@@ -83,13 +117,15 @@ impl Simulation {
                 let (is_kv, is_sync) = (self.rng.chance(2, 3), self.rng.chance(1, 2));
                 self.world.fail_disk(victim, is_kv, is_sync, self.rng.below(3));
             }
-            3 | 4 => {
+            3..7 => {
                 // The store misses the end of the merge, and what follows.
+                let target = if region.is_frozen() { merge.partner_id } else { region.id };
+                self.missed_target = Some(RegionId::new(target));
                 for other in self.stores() {
                     self.world.network().set_cut(other, victim, other != victim);
                 }
             }
-            5 => self.world.slow_down(victim, 1, 100),
+            7 => self.world.slow_down(victim, 1, 100),
             _ if self.real_scheduler.is_some() => self.split(region),
             _ => self.operate_on(region),
         }

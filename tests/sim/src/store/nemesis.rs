@@ -78,10 +78,7 @@ impl Simulation {
             Fault::Stop => return self.stop_one(),
             Fault::FailDisk => self.fail_a_disk(),
             Fault::Cut => self.cut(),
-            Fault::Heal => {
-                self.world.network().heal();
-                self.stores().into_iter().for_each(|store| self.world.set_offline(store, false));
-            }
+            Fault::Heal => self.reconnect(),
             Fault::Pause => {
                 let store = self.some_store();
                 let length = self.some_time(4);
@@ -101,6 +98,12 @@ impl Simulation {
             Fault::DamageReceivedFile => return self.damage_received_file(DAMAGE_TRIES),
         }
         Ok(())
+    }
+
+    /// Repairs the network.
+    pub(super) fn reconnect(&mut self) {
+        self.world.network().heal();
+        self.stores().into_iter().for_each(|store| self.world.set_offline(store, false));
     }
 
     pub(super) fn stores(&self) -> Vec<u64> {

@@ -52,6 +52,10 @@ pub(crate) struct Simulation {
     pub(super) malfunctions: BTreeMap<u64, Malfunction>,
     /// The region that is to be merged into its left neighbour.
     pub(super) merge_source: Option<u64>,
+    /// The target of a merge that a store is missing.
+    pub(super) missed_target: Option<RegionId>,
+    /// The observed steps of merges: region, `version` and `conf_ver`.
+    pub(super) merge_steps: BTreeSet<(u64, u64, u64)>,
     /// The stores whose data may have changed since the bank has emptied this set.
     pub(crate) changed: BTreeSet<u64>,
     /// The last observed peers of each region that has existed.
@@ -84,6 +88,8 @@ impl Simulation {
             hard,
             malfunctions: BTreeMap::new(),
             merge_source: None,
+            missed_target: None,
+            merge_steps: BTreeSet::new(),
             changed: BTreeSet::new(),
             members: BTreeMap::new(),
         };
@@ -176,10 +182,7 @@ impl Simulation {
                 self.world.alarm(pause, HARD_FAULTS);
             }
             MERGES if !self.is_healed => {
-                if self.real_scheduler.is_none() {
-                    self.advance_merge();
-                }
-                self.disturb_merge();
+                self.advance_merge();
                 let most = self.params.settings.config.tick.get() * 2;
                 self.world.alarm(draw(&mut self.rng, &(Duration::ZERO..most)), MERGES);
             }
@@ -239,6 +242,9 @@ impl Simulation {
         let regions = records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
         if let Some(region) = self.rng.pick(&regions) {
             self.checks.replicas.observe(store, &*kv, region)?;
+        }
+        for region in &regions {
+            self.disturb_merge(region);
         }
         Ok(())
     }
