@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use engine::{Faults, Faulty, Layout};
 use parking_lot::{Mutex, MutexGuard};
+use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
     LeaseKeepAliveResponse, LeaseRevokeRequest, TxnRequest, TxnResponse,
@@ -157,8 +158,20 @@ impl Reached {
 }
 
 impl Etcd for Reached {
-    async fn txn(&self, request: TxnRequest) -> Answer<TxnResponse> {
-        self.call(|space, _, _| space.execute_txn(request)).await
+    async fn txn(&self, mut request: TxnRequest) -> Answer<TxnResponse> {
+        // Unlike etcd, the key space has no nested transactions. One at the end runs after the rest, in the same event.
+        let nested =
+            request.success.pop_if(|op| matches!(op.request, Some(Request::RequestTxn(_))));
+        self.call(move |space, _, _| {
+            let response = space.execute_txn(request)?;
+            if response.succeeded
+                && let Some(Request::RequestTxn(nested)) = nested.and_then(|op| op.request)
+            {
+                space.execute_txn(nested)?;
+            }
+            Ok(response)
+        })
+        .await
     }
 
     async fn grant(&self, request: LeaseGrantRequest) -> Answer<LeaseGrantResponse> {
