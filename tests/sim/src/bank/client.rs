@@ -123,11 +123,15 @@ impl Client {
         let (version, mut left, mut sum) = (self.start_ts, self.accounts.clone(), 0);
         let direction = Direction::Forward;
         for _ in 0.. {
+            let accounts = self.accounts.clone();
             let call = self.environment.request(
                 &left,
                 |key| key,
                 move |kv, context, keys: Vec<Bytes>| {
-                    let limit = u32::try_from(keys.len()).expect("few accounts");
+                    // After a merge, accounts that are counted already may lie between the keys.
+                    let span = keys.first()..=keys.last();
+                    let rows = accounts.iter().filter(|key| span.contains(&Some(*key))).count();
+                    let limit = u32::try_from(rows).expect("few accounts");
                     let start = keys.first().cloned().unwrap_or_default();
                     let scan = Scan { start, limit, version, direction };
                     async move { kv.read(&context, scan).await }

@@ -124,13 +124,17 @@ fn check_overlap(store: u64, states: &[(RegionId, RegionLocalState)]) -> Verdict
 
 fn check_succession(store: u64, before: &RegionLocalState, now: &RegionLocalState) -> Verdict {
     let (old, new) = (region_of(before), region_of(now));
-    EPOCHS.require(!new.epoch().is_older_than(&old.epoch()), || {
+    let own = |region: &Region| region.peer_on_store(StoreId::new(store)).map_or(0, |own| own.id);
+    // A tombstone without members has the epoch of a message. The next peer may get its snapshot from a new leader
+    // that has not applied so far.
+    let is_of_a_message = is_tombstone(before) && old.peers.len() == 1 && !old.epoch().has_ended();
+    let may_be_older = is_of_a_message && own(&new) > own(&old);
+    EPOCHS.require(may_be_older || !new.epoch().is_older_than(&old.epoch()), || {
         format!("on store {store} {old:?} became {new:?}")
     })?;
     if !is_tombstone(before) {
         return Ok(());
     }
-    let own = |region: &Region| region.peer_on_store(StoreId::new(store)).map_or(0, |own| own.id);
     let is_reborn = !is_tombstone(now) && own(&new) <= own(&old);
     TOMBSTONES.require(!is_reborn, || {
         format!("store {store} had a tombstone for its peer of {old:?}, and now has {new:?}")
