@@ -54,7 +54,10 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     let mut other = std::fs::File::create(disk.0.join("other")).unwrap();
     eventually("the store stops", async || {
         std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
-        drop(world.client.raw().delete(vec![b'k'; 4000]).await);
+        // The log must use up the space that it has allocated in advance.
+        for _ in 0..100 {
+            drop(world.client.raw().delete(vec![b'k'; 8000]).await);
+        }
         world.cluster.store(index).exit_status()
     })
     .await;
