@@ -189,7 +189,14 @@ fn refused(error: Error, data: Bytes) -> storage::Result<Response> {
             KeyError::Locked(locked) => {
                 Response { data, locked: Some(locked), ..Response::default() }
             }
-            KeyError::Conflict(_) | KeyError::Retryable(_) | KeyError::Abort(_) => {
+            KeyError::Conflict(_)
+            | KeyError::Retryable(_)
+            | KeyError::Abort(_)
+            | KeyError::AlreadyExists { .. }
+            | KeyError::Deadlock { .. }
+            | KeyError::Held(_)
+            | KeyError::PrimaryMismatch(_)
+            | KeyError::TxnNotFound { .. } => {
                 Response { data, other_error: text, ..Response::default() }
             }
         }),

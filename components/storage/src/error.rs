@@ -4,6 +4,7 @@ use bytes::Bytes;
 pub use raftstore::RegionError;
 
 use crate::mvcc::Lock;
+use crate::txn::PessimisticLock;
 
 /// The result of a request.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -119,6 +120,43 @@ pub enum KeyError {
     /// The request can never succeed.
     #[error(transparent)]
     Abort(Abort),
+
+    /// Another transaction has a pessimistic lock on the key.
+    #[error(transparent)]
+    Held(Held),
+
+    /// The transaction is the victim of a deadlock. The client releases its locks, and starts a new one.
+    #[error(
+        "deadlock: the transaction {start_ts} waited in a circle with {holder_ts}; run it again"
+    )]
+    Deadlock {
+        /// The start timestamp of the victim.
+        start_ts: u64,
+        /// The start timestamp of the transaction for which the victim has waited.
+        holder_ts: u64,
+        /// The user key.
+        key: Bytes,
+    },
+
+    /// The key of an insert has a value.
+    #[error("the key already exists")]
+    AlreadyExists {
+        /// The user key.
+        key: Bytes,
+    },
+
+    /// The primary key has no lock of the transaction. The lock may still arrive.
+    #[error("the transaction that started at {start_ts} has no lock on its primary key")]
+    TxnNotFound {
+        /// Its start timestamp.
+        start_ts: u64,
+        /// Its primary key.
+        primary: Bytes,
+    },
+
+    /// A status check has found this lock ([`KeyError::Locked`] or [`KeyError::Held`]), which names another primary key.
+    #[error("the key is not the primary key of the transaction")]
+    PrimaryMismatch(Box<KeyError>),
 }
 
 impl KeyError {
@@ -128,6 +166,10 @@ impl KeyError {
             KeyError::Locked(Locked { key, lock }) => (key, &lock.primary),
             KeyError::Conflict(Conflict { key, primary, .. }) => (key, primary),
             KeyError::Retryable(_) | KeyError::Abort(_) => (b"", b""),
+            KeyError::Held(Held { key, lock }) => (key, &lock.primary),
+            KeyError::Deadlock { key, .. } | KeyError::AlreadyExists { key } => (key, b""),
+            KeyError::TxnNotFound { primary, .. } => (b"", primary),
+            KeyError::PrimaryMismatch(lock) => lock.keys(),
         }
     }
 }
@@ -140,6 +182,16 @@ pub struct Locked {
     pub key: Bytes,
     /// The lock.
     pub lock: Lock,
+}
+
+/// A key with a pessimistic lock.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the key is locked by the transaction that started at {}", lock.start_ts)]
+pub struct Held {
+    /// The user key.
+    pub key: Bytes,
+    /// The lock.
+    pub lock: PessimisticLock,
 }
 
 /// A write conflict: another transaction has written the same key, and committed first.
@@ -172,6 +224,12 @@ pub enum Retryable {
         /// Its start timestamp.
         start_ts: u64,
     },
+    /// A key of a commit was never prewritten.
+    #[error("the transaction that started at {start_ts} has not prewritten the key")]
+    LockNotFound {
+        /// Its start timestamp.
+        start_ts: u64,
+    },
     /// The lock of the transaction is gone, and another transaction has locked the key.
     #[error("the transaction that started at {start_ts} lost its lock to the one of {holder_ts}")]
     LockLost {
@@ -193,6 +251,12 @@ pub enum Abort {
         start_ts: u64,
         /// Its commit timestamp.
         commit_ts: u64,
+    },
+    /// A request for a pessimistic lock has come after the prewrite of its key.
+    #[error("the transaction that started at {start_ts} has already prewritten the key")]
+    Prewritten {
+        /// Its start timestamp.
+        start_ts: u64,
     },
     /// The timestamp is below the safe point, so GC may have deleted its records.
     #[error("timestamp {ts} is older than the safe point {safe_point}")]

@@ -21,7 +21,8 @@ use crate::limits::Limits;
 use crate::storage::{Changes, Reader, Storage};
 use crate::txn::gc::{GC_PAGE_RECORDS, Pass};
 use crate::txn::{
-    Command, DeleteRange, Latches, LocksFound, Paged, Query, ResolveLock, Rollback, ScanLocks, View,
+    Command, DeleteRange, Latches, LockTable, LocksFound, Paged, Query, ResolveLock, Rollback,
+    ScanLocks, View,
 };
 use crate::yield_now::YieldNow;
 
@@ -29,13 +30,19 @@ use crate::yield_now::YieldNow;
 pub struct Kv {
     storage: Arc<dyn Storage>,
     latches: Arc<Latches>,
+    pub(crate) locks: LockTable,
     limits: Limits,
 }
 
 impl Kv {
     /// Creates a `Kv`. A storage has only one, because another one would not know its latches.
     pub fn new(storage: Arc<dyn Storage>, limits: Limits) -> Self {
-        Kv { storage, latches: Latches::new(limits.waiting_commands), limits }
+        Kv {
+            storage,
+            latches: Latches::new(limits.waiting_commands),
+            locks: LockTable::default(),
+            limits,
+        }
     }
 
     /// Returns the storage.
@@ -107,6 +114,10 @@ impl Kv {
         let latches = self.latches.acquire(command.keys())?.await;
         let reader = self.storage.snapshot(context.region).await?;
         let outcome = command.execute(&self.view(&*reader, context.budget)).await?;
+        if let Some(start_ts) = command.unlocks(&outcome.answer) {
+            // The latches keep the keys from here on. If the write fails, the locks are lost, which is safe.
+            self.locks.release(start_ts, u64::MAX, || command.keys());
+        }
         if outcome.writes.is_empty() {
             return Ok(outcome.answer);
         }
@@ -117,8 +128,9 @@ impl Kv {
         Ok(outcome.answer)
     }
 
-    fn view<'a>(&self, reader: &'a dyn Reader, budget: &'a dyn Budget) -> View<'a> {
-        View { reader, safe_point: self.storage.safe_point(), limits: self.limits, budget }
+    fn view<'a>(&'a self, reader: &'a dyn Reader, budget: &'a dyn Budget) -> View<'a> {
+        let safe_point = self.storage.safe_point();
+        View { reader, locks: &self.locks, safe_point, limits: self.limits, budget }
     }
 }
 

@@ -78,7 +78,9 @@ mod yield_now;
 
 pub use crate::budget::{Budget, RequestContext, Reservation, Unlimited};
 pub use crate::collector::Collector;
-pub use crate::error::{Abort, Conflict, Error, KeyError, Locked, RegionError, Result, Retryable};
+pub use crate::error::{
+    Abort, Conflict, Error, Held, KeyError, Locked, RegionError, Result, Retryable,
+};
 pub use crate::kv::Kv;
 pub use crate::limits::Limits;
 pub use crate::raw::RawPair;

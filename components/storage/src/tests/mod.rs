@@ -13,6 +13,7 @@ mod directed;
 mod fixture;
 mod latches;
 mod mvcc_model;
+mod pessimistic;
 mod project1;
 mod project4a;
 mod project4b;

@@ -16,7 +16,8 @@ use crate::mvcc::{Direction, Row, TS_MAX, encode_user_key};
 use crate::region_reader::{RegionReader, lock_key};
 use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 use crate::txn::{
-    CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Rollback, Scan, TxnStatus,
+    AcquireLocks, CheckStatus, Commit, Get, LockTable, Mutation, PessimisticLock, Prewrite,
+    ReleaseLocks, ResolveLock, Rollback, Scan, TxnStatus,
 };
 use crate::{Error, Kv, Limits, RegionError, Result, Standalone, Wrapper};
 
@@ -190,4 +191,28 @@ fn a_region_with_transactional_data_is_split_only_at_encoded_keys() {
     for wanted in [BORDER, b"\0", &[b'c'; 9000]] {
         assert!(matches!(border(wanted), Err(Error::Invalid(_))));
     }
+}
+
+#[test]
+fn a_pessimistic_lock_belongs_to_its_region_and_its_term() {
+    let ((left, right), context) = (regions(), Context::default());
+    let (keys, primary) = (keys(&[b"a"]), Bytes::from_static(b"a"));
+    let acquire =
+        AcquireLocks { keys: keys.clone(), primary: primary.clone(), ..AcquireLocks::default() };
+    assert!(matches!(wait(right.run(&context, acquire)), Err(Error::Region(_))));
+    let release = ReleaseLocks { keys, start_ts: 10, for_update_ts: 10 };
+    assert!(matches!(wait(right.release_locks(&context, release)), Err(Error::Region(_))));
+
+    let [left, right] = [left, right].map(|kv| wait(kv.storage().snapshot(&context)).unwrap());
+    let other_term = wait(Standalone::in_memory().snapshot(&context)).unwrap();
+    let table = LockTable::default();
+    table.put(
+        &*left,
+        b"a",
+        PessimisticLock { primary, start_ts: 10, ttl: 1, for_update_ts: 10 },
+        0,
+    );
+    assert_eq!((table.keys_of(&*left, 10).len(), table.keys_of(&*right, 10).len()), (1, 0));
+    assert!(table.get(&*left, b"a").is_some());
+    assert_eq!(table.get(&*other_term, b"a"), None);
 }

@@ -381,6 +381,13 @@ fn key_error(error: &KeyError) -> String {
             let at = stamp(conflict.conflict_ts);
             format!("conflict on {} at {at}", show(&conflict.key))
         }
+        KeyError::AlreadyExists { .. }
+        | KeyError::Deadlock { .. }
+        | KeyError::Held(_)
+        | KeyError::PrimaryMismatch(_)
+        | KeyError::TxnNotFound { .. }
+        | KeyError::Retryable(Retryable::LockNotFound { .. })
+        | KeyError::Abort(Abort::Prewritten { .. }) => error.to_string(),
         KeyError::Retryable(Retryable::RolledBack { .. }) => "it was rolled back".to_owned(),
         KeyError::Retryable(Retryable::LockLost { holder_ts, .. }) => {
             format!("its lock is lost, {} holds the key", stamp(*holder_ts))

@@ -58,6 +58,10 @@ impl Command for CheckStatus {
         vec![self.primary.clone()]
     }
 
+    fn unlocks(&self, status: &TxnStatus) -> Option<u64> {
+        (!matches!(status, TxnStatus::Alive { .. })).then_some(self.lock_ts)
+    }
+
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<TxnStatus>> {
         let key = &self.primary;
         view.reader.check(&encode_user_key(key))?;
@@ -72,8 +76,15 @@ impl Command for CheckStatus {
             }
             Some((_, commit_ts)) => Ok(Outcome::unchanged(TxnStatus::Committed { commit_ts })),
             None => {
+                let answer = match view.locks.primary(view.reader, key, self.lock_ts) {
+                    None => TxnStatus::NeverSeen,
+                    Some(lock) if lock.is_expired_at(self.current_ts) => TxnStatus::Expired,
+                    Some(lock) => {
+                        return Ok(Outcome::unchanged(TxnStatus::Alive { ttl: lock.ttl.max(1) }));
+                    }
+                };
                 put_rollback(&mut txn, key)?;
-                Ok(Outcome { writes: txn.into_writes(), answer: TxnStatus::NeverSeen })
+                Ok(Outcome { writes: txn.into_writes(), answer })
             }
         }
     }

@@ -37,34 +37,45 @@
 //! No command waits, so a test can run commands one after the other. [`Kv`](crate::Kv) takes the
 //! [`Latches`] and a snapshot, runs the command, and writes the changes. A prewrite or commit is a
 //! single write, regardless of its number of keys.
+//!
+//! The course does not need [`pessimistic`], [`heartbeat`], [`check_txn_status`] and [`strict_commit`]. They belong to
+//! TiKV's protocol.
 
 pub mod check_status;
+pub mod check_txn_status;
 pub mod commit;
 pub mod delete_range;
 pub mod gc;
 pub mod get;
+pub mod heartbeat;
 pub mod latches;
+pub mod pessimistic;
 pub mod prewrite;
 pub mod resolve_lock;
 pub mod rollback;
 pub mod scan;
 pub mod scan_changes;
 pub mod scan_locks;
+pub mod strict_commit;
 
 use bytes::Bytes;
 use engine::WriteBatch;
 
 pub use check_status::{CheckStatus, TxnStatus};
+pub use check_txn_status::{CheckTxnStatus, FullStatus};
 pub use commit::Commit;
 pub use delete_range::DeleteRange;
 pub use get::Get;
+pub use heartbeat::Heartbeat;
 pub use latches::{Acquire, LatchGuard, Latches};
+pub use pessimistic::{AcquireLocks, Acquired, LockTable, Locking, PessimisticLock, ReleaseLocks};
 pub use prewrite::{Mutation, Prewrite};
 pub use resolve_lock::ResolveLock;
 pub use rollback::Rollback;
 pub use scan::Scan;
 pub use scan_changes::{ChangesFound, ScanChanges};
 pub use scan_locks::{LocksFound, ScanLocks};
+pub use strict_commit::StrictCommit;
 
 use crate::budget::Budget;
 use crate::error::{Error, Result};
@@ -77,6 +88,8 @@ use crate::storage::Reader;
 pub struct View<'a> {
     /// The snapshot.
     pub reader: &'a dyn Reader,
+    /// The pessimistic locks, which are only in memory.
+    pub locks: &'a LockTable,
     /// The safe point, which was read after the snapshot was taken.
     pub safe_point: u64,
     /// The maximum sizes of requests and responses.
@@ -131,6 +144,11 @@ pub trait Command: Send + Sync {
 
     /// Returns the keys that the command may write. It holds their latches.
     fn keys(&self) -> Vec<Bytes>;
+
+    /// Returns the start timestamp of the transaction whose pessimistic locks on these keys end with this response.
+    fn unlocks(&self, _answer: &Self::Answer) -> Option<u64> {
+        None
+    }
 
     /// Returns the changes and the response. After an error nothing is written. It does not wait, but pauses after 256
     /// keys.

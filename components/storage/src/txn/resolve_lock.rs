@@ -35,27 +35,42 @@ pub struct ResolveLock {
     pub commit_ts: Option<u64>,
     /// The key at which the scan continues, or `None` at the end.
     next: Option<Bytes>,
+    /// The remaining keys that need no scan: those that the client has named, or those with pessimistic locks.
+    keys: Vec<Bytes>,
 }
 
 impl ResolveLock {
     /// Commits all locks of a transaction, or rolls them back without a commit timestamp.
     pub fn new(start_ts: u64, commit_ts: Option<u64>) -> Self {
-        ResolveLock { start_ts, commit_ts, next: Some(Bytes::new()) }
+        ResolveLock { start_ts, commit_ts, next: Some(Bytes::new()), keys: Vec::new() }
+    }
+
+    /// Resolves only these keys, unless there are none.
+    #[must_use]
+    pub fn of_keys(self, keys: Vec<Bytes>) -> Self {
+        ResolveLock { next: keys.is_empty().then(Bytes::new), keys, ..self }
     }
 }
 
 impl Paged for ResolveLock {
     type Page = ResolvePage;
 
-    fn check(&self, _limits: &Limits) -> Result<()> {
+    fn check(&self, limits: &Limits) -> Result<()> {
+        self.keys.iter().try_for_each(|key| limits.check_key(key))?;
         self.commit_ts.map_or(Ok(()), |commit_ts| check_timestamps(self.start_ts, commit_ts))
     }
 
     fn find(&mut self, view: &View<'_>) -> Result<ResolvePage> {
         let (start_ts, commit_ts) = (self.start_ts, self.commit_ts);
-        let start = self.next.take().unwrap_or_default();
+        let Some(start) = self.next.take() else {
+            let keys = self.keys.split_off(self.keys.len().saturating_sub(RESOLVE_PAGE_KEYS));
+            return Ok(ResolvePage { keys, start_ts, commit_ts });
+        };
         let found = find_locks(view, &start, RESOLVE_PAGE_KEYS, |lock| lock.ts == start_ts)?;
         self.next = found.next;
+        if self.next.is_none() {
+            self.keys = view.locks.keys_of(view.reader, start_ts);
+        }
         let keys = found.locks.into_iter().map(|(key, _)| key).collect();
         Ok(ResolvePage { keys, start_ts, commit_ts })
     }
@@ -63,7 +78,7 @@ impl Paged for ResolveLock {
     fn done(&mut self, _answer: ()) {}
 
     fn is_finished(&self) -> bool {
-        self.next.is_none()
+        self.next.is_none() && self.keys.is_empty()
     }
 }
 
@@ -79,11 +94,15 @@ impl Command for ResolvePage {
     type Answer = ();
 
     fn check(&self, _limits: &Limits) -> Result<()> {
-        Ok(()) // the keys are our own
+        Ok(()) // `ResolveLock` has found or checked the keys
     }
 
     fn keys(&self) -> Vec<Bytes> {
         self.keys.clone()
+    }
+
+    fn unlocks(&self, _answer: &()) -> Option<u64> {
+        Some(self.start_ts)
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {

@@ -53,6 +53,10 @@ impl Command for Rollback {
         self.keys.clone()
     }
 
+    fn unlocks(&self, _answer: &()) -> Option<u64> {
+        Some(self.start_ts)
+    }
+
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);
         for key in &self.keys {

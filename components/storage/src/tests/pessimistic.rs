@@ -1,0 +1,263 @@
+//! Tests of pessimistic locks, heartbeats, and TiKV's forms of the status check and the commit.
+
+use bytes::Bytes;
+use proto::kvrpcpb::Context;
+
+use super::fixture::{Builder, keys, put, wait};
+use crate::mvcc::{LOGICAL_BITS, TS_MAX};
+use crate::txn::{
+    AcquireLocks, Acquired, CheckStatus, CheckTxnStatus, Commit, FullStatus, Get, Heartbeat,
+    Locking, Prewrite, PrewriteOptions, Prewritten, ReleaseLocks, ResolveLock, Rollback,
+    StrictCommit, TxnStatus,
+};
+use crate::{Abort, Error, KeyError, Retryable};
+
+const K: Bytes = Bytes::from_static(b"k");
+const TTL: u64 = 3000;
+const EXPIRY: u64 = TTL << LOGICAL_BITS;
+
+fn acquire(start_ts: u64, for_update_ts: u64) -> AcquireLocks {
+    let keys = vec![K];
+    AcquireLocks { keys, primary: K, start_ts, for_update_ts, ttl: TTL, ..AcquireLocks::default() }
+}
+
+fn forced() -> AcquireLocks {
+    AcquireLocks { force: true, ..acquire(10, 10) }
+}
+
+fn prewrite(start_ts: u64) -> Prewrite {
+    Prewrite { mutations: vec![put(b"k", b"v")], primary: K, start_ts, ttl: TTL }
+}
+
+fn status(current_ts: u64, rollback_if_not_exist: bool, is_pessimistic: bool) -> CheckTxnStatus {
+    let check = CheckStatus { primary: K, lock_ts: 10, current_ts };
+    CheckTxnStatus { check, rollback_if_not_exist, resolving_pessimistic_lock: is_pessimistic }
+}
+
+fn commit(store: &Builder, start_ts: u64) {
+    assert_eq!(store.run(prewrite(start_ts)).unwrap(), []);
+    store.run(Commit { keys: vec![K], start_ts, commit_ts: start_ts + 1 }).unwrap();
+}
+
+/// Prewrites for the transaction 10, which believes that it has locked the key, and returns the refusal.
+fn prewrite_locked(store: &Builder, known_ts: u64) -> Option<KeyError> {
+    let locking = Locking::Pessimistic([(K, known_ts)].into());
+    let options = PrewriteOptions { locking, ..PrewriteOptions::default() };
+    match wait(store.kv.prewrite(&Context::default(), prewrite(10), options)).unwrap() {
+        Prewritten::Refused(mut errors) => errors.pop(),
+        Prewritten::Locked | Prewritten::Committed { .. } => None,
+    }
+}
+
+fn release(store: &Builder, start_ts: u64, for_update_ts: u64) {
+    let all = ReleaseLocks { keys: Vec::new(), start_ts, for_update_ts };
+    wait(store.kv.release_locks(&Context::default(), all)).unwrap();
+}
+
+/// Returns the number of pessimistic locks of the transaction 10.
+fn held(store: &Builder) -> usize {
+    let reader = wait(store.kv.storage().snapshot(&Context::default())).unwrap();
+    store.kv.locks.keys_of(&*reader, 10).len()
+}
+
+/// Returns a store in which the transaction 10 has locked the key after a commit at 21.
+fn locked() -> Builder {
+    let store = Builder::new();
+    commit(&store, 20);
+    store.run(acquire(10, 22)).unwrap();
+    store
+}
+
+fn numbered(count: usize) -> Vec<Bytes> {
+    (0..count).map(|number| number.to_string().into()).collect()
+}
+
+#[test]
+fn a_lock_writes_nothing_and_stops_only_writers() {
+    let (store, context) = (locked(), Context::default());
+    assert_eq!(store.storage.writes(), 2);
+    assert_eq!(wait(store.kv.read(&context, Get { key: K, version: 30 })).unwrap().unwrap(), "v");
+    assert!(matches!(store.refused(acquire(30, 30)), KeyError::Held(_)));
+    let options = PrewriteOptions { locking: Locking::Optimistic, ..PrewriteOptions::default() };
+    let answer = wait(store.kv.prewrite(&context, prewrite(30), options)).unwrap();
+    assert_eq!(answer, Prewritten::Refused(vec![store.refused(acquire(30, 30))]));
+    assert_eq!((prewrite_locked(&store, TS_MAX), held(&store)), (None, 0));
+    assert!(matches!(store.refused(acquire(30, 30)), KeyError::Locked(_)));
+}
+
+#[test]
+fn a_newer_commit_refuses_all_keys_unless_the_lock_is_forced() {
+    let store = Builder::new();
+    commit(&store, 20);
+    store.run(Rollback { keys: vec![K], start_ts: 25 }).unwrap();
+    let both = AcquireLocks { keys: keys(&[b"a", b"k"]), ..acquire(10, 20) };
+    assert!(matches!(store.refused(both), KeyError::Conflict(_)));
+    assert_eq!(held(&store), 0);
+    for _ in 0..2 {
+        let newest = Acquired { value: Some("v".into()), conflict_ts: Some(21) };
+        assert_eq!(store.run(forced()).unwrap(), [newest]);
+    }
+    assert_eq!(prewrite_locked(&store, 21), None);
+}
+
+#[test]
+fn a_lost_lock_fails_the_prewrite_only_if_another_transaction_has_used_the_key() {
+    assert_eq!(prewrite_locked(&Builder::new(), TS_MAX), None);
+    let store = locked();
+    release(&store, 10, TS_MAX);
+    assert!(matches!(prewrite_locked(&store, TS_MAX), Some(KeyError::Conflict(_))));
+    store.run(acquire(30, 30)).unwrap();
+    let lost = Retryable::LockLost { start_ts: 10, holder_ts: 30 };
+    assert_eq!(prewrite_locked(&store, TS_MAX), Some(KeyError::Retryable(lost)));
+}
+
+#[test]
+fn a_lock_that_comes_back_does_not_hide_a_commit() {
+    let relock = AcquireLocks { may_be_relock: true, ..acquire(10, 40) };
+    for (again, known_ts) in [(forced(), 22), (relock, TS_MAX)] {
+        let (kept, lost) = (locked(), locked());
+        release(&lost, 10, TS_MAX);
+        commit(&lost, 30);
+        lost.run(again.clone()).unwrap();
+        assert!(matches!(prewrite_locked(&lost, known_ts), Some(KeyError::Conflict(_))));
+        kept.run(again).unwrap();
+        assert_eq!(prewrite_locked(&kept, known_ts), None);
+    }
+}
+
+#[test]
+fn a_late_request_locks_nothing() {
+    let store = locked();
+    assert_eq!(prewrite_locked(&store, 22), None);
+    assert!(matches!(store.refused(forced()), KeyError::Abort(Abort::Prewritten { .. })));
+    store.run(Commit { keys: vec![K], start_ts: 10, commit_ts: 25 }).unwrap();
+    assert!(matches!(store.refused(forced()), KeyError::Abort(Abort::Committed { .. })));
+    let store = locked();
+    store.run(Rollback { keys: vec![K], start_ts: 10 }).unwrap();
+    assert!(matches!(store.refused(forced()), KeyError::Retryable(_)));
+    wait(store.kv.raise_safe_point(10)).unwrap();
+    assert!(matches!(store.refused(forced()), KeyError::Abort(Abort::BelowSafePoint { .. })));
+    assert_eq!(held(&store), 0);
+}
+
+#[test]
+fn a_lock_can_depend_on_the_existence_of_its_key() {
+    let store = locked();
+    let insert = AcquireLocks { absent: [K].into(), ..acquire(10, 22) };
+    assert_eq!(store.refused(insert), KeyError::AlreadyExists { key: K });
+    store.run(AcquireLocks { keys: numbered(1), only_if_exists: true, ..acquire(10, 22) }).unwrap();
+    assert_eq!(held(&store), 1);
+}
+
+#[test]
+fn bad_requests_are_refused() {
+    for bad in [
+        acquire(TS_MAX, 10),
+        acquire(10, TS_MAX),
+        AcquireLocks { keys: numbered(2), ..forced() },
+        AcquireLocks { keys: vec![Bytes::new()], ..forced() },
+        AcquireLocks { keys: numbered(3000), primary: vec![1; 8000].into(), ..acquire(10, 10) },
+    ] {
+        assert!(matches!(Builder::new().run(bad), Err(Error::Invalid(_))));
+    }
+}
+
+#[test]
+fn one_request_releases_a_thousand_locks_but_no_newer_one() {
+    let store = locked();
+    store.run(AcquireLocks { keys: numbered(1000), ..acquire(10, 10) }).unwrap();
+    store.run(acquire(10, 21)).unwrap();
+    release(&store, 11, TS_MAX);
+    assert_eq!(held(&store), 1001);
+    release(&store, 10, 21);
+    assert_eq!((held(&store), store.storage.writes()), (1, 2));
+}
+
+#[test]
+fn a_resolved_pessimistic_lock_leaves_no_record() {
+    let store = Builder::new();
+    store.run(AcquireLocks { keys: numbered(600), ..acquire(10, 10) }).unwrap();
+    store.run(prewrite(10)).unwrap();
+    for (keys, left, records) in [(numbered(300), 300, 0), (Vec::new(), 0, 1)] {
+        let resolve = ResolveLock::new(10, Some(11)).of_keys(keys);
+        wait(store.kv.resolve_lock(&Context::default(), resolve)).unwrap();
+        assert_eq!((held(&store), store.lens().2), (left, records));
+    }
+}
+
+#[test]
+fn a_full_table_drops_its_older_locks() {
+    let store = locked();
+    for keys in numbered(4500).chunks(1500) {
+        let (keys, primary) = (keys.to_vec(), vec![1; 8000].into());
+        store.run(AcquireLocks { keys, primary, ..acquire(10, 10) }).unwrap();
+    }
+    assert!((2000..3000).contains(&held(&store)));
+    assert!(store.run(acquire(30, 30)).is_ok());
+}
+
+#[test]
+fn a_client_of_the_course_sees_a_conflict_until_the_lock_expires() {
+    let store = locked();
+    assert!(matches!(store.run(prewrite(EXPIRY - 1)).unwrap()[..], [KeyError::Conflict(_)]));
+    assert_eq!(store.run(status(30, true, false).check).unwrap(), TxnStatus::Alive { ttl: TTL });
+    assert_eq!(held(&store), 1);
+    commit(&store, EXPIRY);
+    assert_eq!(held(&store), 0);
+}
+
+#[test]
+fn heartbeats_keep_a_transaction_alive_before_and_after_its_prewrite() {
+    let store = locked();
+    let beat = |ttl| Heartbeat { primary: K, start_ts: 10, ttl };
+    let at = |now| store.run(status(now, true, false)).unwrap();
+    assert_eq!([2 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [2 * TTL; 2]);
+    assert!(matches!(at(EXPIRY), FullStatus::Held(_)));
+    assert_eq!(prewrite_locked(&store, 22), None);
+    assert!(matches!(at(EXPIRY), FullStatus::Locked(_)));
+    assert_eq!([3 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [3 * TTL; 2]);
+    assert!(matches!(at(3 * EXPIRY - 1), FullStatus::Locked(_)));
+    assert_eq!(at(3 * EXPIRY), FullStatus::Decided(TxnStatus::Expired));
+    assert!(matches!(store.refused(beat(TTL)), KeyError::TxnNotFound { .. }));
+}
+
+#[test]
+fn a_status_is_final_only_with_a_record() {
+    let store = locked();
+    assert_eq!(store.run(status(EXPIRY, false, true)).unwrap(), FullStatus::Released);
+    assert_eq!(store.run(status(EXPIRY, true, true)).unwrap(), FullStatus::Missing);
+    assert!(matches!(store.refused(status(EXPIRY, false, false)), KeyError::TxnNotFound { .. }));
+    assert_eq!(store.storage.writes(), 2);
+    for (store, first) in [(store, TxnStatus::NeverSeen), (locked(), TxnStatus::Expired)] {
+        for expected in [first, TxnStatus::RolledBack] {
+            let answer = store.run(status(EXPIRY, true, false)).unwrap();
+            assert_eq!((answer, held(&store)), (FullStatus::Decided(expected), 0));
+        }
+    }
+}
+
+#[test]
+fn a_lock_with_another_primary_key_does_not_tell_the_status() {
+    let store = Builder::new();
+    store.run(AcquireLocks { primary: "a".into(), ..forced() }).unwrap();
+    assert!(matches!(store.refused(status(TS_MAX, true, true)), KeyError::PrimaryMismatch(_)));
+    assert!(matches!(store.refused(status(11, false, false)), KeyError::TxnNotFound { .. }));
+    store.run(Prewrite { primary: "a".into(), ..prewrite(10) }).unwrap();
+    assert!(matches!(store.refused(status(TS_MAX, true, false)), KeyError::PrimaryMismatch(_)));
+}
+
+#[test]
+fn a_strict_commit_succeeds_only_for_a_committed_transaction() {
+    let store = locked();
+    let strict = |keys, commit_ts| StrictCommit(Commit { keys, start_ts: 10, commit_ts });
+    let not_found = KeyError::Retryable(Retryable::LockNotFound { start_ts: 10 });
+    assert_eq!(store.refused(strict(vec![K], 30)), not_found);
+    assert_eq!(prewrite_locked(&store, 22), None);
+    assert_eq!(store.refused(strict(keys(&[b"k", b"l"]), 30)), not_found);
+    for commit_ts in [30, 30, 31] {
+        store.run(strict(vec![K], commit_ts)).unwrap();
+        assert_eq!(store.storage.writes(), 4);
+    }
+    wait(store.kv.raise_safe_point(40)).unwrap();
+    assert!(matches!(store.refused(strict(numbered(1), 30)), KeyError::Abort(_)));
+}

@@ -1,0 +1,52 @@
+//! Keeps a transaction alive. Only the primary lock decides about expiry, so the other locks need no heartbeat.
+
+use bytes::Bytes;
+
+use super::{Command, Outcome, PessimisticLock, View};
+use crate::error::{KeyError, Result};
+use crate::limits::Limits;
+use crate::mvcc::{Lock, MvccTxn, encode_user_key};
+
+/// Raises the time to live of a primary lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Heartbeat {
+    /// The primary key.
+    pub primary: Bytes,
+    /// The start timestamp of the transaction.
+    pub start_ts: u64,
+    /// The time to live in milliseconds, counted from the start of the transaction.
+    pub ttl: u64,
+}
+
+impl Command for Heartbeat {
+    /// The new time to live, which is never less than the old one.
+    type Answer = u64;
+
+    fn check(&self, limits: &Limits) -> Result<()> {
+        limits.check_key(&self.primary)
+    }
+
+    fn keys(&self) -> Vec<Bytes> {
+        vec![self.primary.clone()]
+    }
+
+    async fn execute(&self, view: &View<'_>) -> Result<Outcome<u64>> {
+        let (key, start_ts) = (&self.primary, self.start_ts);
+        view.reader.check(&encode_user_key(key))?;
+        let mut txn = MvccTxn::new(view.reader, start_ts);
+        if let Some(lock) = txn.get_lock(key)?.filter(|lock| lock.ts == start_ts) {
+            if lock.ttl >= self.ttl {
+                return Ok(Outcome::unchanged(lock.ttl));
+            }
+            txn.put_lock(key, &Lock { ttl: self.ttl, ..lock });
+            return Ok(Outcome { writes: txn.into_writes(), answer: self.ttl });
+        }
+        let Some(lock) = view.locks.get(view.reader, key).filter(|lock| lock.start_ts == start_ts)
+        else {
+            return Err(KeyError::TxnNotFound { start_ts, primary: key.clone() }.into());
+        };
+        let ttl = lock.ttl.max(self.ttl);
+        view.locks.put(view.reader, key, PessimisticLock { ttl, ..lock }, 0);
+        Ok(Outcome::unchanged(ttl))
+    }
+}

@@ -1,0 +1,165 @@
+//! Takes pessimistic locks, and reads the newest values under them.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::PessimisticLock;
+use crate::error::{Abort, Conflict, Error, Held, KeyError, Locked, Result, Retryable};
+use crate::limits::{Limits, ResponseSize};
+use crate::mvcc::{MvccReader, TS_MAX, WriteKind, encode_user_key};
+use crate::txn::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
+use crate::yield_now::YieldNow;
+
+/// Locks keys before the prewrite. If one key is refused, none is locked.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent options of the protocol")]
+pub struct AcquireLocks {
+    /// The user keys.
+    pub keys: Vec<Bytes>,
+    /// Those of the keys that must have no value.
+    pub absent: BTreeSet<Bytes>,
+    /// The primary key.
+    pub primary: Bytes,
+    /// The start timestamp of the transaction.
+    pub start_ts: u64,
+    /// A commit after this timestamp is a conflict.
+    pub for_update_ts: u64,
+    /// The time to live in milliseconds, counted from the start of the transaction.
+    pub ttl: u64,
+    /// Whether the answer contains the values.
+    pub read: bool,
+    /// Whether a key without a value stays unlocked.
+    pub only_if_exists: bool,
+    /// Whether to lock the one key despite a conflict, so that a waiter needs no second request.
+    pub force: bool,
+    /// Whether the client may have read a key under an earlier lock, which may be lost. A new lock then excuses no commit.
+    pub may_be_relock: bool,
+}
+
+/// The state of a key when it was locked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Acquired {
+    /// The newest value, if the request has asked for it, or has a conflict.
+    pub value: Option<Bytes>,
+    /// The timestamp of the newest commit, if it is after `for_update_ts`.
+    pub conflict_ts: Option<u64>,
+}
+
+impl Command for AcquireLocks {
+    /// One result for each key.
+    type Answer = Vec<Acquired>;
+
+    fn check(&self, limits: &Limits) -> Result<()> {
+        check_write_ts(self.start_ts)?;
+        check_write_ts(self.for_update_ts)?;
+        if self.force && self.keys.len() > 1 {
+            return Err(Error::invalid("a forced lock has one key; send a request for each key"));
+        }
+        limits.check_key(&self.primary)?;
+        limits.check_count(self.keys.len())?;
+        self.keys.iter().try_for_each(|key| limits.check_key(key))?;
+        limits.check_prewrite(self.keys.iter().map(|key| key.len() + self.primary.len()).sum())
+    }
+
+    fn keys(&self) -> Vec<Bytes> {
+        self.keys.clone()
+    }
+
+    async fn execute(&self, view: &View<'_>) -> Result<Outcome<Vec<Acquired>>> {
+        let AcquireLocks { start_ts, ttl, .. } = *self;
+        if view.may_be_collected(start_ts) {
+            let refused = Abort::BelowSafePoint { ts: start_ts, safe_point: view.safe_point };
+            return Err(KeyError::Abort(refused).into());
+        }
+        let mut reader = MvccReader::new(view.reader);
+        let mut size = ResponseSize::new(&view.limits, view.budget);
+        let (mut answer, mut granted) = (Vec::new(), Vec::new());
+        for (count, key) in (1..).zip(&self.keys) {
+            if count % KEYS_PER_TURN == 0 || size.is_turn_over() {
+                YieldNow::default().await;
+            }
+            view.reader.check(&encode_user_key(key))?;
+            self.check_locks(view, &reader, key)?;
+            let commit_ts = self.newest_commit(&mut reader, key)?;
+            let acquired = self.check_value(&mut reader, key, commit_ts)?;
+            size.add(b"", acquired.value.as_deref().unwrap_or_default())?;
+            if acquired.value.is_some() || !self.only_if_exists {
+                granted.push((key, commit_ts));
+            }
+            answer.push(acquired);
+        }
+        for (key, commit_ts) in granted {
+            let (primary, for_update_ts) =
+                (self.primary.clone(), self.for_update_ts.max(commit_ts));
+            let lock = PessimisticLock { primary, start_ts, ttl, for_update_ts };
+            // Memory is not ahead of the disk here: these locks are never written.
+            view.locks.put(view.reader, key, lock, if self.may_be_relock { 0 } else { commit_ts });
+        }
+        Ok(Outcome::unchanged(answer))
+    }
+}
+
+impl AcquireLocks {
+    fn check_locks(&self, view: &View<'_>, reader: &MvccReader<'_>, key: &Bytes) -> Result<()> {
+        let start_ts = self.start_ts;
+        let refused = match (reader.lock(key)?, view.locks.get(view.reader, key)) {
+            (Some(lock), _) if lock.ts == start_ts => {
+                KeyError::Abort(Abort::Prewritten { start_ts })
+            }
+            (Some(lock), _) => KeyError::Locked(Locked { key: key.clone(), lock }),
+            (None, Some(lock)) if lock.start_ts != start_ts => {
+                KeyError::Held(Held { key: key.clone(), lock })
+            }
+            (None, _) => return Ok(()),
+        };
+        Err(refused.into())
+    }
+
+    /// Returns the timestamp of the newest commit since the start, or zero. Fails if the transaction has ended.
+    fn newest_commit(&self, reader: &mut MvccReader<'_>, key: &[u8]) -> Result<u64> {
+        let (start_ts, mut newest) = (self.start_ts, 0_u64);
+        let ended = reader.walk(key, TS_MAX, |write, ts| {
+            if ts < start_ts {
+                return ControlFlow::Break(None);
+            }
+            if write.start_ts == start_ts {
+                return ControlFlow::Break(Some((write.kind, ts)));
+            }
+            if write.kind != WriteKind::Rollback {
+                newest = newest.max(ts);
+            }
+            ControlFlow::Continue(())
+        })?;
+        let refused = match ended.flatten() {
+            None => return Ok(newest),
+            Some((WriteKind::Rollback, _)) => {
+                KeyError::Retryable(Retryable::RolledBack { start_ts })
+            }
+            Some((_, commit_ts)) => KeyError::Abort(Abort::Committed { start_ts, commit_ts }),
+        };
+        Err(refused.into())
+    }
+
+    fn check_value(
+        &self,
+        reader: &mut MvccReader<'_>,
+        key: &Bytes,
+        commit_ts: u64,
+    ) -> Result<Acquired> {
+        let (has_conflict, is_insert) = (commit_ts > self.for_update_ts, self.absent.contains(key));
+        let is_read = self.read || self.only_if_exists || is_insert || (has_conflict && self.force);
+        let value = if is_read { reader.value(key, TS_MAX)? } else { None };
+        let is_wanted = if value.is_some() { !is_insert } else { !self.only_if_exists };
+        if has_conflict && !(self.force && is_wanted) {
+            let (start_ts, key, primary) = (self.start_ts, key.clone(), self.primary.clone());
+            let conflict = Conflict { start_ts, conflict_ts: commit_ts, key, primary };
+            return Err(KeyError::Conflict(conflict).into());
+        }
+        if is_insert && value.is_some() {
+            return Err(KeyError::AlreadyExists { key: key.clone() }.into());
+        }
+        Ok(Acquired { value, conflict_ts: has_conflict.then_some(commit_ts) })
+    }
+}

@@ -1,0 +1,89 @@
+//! Pessimistic locks: a transaction reserves a key before it reads the key, and so avoids a conflict.
+//!
+//! ```text
+//!   A starts at 10      B commits x at 12      A locks x, and reads x@12      A prewrites x
+//!                                                                  with its lock:  x@12 is no conflict
+//!                                                                  lock was lost:  x@12 is a conflict
+//! ```
+//!
+//! These locks exist only in the memory of the leader, and stop only writers. A lock may be lost at any time, so no
+//! guarantee depends on it. A prewrite always reads the records since the start of its transaction. The lock merely
+//! excuses the commits that the key already had when the transaction locked it.
+//!
+//! Left out: a leader does not hand its locks to its successor. [`Kv::lock`](crate::Kv::lock) does the waiting.
+
+mod acquire;
+mod release;
+mod table;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+pub use acquire::{AcquireLocks, Acquired};
+pub use release::ReleaseLocks;
+pub use table::{LockTable, PessimisticLock};
+
+use super::{Prewrite, View};
+use crate::error::{Conflict, Held, KeyError, Retryable};
+
+/// What the client of a prewrite knows about pessimistic locks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Locking {
+    /// The client speaks the protocol of the course, and must never see such a lock. The lock may name an outdated
+    /// primary key, and the client would then roll back keys of a committed transaction.
+    #[default]
+    Course,
+    /// The transaction has no pessimistic locks.
+    Optimistic,
+    /// The transaction has locked these keys, and knows no commit of a key after the given timestamp. The lock alone
+    /// does not tell this: a late request may have restored a lost lock after another commit.
+    Pessimistic(BTreeMap<Bytes, u64>),
+}
+
+/// The terms on which a key may be prewritten.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Admitted {
+    /// Commits up to this timestamp are no conflict.
+    pub(crate) checked_ts: u64,
+    /// The time to live of the new lock, which keeps the effect of heartbeats.
+    pub(crate) ttl: u64,
+}
+
+impl Locking {
+    /// Checks the pessimistic lock on a key that has no lock record.
+    pub(crate) fn admit(
+        &self,
+        view: &View<'_>,
+        prewrite: &Prewrite,
+        key: &Bytes,
+    ) -> Result<Admitted, KeyError> {
+        let Prewrite { start_ts, ttl, .. } = *prewrite;
+        let unlocked = Admitted { checked_ts: 0, ttl };
+        let Some(entry) = view.locks.entry(view.reader, key) else { return Ok(unlocked) };
+        let (lock, key) = (entry.lock, key.clone());
+        let known_ts = match self {
+            Locking::Course | Locking::Optimistic => None,
+            Locking::Pessimistic(keys) => keys.get(&key).copied(),
+        };
+        if lock.start_ts == start_ts {
+            let checked_ts = entry.checked_ts.min(known_ts.unwrap_or(0));
+            return Ok(Admitted { checked_ts, ttl: ttl.max(lock.ttl) });
+        }
+        Err(match self {
+            Locking::Course if lock.is_expired_at(start_ts) => {
+                view.locks.remove(&key);
+                return Ok(unlocked);
+            }
+            Locking::Course => {
+                let primary = prewrite.primary.clone();
+                KeyError::Conflict(Conflict { start_ts, conflict_ts: lock.start_ts, key, primary })
+            }
+            // If the client waited for the new holder, no store would see a deadlock of the two.
+            Locking::Pessimistic(_) if known_ts.is_some() => {
+                KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts: lock.start_ts })
+            }
+            Locking::Optimistic | Locking::Pessimistic(_) => KeyError::Held(Held { key, lock }),
+        })
+    }
+}

@@ -1,0 +1,165 @@
+//! The pessimistic locks of a store.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+use bytes::Bytes;
+
+use crate::mvcc::{encode_user_key, physical_ms};
+use crate::storage::Reader;
+
+/// The maximum size of all locks. Beyond it, the older locks are dropped. Refusing new locks instead would let the
+/// locks of dead clients fill the table for ever.
+const TABLE_BYTES_MAX: usize = 32 << 20;
+
+/// The memory of a lock beside its key and its primary key.
+const ENTRY_BYTES: usize = 256;
+
+/// A pessimistic lock: an active transaction intends to write this key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PessimisticLock {
+    /// The primary key. The transaction may choose another one before its prewrite.
+    pub primary: Bytes,
+    /// The start timestamp of the transaction.
+    pub start_ts: u64,
+    /// The time to live in milliseconds, counted from the start.
+    pub ttl: u64,
+    /// The timestamp at which the key was locked.
+    pub for_update_ts: u64,
+}
+
+impl PessimisticLock {
+    pub(crate) fn is_expired_at(&self, now: u64) -> bool {
+        physical_ms(self.start_ts).saturating_add(self.ttl) <= physical_ms(now)
+    }
+}
+
+/// The pessimistic locks by user key. A command changes a lock only while it holds the latch of the key.
+#[derive(Debug, Default)]
+pub struct LockTable(Mutex<Entries>);
+
+#[derive(Debug, Default)]
+struct Entries {
+    by_key: BTreeMap<Bytes, Entry>,
+    bytes: usize,
+    /// The size of all locks that were ever added.
+    added: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) lock: PessimisticLock,
+    /// The transaction knows the commits of the key up to this timestamp.
+    pub(super) checked_ts: u64,
+    /// In another term the lock is void, because the transaction may have ended at another leader.
+    term: u64,
+    /// [`Entries::added`] before this lock.
+    position: u64,
+}
+
+impl LockTable {
+    /// Returns the lock on a key in the region of `reader`.
+    pub(crate) fn get(&self, reader: &dyn Reader, key: &[u8]) -> Option<PessimisticLock> {
+        self.entry(reader, key).map(|entry| entry.lock)
+    }
+
+    /// Returns the lock on a key if it is the primary lock of this transaction.
+    pub(crate) fn primary(
+        &self,
+        reader: &dyn Reader,
+        key: &[u8],
+        start_ts: u64,
+    ) -> Option<PessimisticLock> {
+        self.get(reader, key).filter(|lock| lock.start_ts == start_ts && lock.primary == key)
+    }
+
+    pub(super) fn entry(&self, reader: &dyn Reader, key: &[u8]) -> Option<Entry> {
+        self.entries().by_key.get(key).filter(|entry| entry.term == reader.stamp().term).cloned()
+    }
+
+    /// Returns the keys that a transaction has locked in the region of `reader`.
+    pub(crate) fn keys_of(&self, reader: &dyn Reader, start_ts: u64) -> Vec<Bytes> {
+        let entries = self.entries();
+        let own = entries.by_key.iter().filter(|(_, entry)| entry.lock.start_ts == start_ts);
+        let keys = own.map(|(key, _)| key.clone());
+        keys.filter(|key| reader.check(&encode_user_key(key)).is_ok()).collect()
+    }
+
+    /// Locks a key. If the transaction has the lock already, no timestamp goes back, and `checked_ts` stays.
+    pub(crate) fn put(
+        &self,
+        reader: &dyn Reader,
+        key: &[u8],
+        mut lock: PessimisticLock,
+        mut checked_ts: u64,
+    ) {
+        let (mut entries, term) = (self.entries(), reader.stamp().term);
+        if let Some(old) = entries.remove(key)
+            && (old.term, old.lock.start_ts) == (term, lock.start_ts)
+        {
+            let ttl = lock.ttl.max(old.lock.ttl);
+            if old.lock.for_update_ts > lock.for_update_ts {
+                lock = old.lock;
+            }
+            (lock.ttl, checked_ts) = (ttl, old.checked_ts);
+        }
+        let (bytes, position) = (size(key, &lock), entries.added);
+        // A slice of the request would keep the whole message in memory.
+        lock.primary = Bytes::copy_from_slice(&lock.primary);
+        let entry = Entry { lock, checked_ts, term, position };
+        entries.by_key.insert(Bytes::copy_from_slice(key), entry);
+        entries.bytes += bytes;
+        entries.added += bytes as u64;
+        if entries.bytes > TABLE_BYTES_MAX {
+            entries.drop_older();
+        }
+    }
+
+    pub(crate) fn remove(&self, key: &[u8]) {
+        self.entries().remove(key);
+    }
+
+    /// Removes the locks that a transaction has taken on `keys` up to `for_update_ts`.
+    pub(crate) fn release(
+        &self,
+        start_ts: u64,
+        for_update_ts: u64,
+        keys: impl FnOnce() -> Vec<Bytes>,
+    ) {
+        let mut entries = self.entries();
+        if entries.by_key.is_empty() {
+            return;
+        }
+        for key in keys() {
+            if let Some(Entry { lock, .. }) = entries.by_key.get(&key)
+                && lock.start_ts == start_ts
+                && lock.for_update_ts <= for_update_ts
+            {
+                entries.remove(&key);
+            }
+        }
+    }
+
+    fn entries(&self) -> MutexGuard<'_, Entries> {
+        self.0.lock().expect("no thread panics while it holds the locks")
+    }
+}
+
+impl Entries {
+    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
+        let entry = self.by_key.remove(key)?;
+        self.bytes -= size(key, &entry.lock);
+        Some(entry)
+    }
+
+    /// Leaves the table at most half full.
+    fn drop_older(&mut self) {
+        let oldest = self.added - TABLE_BYTES_MAX as u64 / 2;
+        self.by_key.retain(|_, entry| entry.position >= oldest);
+        self.bytes = self.by_key.iter().map(|(key, entry)| size(key, &entry.lock)).sum();
+    }
+}
+
+fn size(key: &[u8], lock: &PessimisticLock) -> usize {
+    key.len() + lock.primary.len() + ENTRY_BYTES
+}
