@@ -38,6 +38,18 @@ fn the_trial_of_aging_runs_only_the_selected_part() {
     assert!(text.contains("| queue, after 1000 keys |") && !text.contains("top rate"), "{text}");
 }
 
+/// The trial itself fails if the counters have lost an increment.
+#[test]
+fn the_trial_of_transactions_lets_processes_contend() {
+    let line = "trial transactions --clients=4 --processes=3 --rounds=1 --seconds=0.3 --warm-up=0";
+    let text = run(&line.split(' ').collect::<Vec<_>>());
+    for load in ["| two counters, 3 independent", "| two-key transactions over two regions, 4"] {
+        let row = text.lines().find(|row| row.starts_with(load));
+        assert!(row.is_some_and(|row| row.ends_with("| 0 |")), "{text}");
+    }
+    assert!(text.contains("| counters: slowest process / fastest |"), "{text}");
+}
+
 /// Returns whether operations have succeeded, and the failures, for each row with separate and with batched requests.
 fn figures(text: &str) -> Vec<(bool, String)> {
     let rows = text.lines().filter_map(|line| {

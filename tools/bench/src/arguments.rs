@@ -35,6 +35,9 @@ pub(crate) enum Command {
     },
     /// Start clusters, cause events such as the crash of a leader, and compare the measured effects with targets.
     Trial(Trials),
+    /// Increment two counters, as one process of the trial `transactions`.
+    #[command(hide = true)]
+    Count(Count),
     /// Serve etcd's API and store nothing, until killed.
     #[command(hide = true)]
     Bare {
@@ -45,6 +48,21 @@ pub(crate) enum Command {
         #[arg(long)]
         value_bytes: usize,
     },
+}
+
+/// The arguments of the subcommand `count`.
+#[derive(Debug, Args)]
+pub(crate) struct Count {
+    /// Address of the system, as for --system.
+    pub(crate) address: String,
+    /// End of the warm-up, in seconds since 1970.
+    #[arg(value_parser = seconds)]
+    pub(crate) begin: Duration,
+    /// Length of the measurement, in seconds.
+    #[arg(value_parser = some_seconds)]
+    pub(crate) length: Duration,
+    /// Seed of all random choices.
+    pub(crate) seed: u64,
 }
 
 /// A system for comparison, which the tool starts.
@@ -131,7 +149,8 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) batched: bool,
 
-    /// Number of concurrent clients. Several numbers, separated by commas, are several runs.
+    /// Number of concurrent clients. Several numbers, separated by commas, are several runs. Clients share connections,
+    /// but their transactions are independent.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',', default_value = "64",
           value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) clients: Vec<u32>,
@@ -215,6 +234,8 @@ pub(crate) enum Trial {
     Endurance,
     /// Latency, disk and memory while transactions overwrite and delete keys.
     Aging,
+    /// Transactions, compared with raw puts; many processes on two keys, compared with one process and with etcd.
+    Transactions,
     /// All trials.
     All,
 }
@@ -280,6 +301,11 @@ pub(crate) struct Trials {
     #[arg(long, value_name = "NUMBER", default_value_t = 10,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) kills: u32,
+
+    /// Trial `transactions`: number of processes that change the same two keys.
+    #[arg(long, value_name = "NUMBER", default_value_t = 32,
+          value_parser = clap::value_parser!(u32).range(2..=256))]
+    pub(crate) processes: u32,
 
     /// Trial `endurance`: length of the load, in seconds.
     #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = some_seconds)]

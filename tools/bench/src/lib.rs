@@ -105,6 +105,7 @@ async fn run(line: CommandLine) -> Result<(), Box<dyn Error>> {
             print(&compare::compare(&read(&before)?, &read(&after)?));
             Ok(())
         }
+        Some(Command::Count(count)) => Ok(Box::pin(trial::count(&count)).await?),
         Some(Command::Bare { address, value_bytes }) => {
             Ok(system::bare::serve(address, Values::new(value_bytes)).await?)
         }

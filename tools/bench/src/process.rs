@@ -119,7 +119,8 @@ impl Started {
     }
 }
 
-fn start(command: &mut Command) -> std::io::Result<Process> {
+/// Starts a program with a temporary log.
+pub(crate) fn start(command: &mut Command) -> std::io::Result<Process> {
     Process::start(command, tempfile::tempfile()?)
 }
 

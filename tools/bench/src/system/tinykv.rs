@@ -31,16 +31,16 @@ fn failure(error: &tinykv_client::Error) -> Failure {
     if error.is_undetermined() { Failure::Unknown(text) } else { Failure::Refused(text) }
 }
 
-fn account(number: u64) -> Bytes {
+pub(super) fn account(number: u64) -> Bytes {
     format!("acct{number:012}").into()
 }
 
-fn amount(found: Option<&Bytes>) -> u64 {
+pub(super) fn amount(found: Option<&Bytes>) -> u64 {
     let digits = found.and_then(|value| value.first_chunk::<8>());
     digits.map_or(0, |digits| u64::from_be_bytes(*digits))
 }
 
-fn money(amount: u64) -> Bytes {
+pub(super) fn money(amount: u64) -> Bytes {
     Bytes::copy_from_slice(&amount.to_be_bytes())
 }
 
@@ -150,6 +150,17 @@ impl TinyKv {
         Ok(Done { rows: 0, retries: runs.into_inner() - 1 })
     }
 
+    /// Reads an account, adds one, and writes it back.
+    pub(crate) async fn increment(&self, number: u64) -> Result<Done, Failure> {
+        self.transact(&Change::Increment { key: account(number) }).await
+    }
+
+    /// Returns the money in an account.
+    pub(crate) async fn balance(&self, number: u64) -> Result<u64, Failure> {
+        let txn = self.client.begin().await.map_err(|error| failure(&error))?;
+        Ok(amount(txn.get(account(number)).await.map_err(|error| failure(&error))?.as_ref()))
+    }
+
     /// Gives each account its initial money.
     pub(crate) async fn create_bank(&self, accounts: u64) -> Result<(), Failure> {
         let mut first = 0;
@@ -182,6 +193,8 @@ enum Change<'a> {
     Write { pairs: &'a [(Bytes, Bytes)] },
     /// Reads a key, then writes it.
     Modify { key: Bytes, value: Bytes },
+    /// Adds one to an account.
+    Increment { key: Bytes },
     /// Transfers an amount, or less if the account has less.
     Transfer { from: Bytes, to: Bytes, wanted: u64 },
 }
@@ -198,6 +211,10 @@ impl Change<'_> {
             Change::Modify { key, value } => {
                 txn.get(key.clone()).await?;
                 txn.put(key.clone(), value.clone())
+            }
+            Change::Increment { key } => {
+                let has = amount(txn.get(key.clone()).await?.as_ref());
+                txn.put(key.clone(), money(has + 1))
             }
             Change::Transfer { from, to, wanted } => {
                 let has = amount(txn.get(from.clone()).await?.as_ref());

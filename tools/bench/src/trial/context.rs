@@ -10,10 +10,11 @@ use crate::bench::BenchError;
 use crate::cluster::{Cluster, ClusterError, Settings};
 use crate::drive::{self, DriveError, Shape};
 use crate::fill::FillError;
-use crate::process::StartError;
+use crate::keys::Values;
+use crate::process::{StartError, Started};
 use crate::record::Measurement;
-use crate::system::{ConnectError, Perform, Session};
-use crate::wait::{Timeout, wait_for};
+use crate::system::{ConnectError, Failure, Perform, Session, System};
+use crate::wait::{INTERVAL, Timeout, wait_for};
 use crate::workload::{Generator, Workload};
 
 /// The size of the values that the loads write, in bytes.
@@ -49,6 +50,9 @@ pub(crate) enum TrialError {
     /// A request failed.
     #[error(transparent)]
     Client(#[from] tinykv_client::Error),
+    /// An operation failed, or its response was wrong.
+    #[error(transparent)]
+    Operation(#[from] Failure),
     /// Some of the trials failed.
     #[error("failed trials: {0}")]
     Failed(usize),
@@ -66,6 +70,16 @@ impl Context<'_> {
     /// Starts a cluster of three stores.
     pub(super) async fn start_cluster<'a>(&self, settings: Settings<'a>) -> Result<Cluster<'a>> {
         Ok(Cluster::start(&self.clock, STORES, settings).await?)
+    }
+
+    /// Starts etcd, and waits until it has a leader.
+    pub(super) async fn start_etcd(&self) -> Result<Started> {
+        let etcd = Started::etcd(&self.trials.debian)?;
+        let values = Arc::new(Values::new(VALUE_BYTES));
+        let connect =
+            async || System::connect(&etcd.address, &etcd.security, &values, false).await.ok();
+        self.wait_for(INTERVAL, "etcd to elect a leader", connect).await?;
+        Ok(etcd)
     }
 
     /// Creates the clients of a load. Each sends its requests as separate calls.

@@ -2,32 +2,23 @@
 //! systems get the same rate: half of the slower system's maximum. In the second, each system gets half of its own
 //! maximum.
 
-use std::sync::Arc;
-
 use super::contest::{contest, median};
-use super::context::{Context, Result, VALUE_BYTES};
+use super::context::{Context, Result, TrialError};
 use super::report::{Report, Table, Target};
 use crate::cluster::{REPORTS, Settings};
-use crate::keys::Values;
 use crate::number::{float, whole};
-use crate::process::{StartError, Started};
+use crate::process::StartError;
 use crate::results::{Results, Run};
-use crate::system::System;
-use crate::wait::INTERVAL;
 use crate::workload::Workload;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
-    let etcd = match Started::etcd(&context.trials.debian) {
+    let etcd = match context.start_etcd().await {
         Ok(etcd) => etcd,
-        Err(missing @ StartError::Missing(..)) => {
+        Err(TrialError::Start(missing @ StartError::Missing(..))) => {
             return Ok(Report::new(Table::sentence(format!("skipped: {missing}"))));
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     };
-    let values = Arc::new(Values::new(VALUE_BYTES));
-    let connect =
-        async || System::connect(&etcd.address, &etcd.security, &values, false).await.ok();
-    context.wait_for(INTERVAL, "etcd to elect a leader", connect).await?;
     let settings = Settings { stores: &REPORTS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
     let (ours, theirs) = (("tinykv", cluster.address.as_str()), ("etcd", etcd.address.as_str()));

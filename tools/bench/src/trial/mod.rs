@@ -11,6 +11,7 @@
 //! | [`read_index`] | gets that a majority confirms, in turn with gets under a lease | gets/s |
 //! | [`endurance`] | puts for ten minutes | puts/s and memory in each minute |
 //! | [`aging`] | a queue, and overwrites | first key, disk, regions, memory, p99, and the cost of garbage collection |
+//! | [`transactions`] | transactions in turn with raw puts; many processes on two keys | throughput, latency and fairness |
 //!
 //! Each trial starts its own clusters with the programs in this program's directory, and deletes their data. The
 //! clusters have the default settings, unless the trial needs others. One setting always differs: stores report to the
@@ -21,6 +22,7 @@ mod aging;
 mod churn;
 mod contest;
 mod context;
+mod counters;
 mod endurance;
 mod half_load;
 mod leader_kill;
@@ -30,6 +32,7 @@ mod regions;
 mod report;
 mod snapshot;
 mod syncs;
+mod transactions;
 mod watch;
 
 use std::sync::Arc;
@@ -42,6 +45,7 @@ use crate::bench::machine;
 use crate::output;
 
 use context::{Context, Result, TrialError};
+pub(crate) use counters::count;
 use report::Report;
 
 /// Runs trials one after another, and prints the report of each.
@@ -81,6 +85,7 @@ async fn run_one(trial: Trial, context: &Context<'_>) -> Result<Report> {
         Trial::ReadIndex => read_index::run(context).await,
         Trial::Endurance => endurance::run(context).await,
         Trial::Aging => Box::pin(aging::run(context)).await,
+        Trial::Transactions => Box::pin(transactions::run(context)).await,
         Trial::All => unreachable!("`selected` replaces it"),
     }
 }
