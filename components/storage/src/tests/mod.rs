@@ -11,6 +11,7 @@ mod contract;
 mod delete_range;
 mod directed;
 mod fixture;
+mod known_bugs;
 mod latches;
 mod mvcc_model;
 mod pessimistic;

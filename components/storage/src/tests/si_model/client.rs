@@ -21,7 +21,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, is_course: bool) {
         for _ in 0..self.rng.below(3) {
             if !self.read().await {
                 return;
@@ -30,18 +30,31 @@ impl Client {
         let mutations = self.choose_writes();
         self.world.with(self.id, |transaction| transaction.writes.clone_from(&mutations));
         let Some(primary) = mutations.first().map(|first| first.key().clone()) else { return };
-        let (primaries, secondaries) = mutations.split_at(1);
-        let mut requests = if self.rng.chance(1, 2) {
-            vec![mutations.clone()]
-        } else {
-            vec![primaries.to_vec(), secondaries.to_vec()]
-        };
-        self.rng.shuffle(&mut requests);
-        for request in requests {
+        if !is_course {
+            return self.write_in_any_mode(&mutations).await;
+        }
+        for request in self.divide(&mutations) {
             if !self.prewrite(request, &primary).await {
                 return self.roll_back(&mutations).await;
             }
         }
+        self.second_phase(&mutations).await;
+    }
+
+    /// Divides the mutations into one or two prewrites, in any order.
+    pub(super) fn divide(&mut self, mutations: &[Mutation]) -> Vec<Vec<Mutation>> {
+        let (primaries, secondaries) = mutations.split_at(1);
+        let mut requests = if self.rng.chance(1, 2) {
+            vec![mutations.to_vec()]
+        } else {
+            vec![primaries.to_vec(), secondaries.to_vec()]
+        };
+        self.rng.shuffle(&mut requests);
+        requests
+    }
+
+    pub(super) async fn second_phase(&mut self, mutations: &[Mutation]) {
+        let (primaries, secondaries) = mutations.split_at(1);
         let commit_ts = self.world.next_ts();
         if !self.commit(primaries, commit_ts).await {
             return;
@@ -61,7 +74,8 @@ impl Client {
         let key = Bytes::from_static(self.rng.pick(&KEYS).unwrap());
         let is_scan = self.rng.chance(1, 3);
         let limit = u32::try_from(self.rng.range(1..6)).unwrap();
-        let scan = Scan { start: key.clone(), limit, version, direction: Direction::Forward };
+        let direction = *self.rng.pick(&[Direction::Forward, Direction::Reverse]).unwrap();
+        let scan = Scan { start: key.clone(), limit, version, direction };
         for _ in 0..ATTEMPTS_MAX {
             let get = Get { key: key.clone(), version };
             let locked = if is_scan {
@@ -97,7 +111,11 @@ impl Client {
             }
         }
         for key in KEYS.into_iter().map(Bytes::from_static) {
-            if key < scan.start || last.is_some_and(|last| key > *last) {
+            let is_outside = match scan.direction {
+                Direction::Forward => key < scan.start || last.is_some_and(|last| key > *last),
+                Direction::Reverse => key >= scan.start || last.is_some_and(|last| key < *last),
+            };
+            if is_outside {
                 continue;
             }
             let value = rows.iter().find_map(|row| match row {
@@ -117,6 +135,8 @@ impl Client {
         keys.map(|key| match self.rng.below(6) {
             0 => Mutation::Delete(key),
             1 => Mutation::Lock(key),
+            // Too long for the commit record.
+            2 => Mutation::Put(key, format!("{:300}", self.start_ts).into()),
             _ => Mutation::Put(key, self.start_ts.to_string().into()),
         })
         .collect()
@@ -144,6 +164,7 @@ impl Client {
                         world.seen.borrow_mut().refused += 1;
                         return false;
                     }
+                    other => panic!("TinySQL does not understand {other:?}"),
                 }
             }
         }

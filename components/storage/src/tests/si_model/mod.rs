@@ -4,7 +4,8 @@
 //! one: snapshots and writes take some time and complete in any order, responses are lost, and the
 //! leader changes. A new leader has no latches, and does not receive some of the pending writes.
 //! Clients are futures. A client that fails is dropped at any point, also during a request.
-//! Meanwhile garbage is collected up to the oldest active transaction.
+//! Meanwhile garbage is collected up to the oldest active transaction. In three worlds of four, the
+//! course's transactions share their keys with one-phase commits and pessimistic locks ([`modes`]).
 //!
 //! At the end all locks are resolved. Then the test compares all records that were ever written
 //! with what the clients have read and with the responses that they got:
@@ -12,14 +13,16 @@
 //! 1. A transaction is committed on all its keys with the same timestamp, or on none. It is never
 //!    committed on one key and rolled back on another. The client got the right outcome.
 //! 2. A read has returned the newest version that was committed at or before the start of the
-//!    reader.
-//! 3. If two transactions wrote the same key, one was committed before the other one started.
+//!    reader. A pessimistic lock has done the same for its own timestamp.
+//! 3. If two transactions wrote the same key, one was committed before the other one started,
+//!    or locked the key.
 //! 4. There are no locks, and every value belongs to a put.
 //!
 //! Write skew must occur. Otherwise the storage would be stricter than documented, or the test
 //! would not reach this case.
 
 mod client;
+mod modes;
 mod rules;
 mod slow;
 mod world;
@@ -87,7 +90,8 @@ fn run(seed: u64) -> Seen {
     while started < TRANSACTIONS || !tasks.is_empty() {
         let clients = tasks.iter().filter(|(id, _)| id.is_some()).count();
         if started < TRANSACTIONS && clients < CLIENTS {
-            tasks.push(begin(&world, rng.fork(&format!("client {started}")), started));
+            let is_course = seed.is_multiple_of(4) || rng.chance(1, 3);
+            tasks.push(begin(&world, rng.fork(&format!("client {started}")), started, is_course));
             started += 1;
         }
         match rng.below(100) {
@@ -95,6 +99,13 @@ fn run(seed: u64) -> Seen {
             1 if rng.chance(1, 4) => world.change_leader(),
             2 if rng.chance(1, 4) => tasks.push((None, Box::pin(collect(Rc::clone(&world))))),
             3..30 => world.storage.apply_one(),
+            30..33 => {
+                let mut late = world.late.borrow_mut();
+                rng.shuffle(&mut late);
+                if let Some(request) = late.pop() {
+                    tasks.push((None, Box::pin(request.deliver(Rc::clone(&world)))));
+                }
+            }
             _ => poll_one(&world, &mut rng, &mut tasks),
         }
     }
@@ -107,11 +118,11 @@ fn run(seed: u64) -> Seen {
     world.seen.into_inner()
 }
 
-fn begin(world: &Rc<World>, rng: Rng, id: usize) -> (Option<usize>, Task) {
+fn begin(world: &Rc<World>, rng: Rng, id: usize, is_course: bool) -> (Option<usize>, Task) {
     let start_ts = world.next_ts();
     world.history.borrow_mut().push(Transaction { start_ts, ..Transaction::default() });
     world.alive.borrow_mut().insert(id, start_ts);
-    (Some(id), Box::pin(Client { world: Rc::clone(world), rng, id, start_ts }.run()))
+    (Some(id), Box::pin(Client { world: Rc::clone(world), rng, id, start_ts }.run(is_course)))
 }
 
 fn kill_one(world: &World, rng: &mut Rng, tasks: &mut Vec<(Option<usize>, Task)>) {

@@ -84,17 +84,15 @@ fn check_fates(world: &World, history: &[Transaction]) -> BTreeMap<u64, u64> {
 /// Checks rule 2.
 fn check_reads(history: &[Transaction], versions: &BTreeMap<Bytes, BTreeMap<u64, &Mutation>>) {
     for transaction in history {
-        for (key, seen) in &transaction.reads {
-            let older = versions.get(key).into_iter().flat_map(|versions| {
-                versions.range(..=transaction.start_ts).rev().map(|(_, mutation)| *mutation)
+        let reads = transaction.reads.iter().map(|(key, seen)| (key, transaction.start_ts, seen));
+        let locks = transaction.locked.iter().map(|(key, (ts, seen))| (key, *ts, seen));
+        for (key, ts, seen) in reads.chain(locks) {
+            let mut older = versions.get(key).into_iter().flat_map(|all| all.range(..=ts).rev());
+            let visible = older.find_map(|(_, mutation)| match mutation {
+                Mutation::Put(_, value) | Mutation::Insert(_, value) => Some(Some(value.clone())),
+                Mutation::Delete(_) => Some(None),
+                Mutation::Lock(_) | Mutation::CheckNotExists(_) => None,
             });
-            let visible = older
-                .filter(|mutation| !matches!(mutation, Mutation::Lock(_)))
-                .map(|mutation| match mutation {
-                    Mutation::Put(_, value) => Some(value.clone()),
-                    Mutation::Delete(_) | Mutation::Lock(_) => None,
-                })
-                .next();
             assert_eq!(*seen, visible.flatten(), "{key:?} read by {transaction:?}");
         }
     }
@@ -106,7 +104,11 @@ fn check_intervals(history: &[Transaction], fates: &BTreeMap<u64, u64>) {
     for transaction in history {
         let Some(commit_ts) = fates.get(&transaction.start_ts) else { continue };
         for mutation in &transaction.writes {
-            intervals.entry(mutation.key()).or_default().push((transaction.start_ts, *commit_ts));
+            // A lock has seen the commit at its own timestamp.
+            let locked = transaction.locked.get(mutation.key());
+            let from = locked.map_or(transaction.start_ts, |(ts, _)| ts + 1);
+            assert!(from < *commit_ts, "{transaction:?}");
+            intervals.entry(mutation.key()).or_default().push((from, *commit_ts));
         }
     }
     for (key, mut intervals) in intervals {
@@ -131,7 +133,10 @@ fn check_left(world: &World) {
         count
     };
     assert_eq!(count(Cf::Lock, |_| true), 0, "locks are left");
-    let puts = count(Cf::Write, |record| Write::parse(record).unwrap().kind == WriteKind::Put);
+    let puts = count(Cf::Write, |record| {
+        let (write, short_value) = Write::parse_with_value(record).unwrap();
+        write.kind == WriteKind::Put && short_value.is_none()
+    });
     assert_eq!(count(Cf::Default, |_| true), puts, "values without a put are left");
 }
 

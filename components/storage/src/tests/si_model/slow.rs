@@ -12,9 +12,9 @@ use util::Rng;
 use util::reply::{Abandoned, Reply};
 
 use super::super::fixture::wait;
-use crate::mvcc::{Write, WriteKind, decode_user_key, split_key};
+use crate::mvcc::{LOGICAL_BITS, Write, WriteKind, decode_user_key, split_key};
 use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
-use crate::{Error, RegionError, Result, Standalone, Wrapper};
+use crate::{Error, RegionError, Result, Standalone, Timestamps, Wrapper};
 
 /// A future that is pending a few times.
 pub(super) struct Delay(pub(super) u64);
@@ -40,6 +40,7 @@ pub(super) struct Slow {
 pub(super) struct SlowState {
     pub(super) rng: Rng,
     pub(super) term: u64,
+    clock: u64,
     pub(super) in_flight: Vec<(Changes, Reply<Fate>)>,
     /// All records that were ever written, except late rollbacks.
     pub(super) records: Vec<(Bytes, u64, Write)>,
@@ -56,8 +57,16 @@ impl Abandoned for Fate {
 
 impl Slow {
     pub(super) fn new(rng: Rng) -> Arc<Self> {
-        let state = SlowState { rng, term: 1, in_flight: Vec::new(), records: Vec::new() };
+        let state =
+            SlowState { rng, term: 1, clock: 0, in_flight: Vec::new(), records: Vec::new() };
         Arc::new(Slow { inner: Standalone::in_memory(), state: Mutex::new(state) })
+    }
+
+    /// Returns a new timestamp, one millisecond after the last one.
+    pub(super) fn next_ts(&self) -> u64 {
+        let mut state = self.state.lock().unwrap();
+        state.clock += 1;
+        state.clock << LOGICAL_BITS
     }
 
     pub(super) fn delay(&self) -> Delay {
@@ -104,6 +113,18 @@ impl Slow {
         let lost = std::mem::take(&mut state.in_flight);
         drop(state);
         drop(lost); // their replies answer that the fate is unknown
+    }
+}
+
+impl Timestamps for Slow {
+    fn next(&self) -> Pending<'_, u64> {
+        Box::pin(async move {
+            self.delay().await;
+            let ts = self.next_ts();
+            self.delay().await;
+            let is_lost = self.state.lock().unwrap().rng.chance(1, 10);
+            if is_lost { Err(RegionError::Busy("the scheduler is away").into()) } else { Ok(ts) }
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The common state of the clients: the storage and its leader, the clock, and the history.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use proto::kvrpcpb::Context;
 use util::Rng;
 
 use super::ATTEMPTS_MAX;
+use super::modes::Late;
 use super::slow::{Delay, Leader, Slow};
-use crate::mvcc::LOGICAL_BITS;
 use crate::txn::{CheckStatus, Mutation, ResolveLock, TxnStatus};
 use crate::{Error, KeyError, Kv, Limits, Locked, Result};
 
@@ -20,6 +20,8 @@ use crate::{Error, KeyError, Kv, Limits, Locked, Result};
 pub(super) struct Transaction {
     pub(super) start_ts: u64,
     pub(super) reads: BTreeMap<Bytes, Option<Bytes>>,
+    /// For each pessimistic lock, the timestamp as of which it has returned the value, and the value.
+    pub(super) locked: BTreeMap<Bytes, (u64, Option<Bytes>)>,
     pub(super) writes: Vec<Mutation>,
     pub(super) outcome: Option<Outcome>,
 }
@@ -43,13 +45,18 @@ pub(super) struct Seen {
     pub(super) leaders: u64,
     pub(super) collected: u64,
     pub(super) write_skew: u64,
+    pub(super) one_phase: u64,
+    pub(super) declined: u64,
+    pub(super) forced: u64,
+    pub(super) released: u64,
+    pub(super) late: u64,
 }
 
 pub(super) struct World {
     pub(super) storage: Arc<Slow>,
     /// Each leader has its own `Kv`, with its own latches.
     pub(super) kv: RefCell<Rc<Kv>>,
-    pub(super) clock: Cell<u64>,
+    pub(super) late: RefCell<Vec<Late>>,
     pub(super) history: RefCell<Vec<Transaction>>,
     /// The start timestamps of the active clients.
     pub(super) alive: RefCell<BTreeMap<usize, u64>>,
@@ -64,17 +71,15 @@ impl World {
         Rc::new(World {
             kv: RefCell::new(leader(&storage)),
             storage,
-            clock: Cell::new(0),
+            late: RefCell::default(),
             history: RefCell::default(),
             alive: RefCell::default(),
             seen: RefCell::default(),
         })
     }
 
-    /// Returns a new timestamp, one millisecond after the last one.
     pub(super) fn next_ts(&self) -> u64 {
-        self.clock.set(self.clock.get() + 1);
-        self.clock.get() << LOGICAL_BITS
+        self.storage.next_ts()
     }
 
     pub(super) fn change_leader(&self) {
@@ -124,7 +129,7 @@ impl World {
 pub(super) fn leader(slow: &Arc<Slow>) -> Rc<Kv> {
     let term = slow.state.lock().unwrap().term;
     let leader = Leader { slow: Arc::clone(slow), term };
-    Rc::new(Kv::new(Arc::new(leader), Limits::default()))
+    Rc::new(Kv::new(Arc::new(leader), Limits::default()).with_timestamps(Arc::clone(slow) as _))
 }
 
 impl Transaction {
@@ -158,14 +163,20 @@ impl Seen {
         self.leaders += other.leaders;
         self.collected += other.collected;
         self.write_skew += other.write_skew;
+        self.one_phase += other.one_phase;
+        self.declined += other.declined;
+        self.forced += other.forced;
+        self.released += other.released;
+        self.late += other.late;
     }
 
     /// Checks that the worlds have reached the interesting cases.
     pub(super) fn assert_interesting(&self) {
         let Seen { committed, rolled_back, refused, deaths, waited, .. } = *self;
         let Seen { expired, unknown, leaders, collected, write_skew, .. } = *self;
+        let Seen { one_phase, declined, forced, released, late, .. } = *self;
         let all = [committed, rolled_back, refused, deaths, waited, expired, unknown];
-        let rare = [leaders, collected, write_skew];
+        let rare = [leaders, collected, write_skew, one_phase, declined, forced, released, late];
         assert!(all.iter().chain(&rare).all(|count| *count >= 100), "{self:?}");
         assert!(committed > rolled_back / 4, "most transactions get somewhere: {self:?}");
     }

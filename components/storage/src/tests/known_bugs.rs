@@ -1,0 +1,257 @@
+//! Bugs that TiKV has had in one-phase commits and pessimistic locks, and their relatives in our
+//! design. `docs/transactions.md` has their numbers.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::{Context as TaskContext, Waker};
+
+use bytes::Bytes;
+use proto::kvrpcpb::Context;
+
+use super::fixture::{Recorder, keys, put, wait};
+use crate::mvcc::{Direction, TS_MAX};
+use crate::storage::Pending;
+use crate::txn::{
+    AcquireLocks, CheckStatus, CheckTxnStatus, Command, Commit, FullStatus, Get, Locking, Mutation,
+    Prewrite, PrewriteOptions, Prewritten, Query, ReleaseLocks, Rollback, Scan, StrictCommit,
+};
+use crate::yield_now::YieldNow;
+use crate::{KeyError, Kv, Limits, Result, Timestamps};
+
+/// Gives the timestamps 100, 200, and so on. Each is under way for one poll.
+#[derive(Default)]
+struct Hundreds(AtomicU64);
+
+impl Timestamps for Hundreds {
+    fn next(&self) -> Pending<'_, u64> {
+        Box::pin(async move {
+            let ts = self.0.fetch_add(100, Relaxed) + 100;
+            YieldNow::default().await;
+            Ok(ts)
+        })
+    }
+}
+
+struct Store {
+    kv: Kv,
+    timestamps: Arc<Hundreds>,
+}
+
+impl Store {
+    fn new() -> Self {
+        let timestamps = Arc::new(Hundreds::default());
+        let kv = Kv::new(Recorder::new(), Limits::default());
+        Store { kv: kv.with_timestamps(Arc::clone(&timestamps) as _), timestamps }
+    }
+
+    fn run<C: Command>(&self, command: C) -> Result<C::Answer> {
+        wait(self.kv.run(&Context::default(), command))
+    }
+
+    fn send(&self, prewrite: Prewrite, options: PrewriteOptions) -> Prewritten {
+        wait(self.kv.prewrite(&Context::default(), prewrite, options)).unwrap()
+    }
+
+    /// Writes keys in one phase, and returns the commit timestamp.
+    fn commit(&self, start_ts: u64, names: &str) -> u64 {
+        let answer = self.send(puts(start_ts, names), one_phase());
+        let Prewritten::Committed { commit_ts } = answer else { panic!("{answer:?}") };
+        commit_ts
+    }
+
+    fn lose_locks(&self, start_ts: u64) {
+        let release = ReleaseLocks { keys: Vec::new(), start_ts, for_update_ts: TS_MAX };
+        wait(self.kv.release_locks(&Context::default(), release)).unwrap();
+    }
+}
+
+/// Returns a prewrite with a key for each letter. The first one is the primary key.
+fn puts(start_ts: u64, names: &str) -> Prewrite {
+    let mutations: Vec<_> = names.bytes().map(|name| put(&[name], b"new")).collect();
+    Prewrite { primary: mutations[0].key().clone(), mutations, start_ts, ttl: 3000 }
+}
+
+fn one_phase() -> PrewriteOptions {
+    PrewriteOptions {
+        try_one_pc: true,
+        max_commit_ts: TS_MAX,
+        locking: Locking::Optimistic,
+        ..PrewriteOptions::default()
+    }
+}
+
+/// Returns the options of a transaction that has locked `a` as of this timestamp.
+fn locked_at(for_update_ts: u64) -> PrewriteOptions {
+    let locking = Locking::Pessimistic([(Bytes::from("a"), for_update_ts)].into());
+    PrewriteOptions { for_update_ts, locking, ..one_phase() }
+}
+
+/// Returns a request that locks `a` in spite of newer commits.
+fn lock(start_ts: u64) -> AcquireLocks {
+    AcquireLocks {
+        keys: keys(&[b"a"]),
+        primary: "a".into(),
+        start_ts,
+        for_update_ts: start_ts,
+        ttl: 3000,
+        read: true,
+        force: true,
+        ..AcquireLocks::default()
+    }
+}
+
+#[track_caller]
+fn assert_conflict(answer: &Prewritten, key: &str) {
+    let Prewritten::Refused(errors) = answer else { panic!("{answer:?}") };
+    assert!(matches!(&errors[..], [KeyError::Conflict(found)] if found.key == key), "{errors:?}");
+}
+
+/// Starts a read while a commit of `b` has the timestamp 100 and has not written yet.
+fn read_during_commit<Q: Query>(query: Q) -> Q::Answer {
+    fn is_pending(future: Pin<&mut impl Future>) -> bool {
+        future.poll(&mut TaskContext::from_waker(Waker::noop())).is_pending()
+    }
+    let (store, context) = (Store::new(), Context::default());
+    let mut commit = pin!(store.kv.prewrite(&context, puts(10, "b"), one_phase()));
+    while store.timestamps.0.load(Relaxed) == 0 {
+        assert!(is_pending(commit.as_mut()));
+    }
+    let mut read = pin!(store.kv.read(&context, query));
+    assert!((0..10).all(|_| is_pending(read.as_mut())), "the read has passed the commit");
+    wait(commit).unwrap();
+    wait(read).unwrap()
+}
+
+#[test]
+fn a_reverse_scan_waits_for_a_commit_below_its_start() {
+    for start in ["c", ""] {
+        let scan =
+            Scan { start: start.into(), limit: 9, version: 101, direction: Direction::Reverse };
+        assert_eq!(read_during_commit(scan).len(), 1);
+    }
+}
+
+#[test]
+fn a_get_of_the_newest_version_waits_for_a_commit() {
+    assert_eq!(read_during_commit(Get { key: "b".into(), version: TS_MAX }).unwrap(), "new");
+}
+
+#[test]
+fn a_rollback_refuses_late_requests_below_newer_records() {
+    let store = Store::new();
+    store.run(lock(10)).unwrap();
+    for start_ts in [10, 20] {
+        store.run(Rollback { keys: keys(&[b"a"]), start_ts }).unwrap();
+    }
+    assert_conflict(&store.send(puts(10, "a"), one_phase()), "a");
+    store.commit(30, "a");
+    assert!(store.run(lock(10)).unwrap_err().as_key_error().is_some());
+    assert_conflict(&store.send(puts(10, "a"), locked_at(100)), "a");
+}
+
+#[test]
+fn other_requests_do_not_move_a_commit_timestamp() {
+    let store = Store::new();
+    store.run(Rollback { keys: keys(&[b"a"]), start_ts: 11 }).unwrap();
+    wait(store.kv.read(&Context::default(), Get { key: "a".into(), version: 1 << 62 })).unwrap();
+    assert_eq!(store.commit(10, "a"), 100);
+}
+
+#[test]
+fn a_commit_is_never_below_the_requested_minimum() {
+    let options = PrewriteOptions { min_commit_ts: 101, ..one_phase() };
+    assert_eq!(Store::new().send(puts(10, "a"), options), Prewritten::Locked);
+}
+
+#[test]
+fn a_repetition_agrees_about_the_number_of_phases() {
+    let store = Store::new();
+    let until = |max_commit_ts| PrewriteOptions { max_commit_ts, ..one_phase() };
+    for _ in 0..2 {
+        assert_eq!(store.send(puts(10, "a"), until(150)), Prewritten::Committed { commit_ts: 100 });
+    }
+    for max_commit_ts in [150, TS_MAX] {
+        assert_eq!(store.send(puts(20, "b"), until(max_commit_ts)), Prewritten::Locked);
+    }
+}
+
+#[test]
+fn a_repetition_finds_its_commit_behind_conflicts_and_locks() {
+    let store = Store::new();
+    let mutations =
+        vec![Mutation::CheckNotExists("b".into()), Mutation::Insert("a".into(), "1".into())];
+    let insert = Prewrite { mutations, ..puts(10, "a") };
+    let commit = || store.send(insert.clone(), one_phase());
+    let first = Prewritten::Committed { commit_ts: 100 };
+    assert_eq!(commit(), first);
+    assert_eq!(commit(), first, "behind its own value");
+    store.commit(110, "ab");
+    assert_eq!(commit(), first, "behind a commit");
+    store.run(lock(210)).unwrap();
+    assert_eq!(commit(), first, "behind a pessimistic lock");
+    let two_phases = PrewriteOptions { try_one_pc: false, ..locked_at(210) };
+    assert_eq!(store.send(puts(210, "a"), two_phases), Prewritten::Locked);
+    assert_eq!(commit(), first, "behind a prewrite");
+}
+
+#[test]
+fn a_lock_excuses_the_conflict_of_its_own_key_only() {
+    let store = Store::new();
+    store.commit(20, "ab");
+    store.run(Rollback { keys: keys(&[b"c"]), start_ts: 110 }).unwrap();
+    assert_eq!(store.run(lock(10)).unwrap()[0].conflict_ts, Some(100));
+    for _ in 0..2 {
+        assert_conflict(&store.send(puts(10, "abc"), locked_at(100)), "b");
+    }
+    for _ in 0..2 {
+        assert_eq!(
+            store.send(puts(10, "ac"), locked_at(100)),
+            Prewritten::Committed { commit_ts: 200 }
+        );
+    }
+}
+
+#[test]
+fn a_repeated_lock_checks_that_its_key_is_absent() {
+    let store = Store::new();
+    store.commit(10, "a");
+    store.run(lock(110)).unwrap();
+    let error =
+        store.run(AcquireLocks { absent: [Bytes::from("a")].into(), ..lock(110) }).unwrap_err();
+    assert!(matches!(error.as_key_error(), Some(KeyError::AlreadyExists { .. })), "{error}");
+}
+
+#[test]
+fn a_stale_lock_does_not_decide_its_transaction() {
+    let store = Store::new();
+    let check = CheckTxnStatus {
+        check: CheckStatus { primary: "a".into(), lock_ts: 10, current_ts: TS_MAX },
+        rollback_if_not_exist: true,
+        resolving_pessimistic_lock: true,
+    };
+    // The transaction begins with the primary key `a`, and commits with the primary key `b`.
+    store.run(lock(10)).unwrap();
+    assert!(matches!(store.run(check.clone()), Ok(FullStatus::Released)));
+    assert!(matches!(store.run(check.clone()), Ok(FullStatus::Missing)));
+    let two_phases = PrewriteOptions { try_one_pc: false, ..locked_at(10) };
+    assert_eq!(store.send(puts(10, "ba"), two_phases), Prewritten::Locked);
+    let commit =
+        |key: &[u8]| StrictCommit(Commit { keys: keys(&[key]), start_ts: 10, commit_ts: 20 });
+    store.run(commit(b"b")).unwrap();
+    let error = store.run(check).unwrap_err();
+    assert!(matches!(error.as_key_error(), Some(KeyError::PrimaryMismatch(_))), "{error}");
+    store.run(commit(b"a")).unwrap();
+}
+
+#[test]
+fn a_lost_lock_excuses_nothing_even_if_a_late_request_restores_it() {
+    let store = Store::new();
+    store.run(lock(10)).unwrap();
+    store.lose_locks(10);
+    store.commit(20, "a");
+    // Another key may have raised the transaction's `for_update_ts`.
+    assert_conflict(&store.send(puts(10, "a"), locked_at(110)), "a");
+    store.run(lock(10)).unwrap();
+    assert_conflict(&store.send(puts(10, "a"), locked_at(10)), "a");
+}

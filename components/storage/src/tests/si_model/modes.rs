@@ -1,0 +1,191 @@
+//! The transactions that the course does not have: in one phase, with pessimistic locks, or both.
+//!
+//! Copies of their requests arrive at any later time, and their locks in memory vanish at any time.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use proto::kvrpcpb::Context;
+
+use super::ATTEMPTS_MAX;
+use super::client::Client;
+use super::slow::Delay;
+use super::world::{Outcome, World};
+use crate::txn::{
+    AcquireLocks, CheckStatus, CheckTxnStatus, FullStatus, Locking, Mutation, Prewrite,
+    PrewriteOptions, Prewritten, ReleaseLocks, TxnStatus,
+};
+use crate::{Held, KeyError};
+
+/// A request for whose response no client waits.
+pub(super) enum Late {
+    Prewrite(Prewrite, PrewriteOptions),
+    Acquire(AcquireLocks),
+}
+
+impl Late {
+    pub(super) async fn deliver(self, world: Rc<World>) {
+        let (kv, context) = (Rc::clone(&world.kv.borrow()), Context::default());
+        let is_executed = match self {
+            Late::Prewrite(prewrite, options) => {
+                kv.prewrite(&context, prewrite, options).await.is_ok()
+            }
+            Late::Acquire(acquire) => kv.run(&context, acquire).await.is_ok(),
+        };
+        world.seen.borrow_mut().late += u64::from(is_executed);
+    }
+}
+
+impl Client {
+    pub(super) async fn write_in_any_mode(&mut self, mutations: &[Mutation]) {
+        let primary = mutations[0].key();
+        let mut locked = BTreeMap::new();
+        for mutation in mutations.iter().take(usize::try_from(self.rng.below(3)).unwrap()) {
+            let Some(ts) = self.lock(mutation.key(), primary).await else {
+                return self.roll_back(mutations).await;
+            };
+            locked.insert(mutation.key().clone(), ts);
+        }
+        if !locked.is_empty() && self.rng.chance(1, 4) {
+            self.world.release(self.start_ts).await;
+            Delay(self.rng.below(40)).await;
+        }
+        let options = PrewriteOptions {
+            try_one_pc: self.rng.chance(2, 3),
+            min_commit_ts: 0,
+            max_commit_ts: if self.rng.chance(1, 2) { 0 } else { u64::MAX },
+            for_update_ts: locked.values().copied().max().unwrap_or(0),
+            locking: if locked.is_empty() {
+                Locking::Optimistic
+            } else {
+                Locking::Pessimistic(locked)
+            },
+        };
+        let requests =
+            if options.try_one_pc { vec![mutations.to_vec()] } else { self.divide(mutations) };
+        for request in requests {
+            let (start_ts, ttl) = (self.start_ts, self.rng.range(1..40));
+            let prewrite = Prewrite { mutations: request, primary: primary.clone(), start_ts, ttl };
+            match self.prewrite_with(&prewrite, &options).await {
+                Some(Prewritten::Locked) => {}
+                Some(Prewritten::Committed { commit_ts }) => {
+                    self.world.seen.borrow_mut().one_phase += 1;
+                    return self.report(Outcome::CommittedAt(commit_ts));
+                }
+                Some(Prewritten::Refused(_)) | None => return self.decide(mutations).await,
+            }
+        }
+        self.world.seen.borrow_mut().declined += u64::from(options.try_one_pc);
+        self.second_phase(mutations).await;
+    }
+
+    /// Locks and reads a key. Returns the timestamp as of which the value was read.
+    async fn lock(&mut self, key: &Bytes, primary: &Bytes) -> Option<u64> {
+        let (world, force) = (Rc::clone(&self.world), self.rng.chance(2, 3));
+        for _ in 0..ATTEMPTS_MAX {
+            let acquire = AcquireLocks {
+                keys: vec![key.clone()],
+                primary: primary.clone(),
+                start_ts: self.start_ts,
+                for_update_ts: if force { self.start_ts } else { world.next_ts() },
+                ttl: self.rng.range(1..40),
+                read: true,
+                force,
+                ..AcquireLocks::default()
+            };
+            if self.rng.chance(1, 5) {
+                world.late.borrow_mut().push(Late::Acquire(acquire.clone()));
+            }
+            match world.ask(async |kv| kv.run(&Context::default(), acquire.clone()).await).await? {
+                Ok(found) => {
+                    world.seen.borrow_mut().forced += u64::from(found[0].conflict_ts.is_some());
+                    let ts = found[0].conflict_ts.unwrap_or(acquire.for_update_ts);
+                    let read = (ts, found[0].value.clone());
+                    world.with(self.id, |transaction| transaction.locked.insert(key.clone(), read));
+                    return Some(ts);
+                }
+                Err(error) => world.clear(&error).await?,
+            }
+        }
+        None
+    }
+
+    async fn prewrite_with(
+        &mut self,
+        prewrite: &Prewrite,
+        options: &PrewriteOptions,
+    ) -> Option<Prewritten> {
+        let (world, context) = (Rc::clone(&self.world), Context::default());
+        if self.rng.chance(1, 4) {
+            world.late.borrow_mut().push(Late::Prewrite(prewrite.clone(), options.clone()));
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let answer = world
+                .ask(async |kv| kv.prewrite(&context, prewrite.clone(), options.clone()).await);
+            let answer = answer.await?.ok()?;
+            let Prewritten::Refused(errors) = &answer else { return Some(answer) };
+            for error in errors {
+                world.clear(error).await?;
+            }
+        }
+        None
+    }
+
+    /// Ends a transaction whose prewrite has failed. Another copy of the prewrite may commit it until then.
+    async fn decide(&self, mutations: &[Mutation]) {
+        let primary = mutations[0].key().clone();
+        let check = CheckStatus { primary, lock_ts: self.start_ts, current_ts: u64::MAX };
+        match self.world.status(check, false).await {
+            Some(FullStatus::Decided(TxnStatus::Committed { commit_ts })) => {
+                self.report(Outcome::CommittedAt(commit_ts))
+            }
+            Some(FullStatus::Decided(_)) => {
+                self.report(Outcome::RolledBack);
+                self.roll_back(&mutations[1..]).await;
+            }
+            Some(other) => panic!("{other:?} decides nothing"),
+            None => {}
+        }
+    }
+
+    fn report(&self, outcome: Outcome) {
+        self.world.with(self.id, |transaction| transaction.outcome = Some(outcome));
+    }
+}
+
+impl World {
+    async fn release(&self, start_ts: u64) {
+        let all = || ReleaseLocks { keys: Vec::new(), start_ts, for_update_ts: u64::MAX };
+        let answer = self.ask(async |kv| kv.release_locks(&Context::default(), all()).await).await;
+        answer.transpose().unwrap();
+    }
+
+    async fn status(
+        &self,
+        check: CheckStatus,
+        resolving_pessimistic_lock: bool,
+    ) -> Option<FullStatus> {
+        let check =
+            CheckTxnStatus { check, rollback_if_not_exist: true, resolving_pessimistic_lock };
+        self.ask(async |kv| kv.run(&Context::default(), check.clone()).await)
+            .await
+            .map(Result::unwrap)
+    }
+
+    /// Tries to resolve the lock that has stopped a request. Returns `None` if a repetition is useless.
+    async fn clear(&self, error: &KeyError) -> Option<()> {
+        if let KeyError::Locked(locked) = error {
+            self.settle(locked, self.next_ts()).await;
+            return Some(());
+        }
+        let KeyError::Held(Held { lock, .. }) = error else { return None };
+        let (primary, lock_ts) = (lock.primary.clone(), lock.start_ts);
+        let check = CheckStatus { primary, lock_ts, current_ts: self.next_ts() };
+        if !matches!(self.status(check, true).await?, FullStatus::Locked(_) | FullStatus::Held(_)) {
+            self.release(lock_ts).await;
+            self.seen.borrow_mut().released += 1;
+        }
+        Some(())
+    }
+}
