@@ -14,7 +14,7 @@ mod lists;
 mod stubs;
 
 /// The folders with .proto files.
-const FOLDERS: [&str; 4] = ["tinykv", "tipb", "etcd", "tinykvext"];
+const FOLDERS: [&str; 5] = ["tinykv", "tikv", "tipb", "etcd", "tinykvext"];
 
 /// Large messages that are rarely set. Fields of these types are boxed, so that responses and pairs without
 /// an error stay small.

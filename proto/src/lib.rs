@@ -19,6 +19,7 @@
 //! | [`raft_serverpb`] | yes | yes | stores; the local states of a region are on disk |
 //! | [`schedulerpb`] | yes | | the scheduler, stores and clients |
 //! | `tinykvpb` | yes | | the service of a store, which has no messages of its own |
+//! | [`tikvpb`] | yes | | a store and its clients: TiKV's transactions |
 //! | [`tinykvext`] | yes | | our own client and tools, and a store |
 //! | [`etcdserverpb`] | yes | | the scheduler, TinySQL and etcdctl |
 //! | [`mvccpb`] | yes | | the scheduler, TinySQL and etcdctl: keys and events |
@@ -27,6 +28,7 @@
 //! Additional fields in other packages have numbers from 100 on, and are sent only if the option
 //! that needs them is enabled. Without such options, a cluster uses exactly the original protocol.
 //! The only exception is the hint in a refused append, which other implementations ignore.
+//! Fields and messages that come from TiKV have TiKV's numbers; `tinykvpb` leaves them empty.
 //!
 //! # Conventions
 //!
@@ -137,6 +139,10 @@ package!(
     /// The service of a store. The module contains only clients and servers.
     #[cfg(feature = "grpc")]
     tinykvpb
+);
+package!(
+    /// The supported part of TiKV's service: one-phase commits and pessimistic locks.
+    tikvpb
 );
 package!(
     /// The additional service of a store: batches and administration.

@@ -27,7 +27,7 @@ fn comparable(number: i64) -> [u8; 8] {
     (number.cast_unsigned() ^ (1 << 63)).to_be_bytes()
 }
 
-fn row_key(handle: i64) -> Vec<u8> {
+pub(crate) fn row_key(handle: i64) -> Vec<u8> {
     [&b"t"[..], &comparable(TABLE), b"_r", &comparable(handle)].concat()
 }
 
@@ -111,7 +111,7 @@ fn range(start: Vec<u8>, end: Vec<u8>) -> KeyRange {
 }
 
 /// Returns the range of all rows. Its end is longer than the key of a row.
-fn all_rows() -> KeyRange {
+pub(crate) fn all_rows() -> KeyRange {
     range(row_key(i64::MIN), [&row_key(i64::MAX)[..], &[0]].concat())
 }
 
@@ -129,7 +129,12 @@ fn point(key: Vec<u8>) -> KeyRange {
 }
 
 impl TinySql {
-    async fn compute(&mut self, data: Bytes, ranges: Vec<KeyRange>, start_ts: u64) -> Response {
+    pub(crate) async fn compute(
+        &mut self,
+        data: Bytes,
+        ranges: Vec<KeyRange>,
+        start_ts: u64,
+    ) -> Response {
         let first = ranges[0].start.clone();
         let request = Request { tp: DAG, data, ranges, start_ts, ..Request::default() };
         self.ask(&first, request).await.0

@@ -8,6 +8,7 @@
 //!
 //! | file | what TinySQL needs | builds on |
 //! |---|---|---|
+//! | `other_modes` | no locks that it does not understand | transactions, query plans |
 //! | `coprocessor` | query plans | reads of a region, locks |
 //! | `transactions` | transactions | timestamps, routing |
 //! | `regions` | regions that split, and leaders that move | epochs, leaders, errors that name the right store |
@@ -25,6 +26,7 @@ mod connections;
 mod coprocessor;
 mod etcd;
 mod life;
+mod other_modes;
 mod regions;
 mod scheduler;
 mod tinysql;

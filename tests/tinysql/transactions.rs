@@ -13,7 +13,7 @@ use crate::{bytes, one_store};
 /// Requests with the fields that these tests need.
 impl TinySql {
     /// Locks keys for a transaction, and returns the errors.
-    async fn prewrite(&mut self, start: u64, mutations: &[Mutation]) -> Vec<KeyError> {
+    pub(crate) async fn prewrite(&mut self, start: u64, mutations: &[Mutation]) -> Vec<KeyError> {
         let primary_lock = mutations[0].key.clone();
         let request = PrewriteRequest {
             mutations: mutations.to_vec(),
@@ -50,7 +50,7 @@ impl TinySql {
         self.ask(primary.as_bytes(), request).await.0
     }
 
-    async fn page(&mut self, start: &str, version: u64) -> Vec<KvPair> {
+    pub(crate) async fn page(&mut self, start: &str, version: u64) -> Vec<KvPair> {
         let request = ScanRequest { start_key: bytes(start), limit: 256, version, context: None };
         self.ask(start.as_bytes(), request).await.0.pairs
     }

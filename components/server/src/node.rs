@@ -318,6 +318,7 @@ async fn serve(
         .layer(peer_layer())
         .layer(Guard::new(&security, logger.clone()))
         .add_service(service.clone().into_server())
+        .add_service(service.clone().into_tikv_server())
         .add_service(service.into_ext_server())
         .add_service(bounded(settings.into_server(logger.clone()), Arc::clone(&limiter)))
         .add_service(bounded(health, Arc::clone(&limiter)))

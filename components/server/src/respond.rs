@@ -13,9 +13,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{KeyError, LockInfo, WriteConflict};
+use proto::kvrpcpb::{
+    AlreadyExist, Deadlock, KeyError, LockInfo, LockType, PrimaryMismatch, TxnNotFound,
+    WriteConflict,
+};
 use proto::{coprocessor as wire, errorpb, kvrpcpb, tinykvext};
-use storage::{Error, Locked, RegionError};
+use storage::{Error, Held, Locked, RegionError};
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -132,12 +135,39 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
                 conflict_ts: conflict.conflict_ts,
                 key: conflict.key.clone(),
                 primary: conflict.primary.clone(),
+                conflict_commit_ts: 0,
             });
         }
         Ours::Retryable(reason) => out.retryable = reason.to_string(),
         Ours::Abort(reason) => out.abort = reason.to_string(),
+        // The commands of the course have none of the following errors.
+        Ours::Held(held) => out.locked = Some(pessimistic_lock_info(held)),
+        Ours::AlreadyExists { key } => out.already_exist = Some(AlreadyExist { key: key.clone() }),
+        Ours::Deadlock { holder_ts, key, .. } => {
+            let (lock_ts, lock_key) = (*holder_ts, key.clone());
+            out.deadlock = Some(Deadlock { lock_ts, lock_key, deadlock_key_hash: 0 });
+        }
+        Ours::TxnNotFound { start_ts, primary } => {
+            out.txn_not_found =
+                Some(TxnNotFound { start_ts: *start_ts, primary_key: primary.clone() });
+        }
+        Ours::PrimaryMismatch(lock) => {
+            out.primary_mismatch = Some(PrimaryMismatch { lock_info: key_error(lock).locked });
+        }
     }
     out
+}
+
+/// Adds what TiKV's clients look for in an error, and what the answers of the course do not contain.
+pub fn for_tikv(mut error: KeyError) -> KeyError {
+    if let Some(conflict) = &mut error.conflict {
+        conflict.conflict_commit_ts = conflict.conflict_ts;
+    }
+    if !error.retryable.is_empty() {
+        // Some applications repeat a transaction only if they find this word.
+        error.retryable.insert_str(0, "TxnLockNotFound: ");
+    }
+    error
 }
 
 /// Returns what a client needs to resolve a lock.
@@ -147,6 +177,19 @@ pub fn lock_info(locked: &Locked) -> LockInfo {
         lock_version: locked.lock.ts,
         key: locked.key.clone(),
         lock_ttl: locked.lock.ttl,
+        ..LockInfo::default()
+    }
+}
+
+/// Returns what a client needs to resolve a pessimistic lock.
+pub fn pessimistic_lock_info(held: &Held) -> LockInfo {
+    LockInfo {
+        primary_lock: held.lock.primary.clone(),
+        lock_version: held.lock.start_ts,
+        key: held.key.clone(),
+        lock_ttl: held.lock.ttl,
+        lock_type: LockType::Pessimistic.into(),
+        lock_for_update_ts: held.lock.for_update_ts,
     }
 }
 
@@ -362,8 +405,15 @@ mod tests {
 
     #[test]
     fn key_errors_have_their_fields() {
-        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put };
-        let info = LockInfo { primary_lock: key(), lock_version: 7, key: key(), lock_ttl: 9 };
+        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, short_value: None };
+        let info = LockInfo {
+            primary_lock: key(),
+            lock_version: 7,
+            key: key(),
+            lock_ttl: 9,
+            ..LockInfo::default()
+        };
+        let deadlock = Deadlock { lock_ts: 1, lock_key: key(), deadlock_key_hash: 0 };
         let empty = KeyError::default();
         let cases = [
             (
@@ -383,9 +433,14 @@ mod tests {
                         conflict_ts: 2,
                         key: key(),
                         primary: key(),
+                        conflict_commit_ts: 0,
                     }),
                     ..empty.clone()
                 },
+            ),
+            (
+                Ours::Deadlock { start_ts: 2, holder_ts: 1, key: key() },
+                KeyError { deadlock: Some(deadlock), ..empty.clone() },
             ),
             (
                 Ours::Retryable(Retryable::RolledBack { start_ts: 1 }),
@@ -426,8 +481,14 @@ mod tests {
 
     #[test]
     fn coprocessor_responses_have_their_fields() {
-        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put };
-        let info = LockInfo { primary_lock: key(), lock_version: 7, key: key(), lock_ttl: 9 };
+        let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, short_value: None };
+        let info = LockInfo {
+            primary_lock: key(),
+            lock_version: 7,
+            key: key(),
+            lock_ttl: 9,
+            ..LockInfo::default()
+        };
         let answer = coprocessor::Response {
             data: key(),
             locked: Some(Locked { key: key(), lock }),

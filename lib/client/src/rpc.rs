@@ -20,10 +20,13 @@ use crate::failure::Failure;
 use crate::stores::Stub;
 
 /// A request to a region.
-pub(crate) trait Rpc: Clone + Send + Sync + 'static {
+pub trait Rpc: Clone + Send + Sync + 'static {
+    /// The response to the request.
     type Response: Send;
+    /// Whether the client may repeat the request.
     const EFFECT: Effect;
 
+    /// Addresses the request to a region.
     fn set_context(&mut self, context: Context);
 
     /// Sends the request as a unary call.
@@ -42,10 +45,11 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Removes the region error from a response.
     fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>>;
 }
 
-/// Implements [`Rpc`] for the request of a method of the service `kv` or `ext`.
+/// Implements [`Rpc`] for the request of a method of the service `kv`, `tikv` or `ext`.
 macro_rules! rpc {
     ($service:ident.$method:ident $(as $batched:ident)?, $effect:ident:
         $request:path => $response:path) => {
@@ -77,8 +81,10 @@ macro_rules! rpc {
 }
 
 macro_rules! kv {
-    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
-        $(rpc!(kv.$method as $batched, $effect: $request => $response);)+
+    ($($service:ident {
+        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
+    })+) => {
+        $($(rpc!($service.$method as $batched, $effect: $request => $response);)+)+
     };
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::metapb::StoreState;
+use proto::tikvpb::tikv_client::TikvClient;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use tokio::sync::OnceCell;
@@ -23,11 +24,13 @@ use crate::scheduler::SchedulerClient;
 /// Maximum size of a response. The stores have a lower limit.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
 
-/// The stubs of the two gRPC services of a store, on one connection.
+/// The stubs of the gRPC services of a store, on one connection.
 #[derive(Clone)]
-pub(crate) struct Stub {
-    /// Reads and writes.
+pub struct Stub {
+    /// Reads, and raw writes.
     pub(crate) kv: TinyKvClient,
+    /// Locks and commits.
+    pub(crate) tikv: TikvClient,
     /// Administration and batches.
     pub(crate) ext: TinyKvExtClient,
     /// The stream of batches, which starts with the first request, and the time limit of its requests. `None`
@@ -79,8 +82,9 @@ impl Stores {
         let url = url(&store.address)?;
         let channel = dial(&url, &self.config).await?;
         let kv = TinyKvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let tikv = TikvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
         let ext = TinyKvExtClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
         let batches = self.config.batched.then(|| (OnceLock::new(), self.config.store_attempt));
-        Ok(Arc::new(Stub { kv, ext, batches }))
+        Ok(Arc::new(Stub { kv, tikv, ext, batches }))
     }
 }

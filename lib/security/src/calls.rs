@@ -10,6 +10,7 @@ pub fn class(path: &str) -> Option<Class> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     match service {
         "tinykvpb.TinyKv" => store(method),
+        "tikvpb.Tikv" => tikv(method),
         "tinykvext.TinyKvExt" => store_extension(method),
         "schedulerpb.Scheduler" => scheduler(method),
         "tinykvext.SchedulerExt" => scheduler_extension(method),
@@ -25,6 +26,19 @@ fn store(method: &str) -> Option<Class> {
         "KvCheckTxnStatus" | "KvResolveLock" => Class::Locks,
         "KvGet" | "KvScan" | "KvPrewrite" | "KvCommit" | "KvBatchRollback" | "RawGet"
         | "RawPut" | "RawDelete" | "RawScan" | "Coprocessor" => Class::Data,
+        _ => return None,
+    })
+}
+
+fn tikv(method: &str) -> Option<Class> {
+    Some(match method {
+        "KvCheckTxnStatus" | "KvResolveLock" => Class::Locks,
+        "KvPrewrite"
+        | "KvCommit"
+        | "KvBatchRollback"
+        | "KvPessimisticLock"
+        | "KVPessimisticRollback"
+        | "KvTxnHeartBeat" => Class::Data,
         _ => return None,
     })
 }

@@ -12,6 +12,7 @@ use tonic::codegen::{Service, http, tokio_stream};
 
 use crate::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::schedulerpb::scheduler_client::SchedulerClient;
+use crate::tikvpb::tikv_client::TikvClient;
 use crate::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use crate::tinykvpb::tiny_kv_client::TinyKvClient;
 
@@ -95,6 +96,8 @@ fn the_other_services() {
     assert_eq!(asked, expected);
     let asked = paths!(TinyKvExtClient: unary split_region; stream batch);
     assert_eq!(asked, ["/tinykvext.TinyKvExt/SplitRegion", "/tinykvext.TinyKvExt/Batch"]);
+    let asked = paths!(TikvClient: unary kv_pessimistic_lock kv_pessimistic_rollback; stream);
+    assert_eq!(asked, ["/tikvpb.Tikv/KvPessimisticLock", "/tikvpb.Tikv/KVPessimisticRollback"]);
     let asked = paths!(MaintenanceClient: unary status; stream);
     assert_eq!(asked, ["/etcdserverpb.Maintenance/Status"]);
 }

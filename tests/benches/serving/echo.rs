@@ -64,7 +64,7 @@ struct Echo {
 
 /// Answers every call with an empty response, and a raw get with the value.
 macro_rules! echo {
-    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
+    ($($method:ident: $request:path => $response:path;)+) => {
         #[tonic::async_trait]
         impl TinyKv for Echo {
             $(async fn $method(
@@ -97,4 +97,4 @@ macro_rules! echo {
     };
 }
 
-proto::for_each_call!(echo);
+proto::for_each_course_call!(echo);

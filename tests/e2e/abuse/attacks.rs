@@ -182,8 +182,8 @@ async fn empty_parts(target: &Target) {
     let (message, channel) = (message.freeze(), connect(&target.store).await.unwrap());
     loop {
         let mut calls = JoinSet::new();
-        for _ in 0..16 {
-            calls.spawn(send(channel.clone(), "/tinykvpb.TinyKv/KvPrewrite", message.clone()));
+        for path in ["/tinykvpb.TinyKv/KvPrewrite", "/tikvpb.Tikv/KvPrewrite"].repeat(8) {
+            calls.spawn(send(channel.clone(), path, message.clone()));
         }
         calls.join_all().await;
     }

@@ -171,6 +171,7 @@ impl Script {
                 lock_version: lock.ts,
                 key: key.clone(),
                 lock_ttl: lock.ttl,
+                ..LockInfo::default()
             };
             writeln!(out, "lock {}", hex(&info.encode_to_vec(), "")).unwrap();
         }

@@ -147,7 +147,13 @@ mod tests {
     use super::*;
 
     fn lock(key: &'static str, lock_version: u64) -> LockInfo {
-        LockInfo { key: key.into(), primary_lock: "p".into(), lock_version, lock_ttl: 1 }
+        LockInfo {
+            key: key.into(),
+            primary_lock: "p".into(),
+            lock_version,
+            lock_ttl: 1,
+            ..LockInfo::default()
+        }
     }
 
     fn scan(start: &'static str, max_version: u64) -> Step {

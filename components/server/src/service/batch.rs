@@ -252,14 +252,21 @@ impl Exchange {
 /// Returns how many keys, changes or ranges a request has. Each of them takes more memory than its length.
 fn list_length(request: &AnyRequest) -> usize {
     match request {
-        AnyRequest::Prewrite(request) => request.mutations.len(),
+        AnyRequest::Prewrite(request) => {
+            let (actions, constraints) =
+                (&request.pessimistic_actions, &request.for_update_ts_constraints);
+            request.mutations.len().max(actions.len()).max(constraints.len())
+        }
+        AnyRequest::PessimisticLock(request) => request.mutations.len(),
+        AnyRequest::PessimisticRollback(request) => request.keys.len(),
+        AnyRequest::ResolveLock(request) => request.keys.len() + request.txn_infos.len(),
         AnyRequest::Commit(request) => request.keys.len(),
         AnyRequest::BatchRollback(request) => request.keys.len(),
         AnyRequest::Coprocessor(request) => request.ranges.len(),
         AnyRequest::Get(_)
         | AnyRequest::Scan(_)
         | AnyRequest::CheckTxnStatus(_)
-        | AnyRequest::ResolveLock(_)
+        | AnyRequest::TxnHeartBeat(_)
         | AnyRequest::RawGet(_)
         | AnyRequest::RawPut(_)
         | AnyRequest::RawDelete(_)
@@ -297,24 +304,42 @@ impl BatchedCall {
 }
 
 macro_rules! dispatch {
-    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
+    ($($service:ident {
+        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
+    })+) => {
         impl BatchedCall {
             /// Returns the execution of a request; the first poll starts it.
             fn start(self, request: AnyRequest) -> InProgress {
                 match request {
-                    $(AnyRequest::$batched(request) => {
+                    $($(AnyRequest::$batched(request) => {
                         Box::pin(self.execute(*request, AnyResponse::$batched))
-                    })+
+                    })+)+
                 }
+            }
+        }
+
+        impl Service {
+            /// Executes one request of a batch, without a stream. Transactional calls need no runtime, and read no
+            /// clock.
+            pub async fn answer(&self, request: AnyRequest) -> AnyResponse {
+                let Some(permit) = self.limiter.expect_call(None) else {
+                    return busy(&request, TOO_MANY_CALLS);
+                };
+                let result = match request {
+                    $($(AnyRequest::$batched(request) => {
+                        Box::pin((*request).handle(self, &permit)).await.map(AnyResponse::$batched)
+                    })+)+
+                };
+                result.unwrap_or_else(|status| AnyResponse::Failure(failure(&status)))
             }
         }
 
         /// Returns a response with the region error *busy*.
         fn busy(request: &AnyRequest, reason: &'static str) -> AnyResponse {
             match request {
-                $(AnyRequest::$batched(_) => {
+                $($(AnyRequest::$batched(_) => {
                     AnyResponse::$batched(<$request as Call>::busy(reason))
-                })+
+                })+)+
             }
         }
     };

@@ -49,7 +49,7 @@ pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
             let refused = || Admission::Refused(too_many_streams());
             permit.map_or_else(refused, |permit| Admission::Stream(permit, STATUS_POLICY))
         }
-        _ if path.starts_with("/tinykvpb.TinyKv/") => {
+        _ if path.starts_with("/tinykvpb.TinyKv/") || path.starts_with("/tikvpb.Tikv/") => {
             let permit = limiter.expect_call(share);
             permit.map_or(Admission::Busy, |permit| Admission::Call(permit, POLICY))
         }

@@ -3,7 +3,7 @@
 //!
 //! | module | calls |
 //! |---|---|
-//! | `raw`, `txn`, `coprocessor` | reads and writes: the table in [`proto::calls`] |
+//! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the table in [`proto::calls`] |
 //! | `batch` | the same calls, many in each message of one stream |
 //! | `store` | Raft messages and snapshots from other stores |
 //! | `admin` | administration |
@@ -16,6 +16,7 @@ mod coprocessor;
 mod limiter;
 mod raw;
 mod store;
+mod tikv;
 mod txn;
 
 use std::sync::Arc;
@@ -23,16 +24,18 @@ use std::sync::Arc;
 use prost::Message;
 use proto::RegionId;
 use proto::calls::Effect;
-use proto::kvrpcpb::{Context, KvPair};
+use proto::kvrpcpb::{self, Context, KvPair};
 use proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
+use proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
 use server_common::Failure;
 use server_common::limiter::{Bounded, Limiter, Permit};
-use slog::{Logger, error};
+use slog::{Discard, Logger, error, o};
 use storage::RegionError;
 use tonic::{Request, Response, Status, Streaming};
 use util::clock::{Clock, SystemClock};
 use util::metrics::{Labelled, Latency, Metrics};
+use util::shutdown::Stop;
 
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::disk::{AlmostFull, Disk};
@@ -75,6 +78,13 @@ impl Service {
         Service { kv, failure, plan_slots: Slots::new(), store, disk, meters, limiter, log }
     }
 
+    /// Returns a service without a node, for simulations and tests. They call [`answer`](Self::answer).
+    pub fn detached(kv: Arc<storage::Kv>) -> Self {
+        let failure = Arc::new(Failure::new(Stop::new().trigger()));
+        let (limiter, log) = (Limiter::new(1 << 20, 1 << 30), Logger::root(Discard, o!()));
+        Service::new(kv, failure, None, limiter, &Metrics::new("tinykv"), log)
+    }
+
     /// Lets the service refuse new data while a disk is almost full.
     pub(crate) fn with_disk(self, disk: Arc<Disk>) -> Self {
         Service { disk, ..self }
@@ -93,6 +103,13 @@ impl Service {
     pub fn into_server(self) -> Bounded<TinyKvServer<Self>> {
         let limiter = Arc::clone(&self.limiter);
         let server = TinyKvServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        bounded(server, limiter)
+    }
+
+    /// Returns the gRPC service `tikvpb.Tikv`.
+    pub fn into_tikv_server(self) -> Bounded<TikvServer<Self>> {
+        let limiter = Arc::clone(&self.limiter);
+        let server = TikvServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX);
         bounded(server, limiter)
     }
 
@@ -176,46 +193,79 @@ trait Call: Send + 'static {
     ) -> impl Future<Output = Result<Self::Response, Status>> + Send;
 }
 
-macro_rules! serve {
-    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
-        /// The latency of each call.
-        #[derive(Clone)]
-        struct CallMeters {
-            $($method: Latency,)+
-        }
-
-        impl CallMeters {
-            fn new(latencies: &Labelled<Latency>) -> Self {
-                CallMeters { $($method: latencies.of(stringify!($method)),)+ }
-            }
-
-            /// Returns the effect and the latency of each call.
-            fn all(&self) -> impl Iterator<Item = (Effect, &Latency)> {
-                [$((Effect::$effect, &self.$method)),+].into_iter()
-            }
-        }
-
-        $(impl Call for $request {
+/// Implements [`Call`] for a request, with its handler and the name of its metric.
+macro_rules! call {
+    ($handler:ident as $meter:ident, $effect:ident: $request:path => $response:path) => {
+        impl Call for $request {
             type Response = $response;
             const EFFECT: Effect = Effect::$effect;
 
             fn latency(meters: &CallMeters) -> &Latency {
-                &meters.$method
+                &meters.$meter
             }
 
             fn busy(reason: &'static str) -> $response {
                 $response { region_error: Some(busy(reason)), ..Default::default() }
             }
 
-            async fn handle(
-                self,
-                service: &Service,
-                permit: &Permit,
-            ) -> Result<$response, Status> {
-                Service::$method(service, self, permit).await
+            async fn handle(self, service: &Service, permit: &Permit) -> Result<$response, Status> {
+                Service::$handler(service, self, permit).await
             }
-        })+
+        }
+    };
+}
 
+macro_rules! calls {
+    ($($service:ident {
+        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
+    })+) => {
+        /// The latency of each call.
+        #[derive(Clone)]
+        struct CallMeters {
+            $($($method: Latency,)+)+
+        }
+
+        impl CallMeters {
+            fn new(latencies: &Labelled<Latency>) -> Self {
+                CallMeters { $($($method: latencies.of(stringify!($method)),)+)+ }
+            }
+
+            /// Returns the effect and the latency of each call.
+            fn all(&self) -> impl Iterator<Item = (Effect, &Latency)> {
+                [$($((Effect::$effect, &self.$method),)+)+].into_iter()
+            }
+        }
+
+        $($(call!($method as $method, $effect: $request => $response);)+)+
+    };
+}
+
+proto::for_each_call!(calls);
+
+// The course has other forms of three calls of the table.
+call!(course_prewrite as kv_prewrite, Idempotent:
+    kvrpcpb::PrewriteRequest => kvrpcpb::PrewriteResponse);
+call!(course_commit as kv_commit, Commit: kvrpcpb::CommitRequest => kvrpcpb::CommitResponse);
+call!(course_check_txn_status as kv_check_txn_status, Idempotent:
+    kvrpcpb::CheckTxnStatusRequest => kvrpcpb::CheckTxnStatusResponse);
+
+macro_rules! serve_tikv {
+    (kv $kv:tt tikv {
+        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
+    }) => {
+        #[tonic::async_trait]
+        impl Tikv for Service {
+            $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
+                self.unary(request).await
+            })+
+        }
+    };
+}
+
+proto::for_each_call!(serve_tikv);
+
+macro_rules! serve_course {
+    ($($method:ident: $request:path => $response:path;)+) => {
         #[tonic::async_trait]
         impl TinyKv for Service {
             $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
@@ -236,7 +286,7 @@ macro_rules! serve {
     };
 }
 
-proto::for_each_call!(serve);
+proto::for_each_course_call!(serve_course);
 
 /// Returns an error if there is no memory for the messages of so many pairs, in addition to the keys and values.
 fn check_pairs(permit: &Permit, pairs: usize) -> storage::Result<()> {

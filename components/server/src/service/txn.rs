@@ -1,4 +1,4 @@
-//! The handlers of transactional calls.
+//! The handlers of the course's transactional calls.
 
 use proto::kvrpcpb;
 use proto::kvrpcpb::{
@@ -67,7 +67,7 @@ impl Service {
         Ok(response)
     }
 
-    pub(super) async fn kv_prewrite(
+    pub(super) async fn course_prewrite(
         &self,
         request: PrewriteRequest,
         permit: &Permit,
@@ -106,7 +106,7 @@ impl Service {
         Ok(response)
     }
 
-    pub(super) async fn kv_commit(
+    pub(super) async fn course_commit(
         &self,
         request: CommitRequest,
         _: &Permit,
@@ -125,7 +125,7 @@ impl Service {
         Ok(response)
     }
 
-    pub(super) async fn kv_check_txn_status(
+    pub(super) async fn course_check_txn_status(
         &self,
         request: CheckTxnStatusRequest,
         _: &Permit,
@@ -174,11 +174,20 @@ impl Service {
         let context = context(request.context);
         let mut response = ResolveLockResponse::default();
         // Zero means that the transaction was rolled back.
-        let commit_ts = Some(request.commit_version).filter(|&ts| ts > 0);
-        let resolve = ResolveLock::new(request.start_version, commit_ts);
-        if let Err(error) = self.kv.resolve_lock(&context, resolve).await {
-            let errors = self.error_fields(&error)?;
-            (response.region_error, response.error) = (errors.region, errors.key);
+        let outcome = |start, commit: u64| ResolveLock::new(start, (commit > 0).then_some(commit));
+        let transactions = if request.txn_infos.is_empty() {
+            vec![outcome(request.start_version, request.commit_version).of_keys(request.keys)]
+        } else {
+            request.txn_infos.iter().map(|info| outcome(info.txn, info.status)).collect()
+        };
+        for resolve in transactions {
+            if let Err(error) = self.kv.resolve_lock(&context, resolve).await {
+                let errors = self.error_fields(&error)?;
+                (response.region_error, response.error) = (errors.region, errors.key);
+                break;
+            }
+            // A long list must not keep the thread from other requests.
+            tokio::task::coop::consume_budget().await;
         }
         Ok(response)
     }

@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use super::tikv;
 use crate::service::Service as Calls;
 use bytes::{BufMut, Bytes, BytesMut};
 use engine::{Engine, Layout, Memory};
@@ -32,7 +33,7 @@ use util::metrics::Metrics;
 use util::shutdown::Stop;
 
 /// The default number of requests.
-const CASES: u64 = 20_000;
+const CASES: u64 = 30_000;
 
 /// Returns a message with the header of a gRPC frame.
 fn framed(message: &[u8]) -> Vec<u8> {
@@ -94,6 +95,21 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// Returns a valid request for each call that has another form in `tikvpb.Tikv`, or exists only there.
+fn tikv_seeds() -> Vec<(&'static str, Vec<u8>)> {
+    let mut one_phase = tikv::put("other", 40);
+    (one_phase.try_one_pc, one_phase.max_commit_ts) = (true, 50);
+    vec![
+        ("KvPrewrite", one_phase.encode_to_vec()),
+        ("KvPrewrite", tikv::locked_put("key", 30, 30).encode_to_vec()),
+        ("KvCheckTxnStatus", tikv::status("key", 30).encode_to_vec()),
+        ("KvPessimisticLock", tikv::lock(&["key"], 30).encode_to_vec()),
+        ("KvPessimisticLock", tikv::lock(&["a", "b"], 30).encode_to_vec()),
+        ("KVPessimisticRollback", tikv::release("a", 30).encode_to_vec()),
+        ("KvTxnHeartBeat", tikv::heartbeat("a", 30).encode_to_vec()),
+    ]
+}
+
 /// Returns the gRPC status of a response.
 async fn status(response: http::Response<Body>) -> u32 {
     let (head, mut body) = response.into_parts();
@@ -117,6 +133,14 @@ impl Node {
         let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
         let standalone = Standalone::unsynced(engine).expect("it is empty");
         let kv = Arc::new(Kv::new(Arc::new(standalone) as Arc<dyn Storage>, Limits::default()));
+        // Only ticks end the wait for a lock.
+        let ticked = Arc::clone(&kv);
+        tokio::spawn(async move {
+            loop {
+                ticked.tick_waits();
+                tokio::task::yield_now().await;
+            }
+        });
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
         let metrics = Metrics::new("tinykv");
         let log = Logger::root(Discard, o!());
@@ -145,18 +169,25 @@ fn post(path: &str, frames: Vec<u8>) -> http::Request<Body> {
 async fn any_bytes_for_any_call_are_answered() {
     let node = Node::new();
     let mut calls = node.calls.clone().into_server();
-    let (seeds, mut rng) = (seeds(), Rng::new(7));
+    let mut tikv_calls = node.calls.clone().into_tikv_server();
+    let (course_seeds, tikv_seeds, mut rng) = (seeds(), tikv_seeds(), Rng::new(7));
     let mut served = 0;
     for _ in 0..cases(CASES) {
-        let (own, message) = rng.pick(&seeds).unwrap();
-        let name = if rng.chance(1, 8) { rng.pick(&seeds).unwrap().0 } else { own };
+        let is_tikv = rng.chance(1, 3);
+        let seeds = if is_tikv { &tikv_seeds } else { &course_seeds };
+        let (own, message) = rng.pick(seeds).unwrap();
+        let name = if rng.chance(1, 8) { rng.pick(seeds).unwrap().0 } else { own };
         let mut frame = message.clone();
         damage(&mut frame, &mut rng);
         frame = framed(&frame);
         if rng.chance(1, 8) {
             damage(&mut frame, &mut rng);
         }
-        let response = calls.call(post(&format!("/tinykvpb.TinyKv/{name}"), frame)).await;
+        let response = if is_tikv {
+            tikv_calls.call(post(&format!("/tikvpb.Tikv/{name}"), frame)).await
+        } else {
+            calls.call(post(&format!("/tinykvpb.TinyKv/{name}"), frame)).await
+        };
         served += u64::from(status(response.expect("a call is answered")).await == 0);
         node.check(name);
     }
@@ -179,15 +210,18 @@ fn member(name: &str, request: &[u8]) -> Option<Vec<u8>> {
         ("KvBatchRollback", 12),
         ("KvResolveLock", 13),
         ("Coprocessor", 14),
+        ("KvPessimisticLock", 15),
+        ("KVPessimisticRollback", 16),
+        ("KvTxnHeartBeat", 17),
     ];
     let (_, number) = members.iter().find(|(member, _)| *member == name)?;
     Some(field(*number, request))
 }
 
 /// Returns an encoded field of bytes.
-fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
     let mut out = BytesMut::new();
-    out.put_u8(number << 3 | 2);
+    prost::encoding::encode_varint(number << 3 | 2, &mut out);
     prost::encode_length_delimiter(bytes.len(), &mut out).expect("there is room");
     out.put_slice(bytes);
     out.to_vec()
@@ -197,7 +231,7 @@ fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
 async fn any_bytes_for_a_stream_of_batches_are_answered() {
     let node = Node::new();
     let mut calls = node.calls.clone().into_ext_server();
-    let (seeds, mut rng) = (seeds(), Rng::new(11));
+    let (seeds, mut rng) = ([seeds(), tikv_seeds()].concat(), Rng::new(11));
     let members: Vec<_> = seeds.iter().filter_map(|(name, seed)| member(name, seed)).collect();
     let mut served = 0;
     for number in 0..cases(CASES) / 4 {

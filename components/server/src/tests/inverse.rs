@@ -63,8 +63,14 @@ fn every_region_error_has_its_failure_and_outcome() {
 
 #[test]
 fn every_key_error_has_its_failure() {
-    let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put };
-    let info = LockInfo { primary_lock: key(), lock_version: 7, key: key(), lock_ttl: 9 };
+    let lock = Lock { primary: key(), ts: 7, ttl: 9, kind: WriteKind::Put, short_value: None };
+    let info = LockInfo {
+        primary_lock: key(),
+        lock_version: 7,
+        key: key(),
+        lock_ttl: 9,
+        ..LockInfo::default()
+    };
     let conflict =
         storage::Conflict { start_ts: 1, conflict_ts: 2, key: key(), primary: Bytes::new() };
     let heard =

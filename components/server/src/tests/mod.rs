@@ -3,3 +3,4 @@
 mod batch;
 mod fuzz;
 mod inverse;
+mod tikv;

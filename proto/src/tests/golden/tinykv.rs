@@ -175,6 +175,7 @@ fn kvrpcpb_answers() {
         lock_version: 7,
         key: "a".into(),
         lock_ttl: 1,
+        ..Default::default()
     };
     is_written_as(
         kvrpcpb::KvPair {

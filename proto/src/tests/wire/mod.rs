@@ -51,12 +51,13 @@ fn the_document_and_the_compiled_words_are_the_same() {
 #[test]
 fn the_check_sees_every_package_whole() {
     let document = table::facts(DOCUMENT).expect("docs/wire.md should be readable");
-    assert_eq!(count(&document, "package", ""), 13);
+    assert_eq!(count(&document, "package", ""), 14);
     for (package, enums, messages) in [
         ("metapb.", 2, 6),
         ("eraftpb.", 3, 7),
         ("errorpb.", 0, 7),
-        ("kvrpcpb.", 2, 28),
+        ("kvrpcpb.", 3, 33),
+        ("tikvpb.", 5, 14),
         ("coprocessor.", 0, 3),
         ("raft_cmdpb.", 3, 25),
         ("raft_serverpb.", 2, 12),
@@ -73,6 +74,7 @@ fn the_check_sees_every_package_whole() {
     for (service, calls) in [
         ("/schedulerpb.Scheduler/", 21),
         ("/tinykvpb.TinyKv/", 14),
+        ("/tikvpb.Tikv/", 8),
         ("/etcdserverpb.", 17),
         ("/tinykvext.TinyKvExt/", 14),
         ("/tinykvext.SchedulerExt/", 11),

@@ -6,9 +6,8 @@
 mod node;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{
-    GetRequest, Mutation, Op, PrewriteRequest, RawGetRequest, RawPutRequest, RawScanRequest,
-};
+use proto::kvrpcpb::{GetRequest, RawGetRequest, RawPutRequest, RawScanRequest};
+use proto::tikvpb::{Mutation, Op, PrewriteRequest};
 use proto::tinykvext::batched_request::Request as AnyRequest;
 use proto::tinykvext::batched_response::Response as AnyResponse;
 use proto::tinykvext::{BatchedRequest, BatchedResponse};
@@ -33,7 +32,7 @@ fn get(key: &str) -> AnyRequest {
 
 fn prewrite() -> AnyRequest {
     let key = Bytes::from_static(b"k");
-    let lock = Mutation { op: Op::Lock.into(), key: key.clone(), value: Bytes::new() };
+    let lock = Mutation { op: Op::Lock.into(), key: key.clone(), ..Mutation::default() };
     let (mutations, primary_lock) = (vec![lock], key);
     let times = PrewriteRequest { start_version: 5, lock_ttl: 1000, ..PrewriteRequest::default() };
     AnyRequest::Prewrite(Box::new(PrewriteRequest { mutations, primary_lock, ..times }))

@@ -1,0 +1,229 @@
+//! The fields of `tikvpb.Tikv` have the meanings on which TiKV's clients rely.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use engine::{Layout, Memory};
+use proto::kvrpcpb::{Action, GetRequest, LockType, ResolveLockRequest, TxnInfo};
+use proto::tikvpb::{
+    Assertion, CheckTxnStatusRequest, CommitRequest, ForUpdateTsConstraint, LockResult, Mutation,
+    Op, PessimisticAction, PessimisticLockRequest, PessimisticRollbackRequest, PrewriteRequest,
+    TxnHeartBeatRequest, WakeUpMode,
+};
+use storage::{Kv, Limits, Pending, Standalone, Timestamps};
+use tinykv_client::Rpc;
+
+use crate::service::Service;
+
+/// The timestamp of every one-phase commit.
+const COMMIT: u64 = 50;
+
+struct Fixed;
+
+impl Timestamps for Fixed {
+    fn next(&self) -> Pending<'_, u64> {
+        Box::pin(async { Ok(COMMIT) })
+    }
+}
+
+struct Node(Service);
+
+impl Node {
+    /// Returns a node on which the key `old` is committed at [`COMMIT`].
+    async fn new() -> Self {
+        let storage = Standalone::unsynced(Arc::new(Memory::new(Layout::Kv))).unwrap();
+        let kv = Kv::new(Arc::new(storage), Limits::default()).with_timestamps(Arc::new(Fixed));
+        let node = Node(Service::detached(Arc::new(kv)));
+        let response = node.ask(PrewriteRequest { try_one_pc: true, ..put("old", 1) }).await;
+        assert_eq!(response.one_pc_commit_ts, COMMIT, "{response:?}");
+        node
+    }
+
+    async fn ask<R: Rpc>(&self, request: R) -> R::Response {
+        R::from_batch(self.0.answer(request.into_batch().unwrap()).await).unwrap()
+    }
+
+    /// Returns the value of a key, or `None` if the key is locked.
+    async fn get(&self, key: &'static str) -> Option<Bytes> {
+        let response = self.ask(GetRequest { context: None, key: key.into(), version: 99 }).await;
+        response.error.is_none().then_some(response.value)
+    }
+}
+
+fn mutation(op: impl Into<i32>, key: &'static str) -> Mutation {
+    Mutation { op: op.into(), key: key.into(), value: "v".into(), assertion: 0 }
+}
+
+pub(super) fn put(key: &'static str, start_version: u64) -> PrewriteRequest {
+    let (mutations, primary_lock) = (vec![mutation(Op::Put, key)], key.into());
+    PrewriteRequest { mutations, primary_lock, start_version, lock_ttl: 9, ..Default::default() }
+}
+
+/// Returns the prewrite of a key that the transaction has locked at `expected_for_update_ts`.
+pub(super) fn locked_put(
+    key: &'static str,
+    start: u64,
+    expected_for_update_ts: u64,
+) -> PrewriteRequest {
+    PrewriteRequest {
+        for_update_ts: expected_for_update_ts,
+        pessimistic_actions: vec![PessimisticAction::DoPessimisticCheck.into()],
+        for_update_ts_constraints: vec![ForUpdateTsConstraint { index: 0, expected_for_update_ts }],
+        ..put(key, start)
+    }
+}
+
+pub(super) fn lock(keys: &[&'static str], start_version: u64) -> PessimisticLockRequest {
+    PessimisticLockRequest {
+        mutations: keys.iter().map(|key| mutation(Op::PessimisticLock, key)).collect(),
+        primary_lock: keys[0].into(),
+        start_version,
+        for_update_ts: start_version,
+        lock_ttl: 9,
+        wait_timeout: -1,
+        return_values: true,
+        ..Default::default()
+    }
+}
+
+pub(super) fn status(key: &'static str, lock_ts: u64) -> CheckTxnStatusRequest {
+    CheckTxnStatusRequest { primary_key: key.into(), lock_ts, current_ts: 99, ..Default::default() }
+}
+
+pub(super) fn heartbeat(key: &'static str, start_version: u64) -> TxnHeartBeatRequest {
+    let primary_lock = key.into();
+    TxnHeartBeatRequest { context: None, primary_lock, start_version, advise_lock_ttl: 20 }
+}
+
+pub(super) fn release(key: &'static str, ts: u64) -> PessimisticRollbackRequest {
+    let keys = vec![key.into()];
+    PessimisticRollbackRequest { context: None, start_version: ts, for_update_ts: ts, keys }
+}
+
+#[tokio::test]
+async fn a_repeated_prewrite_gets_its_commit_timestamp_only_on_request() {
+    let node = Node::new().await;
+    for (try_one_pc, expected) in [(true, COMMIT), (false, 0)] {
+        let response = node.ask(PrewriteRequest { try_one_pc, ..put("old", 1) }).await;
+        assert_eq!((response.errors, response.one_pc_commit_ts), (vec![], expected));
+    }
+}
+
+#[tokio::test]
+async fn what_is_not_supported_is_refused_by_name_and_writes_nothing() {
+    let node = Node::new().await;
+    let with_op = |op: i32| PrewriteRequest { mutations: vec![mutation(op, "k")], ..put("k", 5) };
+    let mut beyond = locked_put("k", 5, 5);
+    beyond.for_update_ts_constraints[0].index = 1;
+    for (request, name) in [
+        (PrewriteRequest { use_async_commit: true, ..put("k", 5) }, "async commit"),
+        (PrewriteRequest { assertion_level: 1, ..put("k", 5) }, "assertions"),
+        (PrewriteRequest { for_update_ts: 5, ..put("k", 5) }, "pessimistic action"),
+        (beyond, "mutation 1"),
+        (with_op(3), "operation 3"),
+        (with_op(7), "operation 7"),
+    ] {
+        assert!(node.ask(request).await.errors[0].abort.contains(name), "{name}");
+        assert_eq!(node.get("k").await.unwrap(), "");
+    }
+    let shared = PessimisticLockRequest { mutations: vec![mutation(8, "k")], ..lock(&["k"], 5) };
+    assert!(node.ask(shared).await.errors[0].abort.contains("operation 8"));
+
+    let falls_back = PrewriteRequest { use_async_commit: true, max_commit_ts: 90, ..put("k", 5) };
+    assert_eq!(node.ask(falls_back).await.errors, []);
+    assert_eq!(node.get("k").await, None);
+}
+
+#[tokio::test]
+async fn a_key_that_must_be_absent_is_reported() {
+    let node = Node::new().await;
+    for op in [Op::Insert, Op::CheckNotExists] {
+        let request = PrewriteRequest { mutations: vec![mutation(op, "old")], ..put("old", 60) };
+        assert_eq!(node.ask(request).await.errors.remove(0).already_exist.unwrap().key, "old");
+    }
+    let mut request = lock(&["old"], 60);
+    request.mutations[0].set_assertion(Assertion::NotExist);
+    assert!(node.ask(request).await.errors[0].already_exist.is_some());
+}
+
+#[tokio::test]
+async fn a_commit_without_a_lock_fails_with_the_text_that_clients_retry() {
+    let keys = vec!["k".into()];
+    let commit = CommitRequest { context: None, start_version: 5, keys, commit_version: 6 };
+    let error = Node::new().await.ask(commit).await.error.unwrap();
+    assert!(error.retryable.contains("TxnLockNotFound"), "{error:?}");
+}
+
+#[tokio::test]
+async fn a_status_contains_the_lock_exactly_while_the_transaction_lives() {
+    let node = Node::new().await;
+    assert!(node.ask(status("a", 5)).await.error.unwrap().txn_not_found.is_some());
+    assert_eq!(node.ask(put("a", 5)).await.errors, [], "the check has written nothing");
+    assert_eq!(node.ask(lock(&["b", "c"], 5)).await.errors, []);
+    let resolving = |key| CheckTxnStatusRequest {
+        current_ts: u64::MAX,
+        rollback_if_not_exist: true,
+        resolving_pessimistic_lock: true,
+        ..status(key, 5)
+    };
+    let mismatch = node.ask(resolving("c")).await.error.unwrap().primary_mismatch.unwrap();
+    assert_eq!(mismatch.lock_info.unwrap().primary_lock, "b");
+    for (key, kind, action) in [
+        ("a", LockType::Prewrite, Action::TtlExpireRollback),
+        ("b", LockType::Pessimistic, Action::TtlExpirePessimisticRollback),
+    ] {
+        assert_eq!(node.ask(heartbeat(key, 5)).await.lock_ttl, 20);
+        let alive = node.ask(status(key, 5)).await;
+        assert_eq!((alive.lock_ttl, alive.lock_info.unwrap().lock_type()), (20, kind));
+        let ended = node.ask(resolving(key)).await;
+        assert_eq!((ended.action(), ended.lock_ttl, ended.lock_info), (action, 0, None));
+        assert!(node.ask(heartbeat(key, 5)).await.error.unwrap().txn_not_found.is_some());
+    }
+    assert_eq!(node.ask(resolving("b")).await.action(), Action::LockNotExistDoNothing);
+    assert_eq!(node.ask(status("old", 1)).await.commit_version, COMMIT);
+}
+
+#[tokio::test]
+async fn a_lock_returns_values_in_the_order_of_the_request_and_holds_until_its_release() {
+    let node = Node::new().await;
+    let response = node.ask(lock(&["old", "new"], 60)).await;
+    assert_eq!(response.values, ["v", ""]);
+    assert_eq!(response.not_founds, [false, true]);
+    let held = node.ask(lock(&["new"], 61)).await.errors.remove(0).locked.unwrap();
+    assert_eq!((held.lock_type(), held.lock_for_update_ts), (LockType::Pessimistic, 60));
+    assert_eq!(node.ask(release("new", 60)).await.errors, []);
+    assert_eq!(node.ask(lock(&["new"], 61)).await.errors, []);
+}
+
+#[tokio::test]
+async fn a_forced_lock_passes_a_commit_only_for_a_prewrite_that_knows_the_commit() {
+    let node = Node::new().await;
+    let conflict = node.ask(lock(&["old"], 5)).await.errors.remove(0).conflict.unwrap();
+    assert_eq!(conflict.conflict_commit_ts, COMMIT);
+    let wake_up_mode = WakeUpMode::ForceLock.into();
+    let forced = |start| PessimisticLockRequest { wake_up_mode, ..lock(&["old"], start) };
+    let result = node.ask(forced(5)).await.results.remove(0);
+    assert_eq!((result.r#type(), result.existence), (LockResult::LockedWithConflict, true));
+    assert_eq!((result.locked_with_conflict_ts, result.value), (COMMIT, Bytes::from("v")));
+    assert_eq!(node.ask(forced(6)).await.results[0].r#type(), LockResult::Failed);
+    assert!(node.ask(locked_put("old", 5, 5)).await.errors[0].conflict.is_some());
+    assert_eq!(node.ask(locked_put("old", 5, COMMIT)).await.errors, []);
+}
+
+#[tokio::test]
+async fn one_request_resolves_some_keys_or_several_transactions() {
+    let node = Node::new().await;
+    for (key, start) in [("a", 5), ("b", 5), ("c", 6)] {
+        assert_eq!(node.ask(put(key, start)).await.errors, []);
+    }
+    let keys = vec!["a".into()];
+    let some =
+        ResolveLockRequest { start_version: 5, commit_version: 7, keys, ..Default::default() };
+    assert_eq!(node.ask(some).await.error, None);
+    assert_eq!(node.get("a").await.unwrap(), "v");
+    assert_eq!(node.get("b").await, None);
+    let txn_infos = vec![TxnInfo { txn: 5, status: 7 }, TxnInfo { txn: 6, status: 0 }];
+    assert_eq!(node.ask(ResolveLockRequest { txn_infos, ..Default::default() }).await.error, None);
+    assert_eq!(node.get("b").await.unwrap(), "v");
+    assert_eq!(node.get("c").await.unwrap(), "");
+}
