@@ -23,10 +23,10 @@ pub struct Config {
     /// Timeout of one attempt of a call to a store. It has to be longer than an election, because a store
     /// answers some calls only after the election.
     pub store_attempt: Duration,
-    /// Timeout of all attempts of a read, a raw write or a prewrite, including the wait for locks.
+    /// Timeout of all attempts of a read, a raw write, a lock or a prewrite, including the wait for locks.
     pub operation_total: Duration,
-    /// Timeout of all attempts to commit the primary key. It is longer than the others, because the outcome
-    /// of the transaction may be unknown after it.
+    /// Timeout of all attempts to commit the primary key, or to learn the outcome of a one-phase commit. It is longer
+    /// than the others, because the outcome of the transaction may be unknown after it.
     pub commit_total: Duration,
     /// After this time, [`transact`](crate::Client::transact) does not run the function again. A run in
     /// progress continues.

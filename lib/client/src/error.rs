@@ -42,7 +42,31 @@ pub enum Cause {
     #[error(transparent)]
     Conflict(Box<Conflict>),
 
-    /// Another client rolled the transaction back, because its locks had expired.
+    /// A commit found a lock for which it does not wait.
+    #[error("the transaction {holder} has locked the key \"{}\"", .key.escape_ascii())]
+    Locked {
+        /// The start timestamp of the transaction that holds the lock.
+        holder: Timestamp,
+        /// The key.
+        key: Bytes,
+    },
+
+    /// Transactions waited for each other's locks, and a store has ended this one.
+    #[error(
+        "deadlock: the transaction {victim} waited for the key \"{}\" of the transaction {holder}, \
+         and is the victim; run it again",
+        .key.escape_ascii()
+    )]
+    Deadlock {
+        /// The start timestamp of the transaction that failed.
+        victim: Timestamp,
+        /// The start timestamp of the transaction that holds the lock.
+        holder: Timestamp,
+        /// The key.
+        key: Bytes,
+    },
+
+    /// The transaction cannot commit any more, for example because its locks have expired.
     #[error("the transaction was rolled back: {0}")]
     RolledBack(String),
 
@@ -105,7 +129,7 @@ impl Error {
     }
 
     /// Returns an error without attempts.
-    pub(crate) fn unsent(operation: &'static str, cause: Cause) -> Self {
+    pub fn unsent(operation: &'static str, cause: Cause) -> Self {
         Error::new(operation, cause, Attempts::default())
     }
 
@@ -131,6 +155,8 @@ impl Error {
         match self.cause {
             Cause::Exhausted
             | Cause::Conflict(_)
+            | Cause::Locked { .. }
+            | Cause::Deadlock { .. }
             | Cause::RolledBack(_)
             | Cause::NotBootstrapped => true,
             Cause::Undetermined
@@ -238,7 +264,10 @@ mod tests {
             committed_at: Timestamp::new(2),
             key: Bytes::new(),
         };
+        let (victim, holder) = (Timestamp::new(2), Timestamp::new(1));
         let cases = [
+            (Cause::Locked { holder, key: "k".into() }, (true, false)),
+            (Cause::Deadlock { victim, holder, key: "k".into() }, (true, false)),
             (Cause::Exhausted, (true, false)),
             (Cause::Undetermined, (false, true)),
             (Cause::Conflict(Box::new(conflict)), (true, false)),

@@ -286,6 +286,16 @@ impl KeyFailure {
                 key: conflict.key,
             })));
         }
+        if let Some(deadlock) = error.deadlock {
+            // The victim is the sender of the request, which fills in its timestamp.
+            let (victim, holder) = (Timestamp::default(), Timestamp::new(deadlock.lock_ts));
+            return KeyFailure::Final(Cause::Deadlock { victim, holder, key: deadlock.lock_key });
+        }
+        if error.primary_mismatch.is_some() {
+            return KeyFailure::Final(Cause::Refused(
+                "a lock names a wrong primary key".to_owned(),
+            ));
+        }
         if !error.retryable.is_empty() {
             return KeyFailure::Final(Cause::RolledBack(error.retryable));
         }
@@ -293,6 +303,26 @@ impl KeyFailure {
             return KeyFailure::Final(Cause::Refused(error.abort));
         }
         KeyFailure::Final(Cause::Malformed("an error that says nothing".to_owned()))
+    }
+}
+
+/// Returns the locks that have stopped a request. Fails if there is any other error.
+pub(crate) fn locks_of(errors: Vec<KeyError>) -> Result<Vec<LockInfo>, Cause> {
+    let lock = |error| match KeyFailure::from_key_error(error) {
+        KeyFailure::Locked(lock) => Ok(lock),
+        KeyFailure::Final(cause) => Err(cause),
+    };
+    errors.into_iter().map(lock).collect()
+}
+
+/// Checks the response to a request that no lock can stop.
+pub(crate) fn check_key_error(error: Option<Box<KeyError>>) -> Result<(), Cause> {
+    match error.map(|error| KeyFailure::from_key_error(*error)) {
+        None => Ok(()),
+        Some(KeyFailure::Locked(lock)) => {
+            Err(Cause::Malformed(format!("an unexpected lock of {}", lock.lock_version)))
+        }
+        Some(KeyFailure::Final(cause)) => Err(cause),
     }
 }
 

@@ -50,6 +50,8 @@
 //!           batch  dial           streams of batches; connections
 //! ```
 //!
+//! Transactions reach timers, tasks and the cluster only through an [`Environment`], which the simulation replaces.
+//!
 //! # Guarantees
 //!
 //! - An operation ends within the timeouts of its [`Config`], with a result or an [`Error`] that lists the attempts.
@@ -68,6 +70,7 @@ mod batch;
 mod config;
 mod delete_range;
 pub mod dial;
+mod environment;
 pub mod error;
 pub mod failure;
 mod into_bytes;
@@ -88,21 +91,28 @@ use util::clock::{Clock, SystemClock};
 
 pub use admin::Admin;
 pub use config::Config;
+pub use environment::{Environment, Network};
 pub use error::{Error, Result};
 pub use into_bytes::{IntoBytes, prefix_end};
 pub use paged_scan::Page;
 pub use raw::Raw;
 pub use request::check_pair;
+pub use rpc::Rpc;
 pub use scheduler::SchedulerClient;
 pub use timestamp::Timestamp;
-pub use txn::{ChangesPage, Committed, Snapshot, Transaction};
+pub use txn::{ChangesPage, Committed, Options, Snapshot, Transaction};
 
 use crate::request::Requests;
 
 /// The client of a cluster. Clones share the connections and the caches.
-#[derive(Clone)]
-pub struct Client {
-    requests: Arc<Requests>,
+pub struct Client<E = Network> {
+    requests: Arc<Requests<E>>,
+}
+
+impl<E> Clone for Client<E> {
+    fn clone(&self) -> Self {
+        Client { requests: Arc::clone(&self.requests) }
+    }
 }
 
 impl Client {
@@ -129,12 +139,12 @@ impl Client {
         clock: Arc<dyn Clock>,
         rng: Rng,
     ) -> Self {
-        Client { requests: Arc::new(Requests::new(scheduler, config, clock, rng)) }
+        Client::with_environment(Network::new(scheduler, &config), config, clock, rng)
     }
 
     /// Returns the client of the scheduler.
     pub fn scheduler(&self) -> &SchedulerClient {
-        &self.requests.scheduler
+        &self.requests.environment.scheduler
     }
 
     /// Returns the interface for raw keys.
@@ -146,16 +156,33 @@ impl Client {
     pub fn admin(&self) -> Admin {
         Admin::new(Arc::clone(&self.requests))
     }
+}
+
+impl<E: Environment> Client<E> {
+    /// Returns a client for transactions in any environment, such as a simulation.
+    pub fn with_environment(
+        environment: E,
+        config: Config,
+        clock: Arc<dyn Clock>,
+        rng: Rng,
+    ) -> Self {
+        Client { requests: Arc::new(Requests::new(environment, config, clock, rng)) }
+    }
 
     /// Starts a transaction. [`transact`](Client::transact) also runs it again after a conflict.
-    pub async fn begin(&self) -> Result<Transaction> {
-        let start = self.scheduler().timestamp().await?;
-        Ok(Transaction::new(Arc::clone(&self.requests), start))
+    pub async fn begin(&self) -> Result<Transaction<E>> {
+        self.begin_with(Options::default()).await
+    }
+
+    /// Starts a transaction with other options than the default ones.
+    pub async fn begin_with(&self, options: Options) -> Result<Transaction<E>> {
+        let start = self.requests.environment.timestamp().await?;
+        Ok(Transaction::new(&self.requests, start, options))
     }
 
     /// Returns the data at a timestamp of the scheduler, which must not be older than the safe point. Unlike a transaction, a
     /// snapshot does not [hold](SchedulerClient::hold_safe_point) the safe point.
-    pub fn snapshot(&self, version: Timestamp) -> Snapshot {
+    pub fn snapshot(&self, version: Timestamp) -> Snapshot<E> {
         Snapshot::new(Arc::clone(&self.requests), version)
     }
 }

@@ -15,36 +15,32 @@
 //! | request | repeated after an unknown outcome? | if the outcome stays unknown |
 //! |---|---|---|
 //! | reads | yes | no effect |
-//! | prewrite, rollback, status check, lock resolution, commit of secondary keys | yes, they are idempotent | other clients find the outcome |
-//! | commit of the primary key | yes, it is idempotent | **the operation is undetermined** |
+//! | lock, heartbeat, prewrite, rollback, status check, lock resolution, commit of secondary keys | yes, they are idempotent | other clients find the outcome |
+//! | commit of the primary key, one-phase commit | yes, it is idempotent | **the operation is undetermined** |
 //! | raw put, raw delete | no: it could overwrite a newer write | **the operation is undetermined** |
 //! | split, change of peers | no: if the first request succeeded, the second one is refused | **the operation is undetermined** |
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 use parking_lot::Mutex;
 use proto::calls::Effect;
 use proto::kvrpcpb::Context;
-use tokio::time::error::Elapsed;
-use tokio::time::{sleep, timeout};
-use tonic::{Response, Status};
 use util::Rng;
 use util::clock::Clock;
 
 use crate::backoff::{Backoff, Reason};
 use crate::config::Config;
+use crate::environment::{Environment, Network};
 use crate::error::{Attempts, Cause, Error, Result};
 use crate::failure::{CacheUpdate, Failure, Outcome};
 use crate::region_cache::{RegionCache, Route};
-use crate::rpc::{Rpc, exchange};
-use crate::scheduler::SchedulerClient;
-use crate::stores::{Stores, Stub};
-use crate::txn::key_queues::KeyQueues;
+use crate::rpc::Rpc;
 use crate::txn::lease::Leases;
 use crate::txn::outcomes::TxnOutcomes;
-use crate::txn::shared::Callers;
 
 /// One operation of a caller, with all its attempts.
 pub(crate) struct Operation {
@@ -75,22 +71,22 @@ impl Operation {
         self.attempts.add(target, failure.to_string());
     }
 
-    /// Waits before the next attempt. Fails if the limit on attempts is reached.
-    pub(crate) async fn pause(&mut self, reason: Reason) -> Result<(), Cause> {
-        self.pause_at_most(reason, Duration::MAX).await
-    }
-
-    /// Does the same as [`pause`](Self::pause), but waits at most for `limit`.
-    pub(crate) async fn pause_at_most(
-        &mut self,
-        reason: Reason,
-        limit: Duration,
-    ) -> Result<(), Cause> {
+    /// Returns the pause before the next attempt. Fails if the limit on attempts is reached.
+    pub(crate) fn next_pause(&mut self, reason: Reason) -> Result<Duration, Cause> {
         if self.attempts.count() >= self.attempts_max {
             return Err(Cause::Exhausted);
         }
-        sleep(self.backoff.pause(reason).min(limit)).await;
-        Ok(())
+        Ok(self.backoff.pause(reason))
+    }
+
+    /// Returns whether a request that decides the outcome may have been executed without a response.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.is_unknown || self.is_in_flight
+    }
+
+    /// Notes such a request.
+    pub(crate) fn set_unknown(&mut self) {
+        self.is_unknown = true;
     }
 
     /// Sets whether a request that decides the outcome is in flight.
@@ -104,29 +100,26 @@ impl Operation {
     }
 
     /// Returns the result for the caller. An unknown outcome takes precedence over every later error, because such an
-    /// error says nothing about the request that was sent before.
-    pub(crate) fn finish<T>(self, result: Result<Result<T, Cause>, Elapsed>) -> Result<T> {
+    /// error says nothing about the request that was sent before. `None` stands for a timeout.
+    pub(crate) fn finish<T>(self, result: Option<Result<T, Cause>>) -> Result<T> {
         let cause = match result {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(_)) | Err(_) if self.is_unknown || self.is_in_flight => Cause::Undetermined,
-            Ok(Err(cause)) => cause,
-            Err(_) => Cause::Exhausted,
+            Some(Ok(value)) => return Ok(value),
+            Some(Err(_)) | None if self.is_unknown() => Cause::Undetermined,
+            Some(Err(cause)) => cause,
+            None => Cause::Exhausted,
         };
         Err(Error::new(self.name, cause, self.attempts))
     }
 }
 
 /// What all operations of a client share.
-pub(crate) struct Requests {
-    pub(crate) scheduler: SchedulerClient,
+pub(crate) struct Requests<E = Network> {
+    pub(crate) environment: Arc<E>,
     pub(crate) config: Config,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) txn_outcomes: TxnOutcomes,
-    pub(crate) key_queues: KeyQueues,
-    pub(crate) callers: Callers,
     pub(crate) leases: Mutex<Leases>,
     regions: RegionCache,
-    stores: Stores,
     rng: Mutex<Rng>,
 }
 
@@ -139,24 +132,15 @@ pub(crate) enum Next {
     Fail(Cause),
 }
 
-impl Requests {
-    pub(crate) fn new(
-        scheduler: SchedulerClient,
-        config: Config,
-        clock: Arc<dyn Clock>,
-        rng: Rng,
-    ) -> Self {
-        let stores = Stores::new(scheduler.clone(), config.clone());
+impl<E: Environment> Requests<E> {
+    pub(crate) fn new(environment: E, config: Config, clock: Arc<dyn Clock>, rng: Rng) -> Self {
         Requests {
-            scheduler,
+            environment: Arc::new(environment),
             config,
             clock,
             txn_outcomes: TxnOutcomes::default(),
-            key_queues: KeyQueues::default(),
-            callers: Callers::default(),
             leases: Mutex::default(),
             regions: RegionCache::default(),
-            stores,
             rng: Mutex::new(rng),
         }
     }
@@ -186,32 +170,30 @@ impl Requests {
         attempts: impl AsyncFnOnce(&mut Operation) -> Result<T, Cause>,
     ) -> Result<T> {
         let mut operation = self.operation(name, self.config.operation_total);
-        let result = timeout(operation.total(), attempts(&mut operation)).await;
+        let result = self.within(operation.total(), pin!(attempts(&mut operation))).await;
         operation.finish(result)
     }
 
-    /// Calls a store once, for a request that is not for a region.
-    pub(crate) async fn call_store<T, F>(
+    /// Returns the result of `work`, or `None` after `limit`. The caller pins it, so that it takes its memory only once.
+    pub(crate) async fn within<F: Future>(
         &self,
-        store: u64,
-        call: impl FnOnce(Stub) -> F,
-    ) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let limit = self.config.store_attempt;
-        let result = match self.stores.get(store).await {
-            Ok(stub) => match timeout(limit, call(Stub::clone(&stub))).await {
-                Ok(Ok(response)) => Ok(response.into_inner()),
-                Ok(Err(status)) => Err(Failure::from_status(&status)),
-                Err(_) => Err(Failure::from_timeout(limit)),
-            },
-            Err(failure) => Err(failure),
-        };
-        if result.is_err() {
-            self.stores.forget(store);
+        limit: Duration,
+        work: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        match select(work, pin!(self.environment.sleep(limit))).await {
+            Either::Left((result, _)) => Some(result),
+            Either::Right(_) => None,
         }
-        result
+    }
+
+    /// Waits before the next attempt. Fails if the limit on attempts is reached.
+    pub(crate) async fn pause(
+        &self,
+        operation: &mut Operation,
+        reason: Reason,
+    ) -> Result<(), Cause> {
+        self.environment.sleep(operation.next_pause(reason)?).await;
+        Ok(())
     }
 
     /// Sends a request to the region of a key until it succeeds. Returns the response and the region.
@@ -231,11 +213,21 @@ impl Requests {
                     operation.backoff.answered();
                     return Ok((response, route.region));
                 }
-                Err(failure) => match self.handle_failure::<R>(operation, &route, &failure) {
-                    Next::Retry(reason) => operation.pause(reason).await?,
-                    Next::Fail(cause) => return Err(cause),
-                },
+                Err(failure) => self.recover::<R>(operation, &route, &failure).await?,
             }
+        }
+    }
+
+    /// Handles a failed attempt, and waits before the next one. Fails if there is none.
+    pub(crate) async fn recover<R: Rpc>(
+        &self,
+        operation: &mut Operation,
+        route: &Route,
+        failure: &Failure,
+    ) -> Result<(), Cause> {
+        match self.handle_failure::<R>(operation, route, failure) {
+            Next::Retry(reason) => self.pause(operation, reason).await,
+            Next::Fail(cause) => Err(cause),
         }
     }
 
@@ -271,20 +263,20 @@ impl Requests {
             if let Some(route) = self.regions.find(key) {
                 return Ok(route);
             }
-            let failure = match self.scheduler.region(key).await {
-                Ok(Some(found)) if found.region.contains(key) => {
-                    match self.regions.insert(found.region, found.leader) {
+            let failure = match self.environment.region(key).await {
+                Ok(Some((region, leader))) if region.contains(key) => {
+                    match self.regions.insert(region, leader) {
                         Some(route) => return Ok(route),
                         None => "the region has no peers".to_owned(),
                     }
                 }
-                Ok(Some(found)) => format!("region {} does not have the key", found.region.id),
+                Ok(Some((region, _))) => format!("region {} does not have the key", region.id),
                 Ok(None) => "no region is known there".to_owned(),
                 Err(error) if error.is_retryable() => error.to_string(),
                 Err(error) => return Err(error.cause().clone()),
             };
             operation.record_failure("the scheduler", &failure);
-            operation.pause(Reason::Scheduler).await?;
+            self.pause(operation, Reason::Scheduler).await?;
         }
     }
 
@@ -294,16 +286,13 @@ impl Requests {
         route: &Route,
         request: &R,
     ) -> Result<R::Response, Failure> {
-        let stub = self.stores.get(route.peer.store_id).await?;
         let region = Context {
             region_id: route.region.id,
             region_epoch: route.region.region_epoch,
             peer: Some(route.peer),
             term: 0,
         };
-        let limit = self.config.store_attempt;
-        let exchanged = timeout(limit, exchange(&stub, request, region)).await;
-        let mut response = exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(limit)))?;
+        let mut response = self.environment.call(request, region).await?;
         match R::take_region_error(&mut response) {
             None => Ok(response),
             Some(error) => Err(Failure::from_region_error(*error)),
@@ -317,9 +306,9 @@ impl Requests {
             CacheUpdate::NextPeer => self.regions.next_peer(route),
             CacheUpdate::ForgetRegion => self.regions.forget(route),
             CacheUpdate::Regions(regions) => self.regions.update(route, regions),
-            CacheUpdate::ForgetStore => self.stores.forget(route.peer.store_id),
+            CacheUpdate::ForgetStore => self.environment.forget_store(route.peer.store_id),
             CacheUpdate::ForgetStoreAndNextPeer => {
-                self.stores.forget(route.peer.store_id);
+                self.environment.forget_store(route.peer.store_id);
                 self.regions.note_silence(route);
                 self.regions.next_peer(route);
             }

@@ -82,9 +82,10 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
         Cause::NotBootstrapped => {
             (StatusCode::SERVICE_UNAVAILABLE, "unavailable", "start a store, and try again")
         }
-        Cause::Conflict(_) | Cause::RolledBack(_) => {
-            (StatusCode::CONFLICT, "conflict", "try again")
-        }
+        Cause::Conflict(_)
+        | Cause::Locked { .. }
+        | Cause::Deadlock { .. }
+        | Cause::RolledBack(_) => (StatusCode::CONFLICT, "conflict", "try again"),
         Cause::Damaged => (StatusCode::BAD_GATEWAY, "cluster-error", "run `tinykv-ctl check`"),
         Cause::Invalid(_) | Cause::Refused(_) => {
             (StatusCode::BAD_REQUEST, "invalid", "change the request")

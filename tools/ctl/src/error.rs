@@ -81,6 +81,9 @@ impl From<tinykv_client::Error> for CtlError {
             Cause::Conflict(_) | Cause::RolledBack(_) => {
                 (Exit::Failed, "another transaction changed the key; run the command again")
             }
+            Cause::Locked { .. } | Cause::Deadlock { .. } => {
+                (Exit::Failed, "another transaction holds the key; run the command again")
+            }
             Cause::NotBootstrapped => (
                 Exit::Failed,
                 "start a store that uses this scheduler; the first store creates the cluster",

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, ResolveLockRequest};
+use proto::kvrpcpb::{LockInfo, ResolveLockRequest};
 use proto::metapb::Region;
+use proto::tikvpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
 use proto::tinykvext::ScanLocksRequest;
 use tokio::time::timeout;
 
 use super::Admin;
 use crate::error::{Cause, Error, Result};
+use crate::failure::check_key_error;
 use crate::request::check_error;
 use crate::rpc::Rpc;
 use crate::txn::{encode, first_key};
@@ -45,12 +47,15 @@ impl Admin {
         current_ts: u64,
     ) -> Result<CheckTxnStatusResponse> {
         let request = CheckTxnStatusRequest {
-            context: None,
             primary_key: primary.clone(),
             lock_ts,
             current_ts,
+            rollback_if_not_exist: true,
+            ..CheckTxnStatusRequest::default()
         };
-        Ok(self.send_to(primary, request).await?.0)
+        let (mut status, _) = self.send_to(primary, request).await?;
+        check_key_error(status.error.take()).map_err(|cause| Error::unsent(OPERATION, cause))?;
+        Ok(status)
     }
 
     /// Commits the locks of a transaction in the region of a key, or rolls them back if `commit_version` is zero. The
@@ -61,7 +66,8 @@ impl Admin {
         start_version: u64,
         commit_version: u64,
     ) -> Result<()> {
-        let request = ResolveLockRequest { context: None, start_version, commit_version };
+        let request =
+            ResolveLockRequest { start_version, commit_version, ..ResolveLockRequest::default() };
         let Some(error) = self.send_to(key, request).await?.0.error else { return Ok(()) };
         let text = format!("the transaction {start_version}: {}{}", error.abort, error.retryable);
         Err(Error::unsent(OPERATION, Cause::Refused(text)))
@@ -71,6 +77,6 @@ impl Admin {
         let (key, total) = (encode(&key), self.requests.config.operation_total);
         let mut operation = self.requests.operation(OPERATION, total);
         let result = timeout(total, self.requests.send(&mut operation, &key, &request)).await;
-        operation.finish(result)
+        operation.finish(result.ok())
     }
 }

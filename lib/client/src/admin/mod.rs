@@ -77,7 +77,7 @@ impl Admin {
                 // The transfer has started, and may still fail. So the client sends the command again from
                 // time to time.
                 for _ in 0..CHECKS {
-                    operation.pause(Reason::Region).await?;
+                    self.requests.pause(operation, Reason::Region).await?;
                     match self.try_region_state(to.store_id, region.id).await {
                         Ok(state) if state.leader == Some(to) => return Ok(()),
                         Ok(_) => operation.record_failure(at(to.store_id), &"it does not lead yet"),
@@ -93,7 +93,7 @@ impl Admin {
     /// region may need the new peer for its majority at once.
     pub async fn add_peer(&self, region: &Region, peer: Peer) -> Result<Region> {
         let id = peer.store_id;
-        let store = self.requests.scheduler.store(id).await?;
+        let store = self.requests.environment.scheduler.store(id).await?;
         let obstacle = match store.map(|store| store.state()) {
             None => Some("does not exist"),
             Some(StoreState::Tombstone) => Some("has been removed"),
@@ -186,7 +186,7 @@ impl Admin {
                 if is_complete || self.requests.clock.now() > until {
                     return Ok(Hashed { region, index, replicas });
                 }
-                operation.pause(Reason::Region).await?;
+                self.requests.pause(operation, Reason::Region).await?;
             }
         };
         self.requests.run("compare the replicas", hash).await
@@ -233,6 +233,7 @@ impl Admin {
     ) -> Result<RaftStateResponse> {
         let ask = self
             .requests
+            .environment
             .call_store(store, |mut stub| async move { stub.ext.raft_state(request).await });
         let state = ask.await.and_then(|mut state| match state.region_error.take() {
             None => Ok(state),
@@ -243,7 +244,7 @@ impl Admin {
 
     /// Returns how many reads and writes a store has executed since it started. The client tries only once.
     pub async fn store_load(&self, store: u64) -> Result<StoreLoadResponse> {
-        let ask = self.requests.call_store(store, |mut stub| async move {
+        let ask = self.requests.environment.call_store(store, |mut stub| async move {
             stub.ext.store_load(StoreLoadRequest {}).await
         });
         ask.await.map_err(|failure| error("ask for the load", at(store), &failure))
@@ -257,6 +258,7 @@ impl Admin {
         let request = RegionStateRequest { region_id: region };
         let mut state = self
             .requests
+            .environment
             .call_store(store, |mut stub| async move { stub.ext.region_state(request).await })
             .await?;
         match state.region_error.take() {

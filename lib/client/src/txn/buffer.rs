@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{Mutation, Op};
+use proto::tikvpb::{Mutation, Op};
 
 /// The writes by key. Only the last write of a key counts.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Buffer {
     writes: BTreeMap<Bytes, Write>,
 }
@@ -41,26 +41,6 @@ impl Buffer {
     /// Returns whether there is nothing to commit.
     pub(crate) fn is_empty(&self) -> bool {
         self.writes.is_empty()
-    }
-
-    /// Returns all keys that are written or locked.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.writes.keys()
-    }
-
-    /// Returns the size of all keys and values.
-    pub(crate) fn bytes(&self) -> usize {
-        let size = |(key, write): (&Bytes, &Write)| match write {
-            Write::Put(value) => key.len() + value.len(),
-            Write::Delete | Write::Lock => key.len(),
-        };
-        self.writes.iter().map(size).sum()
-    }
-
-    /// Returns the keys that have another write than in an earlier state of this buffer.
-    pub(crate) fn changed_since<'a>(&'a self, before: &Buffer) -> impl Iterator<Item = &'a Bytes> {
-        let is_new = |(key, write): &(&Bytes, &Write)| before.get(key) != Some(write);
-        self.writes.iter().filter(is_new).map(|(key, _)| key)
     }
 
     /// Returns the number of writes in a range, without locks.
@@ -104,7 +84,7 @@ impl Buffer {
                 Write::Delete => (Op::Del, Bytes::new()),
                 Write::Lock => (Op::Lock, Bytes::new()),
             };
-            Mutation { op: op.into(), key, value }
+            Mutation { op: op.into(), key, value, ..Mutation::default() }
         };
         self.writes.into_iter().map(mutation).collect()
     }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use crate::environment::Environment;
 use crate::request::Requests;
-use crate::scheduler::SchedulerClient;
 use crate::timestamp::Timestamp;
 
 /// The start of the names of the holds for open transactions.
@@ -47,23 +47,24 @@ impl Leases {
 }
 
 /// Counts a transaction as open until it is dropped.
-pub(super) struct Lease {
-    requests: Arc<Requests>,
+pub(super) struct Lease<E> {
+    requests: Arc<Requests<E>>,
     start: u64,
 }
 
-impl Lease {
-    pub(super) fn new(requests: &Arc<Requests>, start: Timestamp) -> Self {
+impl<E: Environment> Lease<E> {
+    pub(super) fn new(requests: &Arc<Requests<E>>, start: Timestamp) -> Self {
         let (start, mut leases) = (start.get(), requests.leases.lock());
         *leases.open.entry(start).or_default() += 1;
         if requests.config.holds_safe_point && !std::mem::replace(&mut leases.has_task, true) {
-            tokio::spawn(hold(Arc::downgrade(requests), requests.scheduler.clone(), start));
+            let environment = &requests.environment;
+            environment.spawn(hold(Arc::downgrade(requests), Arc::clone(environment), start));
         }
         Lease { requests: Arc::clone(requests), start }
     }
 }
 
-impl Drop for Lease {
+impl<E> Drop for Lease<E> {
     fn drop(&mut self) {
         let open = &mut self.requests.leases.lock().open;
         if let Some(count @ 2..) = open.remove(&self.start) {
@@ -73,12 +74,12 @@ impl Drop for Lease {
 }
 
 /// Moves, renews and ends the hold, until the client is dropped. No other client has the timestamp `id`.
-async fn hold(requests: Weak<Requests>, scheduler: SchedulerClient, id: u64) {
+async fn hold<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, id: u64) {
     let name = format!("{LEASE_PREFIX}{id}");
     let (mut held, mut safe_point, mut age) = (None, 0, 0);
     let mut is_used = true;
     while is_used {
-        tokio::time::sleep(TICK).await;
+        environment.sleep(TICK).await;
         is_used = requests.strong_count() > 0;
         let wanted =
             requests.upgrade().and_then(|requests| requests.leases.lock().tick(safe_point));
@@ -88,7 +89,7 @@ async fn hold(requests: Weak<Requests>, scheduler: SchedulerClient, id: u64) {
         }
         let (at, period) = wanted.map_or((0, Duration::ZERO), |at| (at, LEASE));
         // After an error, the next tick tries again.
-        if let Ok(reached) = scheduler.hold_safe_point(&name, Timestamp::new(at), period).await {
+        if let Ok(reached) = environment.hold_safe_point(&name, Timestamp::new(at), period).await {
             (held, safe_point, age) = (wanted, reached.get(), 0);
         }
     }

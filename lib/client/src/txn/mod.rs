@@ -6,13 +6,14 @@
 //! reads*: the same writes, computed from the old reads, would overwrite the other transaction.
 //!
 //! Two transactions that each read what the other one writes can both commit (write skew).
-//! [`lock`](Transaction::lock) a key that must not change until the commit.
+//! [`lock`](Transaction::lock) a key that must not change until the commit, or make the transaction
+//! [serializable](Options::serializable).
 //!
 //! | result of a commit | what was written | what to do |
 //! |---|---|---|
 //! | `Ok` | all writes, at [`Committed::at`] | |
 //! | [retryable](crate::Error::is_retryable) | nothing | start again, with new reads |
-//! | [undetermined](crate::Error::is_undetermined) | all writes or none | read a key to find out |
+//! | [undetermined](crate::Error::is_undetermined) | all writes or none | read *and write* one of its keys to find out |
 //! | another error | nothing | change the transaction |
 //!
 //! The modules:
@@ -21,45 +22,46 @@
 //!   Transaction = Snapshot (snapshot)  reads at the start timestamp
 //!               + Buffer   (buffer)    writes until the commit
 //!               + Lease    (lease)     keeps the garbage collection away
-//!       commit -> two_phase -> phase   prewrite, commit, rollback, region by region
-//!                    \________/
-//!                     resolve          locks of other transactions; caches their status in outcomes
-//!       transact -> key_queues         runs a transaction again after a conflict
-//!                   shared             one transaction for all that change the same key
+//!               + Locks    (pessimistic, heartbeat)   locks before the commit
+//!       commit -> one_phase            one request, if all keys are in one region
+//!              -> phase                prewrite, commit, rollback, region by region
+//!                 resolve              locks of other transactions; caches their status in outcomes
+//!       transact                       runs a transaction again after a conflict, with locks
 //! ```
 //!
 //! # Left out
 //!
-//! There is no heartbeat for locks: a transaction takes them only at its commit, and their time to live
-//! covers the commit. There are no pessimistic locks, no one-phase commits, and no requests for several keys
-//! at once.
+//! Async commit, locks on ranges, and requests that read or lock several keys at once.
 
 mod buffer;
 mod changes;
-pub(crate) mod key_queues;
+mod commit;
+mod heartbeat;
 pub(crate) mod lease;
+mod one_phase;
 pub(crate) mod outcomes;
+mod pessimistic;
 mod phase;
 mod resolve;
-pub(crate) mod shared;
 mod snapshot;
 mod transact;
-mod two_phase;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use util::clock::Instant;
+use tokio::sync::oneshot;
 
 use self::buffer::{Buffer, Write};
 pub use self::changes::ChangesPage;
+pub use self::commit::Committed;
 pub use self::lease::LEASE_PREFIX;
 use self::lease::Lease;
-use self::shared::Reads;
+use self::pessimistic::Locks;
 pub use self::snapshot::Snapshot;
-pub use self::two_phase::Committed;
+use crate::environment::{Environment, Network};
 use crate::error::{Cause, Error, Result};
 use crate::into_bytes::{IntoBytes, prefix_end};
 use crate::paged_scan::Page;
@@ -79,46 +81,66 @@ pub(crate) fn first_key(border: &[u8]) -> Bytes {
     codec::border::first_key(border).into()
 }
 
-/// A transaction. Dropping it without a commit writes nothing.
-pub struct Transaction {
-    requests: Arc<Requests>,
-    snapshot: Snapshot,
-    buffer: Buffer,
-    begun: Instant,
-    /// What a function reads from the snapshot, if that matters for a transaction that it shares.
-    reads: Option<Mutex<Reads>>,
-    _lease: Lease,
+/// How a transaction runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// If the transaction writes, it also [locks](Transaction::lock) the keys of its gets and the rows of its scans.
+    /// This prevents write skew, except through keys that others *add* to a scanned range.
+    pub serializable: bool,
+    /// The commit has two phases also within one region. This is slower, but after an unknown outcome, a read is
+    /// enough to decide it.
+    pub two_phase: bool,
 }
 
-impl Transaction {
-    pub(crate) fn new(requests: Arc<Requests>, start: Timestamp) -> Self {
-        let snapshot = Snapshot::new(Arc::clone(&requests), start);
-        let begun = requests.clock.now();
-        let lease = Lease::new(&requests, start);
+/// A transaction. Dropping it without a commit writes nothing, and releases its locks.
+pub struct Transaction<E: Environment = Network> {
+    options: Options,
+    snapshot: Snapshot<E>,
+    buffer: Buffer,
+    locks: Locks<E>,
+    /// Whether the program has seen the snapshot, which then cannot move any more.
+    has_read: AtomicBool,
+    /// The keys that a serializable transaction has read.
+    reads: Mutex<BTreeSet<Bytes>>,
+    _lease: Lease<E>,
+}
+
+impl<E: Environment> Transaction<E> {
+    pub(crate) fn new(requests: &Arc<Requests<E>>, start: Timestamp, options: Options) -> Self {
         Transaction {
-            requests,
-            snapshot,
+            options,
+            snapshot: Snapshot::new(Arc::clone(requests), start),
             buffer: Buffer::default(),
-            begun,
-            reads: None,
-            _lease: lease,
+            locks: Locks::new(Arc::clone(requests), start),
+            has_read: AtomicBool::new(false),
+            reads: Mutex::default(),
+            _lease: Lease::new(requests, start),
         }
     }
 
-    /// Returns the start timestamp, at which the transaction reads.
+    /// Returns the start timestamp, which identifies the transaction.
     pub fn start(&self) -> Timestamp {
+        self.locks.start.ts
+    }
+
+    /// Returns the timestamp of the snapshot: the start, unless [locks](Self::lock_keys) have moved it forward.
+    pub fn version(&self) -> Timestamp {
         self.snapshot.version()
     }
 
-    /// Returns the value of a key: the one that the transaction has written, or the one at its start.
+    /// Returns the value of a key: the one that the transaction has written, or the one in its snapshot.
     pub async fn get(&self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         let key = key.into_bytes();
         match self.buffer.get(&key) {
             Some(Write::Put(value)) => Ok(Some(value.clone())),
             Some(Write::Delete) => Ok(None),
             Some(Write::Lock) | None => {
-                self.note_read(|reads| reads.add(&key));
-                self.snapshot.get(key).await
+                let value = match self.locks.held.get(&key) {
+                    Some(held) if held.at >= self.version() => held.value.clone(),
+                    Some(_) | None => self.snapshot.get(&key).await?,
+                };
+                self.note_reads([&key]);
+                Ok(value)
             }
         }
     }
@@ -135,10 +157,10 @@ impl Transaction {
         // Each buffered write may hide one pair of the snapshot, so the client reads as many more. Buffered
         // writes after the last pair of the snapshot then never appear too early.
         let enough = limit.saturating_add(self.buffer.count(&start, &end));
-        self.note_read(Reads::add_range);
         let read = self.snapshot.scan(start.clone(), end.clone(), enough).await?;
         let mut pairs = self.buffer.overlay(read, &start, &end);
         pairs.truncate(limit);
+        self.note_reads(pairs.iter().map(|(key, _)| key));
         Ok(pairs)
     }
 
@@ -150,7 +172,6 @@ impl Transaction {
         limit: u32,
     ) -> Result<Page> {
         let (mut start, end) = (start.into_bytes(), end.into_bytes());
-        self.note_read(Reads::add_range);
         loop {
             let read = self.snapshot.scan_page(start.clone(), end.clone(), limit).await?;
             let mut next = read.next;
@@ -159,6 +180,7 @@ impl Transaction {
                 pairs.truncate(limit as usize);
                 next = pairs.last().map(|(key, _)| after(key));
             }
+            self.note_reads(pairs.iter().map(|(key, _)| key));
             match next {
                 Some(next) if pairs.is_empty() => start = next,
                 next => return Ok(Page { pairs, next }),
@@ -189,32 +211,18 @@ impl Transaction {
         self.write("delete", key.into_bytes(), Write::Delete)
     }
 
-    /// Locks a key without writing it: if another transaction writes it between the start and the commit, one
-    /// of the two fails.
+    /// Locks a key at the commit, without writing it: if another transaction writes it between the snapshot and the
+    /// commit, one of the two fails.
     pub fn lock(&mut self, key: impl IntoBytes) -> Result<()> {
         self.write("lock", key.into_bytes(), Write::Lock)
     }
 
-    /// Returns another transaction with the same start and the same writes.
-    fn copy(&self) -> Transaction {
-        let Transaction { requests, snapshot, buffer, begun, .. } = self;
-        let (requests, snapshot, buffer) = (Arc::clone(requests), snapshot.clone(), buffer.clone());
-        let lease = Lease::new(&requests, self.start());
-        Transaction { requests, snapshot, buffer, begun: *begun, reads: None, _lease: lease }
-    }
-
-    fn note_read(&self, note: impl FnOnce(&mut Reads)) {
-        if let Some(reads) = &self.reads {
-            note(&mut reads.lock());
+    fn note_reads<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes>) {
+        self.has_read.store(true, Ordering::Relaxed);
+        if self.options.serializable {
+            // A copy, because the key of a row keeps its whole response in memory.
+            self.reads.lock().extend(keys.into_iter().map(|key| Bytes::copy_from_slice(key)));
         }
-    }
-
-    fn age(&self) -> Duration {
-        self.requests.clock.now().since(self.begun)
-    }
-
-    fn unknown_outcome() -> Error {
-        Error::unsent("commit", Cause::Undetermined)
     }
 
     fn write(&mut self, operation: &'static str, key: Bytes, write: Write) -> Result<()> {
@@ -226,18 +234,19 @@ impl Transaction {
     /// Commits all writes or none. The error says which, or that the outcome is unknown.
     ///
     /// The commit continues in the background if the caller stops waiting for it.
-    pub async fn commit(self) -> Result<Committed> {
+    pub async fn commit(mut self) -> Result<Committed> {
+        self.locks.check("commit")?;
         if self.buffer.is_empty() {
             return Ok(Committed::nothing());
         }
-        let age = self.age();
-        let start = self.start();
-        let commit = two_phase::commit(self.requests, start, self.buffer, age);
-        // The separate task releases the locks also if the caller stops waiting.
-        match tokio::spawn(commit).await {
-            Ok(done) => done,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            Err(_) => Err(Transaction::unknown_outcome()),
+        for key in self.reads.get_mut().iter().chain(&self.locks.requested) {
+            self.buffer.write(key.clone(), Write::Lock);
         }
+        let (sender, receiver) = oneshot::channel();
+        // The separate task releases the locks also if the caller stops waiting.
+        Arc::clone(&self.snapshot.requests.environment).spawn(async move {
+            let _ = sender.send(commit::run(&mut self).await);
+        });
+        receiver.await.unwrap_or_else(|_| Err(Error::unsent("commit", Cause::Undetermined)))
     }
 }

@@ -13,27 +13,36 @@
 //!   the store                      rolls the transaction back
 //! ```
 //!
-//! Readers could roll back a transaction again and again in this way.
+//! TinySQL's readers could roll back a transaction again and again in this way.
 
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use proto::kvrpcpb::{
-    BatchRollbackRequest, BatchRollbackResponse, CommitRequest, CommitResponse, KeyError, LockInfo,
-    Mutation, PrewriteRequest, PrewriteResponse,
+    BatchRollbackRequest, BatchRollbackResponse, CommitResponse, KeyError, LockInfo,
 };
-use tokio::task::JoinSet;
+use proto::tikvpb::{
+    CommitRequest, ForUpdateTsConstraint, Mutation, PessimisticAction, PessimisticRollbackRequest,
+    PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse,
+};
+use tokio::sync::oneshot;
 
 use super::encode;
+use super::heartbeat::Start;
+use super::resolve::{is_pessimistic, locked, time_left};
 use crate::backoff::Reason;
+use crate::environment::Environment;
 use crate::error::Cause;
-use crate::failure::{Failure, KeyFailure};
+use crate::failure::{Failure, locks_of};
 use crate::region_cache::Route;
 use crate::request::{Next, Operation, Requests};
 use crate::rpc::Rpc;
 
 /// Maximum size of the data in a request. A larger pair has its own request.
-pub(crate) const BATCH_BYTES: usize = 256 << 10;
+pub(super) const BATCH_BYTES: usize = 256 << 10;
 
 /// The approximate overhead of a key. Without it, a request with very short keys could exceed the limit of
 /// the stores.
@@ -43,7 +52,7 @@ const KEY_BYTES: usize = 64;
 const CONCURRENCY: usize = 16;
 
 /// The request of a phase.
-pub(crate) trait Phase: Clone + Send + Sync + 'static {
+pub(super) trait Phase: Send + Sync + 'static {
     /// The data of a key.
     type Item: Clone + Send + Sync + 'static;
     type Request: Rpc;
@@ -51,36 +60,47 @@ pub(crate) trait Phase: Clone + Send + Sync + 'static {
     /// Returns the user key.
     fn key(item: &Self::Item) -> &Bytes;
     /// Returns how many bytes the store writes for a key.
-    fn size(&self, item: &Self::Item) -> usize;
+    fn size(&self, item: &Self::Item) -> usize {
+        Self::key(item).len() + KEY_BYTES
+    }
     /// Returns the request for some keys of one region.
     fn request(&self, items: &[Self::Item]) -> Self::Request;
     /// Returns whether the request with this key must be complete before all others.
     fn is_alone(&self, _: &Self::Item) -> bool {
         false
     }
+    /// Fails if the phase must not wait for one of these locks.
+    fn check_wait(&self, _: &[LockInfo]) -> Result<(), Cause> {
+        Ok(())
+    }
     /// Returns the key errors of a response.
     fn errors(response: <Self::Request as Rpc>::Response) -> Vec<KeyError>;
 }
 
 /// Locks keys, and writes their values.
-#[derive(Clone, Debug)]
-pub(crate) struct Prewrite {
-    pub(crate) primary: Bytes,
-    pub(crate) start_ts: u64,
-    pub(crate) ttl_ms: u64,
+pub(super) struct Prewrite {
+    pub(super) primary: Bytes,
+    pub(super) start: Start,
+    /// The keys with pessimistic locks, each with the timestamp up to which the transaction knows its commits.
+    pub(super) locked: BTreeMap<Bytes, u64>,
 }
 
 /// Commits keys.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Commit {
-    pub(crate) start_ts: u64,
-    pub(crate) commit_ts: u64,
+pub(super) struct Commit {
+    pub(super) start_ts: u64,
+    pub(super) commit_ts: u64,
 }
 
 /// Rolls keys back, also if their prewrite arrives later.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Rollback {
-    pub(crate) start_ts: u64,
+pub(super) struct Rollback {
+    pub(super) start_ts: u64,
+}
+
+/// Removes pessimistic locks.
+pub(super) struct Release {
+    pub(super) start_ts: u64,
 }
 
 impl Phase for Prewrite {
@@ -100,14 +120,40 @@ impl Phase for Prewrite {
         item.key == self.primary
     }
 
+    /// Stores cannot see a deadlock in which a client waits. So a prewrite waits only for older prewrites. A
+    /// pessimistic lock is worth a status check only if it may have expired.
+    fn check_wait(&self, locks: &[LockInfo]) -> Result<(), Cause> {
+        let wins = |lock: &&LockInfo| {
+            if is_pessimistic(lock) {
+                !time_left(lock.lock_version, lock.lock_ttl, self.start.now_ms()).is_zero()
+            } else {
+                lock.lock_version > self.start.ts.get()
+            }
+        };
+        locks.iter().find(wins).map_or(Ok(()), |lock| Err(locked(lock)))
+    }
+
     fn request(&self, items: &[Mutation]) -> PrewriteRequest {
-        PrewriteRequest {
-            context: None,
+        let mut request = PrewriteRequest {
             mutations: items.to_vec(),
             primary_lock: self.primary.clone(),
-            start_version: self.start_ts,
-            lock_ttl: self.ttl_ms,
+            start_version: self.start.ts.get(),
+            lock_ttl: self.start.ttl_ms(),
+            ..PrewriteRequest::default()
+        };
+        let Some(&newest) = self.locked.values().max() else { return request };
+        request.for_update_ts = newest;
+        for (index, item) in (0..).zip(items) {
+            let action = if let Some(&expected_for_update_ts) = self.locked.get(&item.key) {
+                let constraint = ForUpdateTsConstraint { index, expected_for_update_ts };
+                request.for_update_ts_constraints.push(constraint);
+                PessimisticAction::DoPessimisticCheck
+            } else {
+                PessimisticAction::DoConstraintCheck
+            };
+            request.pessimistic_actions.push(action.into());
         }
+        request
     }
 
     fn errors(response: PrewriteResponse) -> Vec<KeyError> {
@@ -121,10 +167,6 @@ impl Phase for Commit {
 
     fn key(item: &Bytes) -> &Bytes {
         item
-    }
-
-    fn size(&self, item: &Bytes) -> usize {
-        item.len() + KEY_BYTES
     }
 
     fn request(&self, items: &[Bytes]) -> CommitRequest {
@@ -149,10 +191,6 @@ impl Phase for Rollback {
         item
     }
 
-    fn size(&self, item: &Bytes) -> usize {
-        item.len() + KEY_BYTES
-    }
-
     fn request(&self, items: &[Bytes]) -> BatchRollbackRequest {
         BatchRollbackRequest { context: None, start_version: self.start_ts, keys: items.to_vec() }
     }
@@ -162,18 +200,40 @@ impl Phase for Rollback {
     }
 }
 
+impl Phase for Release {
+    type Item = Bytes;
+    type Request = PessimisticRollbackRequest;
+
+    fn key(item: &Bytes) -> &Bytes {
+        item
+    }
+
+    fn request(&self, items: &[Bytes]) -> PessimisticRollbackRequest {
+        PessimisticRollbackRequest {
+            context: None,
+            start_version: self.start_ts,
+            for_update_ts: u64::MAX,
+            keys: items.to_vec(),
+        }
+    }
+
+    fn errors(response: PessimisticRollbackResponse) -> Vec<KeyError> {
+        response.errors
+    }
+}
+
 /// The keys of a request.
-pub(crate) struct Batch<I> {
-    pub(crate) route: Route,
-    pub(crate) items: Vec<I>,
+pub(super) struct Batch<I> {
+    pub(super) route: Route,
+    pub(super) items: Vec<I>,
 }
 
 /// A request with its result.
 type Attempted<P> = (Batch<<P as Phase>::Item>, Result<Vec<KeyError>, Failure>);
 
 /// Groups sorted keys by region and size.
-pub(crate) async fn group<P: Phase>(
-    requests: &Requests,
+pub(super) async fn group<P: Phase>(
+    requests: &Requests<impl Environment>,
     operation: &mut Operation,
     phase: &P,
     items: Vec<P::Item>,
@@ -199,8 +259,8 @@ pub(crate) async fn group<P: Phase>(
 }
 
 /// Runs a phase for sorted keys.
-pub(crate) async fn run<P: Phase>(
-    requests: &Arc<Requests>,
+pub(super) async fn run<P: Phase>(
+    requests: &Requests<impl Environment>,
     operation: &mut Operation,
     phase: &P,
     items: Vec<P::Item>,
@@ -209,7 +269,10 @@ pub(crate) async fn run<P: Phase>(
     while !pending.is_empty() {
         let mut batches = group(requests, operation, phase, pending).await?;
         let mut round = Round::default();
-        if phase.is_alone(&batches[0].items[0]) {
+        if let Some(index) =
+            batches.iter().position(|batch| batch.items.iter().any(|it| phase.is_alone(it)))
+        {
+            batches.swap(0, index);
             round.retry = batches.drain(1..).flat_map(|batch| batch.items).collect();
         }
         for (batch, outcome) in send_all(requests, phase, batches).await {
@@ -218,12 +281,36 @@ pub(crate) async fn run<P: Phase>(
         // Sorting keeps the keys of a region together, so that there are as few requests as possible.
         pending = round.retry;
         pending.sort_by(|a, b| P::key(a).cmp(P::key(b)));
-        requests.resolve(operation, round.locks).await?;
+        if !round.locks.is_empty() {
+            phase.check_wait(&round.locks)?;
+            Box::pin(requests.resolve(operation, round.locks)).await?;
+        }
         if let Some(reason) = round.pause {
-            operation.pause(reason).await?;
+            requests.pause(operation, reason).await?;
         }
     }
     Ok(())
+}
+
+/// Runs a phase in the background, if it has keys, and returns a signal for its end. If it fails, clients that find the
+/// locks do the rest.
+pub(super) fn spawn<E: Environment, P: Phase>(
+    requests: &Arc<Requests<E>>,
+    phase: P,
+    items: Vec<P::Item>,
+) -> Option<oneshot::Receiver<()>> {
+    if items.is_empty() {
+        return None;
+    }
+    let (environment, requests) = (&requests.environment, Arc::clone(requests));
+    let (sender, receiver) = oneshot::channel();
+    environment.spawn(async move {
+        let total = requests.config.operation_total;
+        let mut operation = requests.operation("remove locks", total);
+        requests.within(total, pin!(run(&requests, &mut operation, &phase, items))).await;
+        let _ = sender.send(());
+    });
+    Some(receiver)
 }
 
 /// What remains after each key was sent once.
@@ -242,7 +329,7 @@ impl<I> Default for Round<I> {
 impl<I> Round<I> {
     fn take<P: Phase<Item = I>>(
         &mut self,
-        requests: &Requests,
+        requests: &Requests<impl Environment>,
         operation: &mut Operation,
         batch: Batch<I>,
         outcome: Result<Vec<KeyError>, Failure>,
@@ -252,12 +339,7 @@ impl<I> Round<I> {
                 if errors.is_empty() {
                     return Ok(());
                 }
-                for error in errors {
-                    match KeyFailure::from_key_error(error) {
-                        KeyFailure::Locked(lock) => self.locks.push(lock),
-                        KeyFailure::Final(cause) => return Err(cause),
-                    }
-                }
+                self.locks.extend(locks_of(errors)?);
             }
             Err(failure) => {
                 match requests.handle_failure::<P::Request>(operation, &batch.route, &failure) {
@@ -273,39 +355,25 @@ impl<I> Round<I> {
 
 /// Sends each batch once.
 async fn send_all<P: Phase>(
-    requests: &Arc<Requests>,
+    requests: &Requests<impl Environment>,
     phase: &P,
     mut batches: Vec<Batch<P::Item>>,
 ) -> Vec<Attempted<P>> {
-    if batches.len() == 1 {
-        let batch = batches.remove(0);
-        return vec![send(requests, phase, batch).await];
-    }
     let mut sent = Vec::with_capacity(batches.len());
-    let mut running = JoinSet::new();
-    for batch in batches {
-        if running.len() == CONCURRENCY {
-            sent.extend(running.join_next().await.map(finished));
-        }
-        let (requests, phase) = (Arc::clone(requests), phase.clone());
-        running.spawn(async move { send(&requests, &phase, batch).await });
-    }
-    while let Some(done) = running.join_next().await {
-        sent.push(finished(done));
+    while !batches.is_empty() {
+        let count = batches.len().min(CONCURRENCY);
+        let running = join_all(batches.drain(..count).map(|batch| send(requests, phase, batch)));
+        sent.extend(running.await);
     }
     sent
 }
 
-async fn send<P: Phase>(requests: &Requests, phase: &P, batch: Batch<P::Item>) -> Attempted<P> {
+async fn send<P: Phase>(
+    requests: &Requests<impl Environment>,
+    phase: &P,
+    batch: Batch<P::Item>,
+) -> Attempted<P> {
     let request = phase.request(&batch.items);
     let outcome = requests.attempt(&batch.route, &request).await;
     (batch, outcome.map(P::errors))
-}
-
-/// Returns the result of a task, or continues its panic. The tasks are never aborted.
-fn finished<T>(done: Result<T, tokio::task::JoinError>) -> T {
-    match done {
-        Ok(value) => value,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    }
 }

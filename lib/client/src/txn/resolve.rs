@@ -8,23 +8,29 @@
 //!   check x        locked, and the lock has not expired   alive: wait, at most until the lock expires
 //!                  locked, and the lock has expired       roll the transaction back at x
 //!                  committed at 12                        committed
-//!                  neither                                roll it back at x, so that a late prewrite fails
+//!                  neither                                alive until the lock of y expires; then roll it back at x
 //!   resolve        commit or roll back its locks in the region of y
 //! ```
 //!
 //! The age of a lock is the difference between two timestamps of the scheduler; the clock of this machine does not
 //! matter. An outcome never changes, so the client caches it. It does not cache that a transaction is alive.
+//!
+//! The check for a pessimistic lock decides nothing: the client only removes such locks, and their transaction may
+//! still commit without them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::kvrpcpb::{CheckTxnStatusRequest, LockInfo, ResolveLockRequest};
+use proto::kvrpcpb::{LockInfo, LockType, ResolveLockRequest};
+use proto::tikvpb::CheckTxnStatusRequest;
 
 use super::encode;
 use super::outcomes::TxnOutcome;
+use super::phase::{Phase, Release};
 use crate::backoff::Reason;
+use crate::environment::Environment;
 use crate::error::Cause;
-use crate::failure::KeyFailure;
+use crate::failure::{check_key_error, locks_of};
 use crate::request::{Operation, Requests};
 use crate::timestamp::Timestamp;
 
@@ -33,21 +39,56 @@ enum TxnStatus {
     /// Its primary lock expires after this time.
     Alive(Duration),
     Ended(TxnOutcome),
+    /// The lock is pessimistic, and no primary lock keeps it alive.
+    Abandoned,
 }
 
-impl Requests {
-    /// Resolves the locks of transactions that have ended, and waits a little if some have not.
+pub(super) fn is_pessimistic(lock: &LockInfo) -> bool {
+    lock.lock_type() == LockType::Pessimistic
+}
+
+/// Returns the time until a lock expires.
+pub(super) fn time_left(start_ts: u64, ttl_ms: u64, now_ms: u64) -> Duration {
+    let expires = Timestamp::new(start_ts).physical_ms().saturating_add(ttl_ms);
+    Duration::from_millis(expires.saturating_sub(now_ms))
+}
+
+/// Returns the error of a commit that does not wait for this lock.
+pub(super) fn locked(lock: &LockInfo) -> Cause {
+    Cause::Locked { holder: Timestamp::new(lock.lock_version), key: lock.key.clone() }
+}
+
+impl<E: Environment> Requests<E> {
+    /// Resolves the locks of transactions that have ended, and waits a little if some have not. Fails at a living
+    /// pessimistic lock, because its transaction may wait for the caller.
     pub(crate) async fn resolve(
         &self,
         operation: &mut Operation,
         locks: Vec<LockInfo>,
     ) -> Result<(), Cause> {
-        let mut alive: Option<Duration> = None;
+        let alive = self.resolve_ended(operation, locks).await?;
+        if let Some((lock, _)) = alive.iter().find(|(lock, _)| is_pessimistic(lock)) {
+            return Err(locked(lock));
+        }
+        let Some(left) = alive.iter().map(|(_, left)| *left).min() else { return Ok(()) };
+        self.environment.sleep(operation.next_pause(Reason::Lock)?.min(left)).await;
+        Ok(())
+    }
+
+    /// Resolves the locks of transactions that have ended. Returns a lock of each other one, and its time to live.
+    pub(super) async fn resolve_ended(
+        &self,
+        operation: &mut Operation,
+        locks: Vec<LockInfo>,
+    ) -> Result<Vec<(LockInfo, Duration)>, Cause> {
+        let mut alive = Vec::new();
         // One request resolves all locks of a transaction in a region.
         let mut resolved = BTreeSet::new();
         let mut waiting = BTreeSet::new();
         for lock in locks {
-            if waiting.contains(&lock.lock_version) {
+            let region = self.locate(operation, &encode(&lock.key)).await?.region.id;
+            if waiting.contains(&lock.lock_version) || !resolved.insert((lock.lock_version, region))
+            {
                 continue;
             }
             match self.txn_status(operation, &lock).await? {
@@ -55,20 +96,13 @@ impl Requests {
                     waiting.insert(lock.lock_version);
                     let transaction = format!("the transaction of {}", lock.lock_version);
                     operation.record_failure(transaction, &"the key is locked");
-                    alive = Some(alive.map_or(left, |shortest| shortest.min(left)));
+                    alive.push((lock, left));
                 }
-                TxnStatus::Ended(outcome) => {
-                    let region = self.locate(operation, &encode(&lock.key)).await?.region.id;
-                    if resolved.insert((lock.lock_version, region)) {
-                        self.resolve_region(operation, &lock, outcome).await?;
-                    }
-                }
+                TxnStatus::Ended(outcome) => self.resolve_region(operation, &lock, outcome).await?,
+                TxnStatus::Abandoned => self.release_region(operation, &lock).await?,
             }
         }
-        match alive {
-            None => Ok(()),
-            Some(left) => operation.pause_at_most(Reason::Lock, left).await,
-        }
+        Ok(alive)
     }
 
     /// Returns the status of the transaction that holds a lock.
@@ -77,23 +111,33 @@ impl Requests {
         operation: &mut Operation,
         lock: &LockInfo,
     ) -> Result<TxnStatus, Cause> {
-        if let Some(outcome) = self.txn_outcomes.get(lock.lock_version) {
+        if !is_pessimistic(lock)
+            && let Some(outcome) = self.txn_outcomes.get(lock.lock_version)
+        {
             return Ok(TxnStatus::Ended(outcome));
         }
-        let now = self.scheduler.timestamp().await.map_err(|error| error.cause().clone())?;
+        let now = self.environment.timestamp().await.map_err(|error| error.cause().clone())?;
+        let left = |ttl_ms| time_left(lock.lock_version, ttl_ms, now.physical_ms());
         let request = CheckTxnStatusRequest {
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
             current_ts: now.get(),
+            // TiKV's clients prewrite all regions at once, so the primary lock may still be on its way.
+            rollback_if_not_exist: left(lock.lock_ttl).is_zero(),
+            resolving_pessimistic_lock: is_pessimistic(lock),
             ..CheckTxnStatusRequest::default()
         };
         let primary = encode(&lock.primary_lock);
         let (response, _) = self.send(operation, &primary, &request).await?;
         if response.lock_ttl > 0 {
-            let start = Timestamp::new(lock.lock_version).physical_ms();
-            let expires = start.saturating_add(response.lock_ttl);
-            let left = expires.saturating_sub(now.physical_ms());
-            return Ok(TxnStatus::Alive(Duration::from_millis(left)));
+            return Ok(TxnStatus::Alive(left(response.lock_ttl)));
+        }
+        match response.error {
+            Some(error) if error.txn_not_found.is_some() => {
+                return Ok(TxnStatus::Alive(left(lock.lock_ttl)));
+            }
+            _ if is_pessimistic(lock) => return Ok(TxnStatus::Abandoned),
+            error => check_key_error(error)?,
         }
         let outcome = match response.commit_version {
             0 => TxnOutcome::RolledBack,
@@ -120,13 +164,17 @@ impl Requests {
             ..ResolveLockRequest::default()
         };
         let (response, _) = self.send(operation, &encode(&lock.key), &request).await?;
-        match response.error.map(|error| KeyFailure::from_key_error(*error)) {
-            None => Ok(()),
-            Some(KeyFailure::Locked(lock)) => {
-                let text = format!("the transaction of {} could not be ended", lock.lock_version);
-                Err(Cause::Malformed(text))
-            }
-            Some(KeyFailure::Final(cause)) => Err(cause),
-        }
+        check_key_error(response.error)
+    }
+
+    /// Removes all pessimistic locks of a transaction in the region of this lock.
+    async fn release_region(
+        &self,
+        operation: &mut Operation,
+        lock: &LockInfo,
+    ) -> Result<(), Cause> {
+        let request = Release { start_ts: lock.lock_version }.request(&[]);
+        let (response, _) = self.send(operation, &encode(&lock.key), &request).await?;
+        locks_of(response.errors).map(drop)
     }
 }

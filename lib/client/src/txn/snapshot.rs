@@ -10,6 +10,7 @@ use bytes::Bytes;
 use proto::kvrpcpb::{GetRequest, KvPair, ScanRequest};
 
 use super::{encode, first_key};
+use crate::environment::{Environment, Network};
 use crate::error::{Cause, Result};
 use crate::failure::KeyFailure;
 use crate::into_bytes::{IntoBytes, prefix_end};
@@ -21,14 +22,19 @@ use crate::timestamp::Timestamp;
 const PAGE: u32 = 256;
 
 /// The data at a timestamp.
-#[derive(Clone)]
-pub struct Snapshot {
-    pub(super) requests: Arc<Requests>,
-    version: Timestamp,
+pub struct Snapshot<E = Network> {
+    pub(super) requests: Arc<Requests<E>>,
+    pub(super) version: Timestamp,
 }
 
-impl Snapshot {
-    pub(crate) fn new(requests: Arc<Requests>, version: Timestamp) -> Self {
+impl<E> Clone for Snapshot<E> {
+    fn clone(&self) -> Self {
+        Snapshot { requests: Arc::clone(&self.requests), version: self.version }
+    }
+}
+
+impl<E: Environment> Snapshot<E> {
+    pub(crate) fn new(requests: Arc<Requests<E>>, version: Timestamp) -> Self {
         Snapshot { requests, version }
     }
 
@@ -58,7 +64,7 @@ impl Snapshot {
             match response.error.map(|error| KeyFailure::from_key_error(*error)) {
                 None => return Ok((!response.not_found).then_some(response.value)),
                 Some(KeyFailure::Locked(lock)) => {
-                    self.requests.resolve(operation, vec![lock]).await?;
+                    Box::pin(self.requests.resolve(operation, vec![lock])).await?;
                 }
                 Some(KeyFailure::Final(cause)) => return Err(cause),
             }

@@ -3,7 +3,7 @@
 //! - [`scheduler`]: the scheduler client with a real scheduler ([`real`]), behind a proxy that can interrupt
 //!   the network ([`gate`]).
 //! - [`table`]: every row of the table of failures.
-//! - [`raw`], [`txn`], [`transact`]: the guarantees of the interfaces.
+//! - [`raw`], [`txn`], [`one_phase`], [`locks`], [`transact`], [`contention`]: the guarantees of the interfaces.
 //! - [`batch`]: the stream of batches. The other tests use it as well, because it is the default.
 //! - [`bank`]: many concurrent transactions with random failures.
 //!
@@ -14,12 +14,14 @@ mod gate;
 mod model;
 mod real;
 mod services;
-mod shared;
 mod streams;
 mod world;
 
 mod bank;
 mod batch;
+mod contention;
+mod locks;
+mod one_phase;
 mod raw;
 mod scheduler;
 mod table;

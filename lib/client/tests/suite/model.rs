@@ -1,14 +1,19 @@
 //! A simple model of the server's storage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proto::kvrpcpb::{
-    BatchRollbackRequest, BatchRollbackResponse, CheckTxnStatusRequest, CheckTxnStatusResponse,
-    CommitRequest, CommitResponse, GetRequest, GetResponse, KeyError, KvPair, LockInfo, Mutation,
-    Op, PrewriteRequest, PrewriteResponse, RawDeleteRequest, RawDeleteResponse, RawGetRequest,
-    RawGetResponse, RawPutRequest, RawPutResponse, RawScanRequest, RawScanResponse,
-    ResolveLockRequest, ResolveLockResponse, ScanRequest, ScanResponse, WriteConflict,
+    BatchRollbackRequest, BatchRollbackResponse, CommitResponse, GetRequest, GetResponse, KeyError,
+    KvPair, LockInfo, LockType, RawDeleteRequest, RawDeleteResponse, RawGetRequest, RawGetResponse,
+    RawPutRequest, RawPutResponse, RawScanRequest, RawScanResponse, ResolveLockRequest,
+    ResolveLockResponse, ScanRequest, ScanResponse, TxnNotFound, WriteConflict,
+};
+use proto::tikvpb::{
+    CheckTxnStatusRequest, CheckTxnStatusResponse, CommitRequest, Mutation, Op, PessimisticAction,
+    PessimisticLockKeyResult, PessimisticLockRequest, PessimisticLockResponse,
+    PessimisticRollbackRequest, PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse,
+    TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
 
 /// The number of bits of a timestamp's logical part.
@@ -19,6 +24,14 @@ const LOGICAL_BITS: u32 = 18;
 pub(crate) struct Model {
     raw: BTreeMap<Bytes, Bytes>,
     rows: BTreeMap<Bytes, Row>,
+    pub(crate) pessimistic: BTreeMap<Bytes, LockInfo>,
+    /// The transactions that have released their pessimistic locks, which ends their waits.
+    released: BTreeSet<u64>,
+    /// A new timestamp for the current request.
+    pub(crate) now: u64,
+    /// Gets before this timestamp are refused.
+    pub(crate) safe_point: u64,
+    pub(crate) declines_one_phase: bool,
     /// The range of the region that serves the current request, encoded.
     pub(crate) region: (Bytes, Bytes),
     /// The limit on the size of a response, if there is one.
@@ -64,6 +77,13 @@ impl Row {
         Some(if matches!(record.kind, Kind::Rollback) { 0 } else { *at })
     }
 
+    /// Returns the timestamp of the newest commit, or zero.
+    fn newest(&self) -> u64 {
+        let commit =
+            self.records.iter().rfind(|(_, record)| !matches!(record.kind, Kind::Rollback));
+        commit.map_or(0, |(at, _)| *at)
+    }
+
     fn is_committed(&self, start: u64) -> bool {
         self.end_of(start).is_some_and(|at| at > 0)
     }
@@ -95,7 +115,7 @@ impl Row {
             (None, _) => Kind::Rollback,
             (Some(_), Op::Put) => Kind::Put(lock.mutation.value),
             (Some(_), Op::Del) => Kind::Delete,
-            (Some(_), Op::Lock | Op::Rollback) => Kind::Lock,
+            (Some(_), _) => Kind::Lock,
         };
         self.records.insert(commit.unwrap_or(start), Record { start, kind });
     }
@@ -107,6 +127,7 @@ fn locked(key: &Bytes, lock: &Lock) -> KeyError {
         lock_version: lock.start,
         key: key.clone(),
         lock_ttl: lock.ttl,
+        ..LockInfo::default()
     };
     KeyError { locked: Some(info), ..KeyError::default() }
 }
@@ -114,6 +135,12 @@ fn locked(key: &Bytes, lock: &Lock) -> KeyError {
 impl Model {
     pub(crate) fn kv_get(&self, request: &GetRequest) -> GetResponse {
         let mut response = GetResponse::default();
+        if request.version < self.safe_point {
+            let error =
+                KeyError { abort: "below the safe point".to_owned(), ..KeyError::default() };
+            response.error = Some(error.into());
+            return response;
+        }
         let row = self.rows.get(&request.key);
         if let Some(lock) = row.and_then(|row| row.blocks(request.version)) {
             response.error = Some(Box::new(locked(&request.key, lock)));
@@ -152,24 +179,30 @@ impl Model {
         if bytes > PREWRITE_BYTES {
             let abort = format!("{bytes} bytes would be written");
             errors.push(KeyError { abort, ..KeyError::default() });
-            return PrewriteResponse { region_error: None, errors };
+            return PrewriteResponse { errors, ..PrewriteResponse::default() };
         }
-        for mutation in &request.mutations {
-            let row = self.rows.entry(mutation.key.clone()).or_default();
-            if let Some((at, _)) = row.records.range(start..).next_back() {
-                errors.push(KeyError {
-                    conflict: Some(WriteConflict {
-                        start_ts: start,
-                        conflict_ts: *at,
-                        key: mutation.key.clone(),
-                        primary: request.primary_lock.clone(),
-                    }),
-                    ..KeyError::default()
-                });
-            } else if let Some(lock) = row.lock.as_ref().filter(|lock| lock.start != start) {
-                errors.push(locked(&mutation.key, lock));
+        for (index, Mutation { key, .. }) in request.mutations.iter().enumerate() {
+            let known = self.known(request, index);
+            let row = self.rows.entry(key.clone()).or_default();
+            if let Some(one_pc_commit_ts @ 1..) = row.end_of(start) {
+                return PrewriteResponse { one_pc_commit_ts, ..PrewriteResponse::default() };
+            }
+            if row.lock.as_ref().is_some_and(|lock| lock.start == start) {
+                continue;
+            }
+            if row.newest() > known || row.end_of(start).is_some() {
+                let conflict = WriteConflict {
+                    start_ts: start,
+                    conflict_ts: row.newest(),
+                    key: key.clone(),
+                    ..WriteConflict::default()
+                };
+                errors.push(KeyError { conflict: Some(conflict), ..KeyError::default() });
+            } else {
+                errors.extend(self.foreign_lock(key, start));
             }
         }
+        let mut one_pc_commit_ts = 0;
         if errors.is_empty() {
             for mutation in &request.mutations {
                 let row = self.rows.entry(mutation.key.clone()).or_default();
@@ -179,9 +212,98 @@ impl Model {
                     ttl: request.lock_ttl,
                     mutation: mutation.clone(),
                 });
+                self.pessimistic.remove(&mutation.key);
+                if request.try_one_pc && !self.declines_one_phase {
+                    one_pc_commit_ts = self.now;
+                    row.finish(start, Some(self.now));
+                }
             }
         }
-        PrewriteResponse { region_error: None, errors }
+        PrewriteResponse { errors, one_pc_commit_ts, ..PrewriteResponse::default() }
+    }
+
+    /// Returns the timestamp up to which commits are no conflict for a key of a prewrite.
+    fn known(&self, request: &PrewriteRequest, index: usize) -> u64 {
+        let lock = self.pessimistic.get(&request.mutations[index].key);
+        if lock.is_none_or(|lock| lock.lock_version != request.start_version)
+            || request.pessimistic_actions().nth(index)
+                != Some(PessimisticAction::DoPessimisticCheck)
+        {
+            return request.start_version;
+        }
+        let constraint =
+            request.for_update_ts_constraints.iter().find(|it| it.index as usize == index);
+        constraint.map_or(u64::MAX, |it| it.expected_for_update_ts)
+    }
+
+    fn foreign_lock(&self, key: &Bytes, start: u64) -> Option<KeyError> {
+        if let Some(lock) = self.pessimistic.get(key).filter(|lock| lock.lock_version != start) {
+            return Some(KeyError { locked: Some(lock.clone()), ..KeyError::default() });
+        }
+        let lock = self.rows.get(key)?.lock.as_ref()?;
+        (lock.start != start).then(|| locked(key, lock))
+    }
+
+    pub(crate) fn kv_pessimistic_lock(
+        &mut self,
+        request: &PessimisticLockRequest,
+    ) -> PessimisticLockResponse {
+        let (key, start) = (&request.mutations[0].key, request.start_version);
+        let mut response = PessimisticLockResponse::default();
+        if self.released.contains(&start) {
+            response.errors.push(KeyError { retryable: "ended".to_owned(), ..KeyError::default() });
+        } else if let Some(error) = self.foreign_lock(key, start) {
+            response.errors.push(error);
+        } else {
+            let lock = LockInfo {
+                primary_lock: request.primary_lock.clone(),
+                lock_version: start,
+                key: key.clone(),
+                lock_ttl: request.lock_ttl,
+                lock_type: LockType::Pessimistic.into(),
+                ..LockInfo::default()
+            };
+            self.pessimistic.insert(key.clone(), lock);
+            let row = self.rows.entry(key.clone()).or_default();
+            let (value, newest) = (row.read(u64::MAX), row.newest());
+            response.results.push(PessimisticLockKeyResult {
+                existence: value.is_some(),
+                value: value.unwrap_or_default(),
+                locked_with_conflict_ts: if newest > request.for_update_ts { newest } else { 0 },
+                ..PessimisticLockKeyResult::default()
+            });
+        }
+        response
+    }
+
+    pub(crate) fn kv_pessimistic_rollback(
+        &mut self,
+        request: &PessimisticRollbackRequest,
+    ) -> PessimisticRollbackResponse {
+        let is_named = |key: &Bytes| request.keys.is_empty() || request.keys.contains(key);
+        self.pessimistic
+            .retain(|key, lock| lock.lock_version != request.start_version || !is_named(key));
+        self.released.insert(request.start_version);
+        PessimisticRollbackResponse::default()
+    }
+
+    pub(crate) fn kv_txn_heart_beat(
+        &mut self,
+        request: &TxnHeartBeatRequest,
+    ) -> TxnHeartBeatResponse {
+        if let Some(ttl) = self.ttl(&request.primary_lock, request.start_version) {
+            *ttl = request.advise_lock_ttl;
+        }
+        TxnHeartBeatResponse::default()
+    }
+
+    /// Returns the time to live of a transaction's lock of either kind.
+    fn ttl(&mut self, key: &Bytes, start: u64) -> Option<&mut u64> {
+        if let Some(lock) = self.pessimistic.get_mut(key) {
+            return (lock.lock_version == start).then_some(&mut lock.lock_ttl);
+        }
+        let lock = self.rows.get_mut(key)?.lock.as_mut()?;
+        (lock.start == start).then_some(&mut lock.ttl)
     }
 
     pub(crate) fn kv_commit(&mut self, request: &CommitRequest) -> CommitResponse {
@@ -221,20 +343,18 @@ impl Model {
         request: &CheckTxnStatusRequest,
     ) -> CheckTxnStatusResponse {
         let mut response = CheckTxnStatusResponse::default();
+        let ttl = self.ttl(&request.primary_key, request.lock_ts).copied();
         let row = self.rows.entry(request.primary_key.clone()).or_default();
-        match row.lock.as_ref().filter(|lock| lock.start == request.lock_ts) {
-            Some(lock) => {
-                let dies = (lock.start >> LOGICAL_BITS) + lock.ttl;
-                if dies > request.current_ts >> LOGICAL_BITS {
-                    response.lock_ttl = lock.ttl;
-                    return response;
-                }
-                row.finish(request.lock_ts, None);
+        let age = (request.current_ts >> LOGICAL_BITS) - (request.lock_ts >> LOGICAL_BITS);
+        match (ttl, row.end_of(request.lock_ts)) {
+            (_, Some(end)) => response.commit_version = end,
+            (Some(ttl), None) if ttl > age => response.lock_ttl = ttl,
+            (None, None) if !request.rollback_if_not_exist => {
+                let txn_not_found = Some(TxnNotFound::default());
+                response.error = Some(KeyError { txn_not_found, ..KeyError::default() }.into());
             }
-            None => match row.end_of(request.lock_ts) {
-                Some(end) => response.commit_version = end,
-                None => row.finish(request.lock_ts, None),
-            },
+            _ if request.resolving_pessimistic_lock => {}
+            _ => row.finish(request.lock_ts, None),
         }
         response
     }
@@ -297,6 +417,6 @@ impl Model {
 
     /// Returns the number of locked keys.
     pub(crate) fn locks(&self) -> usize {
-        self.rows.values().filter(|row| row.lock.is_some()).count()
+        self.rows.values().filter(|row| row.lock.is_some()).count() + self.pessimistic.len()
     }
 }

@@ -1,11 +1,14 @@
 //! The gRPC services of the simulated cluster.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use proto::kvrpcpb::{self, KvPair};
 use proto::schedulerpb::scheduler_server::{Scheduler, SchedulerServer};
 use proto::schedulerpb::{self as pd, Member, ResponseHeader};
+use proto::tikvpb::tikv_server::Tikv;
 use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
-use proto::{coprocessor, raft_serverpb};
+use proto::{coprocessor, raft_serverpb, tikvpb};
 use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -39,6 +42,11 @@ fn encode_all<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Vec<Bytes> {
 /// A response that may contain pairs after the end of the region.
 trait Cut {
     fn cut(&mut self, _end: &Bytes) {}
+
+    /// Returns whether the store waits for a better response.
+    fn waits(&self) -> bool {
+        false
+    }
 }
 
 fn cut(pairs: &mut Vec<KvPair>, is_inside: impl Fn(&Bytes) -> bool) {
@@ -59,27 +67,32 @@ impl Cut for kvrpcpb::RawScanResponse {
 
 /// Implements the calls. Each row has the keys of the request that must be in the region.
 macro_rules! arms {
-    ($($name:ident($request:ident) -> $response:ident: |$it:ident| $keys:expr;)+) => {
+    ($service:ident { $($name:ident($request:ty) -> $response:ty: |$it:ident| $keys:expr;)+ }
+        $($absent:ident($input:ty) -> $output:ty;)*) => {
         #[tonic::async_trait]
-        impl TinyKv for StoreService {
-            $(async fn $name(
-                &self,
-                request: Request<kvrpcpb::$request>,
-            ) -> Answer<kvrpcpb::$response> {
+        impl $service for StoreService {
+            $(async fn $name(&self, request: Request<$request>) -> Answer<$response> {
                 let $it = request.into_inner();
                 let keys: Vec<Bytes> = $keys;
                 let arrived =
                     self.world.arrive(stringify!($name), self.id, $it.context.as_ref(), &keys);
-                let mut response;
+                let mut response = <$response>::default();
                 match arrived.await? {
-                    Arrival::Refused(error) => {
-                        response = kvrpcpb::$response::default();
-                        response.region_error = Some(error);
-                    }
+                    Arrival::Refused(error) => response.region_error = Some(error),
                     Arrival::Serve { region, loses_answer } => {
-                        let mut state = self.world.state();
-                        state.model.region = region.clone();
-                        response = state.model.$name(&$it);
+                        for _ in 0..100 {
+                            response = {
+                                let mut state = self.world.state();
+                                state.latest += 1;
+                                state.model.now = state.latest;
+                                state.model.region = region.clone();
+                                state.model.$name(&$it)
+                            };
+                            if !response.waits() {
+                                break;
+                            }
+                            tokio::time::sleep(Duration::from_millis(2)).await;
+                        }
                         response.cut(&region.1);
                         if loses_answer {
                             return Err(Status::unavailable("the answer was lost"));
@@ -89,50 +102,66 @@ macro_rules! arms {
                 Ok(Response::new(response))
             })+
 
-            async fn raft(
-                &self,
-                _: Request<Streaming<raft_serverpb::RaftMessage>>,
-            ) -> Answer<raft_serverpb::Done> {
+            $(async fn $absent(&self, _: Request<$input>) -> Answer<$output> {
                 Err(Status::unimplemented("not here"))
-            }
-
-            async fn snapshot(
-                &self,
-                _: Request<Streaming<raft_serverpb::SnapshotChunk>>,
-            ) -> Answer<raft_serverpb::Done> {
-                Err(Status::unimplemented("not here"))
-            }
-
-            async fn coprocessor(
-                &self,
-                _: Request<coprocessor::Request>,
-            ) -> Answer<coprocessor::Response> {
-                Err(Status::unimplemented("not here"))
-            }
+            })*
         }
     };
 }
 
 arms! {
-    kv_get(GetRequest) -> GetResponse: |it| vec![encode(&it.key)];
-    kv_scan(ScanRequest) -> ScanResponse: |it| vec![encode(&it.start_key)];
-    kv_prewrite(PrewriteRequest) -> PrewriteResponse:
-        |it| encode_all(it.mutations.iter().map(|mutation| &mutation.key));
-    kv_commit(CommitRequest) -> CommitResponse: |it| encode_all(&it.keys);
-    kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse:
-        |it| vec![encode(&it.primary_key)];
-    kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse: |it| encode_all(&it.keys);
-    kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse: |it| Vec::new();
-    raw_get(RawGetRequest) -> RawGetResponse: |it| vec![it.key.clone()];
-    raw_put(RawPutRequest) -> RawPutResponse: |it| vec![it.key.clone()];
-    raw_delete(RawDeleteRequest) -> RawDeleteResponse: |it| vec![it.key.clone()];
-    raw_scan(RawScanRequest) -> RawScanResponse: |it| vec![it.start_key.clone()];
+    TinyKv {
+        kv_get(kvrpcpb::GetRequest) -> kvrpcpb::GetResponse: |it| vec![encode(&it.key)];
+        kv_scan(kvrpcpb::ScanRequest) -> kvrpcpb::ScanResponse: |it| vec![encode(&it.start_key)];
+        raw_get(kvrpcpb::RawGetRequest) -> kvrpcpb::RawGetResponse: |it| vec![it.key.clone()];
+        raw_put(kvrpcpb::RawPutRequest) -> kvrpcpb::RawPutResponse: |it| vec![it.key.clone()];
+        raw_delete(kvrpcpb::RawDeleteRequest) -> kvrpcpb::RawDeleteResponse:
+            |it| vec![it.key.clone()];
+        raw_scan(kvrpcpb::RawScanRequest) -> kvrpcpb::RawScanResponse:
+            |it| vec![it.start_key.clone()];
+    }
+    kv_prewrite(kvrpcpb::PrewriteRequest) -> kvrpcpb::PrewriteResponse;
+    kv_commit(kvrpcpb::CommitRequest) -> kvrpcpb::CommitResponse;
+    kv_check_txn_status(kvrpcpb::CheckTxnStatusRequest) -> kvrpcpb::CheckTxnStatusResponse;
+    kv_batch_rollback(kvrpcpb::BatchRollbackRequest) -> kvrpcpb::BatchRollbackResponse;
+    kv_resolve_lock(kvrpcpb::ResolveLockRequest) -> kvrpcpb::ResolveLockResponse;
+    raft(Streaming<raft_serverpb::RaftMessage>) -> raft_serverpb::Done;
+    snapshot(Streaming<raft_serverpb::SnapshotChunk>) -> raft_serverpb::Done;
+    coprocessor(coprocessor::Request) -> coprocessor::Response;
 }
 
+arms! {
+    Tikv {
+        kv_prewrite(tikvpb::PrewriteRequest) -> tikvpb::PrewriteResponse:
+            |it| encode_all(it.mutations.iter().map(|mutation| &mutation.key));
+        kv_commit(tikvpb::CommitRequest) -> kvrpcpb::CommitResponse: |it| encode_all(&it.keys);
+        kv_check_txn_status(tikvpb::CheckTxnStatusRequest) -> tikvpb::CheckTxnStatusResponse:
+            |it| vec![encode(&it.primary_key)];
+        kv_batch_rollback(kvrpcpb::BatchRollbackRequest) -> kvrpcpb::BatchRollbackResponse:
+            |it| encode_all(&it.keys);
+        kv_resolve_lock(kvrpcpb::ResolveLockRequest) -> kvrpcpb::ResolveLockResponse:
+            |it| Vec::new();
+        kv_pessimistic_lock(tikvpb::PessimisticLockRequest) -> tikvpb::PessimisticLockResponse:
+            |it| vec![encode(&it.mutations[0].key)];
+        kv_pessimistic_rollback(tikvpb::PessimisticRollbackRequest)
+            -> tikvpb::PessimisticRollbackResponse: |it| encode_all(&it.keys);
+        kv_txn_heart_beat(tikvpb::TxnHeartBeatRequest) -> tikvpb::TxnHeartBeatResponse:
+            |it| vec![encode(&it.primary_lock)];
+    }
+}
+
+impl Cut for tikvpb::PessimisticLockResponse {
+    fn waits(&self) -> bool {
+        self.errors.iter().any(|error| error.locked.is_some())
+    }
+}
+
+impl Cut for tikvpb::PessimisticRollbackResponse {}
+impl Cut for tikvpb::TxnHeartBeatResponse {}
 impl Cut for kvrpcpb::GetResponse {}
-impl Cut for kvrpcpb::PrewriteResponse {}
+impl Cut for tikvpb::PrewriteResponse {}
 impl Cut for kvrpcpb::CommitResponse {}
-impl Cut for kvrpcpb::CheckTxnStatusResponse {}
+impl Cut for tikvpb::CheckTxnStatusResponse {}
 impl Cut for kvrpcpb::BatchRollbackResponse {}
 impl Cut for kvrpcpb::ResolveLockResponse {}
 impl Cut for kvrpcpb::RawGetResponse {}

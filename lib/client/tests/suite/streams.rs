@@ -7,7 +7,6 @@ use proto::tinykvext::batched_request::Request as AnyRequest;
 use proto::tinykvext::batched_response::Response as AnyResponse;
 use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{BatchRequest, BatchResponse, BatchedRequest, BatchedResponse};
-use proto::tinykvpb::tiny_kv_server::TinyKv;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::task::JoinSet;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
@@ -39,14 +38,24 @@ impl StreamService {
     }
 }
 
+mod kv {
+    pub(super) use proto::tinykvpb::tiny_kv_server::TinyKv as Calls;
+}
+
+mod tikv {
+    pub(super) use proto::tikvpb::tikv_server::Tikv as Calls;
+}
+
 macro_rules! serve {
-    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
+    ($($service:ident {
+        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
+    })+) => {
         async fn call(service: &StoreService, request: AnyRequest) -> Result<AnyResponse, Status> {
             match request {
-                $(AnyRequest::$batched(request) => {
-                    let response = service.$method(Request::new(*request)).await?;
+                $($(AnyRequest::$batched(request) => {
+                    let response = $service::Calls::$method(service, Request::new(*request)).await?;
                     Ok(AnyResponse::$batched(response.into_inner()))
-                })+
+                })+)+
             }
         }
     };

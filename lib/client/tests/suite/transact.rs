@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use proto::kvrpcpb::CommitRequest;
+use proto::tikvpb::CommitRequest;
 use tinykv_client::error::Cause;
 use tinykv_client::{Client, Config, Error};
 use tokio::task::JoinSet;
@@ -93,12 +93,13 @@ async fn after_the_timeout_transact_returns_the_last_error() {
     assert!(matches!(error.cause(), Cause::Conflict(_)), "{error}");
 }
 
-/// Reads a key that the transaction wrote, as `docs/client.md` recommends.
+/// After two phases, a read of a key that the transaction wrote is final.
 #[tokio::test]
 async fn an_undetermined_transaction_is_not_repeated_and_a_read_reveals_its_outcome() {
     for (fault, is_done) in [(Fault::LoseAnswer, true), (Fault::Silence, false)] {
         let world = World::start(1).await;
         let (client, runs) = (world.client_with(impatient()).await, AtomicUsize::new(0));
+        world.state().model.declines_one_phase = true;
         (0..1000).for_each(|_| world.fault("kv_commit", fault.clone()));
         let start = client.scheduler().timestamp().await.unwrap();
         let error = visit(&client, &runs).await.unwrap_err();

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::errorpb;
-use proto::kvrpcpb::{BatchRollbackRequest, CommitRequest, Mutation, Op, PrewriteRequest};
+use proto::kvrpcpb::BatchRollbackRequest;
+use proto::tikvpb::{CommitRequest, Mutation, Op, PrewriteRequest};
 use tinykv_client::error::Cause;
-use tinykv_client::{Client, Timestamp};
+use tinykv_client::{Client, Options, Timestamp};
 
 use crate::eventually;
 use crate::services::encode;
@@ -14,7 +15,9 @@ use crate::world::{Fault, World, impatient, soon_tired};
 
 const CALM: &str = "what goes wrong is over";
 
-async fn write(client: &Client, pairs: &[(&str, &str)]) -> Timestamp {
+const TWO_PHASE: Options = Options { serializable: false, two_phase: true };
+
+pub(crate) async fn write(client: &Client, pairs: &[(&str, &str)]) -> Timestamp {
     let mut txn = client.begin().await.expect(CALM);
     for (key, value) in pairs {
         txn.put(key.to_string(), value.to_string()).expect(CALM);
@@ -25,11 +28,11 @@ async fn write(client: &Client, pairs: &[(&str, &str)]) -> Timestamp {
     at
 }
 
-async fn read(client: &Client, key: &str) -> Option<Bytes> {
+pub(crate) async fn read(client: &Client, key: &str) -> Option<Bytes> {
     client.begin().await.expect(CALM).get(key.to_string()).await.expect(CALM)
 }
 
-async fn no_lock_is_left(world: &World) {
+pub(crate) async fn no_lock_is_left(world: &World) {
     eventually(|| async { world.state().model.locks() }, |&locks| locks == 0).await;
 }
 
@@ -176,8 +179,12 @@ async fn a_scan_of_large_rows_reduces_its_page_size() {
 
 /// Leaves the locks of a client that crashed during a commit: `a` is the primary, `b` a secondary key.
 fn die(world: &World, start: Timestamp, ttl: u64, committed_at: Option<Timestamp>) {
-    let mutation =
-        |key: &'static str| Mutation { op: Op::Put.into(), key: key.into(), value: "dead".into() };
+    let mutation = |key: &'static str| Mutation {
+        op: Op::Put.into(),
+        key: key.into(),
+        value: "dead".into(),
+        ..Mutation::default()
+    };
     let prewrite = PrewriteRequest {
         mutations: vec![mutation("a"), mutation("b")],
         primary_lock: "a".into(),
@@ -248,13 +255,47 @@ async fn a_writer_waits_for_the_locks_of_a_live_transaction() {
     assert_eq!(read(&client, "b").await, Some("mine".into()));
 }
 
+#[tokio::test]
+async fn a_writer_does_not_wait_for_a_younger_transaction() {
+    let world = World::start(1).await;
+    let client = world.client_with(soon_tired()).await;
+    let mut txn = client.begin().await.unwrap();
+    let holder = client.scheduler().timestamp().await.unwrap();
+    die(&world, holder, 60_000, None);
+    txn.put("b", "mine").unwrap();
+    assert_eq!(*txn.commit().await.unwrap_err().cause(), Cause::Locked { holder, key: "b".into() });
+}
+
+#[tokio::test]
+async fn a_missing_primary_lock_may_arrive_until_the_other_lock_expires() {
+    for (lock_ttl, locks) in [(60_000, 1), (0, 0)] {
+        let world = World::start(1).await;
+        let client = world.client_with(soon_tired()).await;
+        let prewrite = PrewriteRequest {
+            mutations: vec![Mutation { key: "b".into(), ..Mutation::default() }],
+            primary_lock: "a".into(),
+            start_version: client.scheduler().timestamp().await.unwrap().get(),
+            lock_ttl,
+            ..PrewriteRequest::default()
+        };
+        world.state().model.kv_prewrite(&prewrite);
+        let read = client.begin().await.unwrap().get("b").await;
+        assert_eq!((read.is_ok(), world.state().model.locks()), (locks == 0, locks));
+    }
+}
+
 /// One question for each attempt, and not one for each lock, which would soon use up all attempts.
 #[tokio::test]
 async fn many_locks_of_a_live_transaction_are_one_obstacle() {
     let world = World::start(1).await;
     let client = world.client_with(impatient()).await;
     let keys: Vec<Bytes> = (0..600).map(|key| format!("k{key}").into()).collect();
-    let put = |key: &Bytes| Mutation { op: Op::Put.into(), key: key.clone(), value: "a".into() };
+    let put = |key: &Bytes| Mutation {
+        op: Op::Put.into(),
+        key: key.clone(),
+        value: "a".into(),
+        ..Mutation::default()
+    };
     let prewrite = PrewriteRequest {
         mutations: keys.iter().map(put).collect(),
         primary_lock: keys[0].clone(),
@@ -281,9 +322,11 @@ async fn a_commit_without_a_response_is_repeated() {
         Fault::Refuse(error.into())
     };
     for fault in [Fault::LoseAnswer, stale(), Fault::Fail(tonic::Code::Internal), Fault::Silence] {
-        for call in ["kv_prewrite", "kv_commit"] {
+        for (call, declines) in [("kv_prewrite", false), ("kv_prewrite", true), ("kv_commit", true)]
+        {
             let world = World::start(2).await;
             let client = world.client_with(impatient()).await;
+            world.state().model.declines_one_phase = declines;
             world.fault(call, fault.clone());
             write(&client, &[("a", "1"), ("b", "1")]).await;
             assert!(world.count(call) > 1, "{call} {fault:?}");
@@ -298,7 +341,7 @@ async fn a_commit_that_never_gets_a_response_is_undetermined() {
         let world = World::start(1).await;
         let client = world.client_with(impatient()).await;
         (0..1000).for_each(|_| world.fault("kv_commit", fault.clone()));
-        let mut txn = client.begin().await.unwrap();
+        let mut txn = client.begin_with(TWO_PHASE).await.unwrap();
         txn.put("a", "1").unwrap();
         let error = txn.commit().await.unwrap_err();
         assert!(error.is_undetermined() && !error.is_retryable(), "{error}");
@@ -313,7 +356,7 @@ async fn a_commit_that_was_not_executed_is_rolled_back_and_retryable() {
     let world = World::start(1).await;
     let client = world.client_with(soon_tired()).await;
     (0..1000).for_each(|_| world.fault("kv_commit", busy()));
-    let mut txn = client.begin().await.unwrap();
+    let mut txn = client.begin_with(TWO_PHASE).await.unwrap();
     txn.put("a", "1").unwrap();
     let error = txn.commit().await.unwrap_err();
     assert_eq!(*error.cause(), Cause::Exhausted, "{error}");
@@ -330,7 +373,7 @@ async fn a_transaction_that_was_rolled_back_is_not_undetermined() {
     let client = world.client().await;
     world.fault("kv_commit", Fault::Fail(tonic::Code::Unavailable));
     (0..1000).for_each(|_| world.fault("kv_commit", busy()));
-    let mut txn = client.begin().await.unwrap();
+    let mut txn = client.begin_with(TWO_PHASE).await.unwrap();
     txn.put("a", "1").unwrap();
     let start_version = txn.start().get();
     let committing = tokio::spawn(txn.commit());

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
+use proto::tikvpb::tikv_server::TikvServer;
 use proto::{errorpb, schedulerpb};
 use tinykv_client::{Client, Config, SchedulerClient};
 use tokio::net::TcpListener;
@@ -63,7 +64,8 @@ pub(crate) struct State {
     /// Whether the stores do not support streams of batches.
     pub(crate) has_no_streams: bool,
     rng: Option<Rng>,
-    latest: u64,
+    /// The newest timestamp.
+    pub(crate) latest: u64,
     next_id: u64,
 }
 
@@ -91,6 +93,7 @@ impl World {
             let streams = crate::streams::StreamService(Arc::new(service()));
             let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
             let server = Server::builder().add_service(service().into_server());
+            let server = server.add_service(TikvServer::new(service()));
             let server = server.add_service(streams.into_server());
             tokio::spawn(server.serve_with_incoming(incoming));
         }

@@ -1,4 +1,4 @@
-//! Transactions that share a commit, because they change the same key.
+//! Transactions that change the same key.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn next(txn: &mut Transaction) -> tinykv_client::Result<u64> {
 }
 
 #[tokio::test]
-async fn callers_that_change_one_key_share_a_commit() {
+async fn callers_that_change_one_key_wait_for_its_lock() {
     let world = World::start(1).await;
     let client = world.client().await;
     let mut callers = JoinSet::new();
@@ -42,8 +42,10 @@ async fn callers_that_change_one_key_share_a_commit() {
     let mut numbers = callers.join_all().await;
     numbers.sort_unstable();
     assert!(numbers.into_iter().eq(1..=64));
-    let commits = world.count("kv_commit");
-    assert!(commits < 16, "{commits} commits for 64 transactions");
+    let prewrites = world.count("kv_prewrite");
+    assert!(prewrites < 128, "{prewrites} prewrites for 64 transactions");
+    assert_eq!(world.count("kv_get"), 64, "the value comes with the lock");
+    assert_eq!(world.count("kv_commit") + world.count("kv_batch_rollback"), 0);
 }
 
 #[tokio::test]
@@ -157,9 +159,9 @@ async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shared_transactions_are_like_single_ones_whatever_happens() {
+async fn each_number_is_taken_once_whatever_happens() {
     let world = World::start(3).await;
-    // The clients stand for two processes, which do not share transactions with each other.
+    // The clients stand for two processes.
     let clients = [world.client().await, world.client().await];
     world.state().chaos = 40;
     let mut callers = JoinSet::new();

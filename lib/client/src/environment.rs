@@ -1,0 +1,143 @@
+//! What a client needs from outside: timers, tasks, the scheduler and the stores.
+//!
+//! Transactions have no other effects. So the simulation runs the code that programs run, with its own time and its
+//! own network.
+//!
+//! ```text
+//!   transact, commit, resolve, retries, region cache
+//!                  Environment
+//!             /                  \
+//!   Network: tokio and gRPC      the simulation
+//! ```
+
+use std::time::Duration;
+
+use proto::kvrpcpb::Context;
+use proto::metapb::{Peer, Region};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tonic::{Response, Status};
+
+use crate::config::Config;
+use crate::error::Result;
+use crate::failure::Failure;
+use crate::rpc::{Rpc, exchange};
+use crate::scheduler::SchedulerClient;
+use crate::stores::{Stores, Stub};
+use crate::timestamp::Timestamp;
+
+/// The effects of a client. Programs use [`Network`], which is the default.
+pub trait Environment: Send + Sync + 'static {
+    /// Waits for this long.
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
+
+    /// Runs a task in the background. Destructors call this, too.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static);
+
+    /// Returns a new timestamp of the scheduler.
+    fn timestamp(&self) -> impl Future<Output = Result<Timestamp>> + Send;
+
+    /// Asks the scheduler for the region of an encoded key, and for its leader.
+    fn region(
+        &self,
+        key: &[u8],
+    ) -> impl Future<Output = Result<Option<(Region, Option<Peer>)>>> + Send;
+
+    /// Does what [`SchedulerClient::hold_safe_point`] does.
+    fn hold_safe_point(
+        &self,
+        name: &str,
+        at: Timestamp,
+        period: Duration,
+    ) -> impl Future<Output = Result<Timestamp>> + Send;
+
+    /// Sends a request once, to the peer of the context. The call ends also if no response arrives.
+    fn call<R: Rpc>(
+        &self,
+        request: &R,
+        context: Context,
+    ) -> impl Future<Output = Result<R::Response, Failure>> + Send;
+
+    /// Forgets the address of a store that has moved or does not respond.
+    fn forget_store(&self, store: u64);
+}
+
+/// The connections to a real cluster.
+pub struct Network {
+    pub(crate) scheduler: SchedulerClient,
+    stores: Stores,
+    store_attempt: Duration,
+}
+
+impl Network {
+    pub(crate) fn new(scheduler: SchedulerClient, config: &Config) -> Self {
+        let stores = Stores::new(scheduler.clone(), config.clone());
+        Network { scheduler, stores, store_attempt: config.store_attempt }
+    }
+
+    /// Calls a store once, for a request that is not for a region.
+    pub(crate) async fn call_store<T, F>(
+        &self,
+        store: u64,
+        call: impl FnOnce(Stub) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let limit = self.store_attempt;
+        let result = match self.stores.get(store).await {
+            Ok(stub) => match timeout(limit, call(Stub::clone(&stub))).await {
+                Ok(Ok(response)) => Ok(response.into_inner()),
+                Ok(Err(status)) => Err(Failure::from_status(&status)),
+                Err(_) => Err(Failure::from_timeout(limit)),
+            },
+            Err(failure) => Err(failure),
+        };
+        if result.is_err() {
+            self.stores.forget(store);
+        }
+        result
+    }
+}
+
+impl Environment for Network {
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        tokio::time::sleep(duration)
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // If a program drops a transaction outside its runtime, the locks expire.
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(task);
+        }
+    }
+
+    fn timestamp(&self) -> impl Future<Output = Result<Timestamp>> + Send {
+        self.scheduler.timestamp()
+    }
+
+    async fn region(&self, key: &[u8]) -> Result<Option<(Region, Option<Peer>)>> {
+        // This call is rare, and would be a large part of the future of every request.
+        let found = Box::pin(self.scheduler.region(key)).await?;
+        Ok(found.map(|found| (found.region, found.leader)))
+    }
+
+    async fn hold_safe_point(
+        &self,
+        name: &str,
+        at: Timestamp,
+        period: Duration,
+    ) -> Result<Timestamp> {
+        self.scheduler.hold_safe_point(name, at, period).await
+    }
+
+    async fn call<R: Rpc>(&self, request: &R, context: Context) -> Result<R::Response, Failure> {
+        let stub = self.stores.get(context.peer.unwrap_or_default().store_id).await?;
+        let exchanged = timeout(self.store_attempt, exchange(&stub, request, context)).await;
+        exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(self.store_attempt)))
+    }
+
+    fn forget_store(&self, store: u64) {
+        self.stores.forget(store);
+    }
+}

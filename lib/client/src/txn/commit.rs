@@ -1,0 +1,200 @@
+//! The commit. It has two phases, unless [one](super::one_phase) is enough.
+//!
+//! ```text
+//!   prewrite   a              lock every key, and write the values; a is the primary, and comes first
+//!   prewrite      b  c
+//!   timestamp  ts             greater than the timestamp of every read that did not see the locks
+//!   commit     a       <----  the commit point: before it nothing is written, after it everything is
+//!   commit        b  c        the secondary keys; other clients can do this as well
+//! ```
+//!
+//! If a step *before* the commit point fails, the client rolls the locks back in the background, and the
+//! caller learns that nothing was written. An error *after* it does not matter to the caller. If the client
+//! does not know whether the commit of the primary succeeded, it returns [`Cause::Undetermined`], and rolls
+//! nothing back.
+//!
+//! A lost response alone does not cause this error. The commit is idempotent, and the response to a
+//! repetition is final: the primary is committed, or it was rolled back. The outcome is undetermined only if
+//! no repetition gets a response within the time limit.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::tikvpb::{CommitRequest, Mutation};
+use tokio::sync::oneshot;
+
+use super::one_phase::Progress;
+use super::phase::{self, BATCH_BYTES, Commit, Phase, Prewrite, Rollback};
+use super::{Transaction, encode};
+use crate::environment::Environment;
+use crate::error::{Cause, Result};
+use crate::failure::check_key_error;
+use crate::request::{Operation, Requests};
+use crate::timestamp::Timestamp;
+
+/// A committed transaction.
+#[derive(Debug)]
+pub struct Committed {
+    at: Option<Timestamp>,
+    secondaries: Option<oneshot::Receiver<()>>,
+}
+
+impl Committed {
+    /// Returns the result of a transaction without writes.
+    pub(super) fn nothing() -> Self {
+        Committed { at: None, secondaries: None }
+    }
+
+    /// Returns the commit timestamp, or `None` if the transaction wrote nothing.
+    pub fn at(&self) -> Option<Timestamp> {
+        self.at
+    }
+
+    /// Waits until the secondary keys are committed. Programs need not call it: a client that finds a
+    /// remaining lock commits the key. Before the end of a process, it saves other clients this work.
+    pub async fn settled(self) {
+        if let Some(secondaries) = self.secondaries {
+            // An error means that the runtime has stopped and aborted the task.
+            let _ = secondaries.await;
+        }
+    }
+}
+
+/// A transaction during its commit.
+pub(super) struct Committer<E> {
+    pub(super) requests: Arc<Requests<E>>,
+    pub(super) prewrite: Prewrite,
+    /// All keys, the primary key first.
+    keys: Vec<Bytes>,
+}
+
+/// Commits a transaction that has at least one write.
+pub(super) async fn run<E: Environment>(txn: &mut Transaction<E>) -> Result<Committed> {
+    let mut mutations = std::mem::take(&mut txn.buffer).into_mutations();
+    let committer = Committer::new(txn, &mutations);
+    let progress = if txn.options.two_phase {
+        Progress::Nothing
+    } else {
+        committer.one_phase(&mutations).await?
+    };
+    let done = if let Progress::Committed(at) = progress {
+        Committed { at: Some(at), secondaries: None }
+    } else {
+        if progress == Progress::Prewritten {
+            mutations.clear();
+        }
+        txn.locks.keep_alive(&committer.prewrite.primary);
+        Box::pin(committer.two_phase(mutations)).await.inspect_err(|error| {
+            if !error.is_undetermined() {
+                committer.roll_back();
+            }
+        })?
+    };
+    // The prewrite has replaced the pessimistic locks.
+    txn.locks.requested.clear();
+    Ok(done)
+}
+
+impl<E: Environment> Committer<E> {
+    fn new(txn: &Transaction<E>, mutations: &[Mutation]) -> Self {
+        let mut keys: Vec<Bytes> = mutations.iter().map(|mutation| mutation.key.clone()).collect();
+        if let Some(primary) = txn.locks.requested.first() {
+            let before = keys.partition_point(|key| key < primary);
+            keys.rotate_left(before);
+        }
+        let locked =
+            txn.locks.held.iter().map(|(key, held)| (key.clone(), held.at.get())).collect();
+        let prewrite =
+            Prewrite { primary: keys[0].clone(), start: txn.locks.start.clone(), locked };
+        Committer { requests: Arc::clone(&txn.snapshot.requests), prewrite, keys }
+    }
+
+    /// Prewrites these writes, and commits all keys.
+    async fn two_phase(&self, mutations: Vec<Mutation>) -> Result<Committed> {
+        let at = self.prewrite_all(mutations).await?;
+        let commit = Commit { start_ts: self.prewrite.start.ts.get(), commit_ts: at.get() };
+        let done = self.commit_primary(commit).await?;
+        let secondaries = phase::spawn(&self.requests, commit, self.keys[done..].to_vec());
+        Ok(Committed { at: Some(at), secondaries })
+    }
+
+    /// Locks the keys, and returns the commit timestamp.
+    async fn prewrite_all(&self, mutations: Vec<Mutation>) -> Result<Timestamp> {
+        let total = self.requests.config.operation_total;
+        let mut operation = self.requests.operation("prewrite", total);
+        let start_ts = self.prewrite.start.ts;
+        let done = async {
+            phase::run(&self.requests, &mut operation, &self.prewrite, mutations).await?;
+            operation.rename("take the timestamp of a commit");
+            let taken = self.requests.environment.timestamp().await;
+            let commit_ts = taken.map_err(|error| {
+                operation.record_failure("the scheduler", &error);
+                error.cause().clone()
+            })?;
+            if commit_ts <= start_ts {
+                let text = format!("time went back from {start_ts} to {commit_ts}");
+                return Err(Cause::Malformed(text));
+            }
+            Ok(commit_ts)
+        };
+        let done = self.requests.within(total, Box::pin(done).as_mut()).await;
+        operation.finish(done)
+    }
+
+    /// Commits the primary key, and the other keys in its request. Returns the number of keys.
+    async fn commit_primary(&self, commit: Commit) -> Result<usize> {
+        let total = self.requests.config.commit_total;
+        let mut operation = self.requests.operation("commit", total);
+        let done = self
+            .requests
+            .within(total, pin!(self.try_commit_primary(&mut operation, commit)))
+            .await;
+        operation.finish(done)
+    }
+
+    async fn try_commit_primary(
+        &self,
+        operation: &mut Operation,
+        commit: Commit,
+    ) -> Result<usize, Cause> {
+        let primary = encode(&self.prewrite.primary);
+        loop {
+            let route = self.requests.locate(operation, &primary).await?;
+            let keys = self.primary_batch(&commit, |key| route.region.contains(key));
+            operation.set_in_flight(true);
+            let attempt = self.requests.attempt(&route, &commit.request(&keys)).await;
+            operation.set_in_flight(false);
+            match attempt {
+                Ok(response) => {
+                    let result = check_key_error(response.error);
+                    // The rollback of the primary is final, so no earlier attempt can have committed it.
+                    if matches!(result, Err(Cause::RolledBack(_))) {
+                        operation.set_known();
+                    }
+                    return result.map(|()| keys.len());
+                }
+                Err(failure) => {
+                    self.requests.recover::<CommitRequest>(operation, &route, &failure).await?;
+                }
+            }
+        }
+    }
+
+    /// Returns the primary key, which is the first one, and the following keys of its region that fit into
+    /// the request. They commit together.
+    fn primary_batch(&self, commit: &Commit, is_in_region: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
+        let mut size = 0;
+        let fits = |key: &&Bytes| {
+            size += commit.size(key);
+            **key == self.prewrite.primary || (size <= BATCH_BYTES && is_in_region(&encode(key)))
+        };
+        self.keys.iter().take_while(fits).cloned().collect()
+    }
+
+    /// Rolls the locks back in the background. A prewrite that arrives later fails.
+    pub(super) fn roll_back(&self) {
+        let rollback = Rollback { start_ts: self.prewrite.start.ts.get() };
+        phase::spawn(&self.requests, rollback, self.keys.clone());
+    }
+}

@@ -1,0 +1,89 @@
+//! Keeps the locks of a transaction alive.
+//!
+//! A lock expires three seconds after its request, so a client that crashes does not stop others for long. A living
+//! client extends the lock of the primary key once a second. Other clients check only this lock.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::select;
+use proto::tikvpb::TxnHeartBeatRequest;
+use tokio::sync::oneshot;
+use util::clock::{Clock, Instant};
+
+use super::encode;
+use crate::environment::Environment;
+use crate::request::Requests;
+use crate::timestamp::Timestamp;
+
+/// How long a lock lives after its request or the last heartbeat.
+const TTL_MS: u64 = 3000;
+
+/// The pause between two heartbeats.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The start of a transaction, from which the time to live of its locks counts.
+#[derive(Clone)]
+pub(super) struct Start {
+    pub(super) ts: Timestamp,
+    clock: Arc<dyn Clock>,
+    instant: Instant,
+}
+
+impl Start {
+    pub(super) fn new(ts: Timestamp, clock: Arc<dyn Clock>) -> Self {
+        Start { ts, instant: clock.now(), clock }
+    }
+
+    /// Returns the time to live for a request that the client sends now.
+    pub(super) fn ttl_ms(&self) -> u64 {
+        self.age_ms().saturating_add(TTL_MS)
+    }
+
+    /// Estimates the physical part of the scheduler's present timestamp.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.age_ms().saturating_add(self.ts.physical_ms())
+    }
+
+    fn age_ms(&self) -> u64 {
+        u64::try_from(self.clock.now().since(self.instant).as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+/// Sends heartbeats until it is dropped.
+pub(super) struct Heartbeat {
+    _stop: oneshot::Sender<()>,
+}
+
+impl Heartbeat {
+    pub(super) fn new<E: Environment>(
+        requests: &Arc<Requests<E>>,
+        start: &Start,
+        primary: &Bytes,
+    ) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        let beats = beat(Arc::clone(requests), start.clone(), primary.clone());
+        requests.environment.spawn(async move {
+            select(stopped, pin!(beats)).await;
+        });
+        Heartbeat { _stop: stop }
+    }
+}
+
+async fn beat<E: Environment>(requests: Arc<Requests<E>>, start: Start, primary: Bytes) {
+    loop {
+        requests.environment.sleep(PERIOD).await;
+        let request = TxnHeartBeatRequest {
+            context: None,
+            primary_lock: primary.clone(),
+            start_version: start.ts.get(),
+            advise_lock_ttl: start.ttl_ms(),
+        };
+        let mut operation = requests.operation("extend a lock", PERIOD);
+        // A missing lock is no reason to stop: the prewrite may still write it. Most transactions end before their
+        // first heartbeat, so only this call allocates the memory for a request.
+        let _ = Box::pin(requests.send(&mut operation, &encode(&primary), &request)).await;
+    }
+}

@@ -1,0 +1,134 @@
+//! The one-phase commit: if all keys fit into one prewrite, the store commits them at once.
+//!
+//! This request decides the outcome. After an attempt without a response, the client repeats it, and the store finds
+//! the earlier commit. But if the repetition *fails*, that says nothing about the first attempt:
+//!
+//! ```text
+//!   attempt 1 ──────────── delayed ─────────────────────────► would commit
+//!   attempt 2 ──► "locked by another transaction"
+//!   check the status ──► committed, or a rollback record that refuses attempt 1
+//! ```
+
+use std::pin::pin;
+
+use proto::kvrpcpb::GetRequest;
+use proto::tikvpb::{CheckTxnStatusRequest, Mutation, PrewriteRequest};
+
+use super::commit::Committer;
+use super::encode;
+use super::phase::{BATCH_BYTES, Phase};
+use crate::environment::Environment;
+use crate::error::{Cause, Result};
+use crate::failure::{Outcome, locks_of};
+use crate::request::Operation;
+use crate::timestamp::Timestamp;
+
+/// How far a commit has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// Nothing is written, because the keys need several requests.
+    Nothing,
+    /// The store has only locked the keys, for example because it does not reach the scheduler.
+    Prewritten,
+    Committed(Timestamp),
+}
+
+impl<E: Environment> Committer<E> {
+    /// Commits sorted writes with one request, if that is possible.
+    pub(super) async fn one_phase(&self, mutations: &[Mutation]) -> Result<Progress> {
+        if mutations.len() > 1
+            && mutations.iter().map(|it| self.prewrite.size(it)).sum::<usize>() > BATCH_BYTES
+        {
+            return Ok(Progress::Nothing);
+        }
+        let (requests, total) = (&self.requests, self.requests.config.operation_total);
+        let mut operation = requests.operation("commit", total);
+        let result =
+            requests.within(total, pin!(self.try_one_phase(&mut operation, mutations))).await;
+        if operation.is_unknown() {
+            let mut status = Box::pin(self.decide());
+            match requests.within(requests.config.commit_total, status.as_mut()).await.flatten() {
+                Some(0) => {
+                    operation.set_known();
+                    self.roll_back();
+                }
+                Some(at) => return Ok(Progress::Committed(Timestamp::new(at))),
+                None => {}
+            }
+        }
+        operation.finish(result)
+    }
+
+    async fn try_one_phase(
+        &self,
+        operation: &mut Operation,
+        mutations: &[Mutation],
+    ) -> Result<Progress, Cause> {
+        let (first, others) = mutations.split_first().expect("a commit has a key");
+        loop {
+            let route = self.requests.locate(operation, &encode(&first.key)).await?;
+            if others.last().is_some_and(|last| !route.region.contains(&encode(&last.key))) {
+                if operation.is_unknown() {
+                    return Err(Cause::RolledBack("its region split during the commit".to_owned()));
+                }
+                return Ok(Progress::Nothing);
+            }
+            // A store declines only if the request has a limit for the timestamp.
+            let request = PrewriteRequest {
+                try_one_pc: true,
+                max_commit_ts: u64::MAX,
+                ..self.prewrite.request(mutations)
+            };
+            operation.set_in_flight(true);
+            let attempt = self.requests.attempt(&route, &request).await;
+            operation.set_in_flight(false);
+            match attempt {
+                Ok(response) if response.errors.is_empty() => {
+                    operation.set_known();
+                    return Ok(match response.one_pc_commit_ts {
+                        0 => Progress::Prewritten,
+                        at => Progress::Committed(Timestamp::new(at)),
+                    });
+                }
+                Ok(response) => {
+                    let locks = locks_of(response.errors)?;
+                    self.prewrite.check_wait(&locks)?;
+                    Box::pin(self.requests.resolve(operation, locks)).await?;
+                }
+                Err(failure) => {
+                    if failure.outcome() == Outcome::Unknown {
+                        operation.set_unknown();
+                    }
+                    self.requests.recover::<PrewriteRequest>(operation, &route, &failure).await?;
+                }
+            }
+        }
+    }
+
+    /// Rolls the transaction back unless it is committed. Returns the commit timestamp or zero, if the store knows it.
+    async fn decide(&self) -> Option<u64> {
+        let (requests, primary) = (&self.requests, &self.prewrite.primary);
+        let (key, start_ts) = (encode(primary), self.prewrite.start.ts.get());
+        let mut operation = requests.operation("commit", requests.config.commit_total);
+        let check = CheckTxnStatusRequest {
+            primary_key: primary.clone(),
+            lock_ts: start_ts,
+            current_ts: u64::MAX,
+            rollback_if_not_exist: true,
+            ..CheckTxnStatusRequest::default()
+        };
+        let (status, _) = requests.send(&mut operation, &key, &check).await.ok()?;
+        if status.error.is_some() || status.lock_ttl > 0 {
+            return None;
+        }
+        if status.commit_version == 0 {
+            // If garbage collection may have removed the commit record, the store refuses this read.
+            let get = GetRequest { context: None, key: primary.clone(), version: start_ts };
+            let (read, _) = requests.send(&mut operation, &key, &get).await.ok()?;
+            if read.error.is_some_and(|error| error.locked.is_none()) {
+                return None;
+            }
+        }
+        Some(status.commit_version)
+    }
+}

@@ -1,0 +1,210 @@
+//! Pessimistic locks: a transaction locks a key before it computes the new value, and waits at the store.
+//!
+//! ```text
+//!   start 10     lock k ──► waits behind another transaction, which commits k at 14
+//!                       ◄── the lock, the value, "committed at 14"
+//!   snapshot 14  nothing was read at 10, so the snapshot moves; this needs no call to the scheduler
+//!   prewrite k   "I know k up to 14"
+//! ```
+//!
+//! A store may lose a lock, and a delayed request may then take it again after another commit. So the prewrite says
+//! up to which timestamp the transaction knows each key, and any later commit is a conflict.
+//!
+//! If a request for a lock fails, or its caller stops waiting, the transaction cannot commit any more. So the
+//! primary key, which is the first locked key, never changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::tikvpb::{Mutation, Op, PessimisticLockRequest, WakeUpMode};
+
+use super::buffer::Write;
+use super::heartbeat::{Heartbeat, Start};
+use super::phase::{self, Release};
+use super::{Transaction, encode};
+use crate::environment::Environment;
+use crate::error::{Cause, Conflict, Error, Result};
+use crate::failure::locks_of;
+use crate::into_bytes::IntoBytes;
+use crate::request::{Operation, Requests, check_key};
+use crate::timestamp::Timestamp;
+
+/// How long a request waits at the store before the client checks that the holder of the lock is alive.
+const WAIT: Duration = Duration::from_secs(1);
+
+/// The name of the operation in errors.
+const NAME: &str = "lock a key";
+
+/// The value of a locked key at a timestamp. No commit follows this timestamp while the lock exists.
+pub(super) struct Held {
+    pub(super) at: Timestamp,
+    pub(super) value: Option<Bytes>,
+}
+
+/// The pessimistic locks of a transaction. Dropping them releases them.
+pub(super) struct Locks<E: Environment> {
+    requests: Arc<Requests<E>>,
+    pub(super) start: Start,
+    /// The keys that may be locked, the primary key first.
+    pub(super) requested: Vec<Bytes>,
+    pub(super) held: BTreeMap<Bytes, Held>,
+    /// A request for a lock has not succeeded.
+    is_incomplete: bool,
+    heartbeat: Option<Heartbeat>,
+}
+
+impl<E: Environment> Transaction<E> {
+    /// Locks a key as [`lock_keys`](Self::lock_keys) does, and returns its *newest* value, also if the snapshot has an
+    /// older one. Later gets of the key return this value as well; scans continue to read the snapshot.
+    ///
+    /// A newer value is a conflict, as for `lock_keys`, only if the transaction is serializable or has written the key.
+    pub async fn get_for_update(&mut self, key: impl IntoBytes) -> Result<Option<Bytes>> {
+        let key = key.into_bytes();
+        let may_be_newer = !self.options.serializable && self.buffer.get(&key).is_none();
+        self.acquire(&key, may_be_newer).await?;
+        self.buffer.write(key.clone(), Write::Lock);
+        Ok(match self.buffer.get(&key) {
+            Some(Write::Put(value)) => Some(value.clone()),
+            Some(Write::Delete) => None,
+            Some(Write::Lock) | None => self.locks.held[&key].value.clone(),
+        })
+    }
+
+    /// Locks keys against other writers until the transaction ends, one by one in their order. The call waits for
+    /// other transactions that hold them. After an error, the transaction has no locks, and cannot commit.
+    ///
+    /// Lock before you read: the snapshot then moves forward to the newest values of the keys. After a get or a scan,
+    /// a key that has changed since the snapshot is a conflict.
+    pub async fn lock_keys(&mut self, keys: impl IntoIterator<Item: IntoBytes>) -> Result<()> {
+        let keys: BTreeSet<Bytes> = keys.into_iter().map(IntoBytes::into_bytes).collect();
+        for key in keys {
+            self.acquire(&key, false).await?;
+            self.buffer.write(key, Write::Lock);
+        }
+        Ok(())
+    }
+
+    /// Locks a key. `may_be_newer` allows a value that the snapshot cannot show.
+    pub(super) async fn acquire(&mut self, key: &Bytes, may_be_newer: bool) -> Result<()> {
+        self.locks.check(NAME)?;
+        if self.locks.held.contains_key(key) {
+            return Ok(());
+        }
+        self.locks.is_incomplete = true;
+        let (version, has_read) = (self.version(), *self.has_read.get_mut());
+        let held = Box::pin(self.locks.request(key, version)).await.and_then(|held| {
+            if held.at > version && has_read && !may_be_newer {
+                let conflict =
+                    Conflict { started_at: version, committed_at: held.at, key: key.clone() };
+                return Err(Error::unsent(NAME, Cause::Conflict(Box::new(conflict))));
+            }
+            Ok(held)
+        });
+        // A deadlock ends only when its victim releases its locks.
+        let held = held.inspect_err(|_| self.locks.release())?;
+        if !has_read {
+            self.snapshot.version = held.at;
+        }
+        self.locks.keep_alive(key);
+        self.locks.held.insert(key.clone(), held);
+        self.locks.is_incomplete = false;
+        Ok(())
+    }
+}
+
+impl<E: Environment> Locks<E> {
+    pub(super) fn new(requests: Arc<Requests<E>>, start: Timestamp) -> Self {
+        Locks {
+            start: Start::new(start, Arc::clone(&requests.clock)),
+            requests,
+            requested: Vec::new(),
+            held: BTreeMap::new(),
+            is_incomplete: false,
+            heartbeat: None,
+        }
+    }
+
+    /// Fails if the transaction has not received a lock that it has asked for.
+    pub(super) fn check(&self, operation: &'static str) -> Result<()> {
+        if self.is_incomplete {
+            let why = "it did not get a lock; begin another transaction".to_owned();
+            return Err(Error::unsent(operation, Cause::RolledBack(why)));
+        }
+        Ok(())
+    }
+
+    /// Starts the heartbeats for this primary key, unless the transaction has heartbeats already.
+    pub(super) fn keep_alive(&mut self, primary: &Bytes) {
+        self.heartbeat.get_or_insert_with(|| Heartbeat::new(&self.requests, &self.start, primary));
+    }
+
+    async fn request(&mut self, key: &Bytes, version: Timestamp) -> Result<Held> {
+        check_key(key).map_err(|cause| Error::unsent(NAME, cause))?;
+        self.requested.push(key.clone());
+        let total = self.requests.config.operation_total;
+        let mut operation = self.requests.operation(NAME, total);
+        let held = self.requests.within(total, pin!(self.wait(&mut operation, key, version))).await;
+        operation.finish(held)
+    }
+
+    async fn wait(
+        &self,
+        operation: &mut Operation,
+        key: &Bytes,
+        version: Timestamp,
+    ) -> Result<Held, Cause> {
+        let wait = WAIT.min(self.requests.config.store_attempt / 2);
+        let op = Op::PessimisticLock.into();
+        let mut request = PessimisticLockRequest {
+            mutations: vec![Mutation { op, key: key.clone(), ..Mutation::default() }],
+            primary_lock: self.requested[0].clone(),
+            start_version: self.start.ts.get(),
+            for_update_ts: version.get(),
+            wait_timeout: i64::try_from(wait.as_millis()).expect("it is at most a second"),
+            return_values: true,
+            wake_up_mode: WakeUpMode::ForceLock.into(),
+            ..PessimisticLockRequest::default()
+        };
+        loop {
+            let route = self.requests.locate(operation, &encode(key)).await?;
+            request.lock_ttl = self.start.ttl_ms();
+            let mut response = match self.requests.attempt(&route, &request).await {
+                Ok(response) => response,
+                Err(failure) => {
+                    self.requests
+                        .recover::<PessimisticLockRequest>(operation, &route, &failure)
+                        .await?;
+                    continue;
+                }
+            };
+            if response.errors.is_empty() {
+                let missing = || Cause::Malformed("a lock without a result".to_owned());
+                let result = response.results.pop().ok_or_else(missing)?;
+                let at = version.max(Timestamp::new(result.locked_with_conflict_ts));
+                return Ok(Held { at, value: result.existence.then_some(result.value) });
+            }
+            let mut locks = locks_of(response.errors);
+            if let Err(Cause::Deadlock { victim, .. }) = &mut locks {
+                *victim = self.start.ts;
+            }
+            // The store has waited, so the client needs no pause.
+            self.requests.resolve_ended(operation, locks?).await?;
+        }
+    }
+
+    fn release(&mut self) {
+        self.heartbeat = None;
+        let mut keys = std::mem::take(&mut self.requested);
+        keys.sort();
+        phase::spawn(&self.requests, Release { start_ts: self.start.ts.get() }, keys);
+    }
+}
+
+impl<E: Environment> Drop for Locks<E> {
+    fn drop(&mut self) {
+        self.release();
+    }
+}

@@ -1,0 +1,83 @@
+//! Commits with one request, and what the caller learns if its response is lost.
+
+use tinykv_client::error::Cause;
+use tinykv_client::{Client, Committed, Config, Result};
+use tonic::Code;
+
+use crate::eventually;
+use crate::services::encode;
+use crate::txn::read;
+use crate::world::{Fault, World};
+
+async fn commit(client: Client) -> Result<Committed> {
+    let mut txn = client.begin().await?;
+    txn.put("a", "1")?;
+    txn.put("z", "1")?;
+    txn.commit().await
+}
+
+/// Attempts without a response, and whether the store has executed them.
+const UNANSWERED: [(Fault, bool); 2] =
+    [(Fault::LoseAnswer, true), (Fault::Fail(Code::Unavailable), false)];
+
+#[tokio::test]
+async fn a_transaction_in_one_region_is_one_request_unless_the_store_declines() {
+    for declines in [false, true] {
+        let world = World::start(1).await;
+        let client = world.client().await;
+        world.state().model.declines_one_phase = declines;
+        commit(client.clone()).await.unwrap();
+        assert_eq!(
+            (world.count("kv_prewrite"), world.count("kv_commit")),
+            (1, usize::from(declines))
+        );
+        assert_eq!(read(&client, "z").await, Some("1".into()));
+    }
+}
+
+#[tokio::test]
+async fn a_repetition_that_fails_does_not_hide_the_first_attempt() {
+    for (fault, is_done) in UNANSWERED {
+        let world = World::start(1).await;
+        let client = world.client().await;
+        world.fault("kv_prewrite", fault);
+        world.fault("kv_prewrite", Fault::Fail(Code::InvalidArgument));
+        let outcome =
+            commit(client.clone()).await.map(drop).map_err(|error| error.is_undetermined());
+        assert_eq!(outcome, if is_done { Ok(()) } else { Err(false) });
+        assert!(world.state().model.latest_start("a") > 0, "a record stops a late attempt");
+        assert_eq!(read(&client, "z").await.is_some(), is_done);
+    }
+}
+
+#[tokio::test]
+async fn a_split_between_two_attempts_does_not_commit_twice() {
+    for (fault, is_done) in UNANSWERED {
+        let world = World::start(1).await;
+        let client = world.client().await;
+        world.fault("kv_prewrite", fault);
+        world.fault("kv_prewrite", Fault::Hold);
+        let committing = tokio::spawn(commit(client.clone()));
+        eventually(async || world.count("kv_prewrite"), |&count| count == 2).await;
+        world.split(encode(b"m"));
+        world.release();
+        let outcome = committing.await.unwrap().map(drop).map_err(|error| error.is_retryable());
+        assert_eq!(outcome, if is_done { Ok(()) } else { Err(true) });
+        assert_eq!((read(&client, "z").await.is_some(), world.count("kv_commit")), (is_done, 0));
+    }
+}
+
+#[tokio::test]
+async fn the_outcome_is_unknown_without_a_status_or_below_the_safe_point() {
+    for is_collected in [false, true] {
+        let world = World::start(1).await;
+        let client = world.client_with(Config { attempts_max: 1, ..crate::config() }).await;
+        world.fault("kv_prewrite", Fault::Fail(Code::Unavailable));
+        if is_collected {
+            world.state().model.safe_point = u64::MAX;
+        } else {
+            world.fault("kv_check_txn_status", Fault::LoseAnswer);
+        }
+        assert_eq!(*commit(client).await.unwrap_err().cause(), Cause::Undetermined);
+    }
+}
