@@ -138,8 +138,7 @@ fuzz:
 
 ## Simulate (docs/simulation.md)
 
-# None of these needs RocksDB. But if the programs are built, the simulation uses their libraries.
-SIMULATE = $(CARGO) run --release $(if $(wildcard $(TARGET_DIR)/release/tinykv-server),,-p sim) --bin simulate --
+SIMULATE = $(CARGO) run --release --bin simulate --
 option = $(if $($(2)),--$(1) $($(2)))
 seeds = $(call option,seed,SEED) $(call option,from,FROM) $(call option,count,COUNT) $(call option,lines,LINES)
 world = $(if $(filter hard,$(WORLD)),--hard) $(if $(filter real,$(SCHEDULER)),--real-scheduler)

@@ -148,6 +148,9 @@ impl Engine for Faulty {
             self.poison.watch(self.faults.before_write())?;
             self.live.apply(batch);
             disk.pending.push(Pending::Batch(batch.clone()));
+            if let Some(recorded) = &mut self.faults.plan().recorded {
+                recorded.push(batch.clone());
+            }
             match durability {
                 Durability::Unsynced => Ok(()),
                 Durability::Synced => self.poison.watch(self.sync_disk(&mut disk)),
@@ -315,12 +318,19 @@ struct Plan {
     reads_fail: bool,
     /// Whether writes block.
     stalled: bool,
+    /// The written batches, if a test asks for them.
+    recorded: Option<Vec<WriteBatch>>,
 }
 
 impl Faults {
     /// Returns a disk without faults.
     pub fn none() -> Arc<Self> {
         Arc::default()
+    }
+
+    /// Returns the batches that were written since the last call. The first call starts the recording.
+    pub fn take_batches(&self) -> Vec<WriteBatch> {
+        self.plan().recorded.replace(Vec::new()).unwrap_or_default()
     }
 
     /// Lets the write after the next `successes` writes fail, as on a full disk.

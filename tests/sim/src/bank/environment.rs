@@ -1,64 +1,46 @@
 //! The environment of the clients: access to every store, the regions that the scheduler knows,
 //! timestamps, and an executor for tasks.
 //!
-//! Each request is a task of its own, so it may arrive late, and it continues after its client has
-//! given up or crashed. It ends when its store stops. The executor polls a task only after
-//! something has woken it. So a lost wake-up makes a client wait forever, and the simulation finds
-//! it.
+//! The time of clients runs faster than that of the simulated stores, whose elections are much shorter than real ones.
+//! Otherwise a run would mostly wait for the locks of crashed clients. All durations here are in the time of clients.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::pin::Pin;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context as TaskContext, Wake, Waker};
 use std::time::Duration;
 
 use proto::metapb::{Peer, Region};
+use raftstore::Router;
+use scheduler::waits::Waits;
+use server::service::Service;
 use storage::mvcc::LOGICAL_BITS;
-use storage::{Kv, Limits, Replicated};
+use storage::{Kv, Limits, Replicated, WAIT_TICK};
 use util::Rng;
+use util::clock::Instant;
 
+use super::counts::Counts;
+use super::executor::{Executor, Owner};
 use super::garbage::Garbage;
-use super::history::{Counts, History};
+use super::history::{History, Outcome};
+use super::link::{Jobs, Link};
 use super::slow::SlowStorage;
-use super::time::Time;
+use super::time::{Sleep, Time};
+use super::transfer::Transfer;
 use crate::store::World;
 use crate::store::scheduler::Scripted;
-use crate::store::settings::draw;
+use crate::store::settings::{draw, random_duration, whole_micros};
 
-/// What a task does.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
-    Client,
-    Request,
-    Collector,
-}
-
-/// A future that the executor polls.
-struct Task {
-    future: Pin<Box<dyn Future<Output = ()>>>,
-    flag: Arc<Flag>,
-    /// The number of polls after which the task is dropped, to simulate a crash of the client.
-    polls: Option<u64>,
-    role: Role,
-}
-
-/// Whether the task was woken.
-struct Flag(AtomicBool);
-
-impl Wake for Flag {
-    fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
+/// The faults of clients and their requests are so many times rarer in a calm phase.
+const CALM: u64 = 30;
 
 /// The state of a store since its last start, as the clients know it.
 #[derive(Default)]
 struct StoreLife {
     life: u64,
-    kv: Option<Rc<Kv>>,
+    kv: Option<Arc<Kv>>,
+    service: Option<Rc<Service>>,
     paused_until: Duration,
 }
 
@@ -73,30 +55,47 @@ pub(super) struct Environment {
     pub(super) is_healed: Cell<bool>,
     pub(super) scheduler: Arc<Scripted>,
     lives: RefCell<BTreeMap<u64, StoreLife>>,
-    tasks: RefCell<BTreeMap<u64, Task>>,
-    next_task: Cell<u64>,
+    pub(super) executor: Executor,
+    jobs: Jobs,
+    /// The factor by which the time of clients is faster.
+    speed: u32,
+    is_stormy: Cell<bool>,
+    stalls: Arc<AtomicU64>,
+    pub(super) is_scheduler_away: Cell<bool>,
+    /// The number of responses that arrive before one that a test wants to lose.
+    pub(super) responses_until_loss: Cell<Option<u64>>,
+    /// The stores whose tasks have run since the last event.
+    pub(super) active: RefCell<BTreeSet<u64>>,
+    waits: RefCell<Waits>,
     rng: RefCell<Rng>,
     last_ts: Cell<u64>,
     /// The leaders of regions, as stores have reported them to clients.
     pub(super) hints: RefCell<BTreeMap<u64, Peer>>,
     pub(super) remembered: RefCell<Vec<Region>>,
-    is_recorded: bool,
+    pub(super) is_recorded: bool,
     events: RefCell<Vec<(u64, String)>>,
 }
 
 impl Environment {
-    pub(super) fn new(world: &World, rng: Rng) -> Rc<Self> {
+    pub(super) fn new(world: &World, rng: Rng, speed: u32) -> Rc<Self> {
         let config = &world.settings().config;
         Rc::new(Environment {
             time: Arc::default(),
             history: RefCell::default(),
             garbage: RefCell::default(),
-            election: config.tick.get() * config.election_ticks,
+            election: config.tick.get() * config.election_ticks * speed,
             is_healed: Cell::new(false),
             scheduler: Arc::clone(world.scheduler()),
             lives: RefCell::default(),
-            tasks: RefCell::default(),
-            next_task: Cell::new(0),
+            executor: Executor::default(),
+            jobs: Jobs::default(),
+            speed,
+            is_stormy: Cell::new(false),
+            stalls: Arc::default(),
+            is_scheduler_away: Cell::new(false),
+            responses_until_loss: Cell::new(None),
+            active: RefCell::default(),
+            waits: RefCell::default(),
             rng: RefCell::new(rng),
             last_ts: Cell::new(0),
             hints: RefCell::default(),
@@ -119,80 +118,75 @@ impl Environment {
         self.events.borrow_mut().push((word, text));
     }
 
-    /// Starts a client, which crashes after `polls` polls.
-    pub(super) fn begin(&self, client: impl Future<Output = ()> + 'static, polls: Option<u64>) {
-        self.spawn(Box::pin(client), polls, Role::Client);
+    /// Returns the newest timestamp.
+    pub(super) fn last_ts(&self) -> u64 {
+        self.last_ts.get()
     }
 
-    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()>>>, polls: Option<u64>, role: Role) {
-        let flag = Arc::new(Flag(AtomicBool::new(true)));
-        let number = self.next_task.replace(self.next_task.get() + 1);
-        self.tasks.borrow_mut().insert(number, Task { future, flag, polls, role });
+    /// Records that a client has reported a transfer as not committed.
+    pub(super) fn report_rollback(&self, start_ts: u64, transfer: &Transfer) {
+        let deleted = if transfer.has_receipt { self.garbage.borrow().deleted } else { 0 };
+        self.history.borrow_mut().report(start_ts, Outcome::RolledBack { deleted });
     }
 
-    /// Returns the number of running clients.
-    pub(super) fn clients(&self) -> usize {
-        self.tasks.borrow().values().filter(|task| task.role == Role::Client).count()
+    pub(super) fn link(&self, owner: Owner) -> Link {
+        Link { owner, time: Arc::clone(&self.time), jobs: Arc::clone(&self.jobs) }
     }
 
-    /// Returns whether no client and no request is running.
-    pub(super) fn is_idle(&self) -> bool {
-        self.tasks.borrow().values().all(|task| task.role == Role::Collector)
+    /// Begins a storm or a calm phase.
+    pub(super) fn set_stormy(&self, is_stormy: bool) {
+        self.is_stormy.set(is_stormy);
+        self.stalls.store(if is_stormy { 8 } else { 0 }, Ordering::Relaxed);
+        self.is_scheduler_away.set(is_stormy && self.chance(1, 16));
     }
 
-    /// Drops all tasks, which would keep the environment alive.
+    /// Drops all tasks and jobs, which would keep the environment alive.
     pub(super) fn end(&self) {
-        drop(self.tasks.take());
+        self.executor.clear();
+        while !self.jobs.lock().is_empty() {
+            let jobs = std::mem::take(&mut *self.jobs.lock());
+            drop(jobs);
+        }
     }
 
-    /// Polls all tasks that were woken by the last event of the simulation.
+    /// Returns when the next task runs, in the time of the stores.
+    pub(super) fn next_wakeup(&self) -> Option<Duration> {
+        if self.executor.has_woken() {
+            return Some(Duration::ZERO);
+        }
+        let micros = whole_micros(self.time.next_timer()?) / u64::from(self.speed);
+        Some(Duration::from_micros(micros + 1))
+    }
+
+    /// Polls all tasks that were woken by the last event of the simulation. A client may crash after each poll.
     pub(super) fn poll_tasks(self: &Rc<Self>, world: &mut World) {
-        self.time.pass_to(world.now());
+        let now = world.now();
+        self.time.pass_to(now * self.speed);
         self.update_stores(world);
-        let mut has_run = false;
-        loop {
-            let is_woken = |task: &Task| task.flag.0.load(Ordering::Relaxed);
-            let tasks = self.tasks.borrow();
-            let woken: Vec<u64> = tasks
-                .iter()
-                .filter(|(_, task)| is_woken(task))
-                .map(|(number, _)| *number)
-                .collect();
-            drop(tasks);
-            if woken.is_empty() {
-                break;
+        if !self.executor.has_woken() {
+            return;
+        }
+        // Whether a lease is valid depends on the clock of its store.
+        for machine in world.machines.values_mut() {
+            let _ = machine.clock_at(now);
+        }
+        while let Some(owner) = self.executor.poll_next() {
+            if let Owner::Process(process) = owner
+                && self.fault(1, 200)
+            {
+                self.record(process, || format!("client {process} crashes"));
+                self.executor.crash(process);
             }
-            if !has_run {
-                // Whether a lease is valid depends on the clock of its store.
-                for store in world.stores() {
-                    let _ = world.clock_of(store);
-                }
-                has_run = true;
-            }
-            for number in woken {
-                self.poll(number);
+            let jobs = std::mem::take(&mut *self.jobs.lock());
+            for job in jobs {
+                job(self);
             }
         }
         for (word, text) in self.events.take() {
             world.trace.event(word, || text);
         }
-        if has_run {
-            world.stores().into_iter().for_each(|store| world.schedule_work(store));
-        }
-    }
-
-    fn poll(&self, number: u64) {
-        let Some(mut task) = self.tasks.borrow_mut().remove(&number) else { return };
-        task.flag.0.store(false, Ordering::Relaxed);
-        if task.polls == Some(0) && !self.is_healed.get() {
-            self.history.borrow_mut().counts.deaths += 1;
-            self.record(number, || "a client crashes".to_owned());
-            return;
-        }
-        task.polls = task.polls.map(|polls| polls.saturating_sub(1));
-        let waker = Waker::from(Arc::clone(&task.flag));
-        if task.future.as_mut().poll(&mut TaskContext::from_waker(&waker)).is_pending() {
-            self.tasks.borrow_mut().insert(number, task);
+        for store in self.active.take() {
+            world.schedule_work(store);
         }
     }
 
@@ -202,26 +196,76 @@ impl Environment {
         let mut lives = self.lives.borrow_mut();
         for (store, machine) in &world.machines {
             let known = lives.entry(*store).or_default();
-            known.paused_until = machine.paused_until;
+            known.paused_until = machine.paused_until * self.speed;
             let life = if machine.running.is_some() { machine.life } else { 0 };
             if known.life == life {
                 continue;
             }
             known.life = life;
-            known.kv = machine.running.as_ref().map(|running| {
-                let collector = Rc::clone(self).collect(running.router.clone());
-                let collector = Rc::clone(self).on_store(*store, life, collector);
-                self.spawn(Box::pin(async { drop(collector.await) }), None, Role::Collector);
-                let inner = Replicated::new(running.router.clone());
-                let rng = self.rng.borrow().fork(&format!("life {life} of store {store}"));
-                let (time, rng) = (Arc::clone(&self.time), Mutex::new(rng));
-                let slow = SlowStorage { inner, time, rng, most: self.election * 4 };
-                Rc::new(Kv::new(Arc::new(slow), Limits::default()))
-            });
-            for task in self.tasks.borrow().values() {
-                task.flag.0.store(true, Ordering::Relaxed);
-            }
+            known.kv =
+                machine.running.as_ref().map(|it| self.start_store(*store, life, &it.router));
+            known.service = known.kv.clone().map(Service::detached).map(Rc::new);
+            self.executor.wake_all();
         }
+    }
+
+    /// Starts what a server runs on top of its regions.
+    fn start_store(self: &Rc<Self>, store: u64, life: u64, router: &Router) -> Arc<Kv> {
+        let slow = SlowStorage {
+            inner: Replicated::new(router.clone()),
+            time: Arc::clone(&self.time),
+            rng: Mutex::new(self.rng.borrow().fork(&format!("life {life} of store {store}"))),
+            stalls: Arc::clone(&self.stalls),
+            most: self.election * 8,
+        };
+        let mut limits = Limits::default();
+        if self.chance(1, 4) {
+            limits.short_value_bytes = 0;
+        }
+        let timestamps = Arc::new(self.link(Owner::Store));
+        let kv = Arc::new(Kv::new(Arc::new(slow), limits).with_timestamps(timestamps));
+        self.spawn_on(store, life, Rc::clone(self).collect(router.clone()));
+        self.spawn_on(store, life, Rc::clone(self).tick_waits(store, Arc::clone(&kv)));
+        kv
+    }
+
+    fn spawn_on(self: &Rc<Self>, store: u64, life: u64, work: impl Future<Output = ()> + 'static) {
+        let work = Rc::clone(self).on_store(store, life, work);
+        self.executor.spawn(Owner::Store, async { work.await.unwrap_or_default() });
+    }
+
+    /// Ends the waits for locks that time out or are in a deadlock.
+    async fn tick_waits(self: Rc<Self>, store: u64, kv: Arc<Kv>) {
+        loop {
+            self.time.sleep(WAIT_TICK).await;
+            let (own, now) = (kv.tick_waits(), Instant::from_start(self.time.now()));
+            let is_reached = !self.is_scheduler_away.get();
+            let others = is_reached.then(|| self.waits.borrow_mut().exchange(store, own, now));
+            kv.break_deadlocks(&others.unwrap_or_default());
+        }
+    }
+
+    /// Returns whether a fault occurs that has this probability in a storm.
+    pub(super) fn fault(&self, numerator: u64, denominator: u64) -> bool {
+        let factor = if self.is_stormy.get() { 1 } else { CALM };
+        !self.is_healed.get() && self.chance(numerator, denominator * factor)
+    }
+
+    /// Returns the delay of a message.
+    pub(super) fn delay(&self) -> Duration {
+        let calm = Duration::from_millis(2) * self.speed;
+        let most = if self.is_stormy.get() { self.election / 5 } else { calm };
+        random_duration(&mut self.rng.borrow_mut(), most)
+    }
+
+    /// Returns the delay of something that is late.
+    pub(super) fn long_delay(&self) -> Duration {
+        random_duration(&mut self.rng.borrow_mut(), self.election * 8)
+    }
+
+    /// Lets a client pause between two steps.
+    pub(super) fn think(&self) -> Sleep {
+        self.time.sleep(if self.fault(1, 10) { self.long_delay() } else { self.delay() })
     }
 
     /// Returns a random duration of up to so many thousandths of an election.
@@ -249,13 +293,18 @@ impl Environment {
     }
 
     /// Returns the access to a store, and the number of its current start.
-    pub(super) fn kv_of(&self, store: u64) -> (Option<Rc<Kv>>, u64) {
+    pub(super) fn kv_of(&self, store: u64) -> (Option<Arc<Kv>>, u64) {
         let lives = self.lives.borrow();
         lives.get(&store).map_or((None, 0), |of| (of.kv.clone(), of.life))
     }
 
+    /// Returns the handlers of a running store, and the number of its current start.
+    pub(super) fn service_of(&self, store: u64) -> Option<(Rc<Service>, u64)> {
+        self.lives.borrow().get(&store).and_then(|of| Some((of.service.clone()?, of.life)))
+    }
+
     /// Starts a request, which continues even if its client crashes.
     pub(super) fn begin_request(&self, request: impl Future<Output = ()> + 'static) {
-        self.spawn(Box::pin(request), None, Role::Request);
+        self.executor.spawn(Owner::Request, request);
     }
 }

@@ -8,6 +8,7 @@
 //! remove the receipts, and with them the records that decide about the locks on accounts.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ use super::environment::Environment;
 /// The prefix of all receipts.
 pub(super) const RECEIPTS: &str = "r";
 
-/// The time after which a hold ends, in seconds.
+/// The time after which a hold ends at the latest, in seconds.
 const HOLD_SECONDS: u64 = 2;
 
 /// What may be removed.
@@ -51,11 +52,13 @@ impl Garbage {
 }
 
 impl Environment {
-    /// Holds the safe point for a while, as a backup does.
-    pub(super) fn hold(&self, timestamp: u64) {
-        let hold = Hold { name: "audit".to_owned(), timestamp, ..Hold::default() };
-        let holds = &mut self.garbage.borrow_mut().holds;
-        *holds = holds.with(hold, HOLD_SECONDS, self.time.now().as_secs()).expect("one hold fits");
+    /// Holds the safe point for a short time, and returns it.
+    pub(super) fn hold(&self, name: String, timestamp: u64, period: Duration) -> u64 {
+        let hold = Hold { name, timestamp, ..Hold::default() };
+        let (seconds, now) = (period.as_secs().min(HOLD_SECONDS), self.time.now().as_secs());
+        let mut garbage = self.garbage.borrow_mut();
+        garbage.holds = garbage.holds.with(hold, seconds, now).expect("clients are few");
+        garbage.safe_point
     }
 
     /// Advances the safe point and deletes receipts, until all faults are repaired.
@@ -162,7 +165,7 @@ impl Environment {
         self: &Rc<Self>,
         key: Bytes,
         request: R,
-        call: impl Fn(Rc<Kv>, Context, R) -> F,
+        call: impl Fn(Arc<Kv>, Context, R) -> F,
     ) -> Option<(T, Bytes)> {
         let send = |kv, context: Context, _| {
             let region = self.scheduler.region_by_id(context.region_id.into());
@@ -176,8 +179,8 @@ impl Environment {
     }
 
     /// Runs the collector of a store, which never ends by itself.
-    pub(super) async fn collect(self: Rc<Self>, router: Router) -> storage::Result<()> {
-        let page = self.pick(&[2, 5, 100]).expect("not empty");
+    pub(super) async fn collect(self: Rc<Self>, router: Router) {
+        let page = self.pick(&[2, 5, 20, 20]).expect("not empty");
         let mut collector = Collector::new(router).with_page(page);
         let hears_scheduler = self.chance(2, 3);
         loop {
@@ -196,5 +199,11 @@ impl Environment {
 }
 
 fn lock_info(Locked { key, lock }: Locked) -> LockInfo {
-    LockInfo { primary_lock: lock.primary, lock_version: lock.ts, key, lock_ttl: lock.ttl }
+    LockInfo {
+        primary_lock: lock.primary,
+        lock_version: lock.ts,
+        key,
+        lock_ttl: lock.ttl,
+        ..LockInfo::default()
+    }
 }

@@ -1,22 +1,20 @@
-//! A bank on simulated stores: its clients run Percolator transactions on accounts in many regions,
+//! A bank on simulated stores: its clients run transactions on accounts in many regions,
 //! while regions split and merge, leaders and peers change, and machines and clients crash.
 //!
 //! ```text
-//!   Client ─┐  one transaction each: reads, decides, prewrites, commits; or reads all accounts
-//!   Client ─┼─► Environment    known regions, timestamps, requests that are late or lost
-//!   Client ─┘     │
-//!                 ├─► Kv with SlowStorage with Replicated   on store 1, until it stops
-//!                 ├─► Kv with SlowStorage with Replicated   on store 2
-//!                 ▼
-//!              the simulated stores of `store`, with their nemesis, operators and checks
+//!   Program ─► client library ─► Link ─┐   requests that are late, cancelled or lose their responses
+//!   Program ─► CourseClient ───────────┤
+//!                                      ▼
+//!                 the server's handlers, and Kv with SlowStorage with Replicated, on each store
+//!                                      ▼
+//!                 the simulated stores of `store`, with their nemesis, operators and checks
 //! ```
 //!
-//! Clients follow the protocol of `storage::txn`, like a client library. They read at their start
-//! timestamp, resolve locks according to the status of the primary key, prewrite region by region,
-//! commit the primary key, and commit the other keys later. Clients are futures in one thread. A
-//! client that crashes is dropped at any point, and its requests may continue. Requests and
-//! responses take time, and some take very long. Some responses are lost, and the client then asks
-//! for the status of its transaction.
+//! The client library and the handlers are the production code. Programs mix all modes of transactions on the same
+//! accounts. They are futures in one thread. A program that crashes is dropped at any point, and its requests continue.
+//!
+//! Calm phases and storms alternate. A calm phase has short delays and no faults of stores, so the next storm meets many
+//! running transactions. Regions change, and garbage is collected, in both.
 //!
 //! At the end, all faults are repaired, all clients finish, and the remaining locks are resolved. A
 //! final audit reads all accounts. Then the simulation compares the records on the disks with the
@@ -24,9 +22,10 @@
 //!
 //! 1. A transaction is committed on all its keys at one timestamp, or on none of them, and its
 //!    client has received this result.
-//! 2. A read returns the newest version that was committed at or before the start timestamp of the
-//!    reader.
-//! 3. If two transactions write the same key, one is committed before the other starts.
+//! 2. A read returns the newest version that was committed at or before the timestamp of its
+//!    snapshot. A read for update returns a version that was the newest during its transaction.
+//! 3. If a committed transaction has written or locked a key, or has read it in serializable mode, no other
+//!    transaction has committed this key between the read and the commit.
 //! 4. No lock remains, and every remaining value belongs to a put.
 //! 5. Every snapshot of all accounts has the same sum.
 //! 6. Garbage collection and range deletes remove no record that is newer than their timestamps.
@@ -34,23 +33,35 @@
 //!
 //! The simulation does not include what the simulation of [`store`](crate::store) leaves out.
 
-mod client;
+mod counts;
+mod course;
 mod environment;
+mod executor;
 mod garbage;
 mod history;
+mod link;
+mod program;
 mod requests;
 mod rules;
 mod slow;
+#[cfg(test)]
+mod tests;
 mod time;
+mod transfer;
 
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use tinykv_client::{Client, Config};
 use util::Rng;
+use util::units::ByteSize;
 
-use self::client::Client;
 use self::environment::Environment;
-use self::history::{History, Transaction};
+use self::executor::Owner;
+use self::history::History;
+use self::program::Program;
 use self::rules::{Archive, Records};
 use crate::outcome::{self, Failure};
 use crate::store::check::STORES;
@@ -58,13 +69,20 @@ use crate::store::simulation::Simulation;
 use crate::store::workload::name;
 use crate::store::{Kind, Property, Violation};
 
-pub use self::history::Counts;
+pub use self::counts::Counts;
 
 /// The maximum number of accounts. A transaction uses up to four.
-const ACCOUNTS_MAX: usize = 10;
+const ACCOUNTS_MAX: usize = 16;
 
-/// The maximum number of transactions in one run. The history and the disks keep all of them.
-const TRANSACTIONS_MAX: usize = 400;
+/// The number of storms, each after a calm phase.
+const STORMS: u32 = 8;
+
+/// A phase ends after so many commits, or at its time limit.
+const PHASE_COMMITS: usize = 80;
+
+/// One in so many events is followed by the checks of its store, in a calm phase and in a storm. These checks read whole
+/// regions. The rules of transactions are checked for every read and every record.
+const CHECK_PERIODS: [u64; 2] = [61, 7];
 
 /// The maximum number of election timeouts for each step of the final phase.
 const TIMEOUTS_MAX: u32 = 400;
@@ -121,42 +139,60 @@ struct Bank {
     archive: Archive,
     rng: Rng,
     accounts: Vec<Bytes>,
-    /// The maximum number of clients that run at the same time.
-    clients_max: usize,
+    /// The number of programs that run at the same time, and of all that were started.
+    clients: u64,
+    processes: u64,
 }
 
 impl Bank {
     fn new(kind: Kind, seed: u64, lines: usize) -> Verdict<Self> {
+        let simulation = Simulation::adjusted(kind, seed, lines, |params| {
+            // An account has hundreds of versions, and some accounts should share a region.
+            let settings = &mut params.settings;
+            let config = &mut settings.config;
+            for size in [&mut config.region_size_max, &mut config.region_size_split] {
+                *size = ByteSize::new((size.get() * 16).min(size.get() + (1 << 20)));
+            }
+            settings.snapshots.space_bytes *= 16;
+            params.fault_pace /= 2;
+        })?;
         let mut rng = Rng::new(seed).fork("bank");
-        let mut simulation = Simulation::new(kind, seed, lines)?;
+        let speed = *rng.pick(&[4, 8, 16]).expect("not empty");
+        Ok(Bank::on(simulation, rng, speed))
+    }
+
+    fn on(mut simulation: Simulation, mut rng: Rng, speed: u32) -> Self {
         // The clients of the store simulation do not run, because their keys are not in the format
         // of transactions.
         simulation.is_quiet = true;
-        let keys = simulation.params.rates.keys.min(ACCOUNTS_MAX);
-        let clients_max = usize::try_from(rng.range(3..12)).expect("few clients");
-        Ok(Bank {
-            environment: Environment::new(&simulation.world, rng.fork("city")),
+        Bank {
+            environment: Environment::new(&simulation.world, rng.fork("environment"), speed),
+            accounts: (0..simulation.params.rates.keys.min(ACCOUNTS_MAX)).map(name).collect(),
             simulation,
             archive: Archive::default(),
+            clients: rng.range(3..8),
+            processes: 0,
             rng,
-            accounts: (0..keys).map(name).collect(),
-            clients_max,
-        })
+        }
     }
 
     fn run(&mut self) -> Verdict<Counts> {
-        if self.rng.chance(3, 4) {
+        if self.rng.chance(7, 8) {
             self.environment.begin_request(Rc::clone(&self.environment).remove_repeatedly());
         }
-        while self.simulation.world.now() < self.simulation.params.length {
-            self.start_clients();
-            self.step()?;
+        let length = self.simulation.params.length / STORMS;
+        for _ in 0..STORMS {
+            self.simulation.begin_calm()?;
+            self.phase(false, length * 4)?;
+            self.simulation.begin_storm()?;
+            self.phase(true, length / 2)?;
         }
+        self.environment.set_stormy(false);
         // Meanwhile the clients do nothing, as if all of them were slow.
         self.simulation.recover()?;
         self.environment.is_healed.set(true);
         self.wait_for("some transactions have not ended")?;
-        self.environment.begin(Rc::clone(&self.environment).resolve_all_locks(), None);
+        self.environment.begin_request(Rc::clone(&self.environment).resolve_all_locks());
         self.wait_for("some locks are not resolved")?;
         self.audit()?;
         self.remove_all_garbage()?;
@@ -164,20 +200,34 @@ impl Bank {
         self.verify()
     }
 
+    fn phase(&mut self, is_stormy: bool, limit: Duration) -> Verdict {
+        self.environment.set_stormy(is_stormy);
+        self.simulation.check_period = CHECK_PERIODS[usize::from(is_stormy)];
+        let end = self.simulation.world.now() + limit;
+        let enough = self.archive.committed() + PHASE_COMMITS;
+        while self.simulation.world.now() < end && self.archive.committed() < enough {
+            if self.processes < self.clients + self.environment.executor.crashes() {
+                self.start_program();
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
     /// Reads all accounts, and checks the records on the disks.
     fn audit(&mut self) -> Verdict {
-        let auditor = self.client(self.environment.next_ts());
-        self.environment.begin(run_audit(auditor), None);
+        let (auditor, now) = (self.program(Config::default()), self.environment.next_ts());
+        self.environment.begin_request(async move { while !auditor.audit(now).await {} });
         self.wait_for("the final audit has not ended")?;
         self.records()?.verify(&self.archive, &self.environment.garbage.borrow())
     }
 
     fn remove_all_garbage(&mut self) -> Verdict {
-        self.environment.begin(Rc::clone(&self.environment).remove_all(), None);
+        self.environment.begin_request(Rc::clone(&self.environment).remove_all());
         self.wait_for("the receipts are not deleted")?;
-        let end = self.simulation.world.now() + self.environment.election * TIMEOUTS_MAX;
+        let end = self.environment.time.now() + self.environment.election * TIMEOUTS_MAX;
         while let Some(record) = self.records()?.garbage() {
-            COLLECTED.require(self.simulation.world.now() < end, || record)?;
+            COLLECTED.require(self.environment.time.now() < end, || record)?;
             (0..100).try_for_each(|_| self.step())?;
         }
         Ok(())
@@ -189,86 +239,73 @@ impl Bank {
 
     /// Performs one event, and polls the clients.
     fn step(&mut self) -> Verdict {
-        self.simulation.step()?;
-        // The archive sees each record before a collector can.
-        for store in std::mem::take(&mut self.simulation.changed) {
-            let kv = self.simulation.world.engines(store).kv;
-            self.archive.observe(&*kv, &self.environment.garbage.borrow())?;
+        let wakeup = self.environment.next_wakeup();
+        if !wakeup.is_some_and(|at| self.simulation.world.skip_to(at)) {
+            self.simulation.step()?;
+            for machine in self.simulation.world.machines.values() {
+                for batch in machine.faults[0].take_batches() {
+                    self.archive.observe(&batch, &self.environment.garbage.borrow())?;
+                }
+            }
         }
         self.environment.poll_tasks(&mut self.simulation.world);
         let violation = self.environment.history.borrow_mut().violation.take();
         violation.map_or(Ok(()), Err)
     }
 
-    /// Starts new clients in the place of those that have finished.
-    fn start_clients(&mut self) {
-        let is_full = |environment: &Environment| {
-            environment.history.borrow().transactions.len() >= TRANSACTIONS_MAX
+    /// Starts a program. Some give up early, so that they have to report what they know.
+    fn start_program(&mut self) {
+        let election = self.environment.election;
+        let total = election * *self.rng.pick(&[1, 4, 20]).expect("not empty");
+        let config = Config {
+            store_attempt: election * 2,
+            operation_total: total,
+            commit_total: total,
+            transact_total: total,
+            attempts_max: *self.rng.pick(&[2, 5, 1000, 1000]).expect("not empty"),
+            holds_safe_point: self.rng.chance(1, 2),
+            ..Config::default()
         };
-        while self.environment.clients() < self.clients_max && !is_full(&self.environment) {
-            let dies = self.rng.chance(1, 5);
-            let polls = dies.then(|| self.rng.below(60));
-            if self.rng.chance(1, 4) {
-                let auditor = self.auditor();
-                self.environment.begin(run_audit(auditor), polls);
-            } else {
-                let client = self.client(self.environment.next_ts());
-                self.environment.begin(client.transfer(), polls);
-            }
-        }
+        let run = self.program(config).run(Rng::new(self.rng.next_u64()));
+        self.environment.executor.spawn(Owner::Process(self.processes), run);
     }
 
-    /// Returns a reader of the present, which may hold the safe point, or a reader of the past.
-    fn auditor(&mut self) -> Client {
-        let (now, safe_point) =
-            (self.environment.next_ts(), self.environment.garbage.borrow().safe_point);
-        let start_ts = match self.rng.below(8) {
-            0 if safe_point > 0 => safe_point,
-            1..4 if safe_point > 0 => self.rng.range(safe_point / 2..now),
-            4 => {
-                self.environment.hold(now);
-                now
-            }
-            _ => now,
-        };
-        self.client(start_ts)
-    }
-
-    fn client(&mut self, start_ts: u64) -> Client {
+    /// Returns a program with a process of its own.
+    fn program(&mut self, config: Config) -> Program {
+        self.processes += 1;
         let environment = Rc::clone(&self.environment);
-        let mut history = environment.history.borrow_mut();
-        let id = history.transactions.len();
-        history.transactions.push(Transaction { start_ts, ..Transaction::default() });
-        drop(history);
-        let rng = self.rng.fork(&format!("teller {id}"));
-        Client { environment, rng, accounts: self.accounts.clone(), id, start_ts }
+        let link = environment.link(Owner::Process(self.processes));
+        let (clock, rng) = (Arc::clone(&environment.time), Rng::new(self.rng.next_u64()));
+        let client = Client::with_environment(link, config, clock, rng);
+        Program { environment, client, accounts: self.accounts.clone() }
     }
 
     /// Lets time pass until no client and no request is running.
     fn wait_for(&mut self, what: &str) -> Verdict {
+        self.step()?;
         let limit = self.environment.election * TIMEOUTS_MAX;
-        let end = self.simulation.world.now() + limit;
-        loop {
+        let end = self.environment.time.now() + limit;
+        while !self.environment.executor.is_idle() {
+            ENDS.require(self.environment.time.now() < end, || format!("{what} after {limit:?}"))?;
             self.step()?;
-            if self.environment.is_idle() {
-                return Ok(());
-            }
-            ENDS.require(self.simulation.world.now() < end, || {
-                let clients = self.environment.clients();
-                format!("{what} after {limit:?}: {clients} clients are still waiting")
-            })?;
         }
+        Ok(())
     }
 
     fn verify(&mut self) -> Verdict<Counts> {
         let history: History = self.environment.history.take();
         let (committed, rolled_back) = std::mem::take(&mut self.archive).verify(&history)?;
-        let merges = self.simulation.world.counts.merges;
-        Ok(Counts { seeds: 1, committed, rolled_back, merges, ..history.counts })
+        let crate::store::Counts { crashes, splits, merges, .. } = self.simulation.world.counts;
+        let deaths = self.environment.executor.crashes();
+        Ok(Counts {
+            seeds: 1,
+            committed,
+            rolled_back,
+            deaths,
+            crashes,
+            splits,
+            merges,
+            ..history.counts
+        })
     }
-}
-
-/// Runs an audit, and ignores its result, which is in the history.
-async fn run_audit(auditor: Client) {
-    let _: bool = auditor.audit().await;
 }

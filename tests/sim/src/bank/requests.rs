@@ -1,9 +1,11 @@
-//! The requests of clients: how a client chooses the store, how long it waits, and how it handles
-//! the response.
+//! The way of requests to stores and to the scheduler, and the choice of a store for callers without the client library.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context as TaskContext, Poll};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::Context;
@@ -14,7 +16,7 @@ use util::reply::{Abandoned, Reply};
 
 use super::environment::Environment;
 
-/// The percentage of responses that are lost, in the phase with faults.
+/// The percentage of responses that are lost in a storm.
 const LOST: u64 = 8;
 
 /// The maximum number of outdated regions that clients keep.
@@ -28,7 +30,7 @@ const ATTEMPTS: usize = 12;
 pub(super) type Responses<I, T> = Option<std::result::Result<Vec<(Vec<I>, T)>, KeyError>>;
 
 /// A response, or `None` if there will be no response.
-struct Response<T>(Option<Result<T>>);
+pub(super) struct Response<T>(pub(super) Option<T>);
 
 impl<T> Abandoned for Response<T> {
     fn abandoned() -> Self {
@@ -43,39 +45,41 @@ struct Target {
     context: Context,
 }
 
-/// A request on a store. It ends when the store stops, and waits while the store is paused.
-struct OnStore<F> {
-    environment: Rc<Environment>,
-    store: u64,
-    life: u64,
-    inner: Pin<Box<F>>,
-}
-
-impl<T, F: Future<Output = Result<T>>> Future for OnStore<F> {
-    type Output = Option<Result<T>>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut TaskContext<'_>) -> Poll<Self::Output> {
-        let (life, paused_until) = self.environment.state_of(self.store);
-        if life != self.life {
-            return Poll::Ready(None);
-        }
-        let mut pause = self.environment.time.sleep_until(paused_until);
-        if Pin::new(&mut pause).poll(context).is_pending() {
-            return Poll::Pending;
-        }
-        self.inner.as_mut().poll(context).map(Some)
-    }
-}
-
 impl Environment {
-    /// Runs `work` on a store. The result is `None` if the store stops first.
-    pub(super) async fn on_store<T>(
+    /// Runs `work` on a store, except while the store is paused. The result is `None` if the store stops first.
+    pub(super) fn on_store<T>(
         self: Rc<Self>,
         store: u64,
         life: u64,
-        work: impl Future<Output = Result<T>>,
-    ) -> Option<Result<T>> {
-        OnStore { environment: self, store, life, inner: Box::pin(work) }.await
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = Option<T>> {
+        let (mut work, mut pause) = (Box::pin(work), None);
+        poll_fn(move |context| {
+            let (current, paused_until) = self.state_of(store);
+            if current != life {
+                return Poll::Ready(None);
+            }
+            if Pin::new(pause.insert(self.time.sleep_until(paused_until)))
+                .poll(context)
+                .is_pending()
+            {
+                return Poll::Pending;
+            }
+            self.active.borrow_mut().insert(store);
+            work.as_mut().poll(context).map(Some)
+        })
+    }
+
+    /// Runs `call` on the scheduler. The result is `None` if the scheduler does not answer.
+    pub(super) async fn call_scheduler<T>(&self, call: impl FnOnce(&Self) -> T) -> Option<T> {
+        if self.is_scheduler_away.get() || self.fault(1, 20) {
+            self.time.sleep(self.some_time(500)).await;
+            return None;
+        }
+        self.think().await;
+        let answer = call(self);
+        self.think().await;
+        Some(answer)
     }
 
     /// Sends a request for all `items`, one for each region, and repeats it after region errors.
@@ -83,7 +87,7 @@ impl Environment {
         self: &Rc<Self>,
         items: &[I],
         key_of: fn(&I) -> &Bytes,
-        request: impl Fn(Rc<Kv>, Context, Vec<I>) -> F,
+        request: impl Fn(Arc<Kv>, Context, Vec<I>) -> F,
     ) -> Responses<I, T>
     where
         I: Clone + 'static,
@@ -100,7 +104,7 @@ impl Environment {
         attempts_max: usize,
         items: &[I],
         key_of: fn(&I) -> &Bytes,
-        request: impl Fn(Rc<Kv>, Context, Vec<I>) -> F,
+        request: impl Fn(Arc<Kv>, Context, Vec<I>) -> F,
     ) -> Responses<I, T>
     where
         I: Clone + 'static,
@@ -128,9 +132,7 @@ impl Environment {
                     Some(Err(Error::Key(error))) => return Some(Err(*error)),
                     Some(Err(Error::Region(error))) => self.refused(id, &error),
                     // The disk of the store has failed, or the store has stopped.
-                    Some(Err(Error::Engine(_))) | None => {
-                        self.update_counts(|counts| counts.lost += 1);
-                    }
+                    Some(Err(Error::Engine(_))) | None => {}
                     Some(Err(error)) => panic!("the request is invalid: {error}"),
                 }
             }
@@ -138,33 +140,37 @@ impl Environment {
             if attempts >= attempts_max {
                 return None;
             }
-            self.time.sleep(self.some_time(300)).await;
+            self.time.sleep(self.some_time(if attempts < 3 { 10 } else { 300 })).await;
         }
         Some(Ok(answers))
     }
 
-    /// Sends a request and waits for the response. Either of them may be late, and the response may
-    /// be lost.
-    async fn send<T: 'static>(
+    /// Sends a request and waits for the response. The request may be late, the store may cancel it at its deadline,
+    /// the response may be lost, and the connection may break while the request is still on its way.
+    pub(super) async fn send<T: 'static>(
         self: &Rc<Self>,
         store: u64,
         life: u64,
-        call: impl Future<Output = Result<T>> + 'static,
-    ) -> Option<Result<T>> {
+        call: impl Future<Output = T> + 'static,
+    ) -> Option<T> {
         let (reply, answer) = Reply::new();
-        let is_late = self.chance(1, 20) && !self.is_healed.get();
-        let (there, back) = (self.some_time(if is_late { 4000 } else { 50 }), self.some_time(50));
-        let is_lost = self.chance(LOST, 100) && !self.is_healed.get();
-        let environment = Rc::clone(self);
+        let is_late = self.fault(1, 10);
+        let there = if is_late { self.long_delay() } else { self.delay() };
+        let patience = if is_late && self.chance(1, 2) { self.delay() } else { self.election * 2 };
+        let deadline = if self.fault(1, 20) { self.delay() } else { Duration::from_hours(1) };
+        let left = self.responses_until_loss.get();
+        self.responses_until_loss.set(left.and_then(|left| left.checked_sub(1)));
+        let is_lost = self.fault(LOST, 100) || left == Some(0);
+        let (environment, call) = (Rc::clone(self), Rc::clone(self).on_store(store, life, call));
         self.begin_request(async move {
             environment.time.sleep(there).await;
-            let outcome = Rc::clone(&environment).on_store(store, life, call).await;
-            environment.time.sleep(back).await;
-            if !is_lost {
-                reply.answer(Response(outcome));
-            }
+            let outcome = environment.time.within(deadline, call).await.flatten();
+            environment.time.sleep(environment.delay()).await;
+            reply.answer(Response(outcome.filter(|_| !is_lost)));
         });
-        self.time.within(self.election * 2, answer).await?.0
+        let response = self.time.within(patience, answer).await.and_then(|response| response.0);
+        self.update_counts(|counts| counts.lost += u64::from(response.is_none()));
+        response
     }
 
     /// Returns the target for a key, which is usually correct.
@@ -172,7 +178,7 @@ impl Environment {
         let key = encode_user_key(key);
         let mut remembered = self.remembered.borrow_mut();
         let known = self.scheduler.region_by_key(&key);
-        let is_old = self.chance(1, 10) && !self.is_healed.get();
+        let is_old = self.fault(1, 10);
         let old = remembered.iter().filter(|_| is_old).find(|region| region.contains(&key));
         let region = old.cloned().or(known)?;
         if self.chance(1, 20) {

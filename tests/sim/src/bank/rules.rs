@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use engine::{Cf, Engine, KeyRange};
+use engine::{Cf, Engine, KeyRange, Op, WriteBatch};
 use proto::metapb::Region;
 use storage::mvcc::{Write, WriteKind, decode_user_key, split_key};
 use storage::txn::Mutation;
 
 use super::garbage::{Garbage, RECEIPTS};
-use super::history::{History, Outcome, Transaction};
+use super::history::{History, Outcome, Read, Transaction};
 use crate::store::{Property, Violation, World};
 
 type Verdict<T = ()> = Result<T, Violation>;
@@ -31,7 +31,7 @@ static SEEN: Property = Property {
 };
 
 static APART: Property = Property {
-    name: "transactions that write the same key do not overlap",
+    name: "a key that a transaction writes or locks does not change between its read and its commit",
     source: "snapshot isolation, second rule: the first committer wins",
 };
 
@@ -52,9 +52,9 @@ static KEPT: Property = Property {
 #[derive(Default)]
 pub(super) struct Archive {
     /// The records by their keys in the engine.
-    writes: BTreeMap<Vec<u8>, Write>,
-    /// The committed keys with their commit timestamps, by start timestamp.
-    commits: BTreeMap<u64, BTreeMap<Bytes, u64>>,
+    writes: BTreeMap<Bytes, Write>,
+    /// The committed keys with their commit timestamps and kinds, by start timestamp.
+    commits: BTreeMap<u64, BTreeMap<Bytes, (u64, WriteKind)>>,
     /// The rollbacks, each with the [horizon](Garbage::horizon) at the time when it appeared.
     rollbacks: BTreeMap<(u64, Bytes), u64>,
 }
@@ -64,7 +64,7 @@ pub(super) struct Archive {
 pub(super) struct Records {
     /// The keys and timestamps of all commit and rollback records.
     writes: BTreeMap<(Bytes, u64), WriteKind>,
-    /// The keys and start timestamps of all puts, and of all values.
+    /// The keys and start timestamps of all puts without a short value, and of all values.
     puts: BTreeSet<(Bytes, u64)>,
     values: BTreeSet<(Bytes, u64)>,
     locks: Vec<Bytes>,
@@ -111,8 +111,9 @@ impl Records {
                 } else {
                     let ts = split_key(cursor.key()).map_err(unreadable)?.1;
                     if cf == Cf::Write {
-                        let write = Write::parse(cursor.value()).map_err(unreadable)?;
-                        if write.kind == WriteKind::Put {
+                        let (write, short) =
+                            Write::parse_with_value(cursor.value()).map_err(unreadable)?;
+                        if write.kind == WriteKind::Put && short.is_none() {
                             self.puts.insert((key.clone(), write.start_ts));
                         }
                         self.writes.insert((key, ts), write.kind);
@@ -133,7 +134,7 @@ impl Records {
             let odd: Vec<_> = self.puts.symmetric_difference(&self.values).collect();
             format!("puts without a value, or values without a put: {odd:?}")
         })?;
-        for (key, ts) in archive.commits.values().flatten() {
+        for (key, (ts, _)) in archive.commits.values().flatten() {
             let is_kept = self.writes.contains_key(&(key.clone(), *ts));
             KEPT.require(is_kept || *ts <= garbage.horizon(key), || format!("{key:?} at {ts}"))?;
         }
@@ -153,21 +154,22 @@ impl Records {
 }
 
 impl Archive {
-    /// Adds the new records of a disk.
-    pub(super) fn observe(&mut self, kv: &dyn Engine, garbage: &Garbage) -> Verdict {
-        let view = kv.snapshot().map_err(unreadable)?;
-        let mut cursor = view.cursor(Cf::Write, KeyRange::new(b"", b"")).map_err(unreadable)?;
-        let mut is_valid = cursor.seek_to_first().map_err(unreadable)?;
-        while is_valid {
-            let write = Write::parse(cursor.value()).map_err(unreadable)?;
-            if self.writes.get(cursor.key()) != Some(&write) {
-                self.writes.insert(cursor.key().to_vec(), write);
-                let key = decode_user_key(cursor.key()).map_err(unreadable)?.into();
-                self.add(key, split_key(cursor.key()).map_err(unreadable)?.1, write, garbage)?;
+    /// Adds the new records of a batch that a store has applied.
+    pub(super) fn observe(&mut self, batch: &WriteBatch, garbage: &Garbage) -> Verdict {
+        for op in batch.ops() {
+            let Op::Put { cf: Cf::Write, key, value } = op else { continue };
+            let write = Write::parse(value).map_err(unreadable)?;
+            if self.writes.insert(key.clone(), write) != Some(write) {
+                let ts = split_key(key).map_err(unreadable)?.1;
+                self.add(decode_user_key(key).map_err(unreadable)?.into(), ts, write, garbage)?;
             }
-            is_valid = cursor.next().map_err(unreadable)?;
         }
         Ok(())
+    }
+
+    /// Returns the number of committed transactions.
+    pub(super) fn committed(&self) -> usize {
+        self.commits.len()
     }
 
     fn add(&mut self, key: Bytes, ts: u64, write: Write, garbage: &Garbage) -> Verdict {
@@ -177,101 +179,94 @@ impl Archive {
             return Ok(());
         }
         let of_transaction = self.commits.entry(write.start_ts).or_default();
-        let before = of_transaction.insert(key.clone(), ts);
+        let before = of_transaction.insert(key.clone(), (ts, write.kind));
         WHOLE.require(before.is_none(), || format!("{key:?} of {write:?} at {ts} and {before:?}"))
     }
 
     /// Checks all rules. Returns the number of committed and of uncommitted transactions.
     pub(super) fn verify(mut self, history: &History) -> Verdict<(u64, u64)> {
-        let (mut commit_timestamps, mut rolled_back) = (BTreeMap::new(), 0);
-        for transaction in &history.transactions {
-            match self.commit_ts_of(transaction)? {
-                Some(commit_ts) => drop(commit_timestamps.insert(transaction.start_ts, commit_ts)),
-                None => rolled_back += u64::from(!transaction.writes.is_empty()),
+        let (mut committed, mut versions) = (Vec::new(), Versions::default());
+        for (start_ts, transaction) in &history.transactions {
+            if let Some(commit_ts) = self.commit_ts_of(*start_ts, transaction)? {
+                versions.add(commit_ts, &transaction.writes);
+                committed.push((commit_ts, transaction));
             }
         }
         WHOLE.require(self.commits.is_empty(), || {
             format!("unknown transactions: {:?}", self.commits)
         })?;
-        check_reads(&history.transactions, &commit_timestamps)?;
-        check_intervals(&history.transactions, &commit_timestamps)?;
-        Ok((commit_timestamps.len() as u64, rolled_back))
+        history.reads.iter().try_for_each(|read| versions.check_read(read))?;
+        for (commit_ts, transaction) in &committed {
+            transaction.reads.iter().try_for_each(|read| versions.check_until(read, *commit_ts))?;
+        }
+        Ok((committed.len() as u64, (history.transactions.len() - committed.len()) as u64))
     }
 
     /// Returns the commit timestamp of a transaction, or `None` if it is not committed.
-    fn commit_ts_of(&mut self, transaction: &Transaction) -> Verdict<Option<u64>> {
-        let start_ts = transaction.start_ts;
+    fn commit_ts_of(&mut self, start_ts: u64, transaction: &Transaction) -> Verdict<Option<u64>> {
         let keys = self.commits.remove(&start_ts).unwrap_or_default();
-        let Some(commit_ts) = keys.values().next().copied() else {
-            let is_reported = matches!(transaction.reported, Some(Outcome::CommittedAt(_)));
-            REPORTED.require(!is_reported, || format!("not committed: {transaction:?}"))?;
-            return Ok(None);
+        let detail = || format!("transaction {start_ts} has the commits {keys:?}: {transaction:?}");
+        let commit_ts = keys.values().next().map(|(ts, _)| *ts);
+        let is_true = match &transaction.reported {
+            Some(Outcome::Committed(at)) => commit_ts.is_some_and(|ts| at.contains(&ts)),
+            Some(Outcome::RolledBack { deleted }) => commit_ts.is_none_or(|ts| ts <= *deleted),
+            None => true,
         };
-        let wanted: BTreeSet<&Bytes> = transaction.writes.iter().map(Mutation::key).collect();
-        let is_whole = wanted.iter().eq(keys.keys().collect::<Vec<_>>().iter())
-            && keys.values().all(|ts| *ts == commit_ts)
-            && start_ts < commit_ts;
-        WHOLE.require(is_whole, || format!("{keys:?} of {transaction:?}"))?;
-        for key in keys.keys() {
+        REPORTED.require(is_true, detail)?;
+        let Some(commit_ts) = commit_ts else { return Ok(None) };
+        let is_whole = transaction.writes.iter().all(|write| keys.contains_key(write.key()));
+        WHOLE.require(is_whole && transaction.asked_at < commit_ts, detail)?;
+        for (key, record) in &keys {
+            let kind = match transaction.writes.iter().find(|write| write.key() == key) {
+                Some(Mutation::Put(..)) => WriteKind::Put,
+                Some(Mutation::Delete(_)) => WriteKind::Delete,
+                // `transact` also locks the keys of earlier conflicts.
+                Some(_) | None => WriteKind::Lock,
+            };
+            WHOLE.require(*record == (commit_ts, kind), detail)?;
             // A check of the status writes a rollback if the commit record is gone.
             let horizon = self.rollbacks.get(&(start_ts, key.clone()));
-            let is_rolled_back = horizon.is_some_and(|horizon| commit_ts > *horizon);
-            WHOLE.require(!is_rolled_back, || {
-                format!("{key:?} also has a rollback of {transaction:?}")
+            WHOLE.require(horizon.is_none_or(|horizon| commit_ts <= *horizon), || {
+                format!("{key:?} is rolled back, but {}", detail())
             })?;
         }
-        let reported = transaction.reported.unwrap_or(Outcome::CommittedAt(commit_ts));
-        REPORTED.require(reported == Outcome::CommittedAt(commit_ts), || {
-            format!("committed at {commit_ts}: {transaction:?}")
-        })?;
         Ok(Some(commit_ts))
     }
 }
 
-fn check_reads(transactions: &[Transaction], commit_timestamps: &BTreeMap<u64, u64>) -> Verdict {
-    let mut versions: BTreeMap<&Bytes, BTreeMap<u64, Option<&Bytes>>> = BTreeMap::new();
-    for transaction in transactions {
-        let Some(commit_ts) = commit_timestamps.get(&transaction.start_ts) else { continue };
-        for mutation in &transaction.writes {
-            let value = match mutation {
-                Mutation::Put(_, value) => Some(value),
-                Mutation::Delete(_) => None,
-                Mutation::Lock(_) => continue,
-            };
-            versions.entry(mutation.key()).or_default().insert(*commit_ts, value);
-        }
-    }
-    for transaction in transactions {
-        for (key, seen) in &transaction.reads {
-            let of_key = versions.get(key);
-            let newest = of_key.and_then(|all| all.range(..=transaction.start_ts).next_back());
-            let visible = newest.and_then(|(_, value)| *value);
-            SEEN.require(seen.as_ref() == visible, || {
-                let at = transaction.start_ts;
-                format!("{key:?} at {at} is {visible:?} ({newest:?}), but {seen:?} was read")
-            })?;
-        }
-    }
-    Ok(())
-}
+/// The committed writes and locks, by key and commit timestamp.
+#[derive(Default)]
+struct Versions(BTreeMap<(Bytes, u64), Mutation>);
 
-fn check_intervals(
-    transactions: &[Transaction],
-    commit_timestamps: &BTreeMap<u64, u64>,
-) -> Verdict {
-    let mut intervals: BTreeMap<&Bytes, Vec<(u64, u64)>> = BTreeMap::new();
-    for transaction in transactions {
-        let Some(commit_ts) = commit_timestamps.get(&transaction.start_ts) else { continue };
-        for mutation in &transaction.writes {
-            intervals.entry(mutation.key()).or_default().push((transaction.start_ts, *commit_ts));
-        }
+impl Versions {
+    fn add(&mut self, commit_ts: u64, writes: &[Mutation]) {
+        self.0.extend(writes.iter().map(|write| ((write.key().clone(), commit_ts), write.clone())));
     }
-    for (key, mut of_key) in intervals {
-        of_key.sort_unstable();
-        for pair in of_key.windows(2) {
-            let [first, second] = pair else { unreachable!("windows of two") };
-            APART.require(first.1 < second.0, || format!("{key:?}: {first:?} and {second:?}"))?;
-        }
+
+    /// Returns the commits of a key up to a timestamp, the newest first.
+    fn up_to(&self, key: &Bytes, ts: u64) -> impl Iterator<Item = (u64, &Mutation)> + use<'_> {
+        let versions = self.0.range((key.clone(), 0)..=(key.clone(), ts));
+        versions.rev().map(|((_, ts), write)| (*ts, write))
     }
-    Ok(())
+
+    fn value(&self, key: &Bytes, ts: u64) -> Option<&Bytes> {
+        let (_, write) = self.up_to(key, ts).find(|(_, it)| !matches!(it, Mutation::Lock(_)))?;
+        if let Mutation::Put(_, value) = write { Some(value) } else { None }
+    }
+
+    fn check_read(&self, read: &Read) -> Verdict {
+        let (key, first) = (&read.key, *read.at.start());
+        let later = self.up_to(key, *read.at.end()).map(|(ts, _)| ts).take_while(|ts| *ts > first);
+        let is_seen = later.chain([first]).any(|ts| self.value(key, ts) == read.value.as_ref());
+        SEEN.require(is_seen, || format!("{read:?}, but the value is {:?}", self.value(key, first)))
+    }
+
+    fn check_until(&self, read: &Read, commit_ts: u64) -> Verdict {
+        let before = self.up_to(&read.key, commit_ts - 1).next();
+        let is_unchanged = before.is_none_or(|(ts, _)| ts <= *read.at.end())
+            && self.value(&read.key, commit_ts - 1) == read.value.as_ref();
+        APART.require(is_unchanged, || {
+            format!("{read:?}, {before:?}, and the commit at {commit_ts}")
+        })
+    }
 }

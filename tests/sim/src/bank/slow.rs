@@ -1,6 +1,7 @@
 //! A storage whose thread sometimes stops. Between the snapshot of a command and its write,
 //! anything may happen to the region.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,16 +10,15 @@ use storage::{Pending, Reader, Replicated, Storage, Wrapper};
 use util::Rng;
 
 use super::time::{Sleep, Time};
-use crate::store::settings::draw;
-
-/// The percentage of calls that take long.
-const STALLS: u64 = 8;
+use crate::store::settings::random_duration;
 
 /// The storage of a store, until the store stops.
 pub(super) struct SlowStorage {
     pub(super) inner: Replicated,
     pub(super) time: Arc<Time>,
     pub(super) rng: Mutex<Rng>,
+    /// The percentage of calls that stop.
+    pub(super) stalls: Arc<AtomicU64>,
     /// The maximum duration of a stop.
     pub(super) most: Duration,
 }
@@ -26,9 +26,9 @@ pub(super) struct SlowStorage {
 impl SlowStorage {
     fn stall(&self) -> Sleep {
         let mut rng = self.rng.lock().expect("no thread panics with the lock");
-        let is_stalled = rng.chance(STALLS, 100);
+        let is_stalled = rng.chance(self.stalls.load(Ordering::Relaxed), 100);
         let most = if is_stalled { self.most } else { Duration::ZERO };
-        self.time.sleep(draw(&mut rng, &(Duration::ZERO..most)))
+        self.time.sleep(random_duration(&mut rng, most))
     }
 }
 

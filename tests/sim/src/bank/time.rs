@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use util::clock::Instant;
+
 /// The current time, and the wakers of sleeping tasks.
 #[derive(Default)]
 pub(super) struct Time(Mutex<Clock>);
@@ -31,10 +33,14 @@ impl Time {
     pub(super) fn pass_to(&self, now: Duration) {
         let mut clock = self.clock();
         clock.now = now;
-        let later = clock.timers.split_off(&(now, u64::MAX));
-        let due = std::mem::replace(&mut clock.timers, later);
-        drop(clock);
-        due.into_values().for_each(Waker::wake);
+        while let Some(timer) = clock.timers.first_entry().filter(|timer| timer.key().0 <= now) {
+            timer.remove().wake();
+        }
+    }
+
+    /// Returns the time at which the next task wakes up.
+    pub(super) fn next_timer(&self) -> Option<Duration> {
+        self.clock().timers.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Returns a future that is ready after `length`.
@@ -44,7 +50,7 @@ impl Time {
 
     /// Returns a future that is ready at the time `until`.
     pub(super) fn sleep_until(self: &Arc<Self>, until: Duration) -> Sleep {
-        Sleep { time: Arc::clone(self), until, is_set: false }
+        Sleep { time: Arc::clone(self), until, timer: None }
     }
 
     /// Returns the result of `future`, or `None` if it takes longer than `limit`.
@@ -53,11 +59,21 @@ impl Time {
     }
 }
 
+impl util::clock::Clock for Time {
+    fn now(&self) -> Instant {
+        Instant::from_start(self.clock().now)
+    }
+
+    fn wall(&self) -> Duration {
+        self.clock().now
+    }
+}
+
 /// The future of [`Time::sleep`].
 pub(super) struct Sleep {
     time: Arc<Time>,
     until: Duration,
-    is_set: bool,
+    timer: Option<u64>,
 }
 
 impl Future for Sleep {
@@ -69,14 +85,18 @@ impl Future for Sleep {
         if clock.now >= self.until {
             return Poll::Ready(());
         }
-        // A future stays in one task, so its first waker remains valid.
-        if !self.is_set {
-            clock.sequence += 1;
-            let place = (self.until, clock.sequence);
-            clock.timers.insert(place, context.waker().clone());
-            self.is_set = true;
-        }
+        clock.sequence += 1;
+        let timer = *self.timer.get_or_insert(clock.sequence);
+        clock.timers.insert((self.until, timer), context.waker().clone());
         Poll::Pending
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        if let Some(timer) = self.timer {
+            self.time.clock().timers.remove(&(self.until, timer));
+        }
     }
 }
 

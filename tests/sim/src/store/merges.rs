@@ -100,7 +100,7 @@ impl Simulation {
 
     /// Sometimes adds a fault or an operator, if a disk is the first to show this step of a merge.
     pub(super) fn disturb_merge(&mut self, region: &Region) {
-        let Some(merge) = region.merge.filter(|_| !self.is_healed) else { return };
+        let Some(merge) = region.merge.filter(|_| !self.is_healed && !self.is_calm) else { return };
         let step = (region.id, region.epoch().version, region.epoch().conf_ver);
         // Before the seal, most faults only lead to a rollback.
         let share = if region.is_sealed() { 4 } else { 1 };

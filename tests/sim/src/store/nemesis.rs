@@ -10,7 +10,7 @@ use raftstore::{Admin, Header};
 use super::Verdict;
 use super::check::STORES;
 use super::events::Worker;
-use super::settings::draw;
+use super::settings::{Settings, draw};
 use super::simulation::{DAMAGE_RETRIES, RESTARTS, Simulation};
 use super::snapshot_files;
 
@@ -98,6 +98,27 @@ impl Simulation {
             Fault::DamageReceivedFile => return self.damage_received_file(DAMAGE_TRIES),
         }
         Ok(())
+    }
+
+    /// Repairs all faults, and adds none until the next storm.
+    pub(crate) fn begin_calm(&mut self) -> Verdict {
+        self.world.trace.event(12, || "a calm phase begins".to_owned());
+        self.is_calm = true;
+        self.world.calm();
+        self.stores().into_iter().try_for_each(|store| self.start(store))
+    }
+
+    /// Ends a calm phase with a fault. Half of the storms keep the short delays, so that their faults meet many requests.
+    pub(crate) fn begin_storm(&mut self) -> Verdict {
+        self.is_calm = false;
+        if self.rng.chance(1, 2) {
+            let per_store = std::mem::take(&mut self.world.settings.per_store);
+            self.world.settings = Settings { per_store, ..self.params.settings.clone() };
+        }
+        for machine in self.world.machines.values_mut() {
+            machine.halts = self.params.settings.halts;
+        }
+        self.disturb()
     }
 
     /// Repairs the network.

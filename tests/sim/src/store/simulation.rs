@@ -39,7 +39,7 @@ pub(crate) struct Simulation {
     pub(super) workload: Workload,
     pub(super) checks: Checks,
     /// Whether all faults are repaired.
-    pub(super) is_healed: bool,
+    pub(crate) is_healed: bool,
     /// Whether clients start no new operations.
     pub(crate) is_quiet: bool,
     /// Regions that may have lost a replica, because of a damaged snapshot.
@@ -56,8 +56,10 @@ pub(crate) struct Simulation {
     pub(super) missed_target: Option<RegionId>,
     /// The observed steps of merges: region, `version` and `conf_ver`.
     pub(super) merge_steps: BTreeSet<(u64, u64, u64)>,
-    /// The stores whose data may have changed since the bank has emptied this set.
-    pub(crate) changed: BTreeSet<u64>,
+    /// Whether the nemesis pauses. Operators continue.
+    pub(super) is_calm: bool,
+    /// One in so many events is followed by the checks of its store.
+    pub(crate) check_period: u64,
     /// The last observed peers of each region that has existed.
     members: BTreeMap<u64, BTreeSet<u64>>,
 }
@@ -65,11 +67,22 @@ pub(crate) struct Simulation {
 impl Simulation {
     /// Creates the environment of a seed, with all its stores.
     pub(crate) fn new(kind: Kind, seed: u64, lines: usize) -> Verdict<Self> {
+        Self::adjusted(kind, seed, lines, |_| {})
+    }
+
+    /// Like `new`, but `adjust` changes the parameters of the seed.
+    pub(crate) fn adjusted(
+        kind: Kind,
+        seed: u64,
+        lines: usize,
+        adjust: impl FnOnce(&mut Params),
+    ) -> Verdict<Self> {
         let rng = Rng::new(seed);
         let mut params = Params::draw(&mut rng.fork("params"));
         let hard = kind.is_hard.then(|| Hard::new(&mut params, rng.fork("hard")));
         let real_scheduler =
             kind.has_real_scheduler.then(|| RealScheduler::new(&mut params, rng.fork("governor")));
+        adjust(&mut params);
         let mut world = World::new(seed, params.settings.clone(), lines);
         world.trace.event(seed, || format!("seed {seed}: {params:?}"));
         world.counts = Counts { seeds: 1, ..Counts::default() };
@@ -90,7 +103,8 @@ impl Simulation {
             merge_source: None,
             missed_target: None,
             merge_steps: BTreeSet::new(),
-            changed: BTreeSet::new(),
+            is_calm: false,
+            check_period: 1,
             members: BTreeMap::new(),
         };
         if simulation.real_scheduler.is_some() {
@@ -139,15 +153,16 @@ impl Simulation {
         let happened = self.world.step()?;
         self.deliver_reports()?;
         self.workload.collect(&mut self.world, &mut self.checks)?;
+        let is_checked = self.world.counts.events.is_multiple_of(self.check_period);
         match happened {
-            EventOutcome::Peers(store) => self.check_peers(store),
-            EventOutcome::Data(store) => self.check_disk(store),
+            EventOutcome::Peers(store) if is_checked => self.check_peers(store),
+            EventOutcome::Data(store) if is_checked => self.check_disk(store),
             EventOutcome::Crashed(store) => {
                 self.schedule_restart(store);
                 self.workload.collect(&mut self.world, &mut self.checks)
             }
             EventOutcome::Alarm(number) => self.alarm(number),
-            EventOutcome::Nothing => Ok(()),
+            EventOutcome::Peers(_) | EventOutcome::Data(_) | EventOutcome::Nothing => Ok(()),
         }
     }
 
@@ -159,7 +174,9 @@ impl Simulation {
                 self.world.alarm(pause, CLIENTS);
             }
             FAULTS if !self.is_healed => {
-                self.disturb()?;
+                if !self.is_calm {
+                    self.disturb()?;
+                }
                 let pause = draw(&mut self.rng, &(Duration::ZERO..self.params.fault_pace));
                 self.world.alarm(pause, FAULTS);
             }
@@ -177,7 +194,9 @@ impl Simulation {
                 self.world.alarm(self.params.settings.config.tick.get(), SCHEDULER_TICKS);
             }
             HARD_FAULTS if !self.is_healed => {
-                self.inject_hard_fault();
+                if !self.is_calm {
+                    self.inject_hard_fault();
+                }
                 let pause = self.hard.as_mut().map(Hard::pause).unwrap_or_default();
                 self.world.alarm(pause, HARD_FAULTS);
             }
@@ -237,7 +256,6 @@ impl Simulation {
             return Ok(());
         }
         let kv = self.world.engines(store).kv;
-        self.changed.insert(store);
         self.checks.records.observe(store, &*kv, &mut self.world.counts)?;
         let regions = records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
         if let Some(region) = self.rng.pick(&regions) {

@@ -397,6 +397,15 @@ impl World {
         self.push(self.now + after, Event::Alarm(number));
     }
 
+    /// Advances the time to `at`, unless an event is due before. Returns whether it has done so.
+    pub(crate) fn skip_to(&mut self, at: Duration) -> bool {
+        let is_free = self.queue.first_key_value().is_none_or(|((due, _), _)| at < *due);
+        if is_free {
+            self.now = self.now.max(at);
+        }
+        is_free
+    }
+
     /// Lets time pass. Alarms in this time are ignored.
     pub fn run_for(&mut self, length: Duration) -> Verdict {
         let end = self.now + length;

@@ -1,214 +1,105 @@
-//! A client with one transaction. The transaction moves money between accounts, or reads all
-//! accounts.
+//! A client that knows only the commands of the course, as TinySQL does. Unlike the client library, it may prewrite its
+//! primary key last, and its locks may expire at once.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use storage::mvcc::{Direction, Row};
 use storage::txn::TxnStatus;
 use storage::txn::{CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Rollback, Scan};
 use storage::{Abort, KeyError, Kv, Locked};
-use util::Rng;
 
 use super::environment::Environment;
-use super::garbage::RECEIPTS;
-use super::history::Outcome;
+use super::history::{Outcome, Transaction};
+use super::transfer::Transfer;
 use crate::store::Property;
-
-/// The balance of an account that no client has written.
-pub(super) const INITIAL: u64 = 100;
 
 /// The number of locks that a client tries to resolve before it gives up, in the phase with faults.
 const ATTEMPTS: usize = 12;
-
-pub(super) static SUM: Property = Property {
-    name: "the sum of all accounts never changes",
-    source: "snapshot isolation: a snapshot contains only whole transactions",
-};
 
 pub(super) static STATUS: Property = Property {
     name: "a committed transaction is never refused or rolled back",
     source: "the primary key decides once, and the decision is final",
 };
 
-/// A client; see the [module](self).
-pub(super) struct Client {
-    pub(super) environment: Rc<Environment>,
-    pub(super) rng: Rng,
-    pub(super) accounts: Vec<Bytes>,
-    /// The index of the transaction in the history.
-    pub(super) id: usize,
-    pub(super) start_ts: u64,
+/// A client with one transaction; see the [module](self).
+pub(super) struct CourseClient {
+    environment: Rc<Environment>,
+    start_ts: u64,
 }
 
-/// Returns the balance of an account.
-pub(super) fn balance(value: Option<&Bytes>) -> u64 {
-    let Some(value) = value else { return INITIAL };
-    let text = std::str::from_utf8(value).expect("balances are text");
-    let number = text.split(' ').next().and_then(|number| number.parse().ok());
-    number.expect("balances begin with a number")
-}
+impl CourseClient {
+    pub(super) fn new(environment: &Rc<Environment>) -> Self {
+        CourseClient { environment: Rc::clone(environment), start_ts: environment.next_ts() }
+    }
 
-impl Client {
-    /// Runs a transaction that moves money between accounts.
-    pub(super) async fn transfer(mut self) {
-        let Some(mutations) = self.decide().await else { return };
-        let place = self.id;
-        self.environment.history.borrow_mut().transactions[place].writes.clone_from(&mutations);
+    pub(super) async fn transfer(self, transfer: &Transfer) {
+        let Some(mutations) = self.decide(transfer).await else { return };
         let primary = mutations[0].key().clone();
         let (first, others) = mutations.split_at(1);
         let mut requests = vec![first.to_vec(), others.to_vec()];
-        match self.rng.below(4) {
-            0 => requests = vec![mutations.clone()],
-            1 => requests.reverse(),
+        match self.environment.pick(&[0, 1, 2, 3]) {
+            Some(0) => requests = vec![mutations.clone()],
+            Some(1) => requests.reverse(),
             _ => {}
         }
         for request in requests {
             if !self.prewrite(&request, &primary).await {
                 return self.roll_back(&mutations).await;
             }
-            self.think().await;
+            self.environment.think().await;
         }
         let commit_ts = self.environment.next_ts();
         if !self.commit_primary(&primary, commit_ts).await {
             return;
         }
-        self.report_outcome(Outcome::CommittedAt(commit_ts));
-        if self.rng.chance(3, 4) {
-            self.think().await;
+        self.report_outcome(Outcome::Committed(commit_ts..=commit_ts));
+        self.environment.update_counts(|counts| counts.course += 1);
+        if self.environment.chance(3, 4) {
+            self.environment.think().await;
             self.commit(others, commit_ts, ATTEMPTS).await;
         }
     }
 
-    /// Reads some accounts, and returns the writes of the transaction: money moves from the first
-    /// account to the others. Sometimes the transaction only locks one account, so that no other
-    /// transaction can write it.
-    async fn decide(&mut self) -> Option<Vec<Mutation>> {
-        let mut accounts = self.accounts.clone();
-        self.rng.shuffle(&mut accounts);
-        accounts.truncate(usize::try_from(self.rng.range(2..5)).expect("few accounts"));
-        let mut balances = Vec::new();
-        for account in &accounts {
-            balances.push(balance(self.read(account).await?.as_ref()));
+    /// Reads the accounts, and returns the writes.
+    async fn decide(&self, transfer: &Transfer) -> Option<Vec<Mutation>> {
+        let (history, start_ts) = (&self.environment.history, self.start_ts);
+        let mut reads = Vec::new();
+        for account in &transfer.accounts {
+            let value = self.read(account).await?;
+            reads.push(history.borrow_mut().read(account, value, start_ts..=start_ts));
         }
-        self.think().await;
-        let held = if accounts.len() > 2 && self.rng.chance(1, 4) { accounts.pop() } else { None };
-        for place in 1..accounts.len() {
-            let amount = self.rng.below(balances[0].min(20) + 1);
-            balances[0] -= amount;
-            balances[place] += amount;
-        }
-        let start_ts = self.start_ts;
-        let mut mutations: Vec<Mutation> = accounts
-            .iter()
-            .zip(balances)
-            .map(|(account, balance)| {
-                if balance == INITIAL {
-                    return Mutation::Delete(account.clone());
-                }
-                Mutation::Put(account.clone(), format!("{balance} by {start_ts}").into())
-            })
-            .chain(held.map(Mutation::Lock))
-            .collect();
-        self.rng.shuffle(&mut mutations);
-        if self.rng.chance(1, 4) {
-            let receipt = format!("{RECEIPTS}{}", self.id);
-            mutations.insert(0, Mutation::Put(receipt.into(), "paid".into()));
-        }
-        Some(mutations)
+        self.environment.think().await;
+        let (writes, asked_at) = (transfer.writes(start_ts, &reads), self.environment.last_ts());
+        let transaction = Transaction { asked_at, reads, writes: writes.clone(), reported: None };
+        history.borrow_mut().transactions.insert(start_ts, transaction);
+        Some(writes)
     }
 
-    /// Reads all accounts in one snapshot, and checks their sum.
-    pub(super) async fn audit(mut self) -> bool {
-        let (version, mut left, mut sum) = (self.start_ts, self.accounts.clone(), 0);
-        let direction = Direction::Forward;
-        for _ in 0.. {
-            let accounts = self.accounts.clone();
-            let call = self.environment.request(
-                &left,
-                |key| key,
-                move |kv, context, keys: Vec<Bytes>| {
-                    // After a merge, accounts that are counted already may lie between the keys.
-                    let span = keys.first()..=keys.last();
-                    let rows = accounts.iter().filter(|key| span.contains(&Some(*key))).count();
-                    let limit = u32::try_from(rows).expect("few accounts");
-                    let start = keys.first().cloned().unwrap_or_default();
-                    let scan = Scan { start, limit, version, direction };
-                    async move { kv.read(&context, scan).await }
-                },
-            );
-            let Some(answers) = call.await else { return false };
-            let Ok(answers) = answers.inspect_err(|error| self.refused("a scan", error)) else {
-                return false;
-            };
-            left.clear();
-            let mut locks = Vec::new();
-            for (keys, rows) in answers {
-                let locked = rows.iter().find_map(|row| match row {
-                    Row::Locked(locked) => Some(locked.clone()),
-                    Row::Value { .. } => None,
-                });
-                if let Some(locked) = locked {
-                    left.extend(keys);
-                    locks.push(locked);
-                    continue;
-                }
-                sum += self.count(&keys, &rows);
-            }
-            for locked in locks {
-                self.resolve_lock(&locked).await;
-            }
-            if left.is_empty() {
-                break;
-            }
-            left.sort_unstable();
-            self.think().await;
-        }
-        let total = INITIAL * self.accounts.len() as u64;
-        let mut history = self.environment.history.borrow_mut();
-        if sum == total {
-            history.counts.audits += 1;
-        } else {
-            let read = &history.transactions[self.id].reads;
-            let what = format!("the sum at {version} is {sum} instead of {total}: {read:?}");
-            history.report_violation(&SUM, what);
-        }
-        true
-    }
-
-    /// Returns the sum of these accounts. `rows` contains only the accounts that have a value.
-    fn count(&self, keys: &[Bytes], rows: &[Row]) -> u64 {
-        let mut sum = 0;
-        for key in keys {
-            let value = rows.iter().find_map(|row| match row {
-                Row::Value { key: found, value } if found == key => Some(value),
-                Row::Value { .. } | Row::Locked(_) => None,
-            });
-            self.environment.history.borrow_mut().read(self.id, key, value);
-            sum += balance(value);
-        }
-        sum
-    }
-
-    /// Reads an account. Returns `None` if no store answers.
-    async fn read(&mut self, key: &Bytes) -> Option<Option<Bytes>> {
-        let version = self.start_ts;
+    /// Reads an account with a get or a reverse scan. Returns `None` if no store answers.
+    async fn read(&self, key: &Bytes) -> Option<Option<Bytes>> {
+        let (version, scans) = (self.start_ts, self.environment.chance(1, 2));
         for _ in 0..ATTEMPTS {
             let keys = [key.clone()];
             let call = self.environment.request(
                 &keys,
                 |key| key,
-                move |kv, context, keys: Vec<Bytes>| {
-                    let get = Get { key: keys[0].clone(), version };
-                    async move { kv.read(&context, get).await }
+                move |kv, context, keys: Vec<Bytes>| async move {
+                    if !scans {
+                        return kv.read(&context, Get { key: keys[0].clone(), version }).await;
+                    }
+                    let start = tinykv_client::prefix_end(&keys[0]);
+                    let scan = Scan { start, limit: 1, version, direction: Direction::Reverse };
+                    match kv.read(&context, scan).await?.pop() {
+                        Some(Row::Locked(locked)) => Err(KeyError::Locked(locked).into()),
+                        Some(Row::Value { key, value }) => Ok((key == keys[0]).then_some(value)),
+                        None => Ok(None),
+                    }
                 },
             );
             match call.await? {
-                Ok(answers) => {
-                    let (_, value) = answers.into_iter().next()?;
-                    self.environment.history.borrow_mut().read(self.id, key, value.as_ref());
-                    return Some(value);
-                }
+                Ok(mut answers) => return answers.pop().map(|(_, value)| value),
                 Err(KeyError::Locked(locked)) => self.resolve_lock(&locked).await,
                 Err(error) => {
                     self.refused("a read", &error);
@@ -219,10 +110,11 @@ impl Client {
         None
     }
 
-    async fn prewrite(&mut self, mutations: &[Mutation], primary: &Bytes) -> bool {
+    async fn prewrite(&self, mutations: &[Mutation], primary: &Bytes) -> bool {
         let election =
             u64::try_from(self.environment.election.as_millis()).expect("elections are short");
-        let ttl = *self.rng.pick(&[1, election / 4, election, election * 4]).expect("not empty");
+        let ttl =
+            self.environment.pick(&[1, election / 4, election, election * 4]).expect("not empty");
         let start_ts = self.start_ts;
         for _ in 0..ATTEMPTS {
             let primary = primary.clone();
@@ -243,27 +135,26 @@ impl Client {
                 return true;
             }
             for error in refused {
-                match error {
-                    KeyError::Locked(locked) => self.resolve_lock(&locked).await,
-                    KeyError::Conflict(_) | KeyError::Retryable(_) | KeyError::Abort(_) => {
-                        return false;
-                    }
+                if let KeyError::Held(_) = error {
+                    self.report_violation("the course does not know pessimistic locks");
                 }
+                let KeyError::Locked(locked) = error else { return false };
+                self.resolve_lock(&locked).await;
             }
         }
         false
     }
 
     /// Commits the primary key. If the result is unknown, asks for the status of the transaction.
-    async fn commit_primary(&mut self, primary: &Bytes, commit_ts: u64) -> bool {
+    async fn commit_primary(&self, primary: &Bytes, commit_ts: u64) -> bool {
         let mutation = Mutation::Lock(primary.clone());
-        let attempts = usize::try_from(self.rng.range(1..6)).expect("a few");
+        let attempts = self.environment.pick(&[1, 3, 5]).expect("not empty");
         match self.commit(&[mutation], commit_ts, attempts).await {
             Some(Ok(())) => return true,
             Some(Err(error)) => {
                 let is_deleted = commit_ts <= self.environment.garbage.borrow().deleted_at(primary);
                 if !self.is_too_old(&error) && !is_deleted {
-                    self.report_outcome(Outcome::RolledBack);
+                    self.report_outcome(Outcome::RolledBack { deleted: 0 });
                 }
                 return false;
             }
@@ -281,7 +172,7 @@ impl Client {
                 Some(TxnStatus::RolledBack | TxnStatus::Expired | TxnStatus::NeverSeen) => {
                     // A commit whose record is gone looks like a rollback.
                     if commit_ts > self.environment.garbage.borrow().horizon(&primary) {
-                        self.report_outcome(Outcome::RolledBack);
+                        self.report_outcome(Outcome::RolledBack { deleted: 0 });
                     }
                     return false;
                 }
@@ -300,15 +191,15 @@ impl Client {
         attempts: usize,
     ) -> Option<Result<(), KeyError>> {
         let start_ts = self.start_ts;
-        let request = move |kv: Rc<Kv>, context, mutations: Vec<Mutation>| {
+        let request = move |kv: Arc<Kv>, context, mutations: Vec<Mutation>| {
             let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
             let commit = Commit { keys, start_ts, commit_ts };
             async move { kv.run(&context, commit).await }
         };
         let call = self.environment.request_at_most(attempts, mutations, Mutation::key, request);
         let answer = call.await?.map(drop);
-        let reported = self.environment.history.borrow().transactions[self.id].reported;
-        if let (Err(error), Some(Outcome::CommittedAt(_))) = (&answer, reported) {
+        let reported = self.environment.history.borrow().transactions[&start_ts].reported.clone();
+        if let (Err(error), Some(Outcome::Committed(_))) = (&answer, reported) {
             self.refused("a secondary key", error);
         }
         Some(answer)
@@ -323,7 +214,7 @@ impl Client {
                 async move { kv.rollback(&context, rollback).await }
             });
         match call.await {
-            Some(Ok(_)) | None => self.report_outcome(Outcome::RolledBack),
+            Some(Ok(_)) | None => self.report_outcome(Outcome::RolledBack { deleted: 0 }),
             // Only this client can commit the transaction, and it has not done so.
             Some(Err(error)) => self.report_violation(&format!("a rollback was refused: {error}")),
         }
@@ -365,7 +256,7 @@ impl Client {
         });
         let commit_ts = match status {
             TxnStatus::Alive { .. } => {
-                self.environment.time.sleep(self.environment.some_time(500)).await;
+                self.environment.time.sleep(self.environment.delay() * 10).await;
                 return;
             }
             TxnStatus::Committed { commit_ts } => Some(commit_ts),
@@ -399,16 +290,10 @@ impl Client {
         }
     }
 
-    async fn think(&mut self) {
-        let is_slow = self.rng.chance(1, 10);
-        let length = self.environment.some_time(if is_slow { 3000 } else { 20 });
-        self.environment.time.sleep(length).await;
-    }
-
     fn report_outcome(&self, reported: Outcome) {
         self.environment
             .record(self.start_ts, || format!("transaction {}: {reported:?}", self.start_ts));
-        self.environment.history.borrow_mut().transactions[self.id].reported = Some(reported);
+        self.environment.history.borrow_mut().report(self.start_ts, reported);
     }
 
     fn report_violation(&self, what: &str) {

@@ -1,0 +1,74 @@
+//! What has happened in the runs of the bank. Runs in which an event hardly occurs prove too little.
+
+use std::fmt;
+use std::ops::AddAssign;
+
+/// Each row has a field, its minimum in ten seeds, and its name.
+macro_rules! counts {
+    ($($field:ident, $wanted:literal, $name:literal;)+) => {
+        /// The counts of one or more runs.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        pub struct Counts {
+            $(#[doc = concat!("The number of ", $name, ".")] pub $field: u64,)+
+        }
+
+        impl Counts {
+            fn all(&self) -> impl Iterator<Item = (u64, u64, &'static str)> {
+                [$((self.$field, $wanted, $name)),+].into_iter()
+            }
+        }
+
+        impl AddAssign for Counts {
+            fn add_assign(&mut self, other: Self) {
+                $(self.$field += other.$field;)+
+            }
+        }
+    };
+}
+
+counts! {
+    seeds, 10, "seeds";
+    committed, 2000, "commits";
+    one_phase, 500, "one-phase commits";
+    declined, 5, "declined one-phase commits";
+    course, 50, "commits with the course's calls";
+    wide, 5, "prewrites of the course over several regions";
+    rolled_back, 50, "rollbacks";
+    unknown, 5, "unknown commits";
+    audits, 50, "audits";
+    deaths, 5, "crashed clients";
+    cancelled, 5, "cancelled transactions";
+    forced, 50, "locks after a newer commit";
+    timeouts, 5, "timeouts in a queue";
+    deadlocks, 5, "deadlocks";
+    heartbeats, 5, "heartbeats";
+    released, 1, "expired pessimistic locks";
+    waited, 5, "status checks of living transactions";
+    expired, 5, "expired transactions";
+    never_seen, 5, "status checks before the prewrite";
+    resolved, 5, "status checks after the commit";
+    refusals, 5, "region errors";
+    lost, 5, "lost responses";
+    safe_points, 5, "safe points";
+    collected, 5, "records collected";
+    range_deletes, 1, "range deletes";
+    too_old, 5, "requests below the safe point";
+    crashes, 5, "crashed stores";
+    splits, 5, "splits";
+    merges, 1, "merges";
+}
+
+impl Counts {
+    /// Returns the events that were too rare.
+    pub fn missing(&self) -> Vec<&'static str> {
+        let rare = self.all().filter(|(count, wanted, _)| *count < self.seeds * wanted / 10);
+        rare.map(|(_, _, name)| name).collect()
+    }
+}
+
+impl fmt::Display for Counts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all: Vec<_> = self.all().map(|(count, _, name)| format!("{count} {name}")).collect();
+        f.write_str(&all.join(", "))
+    }
+}

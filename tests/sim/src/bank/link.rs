@@ -1,0 +1,163 @@
+//! Connects production code to the simulation: the client library, and a store's source of timestamps.
+//!
+//! That code needs futures that are `Send`, and the [`Environment`] belongs to one thread. So a link only leaves
+//! jobs, which the environment starts as tasks.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use proto::kvrpcpb::{Action, Context};
+use proto::metapb::{Peer, Region};
+use proto::tinykvext::batched_request::Request as AnyRequest;
+use proto::tinykvext::batched_response::Response as AnyResponse;
+use storage::{Pending, RegionError, Timestamps};
+use tinykv_client::error::Cause;
+use tinykv_client::failure::Failure;
+use tinykv_client::{Error, Result, Rpc, Timestamp};
+use util::reply::{Answer, Reply};
+
+use super::counts::Counts;
+use super::environment::Environment;
+use super::executor::Owner;
+use super::requests::Response;
+use super::time::Time;
+
+/// The jobs that the environment has not started yet.
+pub(super) type Jobs = Arc<Mutex<Vec<Box<dyn FnOnce(&Rc<Environment>) + Send>>>>;
+
+/// The link of one process or store; see the [module](self).
+pub(super) struct Link {
+    pub(super) owner: Owner,
+    pub(super) time: Arc<Time>,
+    pub(super) jobs: Jobs,
+}
+
+impl Link {
+    fn ask<T: Send + 'static, F: Future<Output = Option<T>> + 'static>(
+        &self,
+        work: impl FnOnce(Rc<Environment>) -> F + Send + 'static,
+    ) -> Answer<Response<T>> {
+        let (reply, answer) = Reply::new();
+        self.jobs.lock().push(Box::new(move |environment| {
+            let work = work(Rc::clone(environment));
+            environment.begin_request(async move { reply.answer(Response(work.await)) });
+        }));
+        answer
+    }
+
+    async fn ask_scheduler<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Environment) -> T + Send + 'static,
+    ) -> Result<T> {
+        let answer = self.ask(|environment| async move { environment.call_scheduler(call).await });
+        answer.await.0.ok_or_else(|| Error::unsent("reach the scheduler", Cause::Exhausted))
+    }
+}
+
+impl Timestamps for Link {
+    fn next(&self) -> Pending<'_, u64> {
+        Box::pin(async {
+            let timestamp = self.ask_scheduler(Environment::next_ts).await;
+            timestamp.map_err(|_| RegionError::Busy("the scheduler is away").into())
+        })
+    }
+}
+
+impl tinykv_client::Environment for Link {
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        self.time.sleep(duration)
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let owner = self.owner;
+        self.jobs.lock().push(Box::new(move |environment| environment.executor.spawn(owner, task)));
+    }
+
+    async fn timestamp(&self) -> Result<Timestamp> {
+        self.ask_scheduler(Environment::next_ts).await.map(Timestamp::new)
+    }
+
+    async fn region(&self, key: &[u8]) -> Result<Option<(Region, Option<Peer>)>> {
+        let key = key.to_vec();
+        self.ask_scheduler(move |environment| {
+            let region = environment.scheduler.region_by_key(&key)?;
+            let leader = environment.scheduler.leader(region.region_id());
+            Some((region, leader))
+        })
+        .await
+    }
+
+    async fn hold_safe_point(
+        &self,
+        name: &str,
+        at: Timestamp,
+        period: Duration,
+    ) -> Result<Timestamp> {
+        let name = name.to_owned();
+        let held = self.ask_scheduler(move |environment| environment.hold(name, at.get(), period));
+        held.await.map(Timestamp::new)
+    }
+
+    async fn call<R: Rpc>(&self, request: &R, context: Context) -> Result<R::Response, Failure> {
+        let store = context.peer.expect("the client names a peer").store_id;
+        let mut request = request.clone();
+        request.set_context(context);
+        let request = request.into_batch().expect("all calls of transactions have this form");
+        let answer = self.ask(move |environment| environment.call_store(store, request));
+        let response =
+            answer.await.0.ok_or_else(|| Failure::NoResponse("no answer".to_owned()))??;
+        if let AnyResponse::Failure(failure) = &response {
+            return Err(Failure::from_batch(failure));
+        }
+        Ok(R::from_batch(response).expect("a response has the type of its request"))
+    }
+
+    fn forget_store(&self, _: u64) {}
+}
+
+impl Environment {
+    /// Sends a request to the handlers of a store. Returns `None` if no response arrives.
+    async fn call_store(
+        self: Rc<Self>,
+        store: u64,
+        request: AnyRequest,
+    ) -> Option<Result<AnyResponse, Failure>> {
+        let Some((service, life)) = self.service_of(store) else {
+            return Some(Err(Failure::Unreachable("the store is down".to_owned())));
+        };
+        let environment = Rc::clone(&self);
+        let call = async move {
+            let text = if environment.is_recorded { format!("{request:?}") } else { String::new() };
+            let is_one_phase = matches!(&request, AnyRequest::Prewrite(it) if it.try_one_pc);
+            let response = Box::pin(service.answer(request)).await;
+            environment.record(store, || format!("store {store}: {text} -> {response:?}"));
+            environment.update_counts(|counts| count(counts, is_one_phase, &response));
+            response
+        };
+        self.send(store, life, call).await.map(Ok)
+    }
+}
+
+fn count(counts: &mut Counts, is_one_phase: bool, response: &AnyResponse) {
+    if let AnyResponse::Prewrite(response) = response {
+        let is_done = response.region_error.is_none() && response.errors.is_empty();
+        counts.one_phase += u64::from(response.one_pc_commit_ts > 0);
+        counts.declined += u64::from(is_one_phase && is_done && response.one_pc_commit_ts == 0);
+        counts.refusals += u64::from(response.region_error.is_some());
+    } else if let AnyResponse::PessimisticLock(response) = response {
+        counts.forced +=
+            u64::from(response.results.iter().any(|it| it.locked_with_conflict_ts > 0));
+        counts.deadlocks += u64::from(response.errors.iter().any(|it| it.deadlock.is_some()));
+        counts.timeouts += u64::from(response.errors.iter().any(|it| it.locked.is_some()));
+    } else if let AnyResponse::CheckTxnStatus(response) = response {
+        counts.waited += u64::from(response.lock_ttl > 0);
+        counts.resolved += u64::from(response.commit_version > 0);
+        counts.expired += u64::from(response.action() == Action::TtlExpireRollback);
+        counts.never_seen += u64::from(response.action() == Action::LockNotExistRollback);
+        counts.released += u64::from(response.action() == Action::TtlExpirePessimisticRollback);
+    } else if let AnyResponse::TxnHeartBeat(response) = response {
+        counts.heartbeats += u64::from(response.lock_ttl > 0);
+    }
+}

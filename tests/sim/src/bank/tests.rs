@@ -1,0 +1,245 @@
+//! Single bad conditions, each in a cluster without other faults.
+
+use std::cell::Cell;
+
+use proto::metapb::Region;
+use raftstore::{Admin, Command, CommandResult, Header, SchedulerClient as _};
+use storage::mvcc::encode_user_key;
+use tinykv_client::error::Cause;
+use tinykv_client::{Options, Result, Transaction};
+use util::reply::Reply;
+
+use super::link::Link;
+use super::program::{Access, Mode};
+use super::transfer::Transfer;
+use super::*;
+use crate::store::Settings;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The result of a task, once it has ended.
+type Slot<T> = Rc<Cell<Option<T>>>;
+
+impl Bank {
+    /// Returns three stores with one region.
+    fn calm() -> Bank {
+        let simulation = Simulation::adjusted(Kind::default(), 1, 0, |params| {
+            params.settings = Settings::calm(raftstore::Config::default());
+            (params.stores, params.members, params.merges) = (3, 3, 1);
+        });
+        let mut bank = Bank::on(simulation.unwrap(), Rng::new(1), 1);
+        bank.simulation.is_healed = true;
+        bank.environment.is_healed.set(true);
+        bank.until(|bank| bank.leader("a").is_some());
+        bank
+    }
+
+    fn now(&self) -> Duration {
+        self.environment.time.now()
+    }
+
+    fn until(&mut self, mut is_done: impl FnMut(&Bank) -> bool) {
+        let end = self.now() + 120 * SECOND;
+        while !is_done(self) {
+            assert!(self.now() < end, "the wait does not end");
+            self.step().unwrap();
+        }
+    }
+
+    fn pass(&mut self, time: Duration) {
+        self.wait(self.environment.time.sleep(time));
+    }
+
+    fn start<T: 'static>(&self, work: impl Future<Output = T> + 'static) -> Slot<T> {
+        let slot = Slot::default();
+        let result = Rc::clone(&slot);
+        self.environment.begin_request(async move { result.set(Some(work.await)) });
+        slot
+    }
+
+    fn join<T>(&mut self, slot: &Slot<T>) -> T {
+        self.until(|_| Rc::strong_count(slot) == 1);
+        slot.take().unwrap()
+    }
+
+    fn wait<T: 'static>(&mut self, work: impl Future<Output = T> + 'static) -> T {
+        self.join(&self.start(work))
+    }
+
+    fn region(&self, key: &str) -> Option<Region> {
+        self.environment.scheduler.region_by_key(&encode_user_key(key.as_bytes()))
+    }
+
+    fn leader(&self, key: &str) -> Option<u64> {
+        Some(self.environment.scheduler.leader(self.region(key)?.region_id())?.store_id)
+    }
+
+    fn change(&mut self, key: &str, admin: Admin) {
+        let (region, store) = (self.region(key).unwrap(), self.leader(key).unwrap());
+        let peer = self.environment.scheduler.leader(region.region_id());
+        let header = Header { region: region.region_id(), peer, epoch: region.epoch(), term: 0 };
+        let (reply, answer) = Reply::new();
+        self.simulation.world.command(store, header, Command::Admin(admin), reply);
+        let CommandResult(result) = self.wait(answer);
+        result.unwrap();
+    }
+
+    fn split(&mut self, at: &str) {
+        let region = self.region(at).unwrap();
+        let (new_region, new_peers) = self.environment.scheduler.ask_split(&region).unwrap();
+        let key = encode_user_key(at.as_bytes()).into();
+        self.change(at, Admin::Split { key, new_region, new_peers });
+        self.until(|bank| bank.environment.scheduler.leader(new_region).is_some());
+        self.pass(SECOND / 5);
+    }
+
+    fn move_leader(&mut self, key: &str, store: u64) {
+        if self.leader(key) != Some(store) {
+            let to = self.region(key).unwrap().peers.into_iter().find(|it| it.store_id == store);
+            self.change(key, Admin::TransferLeader { to: to.unwrap() });
+            self.until(|bank| bank.leader(key) == Some(store));
+        }
+    }
+
+    fn waiters(&self) -> usize {
+        (1..=3).map(|store| self.environment.kv_of(store).0.unwrap().lock_waiters()).sum()
+    }
+
+    /// Returns a transaction of a new process, which has locked these keys.
+    fn lock(&mut self, keys: &[&str]) -> Transaction<Link> {
+        let client = self.program(Config::default()).client;
+        let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
+        self.wait(async move {
+            let mut txn = client.begin().await.unwrap();
+            txn.lock_keys(keys).await.unwrap();
+            txn
+        })
+    }
+
+    /// Returns how often a key was incremented.
+    fn count(&mut self, key: &'static str) -> usize {
+        let txn = self.lock(&[]);
+        self.wait(async move { txn.get(key).await.unwrap().unwrap_or_default().len() })
+    }
+}
+
+async fn increment(mut txn: Transaction<Link>, key: &'static str) -> Result<()> {
+    let value = txn.get_for_update(key).await?.unwrap_or_default();
+    txn.put(key, vec![0_u8; value.len() + 1])?;
+    txn.commit().await.map(drop)
+}
+
+#[test]
+fn a_thousand_locks_last_while_their_client_lives_and_end_soon_after_it() {
+    let mut bank = Bank::calm();
+    let keys: Vec<String> = (0..1000).map(|key| format!("k{key:03}")).collect();
+    let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+    let (_holder, process) = (bank.lock(&keys), bank.processes);
+    let waiter = bank.lock(&[]);
+    let waiter = bank.start(increment(waiter, "k500"));
+    bank.pass(10 * SECOND);
+    assert!(waiter.take().is_none());
+
+    bank.environment.executor.crash(process);
+    let crashed = bank.now();
+    bank.join(&waiter).unwrap();
+    drop(bank.lock(&keys));
+    assert!(bank.now() < crashed + 6 * SECOND, "from {crashed:?} to {:?}", bank.now());
+}
+
+#[test]
+fn a_circle_over_three_stores_ends_within_a_second_with_one_victim() {
+    let mut bank = Bank::calm();
+    bank.split("b");
+    bank.split("c");
+    for (key, store) in [("a", 1), ("b", 2), ("c", 3)] {
+        bank.move_leader(key, store);
+    }
+    let [a, b, c] = ["a", "b", "c"].map(|key| bank.lock(&[key]));
+    let deadlock = Cause::Deadlock { victim: c.start(), holder: a.start(), key: "a".into() };
+    let closed = bank.now();
+    let tasks = [(a, "b"), (b, "c"), (c, "a")].map(|(txn, key)| bank.start(increment(txn, key)));
+    let errors = tasks.map(|task| bank.join(&task).err().map(|error| error.cause().clone()));
+    assert_eq!(errors, [None, None, Some(deadlock)]);
+    assert!(bank.now() < closed + SECOND, "from {closed:?} to {:?}", bank.now());
+}
+
+#[test]
+fn a_waiter_commits_and_no_update_is_lost_if_the_region_splits_merges_or_changes_its_leader() {
+    let changes: [fn(&mut Bank); 3] = [
+        |bank| bank.split("c"),
+        |bank| {
+            let target = Box::new(bank.region("a").unwrap());
+            bank.change("k", Admin::PrepareMerge { target });
+            bank.until(|bank| bank.region("a") == bank.region("k"));
+        },
+        |bank| bank.move_leader("k", bank.leader("k").unwrap() % 3 + 1),
+    ];
+    for change in changes {
+        let mut bank = Bank::calm();
+        bank.split("b");
+        let (holder, waiter) = (bank.lock(&["k"]), bank.lock(&[]));
+        let waiter = bank.start(increment(waiter, "k"));
+        bank.until(|bank| bank.waiters() == 1);
+        change(&mut bank);
+        bank.pass(SECOND / 2);
+        let held = bank.wait(increment(holder, "k"));
+        assert!(held.as_ref().err().is_none_or(tinykv_client::Error::is_retryable), "{held:?}");
+        bank.join(&waiter).unwrap();
+        assert_eq!((bank.count("k"), bank.waiters()), (1 + usize::from(held.is_ok()), 0));
+    }
+}
+
+#[test]
+fn of_ten_thousand_waiters_few_are_queued_and_the_holder_still_commits() {
+    let mut bank = Bank::calm();
+    let holder = bank.lock(&["k"]);
+    let client = bank.program(Config { attempts_max: 1, ..Config::default() }).client;
+    let waiter = |_| {
+        let client = client.clone();
+        bank.start(Box::pin(async move { client.begin().await?.lock_keys(["k"]).await }))
+    };
+    let waiters: Vec<Slot<Result<()>>> = (0..10_000).map(waiter).collect();
+    bank.pass(SECOND / 2);
+    let errors = waiters.iter().filter_map(|waiter| waiter.take()?.err());
+    let busy = errors.filter(|error| error.to_string().contains("busy")).count();
+    assert!((1..=storage::Limits::default().lock_waiters).contains(&bank.waiters()));
+    assert_eq!(busy + bank.waiters(), 10_000);
+    bank.wait(increment(holder, "k")).unwrap();
+    bank.until(|bank| bank.waiters() == 0);
+}
+
+#[test]
+fn a_one_phase_commit_without_the_scheduler_is_known_to_have_failed() {
+    let mut bank = Bank::calm();
+    let txn = bank.lock(&["k"]);
+    bank.environment.is_scheduler_away.set(true);
+    assert!(bank.wait(increment(txn, "k")).unwrap_err().is_retryable());
+    bank.environment.is_scheduler_away.set(false);
+    assert_eq!(bank.count("k"), 0);
+}
+
+#[test]
+fn a_transfer_commits_once_whichever_response_is_lost() {
+    let mut bank = Bank::calm();
+    let program = Rc::new(bank.program(Config::default()));
+    for access in [Access::Get, Access::GetForUpdate, Access::LockAndGet] {
+        for two_phase in [false, true] {
+            let options = Options { two_phase, serializable: false };
+            let mode = Mode { options, access: [access; 2], retries: false };
+            for position in 0.. {
+                bank.environment.responses_until_loss.set(Some(position));
+                let (program, accounts) = (Rc::clone(&program), bank.accounts[..2].to_vec());
+                let transfer =
+                    Transfer { accounts, amount: 1, guards_last: false, has_receipt: false };
+                let is_committed =
+                    bank.wait(async move { program.transfer(&transfer, mode).await });
+                assert!(is_committed, "{access:?}, {two_phase}, {position}");
+                if bank.environment.responses_until_loss.take().is_some() {
+                    break;
+                }
+            }
+        }
+    }
+    assert!(bank.verify().unwrap().lost >= 21);
+}
