@@ -14,6 +14,9 @@ pub struct Limits {
     pub key_bytes: usize,
     /// Maximum length of a value in a request.
     pub value_bytes: usize,
+    /// A shorter value lies in its lock and in its commit record. At most 256; with 0, all records are those of the
+    /// original TinyKV.
+    pub short_value_bytes: usize,
     /// Maximum number of keys in a request that writes. All of them are in one write.
     pub request_keys: usize,
     /// Maximum size of what a prewrite writes: keys, values, and one lock for each key. Each lock repeats
@@ -32,6 +35,7 @@ impl Default for Limits {
         Limits {
             key_bytes: 8 << 10,
             value_bytes: 6 << 20,
+            short_value_bytes: 256,
             request_keys: 65_536,
             prewrite_bytes: 16 << 20,
             response_bytes: 64 << 20,

@@ -73,7 +73,7 @@ fn a_directory_that_cannot_be_used_is_refused_with_advice() {
         drop(open(&dir(name), Layout::Raft, Recovery::Strict).unwrap());
     }
     fs::remove_file(dir("nameless/ENGINE")).unwrap();
-    for (name, label) in [("unnumbered", "kv\n"), ("old", "kv 2\n"), ("new", "kv 7\n")] {
+    for (name, label) in [("unnumbered", "kv\n"), ("old", "kv 2\n"), ("new", "kv 99\n")] {
         drop(open(&dir(name), Layout::Kv, Recovery::PointInTime).unwrap());
         fs::write(dir(name).join("ENGINE"), label).unwrap();
     }
@@ -93,7 +93,7 @@ fn a_directory_that_cannot_be_used_is_refused_with_advice() {
             "copy the data with its `tinykv-ctl backup`",
         ),
         (dir("old"), OpenMode::MustExist, "its data has the old format 2"),
-        (dir("new"), OpenMode::CreateIfMissing, "newer format 7"),
+        (dir("new"), OpenMode::CreateIfMissing, "newer format 99"),
     ];
     for (path, mode, advice) in cases {
         let opened =
@@ -461,9 +461,9 @@ fn an_engine_that_is_open_for_reading_changes_nothing() {
     }
     assert_eq!((files("kv"), files("raft")), before);
     drop(look);
-    fs::write(dir.join("raft/ENGINE"), "raft 7\n").unwrap();
+    fs::write(dir.join("raft/ENGINE"), "raft 99\n").unwrap();
     let refused = Engines::open_read_only(&dir, &config).map(|_| ()).unwrap_err().to_string();
-    assert!(refused.contains("newer format 7"), "{refused}");
+    assert!(refused.contains("newer format 99"), "{refused}");
 }
 
 #[test]

@@ -4,6 +4,8 @@
 //! primary key   kind  start timestamp           time to live, ms
 //!  61 62 63      01   00 00 00 00 00 00 00 64   00 00 00 00 00 00 0b b8
 //! ```
+//!
+//! A put with a short value has the kind `81`, and before the kind the value and its length (one byte).
 
 use bytes::Bytes;
 
@@ -19,7 +21,7 @@ pub fn physical_ms(ts: u64) -> u64 {
 }
 
 /// A lock: an active transaction writes this key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lock {
     /// The primary key. The transaction is committed if and only if this key is.
     pub primary: Bytes,
@@ -30,17 +32,28 @@ pub struct Lock {
     pub ttl: u64,
     /// What the transaction does to the key.
     pub kind: WriteKind,
+    /// The value of a put, if it is short. The commit moves it into its record.
+    pub short_value: Option<Bytes>,
 }
 
 /// The length of the record after the primary key.
 const TAIL: usize = 1 + 8 + 8;
 
+/// The kind of a put whose value is in the lock.
+const SHORT_PUT: u8 = 0x81;
+
 impl Lock {
     /// Encodes the record.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.primary.len() + TAIL);
+        let value_bytes = self.short_value.as_ref().map_or(0, |value| value.len() + 1);
+        let mut out = Vec::with_capacity(self.primary.len() + value_bytes + TAIL);
         out.extend_from_slice(&self.primary);
-        out.push(self.kind.to_byte());
+        if let Some(value) = &self.short_value {
+            out.extend_from_slice(value);
+            out.extend([u8::try_from(value.len()).expect("the value is short"), SHORT_PUT]);
+        } else {
+            out.push(self.kind.to_byte());
+        }
         out.extend_from_slice(&self.ts.to_be_bytes());
         out.extend_from_slice(&self.ttl.to_be_bytes());
         out
@@ -48,13 +61,20 @@ impl Lock {
 
     /// Decodes a record.
     pub fn parse(record: &[u8]) -> Result<Self> {
-        let Some((primary, tail)) = record.split_last_chunk::<TAIL>() else {
+        let Some((head, tail)) = record.split_last_chunk::<TAIL>() else {
             let len = record.len();
             let reason = format!("it has {len} bytes, which is less than {TAIL}");
             return Err(Error::corrupt("lock", reason));
         };
         let (numbers, _) = tail[1..].as_chunks::<8>();
-        let Some(kind) = WriteKind::from_byte(tail[0]) else {
+        let (primary, kind, short_value) = if tail[0] == SHORT_PUT {
+            let cut_off = || Error::corrupt("lock", "its value is cut off");
+            let (len, head) = head.split_last().ok_or_else(cut_off)?;
+            let start = head.len().checked_sub(usize::from(*len)).ok_or_else(cut_off)?;
+            (&head[..start], WriteKind::Put, Some(Bytes::copy_from_slice(&head[start..])))
+        } else if let Some(kind) = WriteKind::from_byte(tail[0]) {
+            (head, kind, None)
+        } else {
             return Err(Error::corrupt("lock", format!("there is no kind {}", tail[0])));
         };
         Ok(Lock {
@@ -62,6 +82,7 @@ impl Lock {
             ts: u64::from_be_bytes(numbers[0]),
             ttl: u64::from_be_bytes(numbers[1]),
             kind,
+            short_value,
         })
     }
 
@@ -85,7 +106,7 @@ mod tests {
     use super::*;
 
     fn lock(primary: &'static [u8], kind: WriteKind, ts: u64, ttl: u64) -> Lock {
-        Lock { primary: Bytes::from_static(primary), ts, ttl, kind }
+        Lock { primary: Bytes::from_static(primary), ts, ttl, kind, short_value: None }
     }
 
     #[test]
@@ -103,7 +124,8 @@ mod tests {
 
     #[test]
     fn what_is_no_record_is_refused() {
-        for bytes in [&b""[..], &[1; 16], &[0; 17], &[5; 17], &[255; 40]] {
+        for bytes in [&b""[..], &[1; 16], &[0; 17], &[5; 17], &[0x81; 17], &[0x81; 40], &[255; 40]]
+        {
             let error = Lock::parse(bytes).unwrap_err();
             assert!(matches!(error, Error::Corrupt { record: "lock", .. }), "{bytes:?}");
         }

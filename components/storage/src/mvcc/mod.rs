@@ -16,6 +16,9 @@
 //! The encodings are those of the original TinyKV, see [`key`], [`lock`] and [`mod@write`]. Keys
 //! contain the inverted timestamp, so the newest version of a user key comes first.
 //!
+//! A *short value* is an addition to the original. It lies in the lock, and then in the record of the
+//! commit, so that nobody writes or reads `default` for it.
+//!
 //! # What a read at a timestamp sees
 //!
 //! It sees the newest put or delete that was committed at or before its timestamp. In this example,

@@ -69,6 +69,10 @@ impl<'a> MvccReader<'a> {
             WriteKind::Rollback | WriteKind::Lock => ControlFlow::Continue(()),
         })?;
         let Some(start_ts) = visible.flatten() else { return Ok(None) };
+        let found = self.writes.as_ref().expect("the walk has stopped at the put").cursor.value();
+        if let (_, Some(short_value)) = Write::parse_with_value(found)? {
+            return Ok(Some(Bytes::copy_from_slice(short_value)));
+        }
         encode_key_into(&mut self.target, user_key, start_ts);
         let value = self.reader.get(Cf::Default, &self.target)?;
         value.map(Some).ok_or_else(|| value_is_missing(start_ts))

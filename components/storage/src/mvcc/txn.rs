@@ -82,6 +82,13 @@ impl<'a> MvccTxn<'a> {
         self.writes.put(Cf::Write, encode_key(user_key, ts), write.to_bytes());
     }
 
+    /// Writes the commit record that stands for `lock`.
+    pub fn put_commit(&mut self, user_key: &[u8], commit_ts: u64, lock: &Lock) {
+        let write = Write { kind: lock.kind, start_ts: self.start_ts };
+        let record = write.to_bytes_with_value(lock.short_value.as_deref());
+        self.writes.put(Cf::Write, encode_key(user_key, commit_ts), record);
+    }
+
     /// Returns this transaction's record on a key, and its timestamp.
     pub fn current_write(&mut self, user_key: &[u8]) -> Result<Option<(Write, u64)>> {
         self.reader.write_of(user_key, self.start_ts)

@@ -7,13 +7,16 @@
 //!
 //! The key of the record contains the commit timestamp. For a rollback, it contains the start
 //! timestamp.
+//!
+//! A put with a *short value* continues with `76` and the value, and has nothing in `default`.
 
 use crate::error::{Error, Result};
 
 /// What a transaction does to a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WriteKind {
     /// Sets the value of the key.
+    #[default]
     Put,
     /// Deletes the key.
     Delete,
@@ -52,32 +55,54 @@ impl WriteKind {
 pub struct Write {
     /// The kind of the change.
     pub kind: WriteKind,
-    /// The start timestamp of the transaction. The value of a put is stored under it.
+    /// The start timestamp of the transaction. A long value is stored under it.
     pub start_ts: u64,
 }
 
-/// The length of a record.
+/// The length of a record without a value.
 const LEN: usize = 1 + 8;
+
+/// The byte before a short value, which may be empty.
+const SHORT_VALUE: u8 = b'v';
 
 impl Write {
     /// Encodes the record.
     pub fn to_bytes(self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(LEN);
+        self.to_bytes_with_value(None)
+    }
+
+    /// Encodes the record with its short value.
+    pub fn to_bytes_with_value(self, short_value: Option<&[u8]>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(LEN + short_value.map_or(0, |value| 1 + value.len()));
         out.push(self.kind.to_byte());
         out.extend_from_slice(&self.start_ts.to_be_bytes());
+        if let Some(value) = short_value {
+            out.push(SHORT_VALUE);
+            out.extend_from_slice(value);
+        }
         out
     }
 
     /// Decodes a record.
     pub fn parse(record: &[u8]) -> Result<Self> {
-        let Ok([kind, start_ts @ ..]) = <&[u8; LEN]>::try_from(record) else {
+        Ok(Self::parse_with_value(record)?.0)
+    }
+
+    /// Decodes a record and its short value.
+    pub fn parse_with_value(record: &[u8]) -> Result<(Self, Option<&[u8]>)> {
+        let Some(([kind, start_ts @ ..], rest)) = record.split_first_chunk::<LEN>() else {
             let len = record.len();
             return Err(Error::corrupt("write", format!("it has {len} bytes instead of {LEN}")));
         };
         let Some(kind) = WriteKind::from_byte(*kind) else {
             return Err(Error::corrupt("write", format!("there is no kind {kind}")));
         };
-        Ok(Write { kind, start_ts: u64::from_be_bytes(*start_ts) })
+        let short_value = match rest {
+            [] => None,
+            [SHORT_VALUE, value @ ..] if kind == WriteKind::Put => Some(value),
+            _ => return Err(Error::corrupt("write", "unknown bytes follow its timestamp")),
+        };
+        Ok((Write { kind, start_ts: u64::from_be_bytes(*start_ts) }, short_value))
     }
 }
 
@@ -102,7 +127,7 @@ mod tests {
 
     #[test]
     fn what_is_no_record_is_refused() {
-        for bytes in [&b""[..], &[1; 8], &[1; 10], &[0; 9], &[5; 9], &[255; 9]] {
+        for bytes in [&b""[..], &[1; 8], &[1; 10], b"\x0212345678v", &[0; 9], &[5; 9], &[255; 9]] {
             let error = Write::parse(bytes).unwrap_err();
             assert!(matches!(error, Error::Corrupt { record: "write", .. }), "{bytes:?}");
         }

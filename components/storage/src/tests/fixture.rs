@@ -114,9 +114,15 @@ pub(super) fn write(key: &[u8], ts: u64, kind: WriteKind, start_ts: u64) -> Row 
     Row { cf: Cf::Write, key: encode_key(key, ts).into(), value: record.into() }
 }
 
+/// W(key, ts) = put(start) with a short value.
+pub(super) fn short_put(key: &[u8], ts: u64, start_ts: u64, value: &[u8]) -> Row {
+    let record = Write { kind: WriteKind::Put, start_ts }.to_bytes_with_value(Some(value));
+    Row { cf: Cf::Write, key: encode_key(key, ts).into(), value: record.into() }
+}
+
 /// L(key) = (primary, kind, ts, ttl).
 pub(super) fn lock(key: &[u8], primary: &[u8], kind: WriteKind, ts: u64, ttl: u64) -> Row {
-    let lock = Lock { primary: Bytes::copy_from_slice(primary), ts, ttl, kind };
+    let lock = Lock { primary: Bytes::copy_from_slice(primary), ts, ttl, kind, short_value: None };
     Row { cf: Cf::Lock, key: Bytes::copy_from_slice(key), value: lock.to_bytes().into() }
 }
 
@@ -133,6 +139,11 @@ pub(super) fn delete(key: &[u8]) -> Mutation {
     Mutation::Delete(Bytes::copy_from_slice(key))
 }
 
+/// Returns the limits with which all values are in `default`, as in the course.
+pub(super) fn course_limits() -> Limits {
+    Limits { short_value_bytes: 0, ..Limits::default() }
+}
+
 /// A server with a storage in memory. Its first request has the start timestamp 100.
 pub(super) struct Builder {
     pub(super) kv: Kv,
@@ -143,7 +154,7 @@ pub(super) struct Builder {
 impl Builder {
     pub(super) fn new() -> Self {
         let storage = Recorder::new();
-        Builder { kv: Kv::new(Arc::clone(&storage) as _, Limits::default()), storage, ts: 99 }
+        Builder { kv: Kv::new(Arc::clone(&storage) as _, course_limits()), storage, ts: 99 }
     }
 
     /// Creates a server with these records.

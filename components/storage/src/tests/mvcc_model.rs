@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use proto::kvrpcpb::Context;
 use util::mark;
 
-use super::fixture::{Builder, Row as Record, lock, value, wait, write};
+use super::fixture::{Builder, Row as Record, lock, short_put, value, wait, write};
 use crate::mvcc::{
     Direction, Lock, MvccReader, Row, Scanner, Write, WriteKind, decode_user_key, encode_key,
     split_key,
@@ -95,6 +95,10 @@ impl Model {
         let ts = match kind {
             WriteKind::Put => {
                 versions.insert(commit_ts, Some(put.clone().into()));
+                if start_ts.is_multiple_of(3) {
+                    self.records.push(short_put(key, commit_ts, start_ts, put.as_bytes()));
+                    return;
+                }
                 self.records.push(value(key, start_ts, put.as_bytes()));
                 commit_ts
             }
@@ -111,7 +115,7 @@ impl Model {
     fn lock(&mut self, key: &'static [u8], kind: WriteKind, ts: u64) {
         let primary = Bytes::from_static(b"primary");
         self.records.push(lock(key, &primary, kind, ts, 0));
-        self.locks.insert(key, Lock { primary, ts, ttl: 0, kind });
+        self.locks.insert(key, Lock { primary, ts, ttl: 0, kind, short_value: None });
     }
 
     fn value(&self, key: &[u8], version: u64) -> Option<Bytes> {
@@ -223,8 +227,8 @@ proptest! {
         if let Ok(lock) = Lock::parse(&bytes) {
             prop_assert_eq!(lock.to_bytes(), &bytes[..]);
         }
-        if let Ok(write) = Write::parse(&bytes) {
-            prop_assert_eq!(write.to_bytes(), &bytes[..]);
+        if let Ok((write, short_value)) = Write::parse_with_value(&bytes) {
+            prop_assert_eq!(write.to_bytes_with_value(short_value), &bytes[..]);
         }
         if let Ok((user, ts)) = split_key(&bytes) && let Ok(key) = decode_user_key(user) {
             let again = encode_key(&key, ts);
@@ -252,8 +256,8 @@ proptest! {
         let mut old = BTreeMap::new();
         for (key, record) in builder.storage.rows(Cf::Write) {
             let (user, ts) = split_key(&key).unwrap();
-            let kind = Write::parse(&record).unwrap().kind;
-            puts += usize::from(kind == WriteKind::Put);
+            let (Write { kind, .. }, short_value) = Write::parse_with_value(&record).unwrap();
+            puts += usize::from(kind == WriteKind::Put && short_value.is_none());
             if ts <= safe_point {
                 prop_assert_eq!(kind, WriteKind::Put);
                 prop_assert!(old.insert(user.to_vec(), ts).is_none());

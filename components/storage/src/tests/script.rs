@@ -35,12 +35,12 @@ use goldenscript::{ArgumentConsumer, Command, Context as ScriptContext, Runner};
 use proto::kvrpcpb::Context;
 use util::mark;
 
-use super::fixture::{Recorder, wait};
+use super::fixture::{Recorder, course_limits, wait};
 use crate::mvcc::{Direction, LOGICAL_BITS, Lock, Row, TS_MAX, Write, decode_user_key, split_key};
 use crate::txn::{
     CheckStatus, Commit, Get, Mutation, Prewrite, ResolveLock, Rollback, Scan, ScanLocks, TxnStatus,
 };
-use crate::{Abort, Error as StorageError, KeyError, Kv, Limits, Retryable};
+use crate::{Abort, Error as StorageError, KeyError, Kv, Retryable};
 
 type Output = Result<String, Box<dyn Error>>;
 
@@ -82,7 +82,7 @@ impl Client {
 impl Script {
     fn new() -> Self {
         let storage = Recorder::new();
-        let kv = Kv::new(Arc::clone(&storage) as _, Limits::default());
+        let kv = Kv::new(Arc::clone(&storage) as _, course_limits());
         Script { kv, storage, clients: BTreeMap::new() }
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
 use crate::error::{Abort, Error, KeyError, Result, Retryable};
 use crate::limits::Limits;
-use crate::mvcc::{MvccTxn, Write, WriteKind, encode_user_key};
+use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
 use crate::yield_now::YieldNow;
 
 /// Commits prewritten keys.
@@ -54,7 +54,7 @@ impl Command for Commit {
             view.reader.check(&encode_user_key(key))?;
             match txn.get_lock(key)? {
                 Some(lock) if lock.ts == self.start_ts => {
-                    commit_lock(&mut txn, key, lock.kind, self.commit_ts)?;
+                    commit_lock(&mut txn, key, &lock, self.commit_ts)?;
                 }
                 other if checked.insert(key) => {
                     self.check_committed(view, &mut txn, key, other.map(|lock| lock.ts))?;
@@ -117,11 +117,10 @@ pub(super) fn check_timestamps(start_ts: u64, commit_ts: u64) -> Result<()> {
 pub(super) fn commit_lock(
     txn: &mut MvccTxn<'_>,
     key: &Bytes,
-    kind: WriteKind,
+    lock: &Lock,
     commit_ts: u64,
 ) -> Result<()> {
-    let start_ts = txn.start_ts();
-    if kind == WriteKind::Rollback {
+    if lock.kind == WriteKind::Rollback {
         return Err(Error::corrupt("lock", "it claims to be a rollback"));
     }
     if let Some(taken) = txn.reader().write_at(key, commit_ts)? {
@@ -129,7 +128,7 @@ pub(super) fn commit_lock(
         let taken = Abort::TimestampTaken { ts: commit_ts, start_ts: taken.start_ts };
         return Err(KeyError::Abort(taken).into());
     }
-    txn.put_write(key, commit_ts, Write { kind, start_ts });
+    txn.put_commit(key, commit_ts, lock);
     txn.delete_lock(key);
     Ok(())
 }

@@ -83,7 +83,7 @@ pub(crate) struct Pass {
     covered_at: Option<u64>,
     /// The record of a delete of this key, which must stay until all older ones are gone.
     last_to_go: Option<Bytes>,
-    /// The number of puts that stay.
+    /// The number of puts with a long value that stay.
     puts: u64,
     /// The size of the last value that was read.
     value_bytes: usize,
@@ -125,7 +125,7 @@ impl Pass {
                 self.next = Bytes::copy_from_slice(key);
                 return Ok(batch);
             }
-            self.visit(reader, key, Write::parse(record)?, &mut batch)?;
+            self.visit(reader, key, record, &mut batch)?;
             (is_valid, read) = (cursor.next()?, read + 1);
         }
         self.leave_key(&mut batch);
@@ -138,10 +138,11 @@ impl Pass {
         &mut self,
         reader: &dyn Reader,
         key: &[u8],
-        write: Write,
+        record: &[u8],
         batch: &mut WriteBatch,
     ) -> Result<()> {
         let (user, ts) = split_key(key)?;
+        let (write, short_value) = Write::parse_with_value(record)?;
         if user != self.user {
             self.leave_key(batch);
             user.clone_into(&mut self.user);
@@ -152,7 +153,7 @@ impl Pass {
             self.covered_at = Some(ts);
         }
         if due.is_none_or(|due| due > self.safe_point) {
-            return self.keep(reader, write, due);
+            return self.keep(reader, write, short_value, due);
         }
         self.counts.removed += 1;
         let key = Bytes::copy_from_slice(key);
@@ -161,7 +162,7 @@ impl Pass {
             return Ok(());
         }
         batch.delete(Cf::Write, key);
-        if write.kind == WriteKind::Put {
+        if write.kind == WriteKind::Put && short_value.is_none() {
             batch.delete(Cf::Default, self.value_key(write));
         }
         Ok(())
@@ -175,9 +176,17 @@ impl Pass {
     }
 
     /// Counts a record that stays until the safe point `due`, or forever.
-    fn keep(&mut self, reader: &dyn Reader, write: Write, due: Option<u64>) -> Result<()> {
+    fn keep(
+        &mut self,
+        reader: &dyn Reader,
+        write: Write,
+        short_value: Option<&[u8]>,
+        due: Option<u64>,
+    ) -> Result<()> {
         let mut bytes = self.user.len() as u64;
-        if write.kind == WriteKind::Put {
+        if let Some(value) = short_value {
+            bytes += value.len() as u64;
+        } else if write.kind == WriteKind::Put {
             if self.puts < SAMPLE || self.puts.is_multiple_of(SAMPLE) {
                 let value = reader.get(Cf::Default, &self.value_key(write))?;
                 self.value_bytes = value.unwrap_or_default().len();

@@ -122,7 +122,8 @@ impl Command for Prewrite {
                 KeyState::Free => {
                     locks += mutation.key().len() + self.primary.len();
                     memory.grow_to(locks)?;
-                    self.put(&mut txn, mutation);
+                    let lock = self.prepare(view, &mut txn, mutation, self.ttl);
+                    txn.put_lock(mutation.key(), &lock);
                 }
                 KeyState::Duplicate => {}
                 KeyState::Refused(error) => {
@@ -191,12 +192,23 @@ impl Prewrite {
         }
     }
 
-    fn put(&self, txn: &mut MvccTxn<'_>, mutation: &Mutation) {
+    /// Returns the lock for a mutation, and stores a value that is too long for the lock.
+    pub(super) fn prepare(
+        &self,
+        view: &View<'_>,
+        txn: &mut MvccTxn<'_>,
+        mutation: &Mutation,
+        ttl: u64,
+    ) -> Lock {
+        let mut short_value = None;
         if let Mutation::Put(key, value) = mutation {
-            txn.put_value(key, value.clone());
+            if value.len() < view.limits.short_value_bytes {
+                short_value = Some(value.clone());
+            } else {
+                txn.put_value(key, value.clone());
+            }
         }
-        let kind = mutation.kind();
-        let lock = Lock { primary: self.primary.clone(), ts: self.start_ts, ttl: self.ttl, kind };
-        txn.put_lock(mutation.key(), &lock);
+        let (primary, kind) = (self.primary.clone(), mutation.kind());
+        Lock { primary, ts: self.start_ts, ttl, kind, short_value }
     }
 }

@@ -115,7 +115,7 @@ impl Command for ResolvePage {
                 continue;
             };
             match self.commit_ts {
-                Some(commit_ts) => commit_lock(&mut txn, key, lock.kind, commit_ts)?,
+                Some(commit_ts) => commit_lock(&mut txn, key, &lock, commit_ts)?,
                 None => rollback_lock(&mut txn, key, &lock)?,
             }
         }

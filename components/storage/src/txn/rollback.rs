@@ -83,7 +83,7 @@ impl Command for Rollback {
 /// Deletes the transaction's own lock on a key, and the value that was stored with it.
 pub(super) fn rollback_lock(txn: &mut MvccTxn<'_>, key: &Bytes, lock: &Lock) -> Result<()> {
     put_rollback(txn, key)?;
-    if lock.kind == WriteKind::Put {
+    if lock.kind == WriteKind::Put && lock.short_value.is_none() {
         txn.delete_value(key);
     }
     txn.delete_lock(key);

@@ -60,7 +60,12 @@ impl Query for Scan {
             };
             match &row {
                 Row::Value { key, value } => size.add(key, value)?,
-                Row::Locked(locked) => size.add(&locked.key, &locked.lock.primary)?,
+                Row::Locked(locked) => {
+                    size.add(&locked.key, &locked.lock.primary)?;
+                    if let Some(value) = &locked.lock.short_value {
+                        size.add(b"", value)?;
+                    }
+                }
             }
             rows.push(row);
             if rows.len() as u64 == u64::from(self.limit) {

@@ -104,9 +104,9 @@ impl Query for ScanChanges {
             if keys.is_multiple_of(TURN_KEYS) {
                 YieldNow::default().await;
             }
-            if let Some(write) = self.newest_change(cursor.as_mut(), &user)? {
+            if self.seek_change(cursor.as_mut(), &user)? {
                 let key = Bytes::from(decode_user_key(&user)?);
-                let value = read_value(view, &key, write)?;
+                let value = read_value(view, &key, cursor.value())?;
                 size.add(&key, value.as_deref().unwrap_or_default())?;
                 changes.push((key, value));
             }
@@ -117,31 +117,32 @@ impl Query for ScanChanges {
 }
 
 impl ScanChanges {
-    /// Returns the newest put or delete of a key, if it is between the timestamps. The cursor is on the first record of
-    /// the key.
-    fn newest_change(&self, cursor: &mut dyn Cursor, user: &[u8]) -> Result<Option<Write>> {
+    /// Moves from the first record of a key to its newest put or delete between the timestamps. Returns false if there
+    /// is none.
+    fn seek_change(&self, cursor: &mut dyn Cursor, user: &[u8]) -> Result<bool> {
         if split_key(cursor.key())?.1 > self.until {
             cursor.seek(&[user, &(!self.until).to_be_bytes()].concat())?;
         }
         while cursor.is_valid() {
             let (key, ts) = split_key(cursor.key())?;
             if key != user || ts <= self.since {
-                return Ok(None);
+                return Ok(false);
             }
             let write = Write::parse(cursor.value())?;
             match write.kind {
-                WriteKind::Put | WriteKind::Delete => return Ok(Some(write)),
+                WriteKind::Put | WriteKind::Delete => return Ok(true),
                 WriteKind::Rollback | WriteKind::Lock => cursor.next()?,
             };
         }
-        Ok(None)
+        Ok(false)
     }
 }
 
 /// Returns the value of a put, or `None` for a delete.
-fn read_value(view: &View<'_>, key: &Bytes, write: Write) -> Result<Option<Bytes>> {
-    if write.kind == WriteKind::Delete {
-        return Ok(None);
+fn read_value(view: &View<'_>, key: &Bytes, record: &[u8]) -> Result<Option<Bytes>> {
+    let (write, short_value) = Write::parse_with_value(record)?;
+    if write.kind == WriteKind::Delete || short_value.is_some() {
+        return Ok(short_value.map(Bytes::copy_from_slice));
     }
     let value = view.reader.get(Cf::Default, &encode_key(key, write.start_ts))?;
     value.map(Some).ok_or_else(|| value_is_missing(write.start_ts))

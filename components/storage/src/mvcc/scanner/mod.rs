@@ -1,7 +1,7 @@
 //! Scans ranges of keys at a timestamp, in both directions.
 //!
 //! A scan uses three cursors. The *write* cursor moves from key to key and determines the visible
-//! version. The *value* cursor reads the value of this version. The *lock* cursor finds the locked
+//! version. The *value* cursor reads its value, unless it is short. The *lock* cursor finds the locked
 //! keys, including those without a committed version. Each row takes a few steps of each cursor:
 //!
 //! ```text
@@ -336,7 +336,7 @@ impl<'a> Scanner<'a> {
                 break;
             }
             if let Some(start_ts) = self.writes.visible(self.version, self.direction)? {
-                self.wanted.push(self.writes.user(), start_ts);
+                self.wanted.push(self.writes.user(), start_ts, self.writes.short_value()?);
             }
         }
         Ok(())

@@ -5,6 +5,7 @@
 //! values. Then a batch of point reads takes half the time.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use engine::{Cf, Cursor};
 
@@ -20,18 +21,22 @@ pub(super) struct Wanted {
     versions: Vec<Version>,
     /// Their keys, concatenated.
     keys: Vec<u8>,
+    /// Their short values, concatenated.
+    short_values: Vec<u8>,
 }
 
 struct Version {
     start_ts: u64,
     /// The end of its key. The key starts at the end of the one before.
     end: usize,
+    short_value: Option<Range<usize>>,
 }
 
 impl Wanted {
     pub(super) fn clear(&mut self) {
         self.versions.clear();
         self.keys.clear();
+        self.short_values.clear();
     }
 
     pub(super) fn len(&self) -> usize {
@@ -39,23 +44,26 @@ impl Wanted {
     }
 
     /// Adds the value that the transaction with `start_ts` has written for an encoded user key.
-    pub(super) fn push(&mut self, user: &[u8], start_ts: u64) {
+    pub(super) fn push(&mut self, user: &[u8], start_ts: u64, short_value: Option<&[u8]>) {
         self.keys.extend_from_slice(user);
         self.keys.extend_from_slice(&(!start_ts).to_be_bytes());
-        self.versions.push(Version { start_ts, end: self.keys.len() });
+        let start = self.short_values.len();
+        self.short_values.extend_from_slice(short_value.unwrap_or_default());
+        let short_value = short_value.map(|value| start..start + value.len());
+        self.versions.push(Version { start_ts, end: self.keys.len(), short_value });
     }
 
     /// Returns the encoded user keys, each with its timestamp.
     pub(super) fn users(&self) -> impl Iterator<Item = &[u8]> {
-        self.iter().map(|(key, _)| key)
+        self.iter().map(|(key, ..)| key)
     }
 
-    fn iter(&self) -> impl Iterator<Item = (&[u8], u64)> {
+    fn iter(&self) -> impl Iterator<Item = (&[u8], u64, Option<&[u8]>)> {
         let mut start = 0;
         self.versions.iter().map(move |version| {
             let key = &self.keys[start..version.end];
             start = version.end;
-            (key, version.start_ts)
+            (key, version.start_ts, version.short_value.clone().map(|at| &self.short_values[at]))
         })
     }
 }
@@ -75,17 +83,23 @@ impl Values<'_> {
         direction: Direction,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
     ) -> Result<()> {
+        let mut together = Vec::new().into_iter();
         if far_apart {
-            util::mark!("a scan looks values up together");
-            let keys: Vec<_> = wanted.iter().map(|(key, _)| key).collect();
-            let values = self.reader.get_many(Cf::Default, &keys)?;
-            for ((key, start_ts), value) in wanted.iter().zip(values) {
-                visit(key, &value.ok_or_else(|| value_is_missing(start_ts))?)?;
+            let long = wanted.iter().filter(|(.., short_value)| short_value.is_none());
+            let keys: Vec<_> = long.map(|(key, ..)| key).collect();
+            if !keys.is_empty() {
+                util::mark!("a scan looks values up together");
+                together = self.reader.get_many(Cf::Default, &keys)?.into_iter();
             }
-            return Ok(());
         }
-        for (key, start_ts) in wanted.iter() {
-            visit(key, self.get(key, start_ts, direction)?)?;
+        for (key, start_ts, short_value) in wanted.iter() {
+            if let Some(value) = short_value {
+                visit(key, value)?;
+            } else if let Some(value) = together.next() {
+                visit(key, &value.ok_or_else(|| value_is_missing(start_ts))?)?;
+            } else {
+                visit(key, self.get(key, start_ts, direction)?)?;
+            }
         }
         Ok(())
     }

@@ -17,6 +17,8 @@ pub(super) struct Writes<'a> {
     user: Vec<u8>,
     /// Whether the cursor may still be on records of the current key.
     is_inside: bool,
+    /// The record of the put that [`Writes::visible`] has found. A reverse scan has moved past it.
+    put: Vec<u8>,
     pub(super) pace: Pace,
 }
 
@@ -27,12 +29,23 @@ impl<'a> Writes<'a> {
             Direction::Forward => cursor.seek_to_first()?,
             Direction::Reverse => cursor.seek_to_last()?,
         };
-        Ok(Writes { cursor, user: Vec::new(), is_inside: false, pace: Pace::default() })
+        Ok(Writes {
+            cursor,
+            user: Vec::new(),
+            is_inside: false,
+            put: Vec::new(),
+            pace: Pace::default(),
+        })
     }
 
     /// Returns the current key, encoded.
     pub(super) fn user(&self) -> &[u8] {
         &self.user
+    }
+
+    /// Returns the short value of the visible put.
+    pub(super) fn short_value(&self) -> Result<Option<&[u8]>> {
+        Ok(Write::parse_with_value(&self.put)?.1)
     }
 
     /// Moves to the next key of the scan. Returns false if there is none.
@@ -59,6 +72,16 @@ impl<'a> Writes<'a> {
             return Ok(None);
         }
         Ok(Some(split_key(self.cursor.key())?.0))
+    }
+
+    /// Decodes the record at the cursor, and keeps it if it is a put.
+    fn read(&mut self) -> Result<Write> {
+        let record = self.cursor.value();
+        let write = Write::parse(record)?;
+        if write.kind == WriteKind::Put {
+            record.clone_into(&mut self.put);
+        }
+        Ok(write)
     }
 
     fn enter(&mut self) -> Result<()> {
@@ -136,7 +159,7 @@ impl<'a> Writes<'a> {
     fn visible_forward(&mut self, version: u64) -> Result<Option<u64>> {
         while let Some(ts) = self.ts_here()? {
             if ts <= version {
-                let write = Write::parse(self.cursor.value())?;
+                let write = self.read()?;
                 match write.kind {
                     WriteKind::Put => return Ok(Some(write.start_ts)),
                     WriteKind::Delete => return Ok(None),
@@ -166,7 +189,7 @@ impl<'a> Writes<'a> {
                 self.seek_user(version)?;
                 return self.visible_forward(version);
             }
-            let write = Write::parse(self.cursor.value())?;
+            let write = self.read()?;
             match write.kind {
                 WriteKind::Put => visible = Some(write.start_ts),
                 WriteKind::Delete => visible = None,
