@@ -1,7 +1,7 @@
 //! Executes requests: takes latches and a snapshot, runs the command, and writes the result.
 //!
 //! ```text
-//!   Query:    check ----------------> snapshot -> execute ... ------> answer
+//!   Query:    check -> await commits -> snapshot -> execute ... ------> answer
 //!   Command:  check -> latch its keys -> snapshot -> execute -> write -> answer
 //!   Paged:    check -> [ snapshot -> find -> (a Command) ] ... -> answer
 //! ```
@@ -20,15 +20,17 @@ use crate::error::{Abort, Error, KeyError, Result};
 use crate::limits::Limits;
 use crate::storage::{Changes, Reader, Storage};
 use crate::txn::gc::{GC_PAGE_RECORDS, Pass};
+use crate::txn::one_phase::{FullPrewrite, PrewriteOptions, Prewritten, Timestamps};
 use crate::txn::{
-    Command, DeleteRange, Latches, LockTable, LocksFound, Paged, Query, ResolveLock, Rollback,
-    ScanLocks, View,
+    Command, DeleteRange, Keys, Latches, LockTable, LocksFound, Mutation, Paged, Prewrite, Query,
+    ResolveLock, Rollback, ScanLocks, View,
 };
 use crate::yield_now::YieldNow;
 
 /// Executes raw and transactional requests on a storage.
 pub struct Kv {
     storage: Arc<dyn Storage>,
+    timestamps: Option<Arc<dyn Timestamps>>,
     latches: Arc<Latches>,
     pub(crate) locks: LockTable,
     limits: Limits,
@@ -39,10 +41,18 @@ impl Kv {
     pub fn new(storage: Arc<dyn Storage>, limits: Limits) -> Self {
         Kv {
             storage,
+            timestamps: None,
             latches: Latches::new(limits.waiting_commands),
             locks: LockTable::default(),
             limits,
         }
+    }
+
+    /// Sets the source of timestamps, without which no transaction commits in one phase.
+    #[must_use]
+    pub fn with_timestamps(mut self, timestamps: Arc<dyn Timestamps>) -> Self {
+        self.timestamps = Some(timestamps);
+        self
     }
 
     /// Returns the storage.
@@ -57,6 +67,26 @@ impl Kv {
 
     /// Returns a snapshot for reads at `version`, for callers such as the coprocessor.
     pub async fn reader(&self, context: &Context, version: u64) -> Result<Arc<dyn Reader>> {
+        self.await_commits(context, (Keys::Range(b"", b""), version)).await?;
+        self.snapshot_at(context, version).await
+    }
+
+    /// Waits for the one-phase commits that a read may have to see. The read takes its snapshot afterwards.
+    async fn await_commits(
+        &self,
+        context: &Context,
+        (keys, version): (Keys<'_>, u64),
+    ) -> Result<()> {
+        if let Some(commits) = self.latches.commits(context.region_id, keys, version) {
+            util::mark!("a read waits for a one-phase commit");
+            // A former leader that is cut off does not learn the fate of its writes. It sends the client away.
+            self.storage.snapshot(context).await?;
+            commits.await;
+        }
+        Ok(())
+    }
+
+    async fn snapshot_at(&self, context: &Context, version: u64) -> Result<Arc<dyn Reader>> {
         let reader = self.storage.snapshot(context).await?;
         // The safe point is read after the snapshot was taken. If it is raised later, GC deletes
         // versions only after that, so the snapshot still contains everything that `version` sees.
@@ -76,7 +106,8 @@ impl Kv {
     ) -> Result<Q::Answer> {
         let context = context.into();
         query.check(&self.limits)?;
-        let reader = self.reader(context.region, query.version()).await?;
+        self.await_commits(context.region, query.reads()).await?;
+        let reader = self.snapshot_at(context.region, query.version()).await?;
         query.execute(&self.view(&*reader, context.budget)).await
     }
 
@@ -88,6 +119,22 @@ impl Kv {
     ) -> Result<C::Answer> {
         command.check(&self.limits)?;
         self.perform(context.into(), &command).await
+    }
+
+    /// Executes TiKV's prewrite, which may also commit.
+    pub async fn prewrite<'a>(
+        &self,
+        context: impl Into<RequestContext<'a>>,
+        mut prewrite: Prewrite,
+        options: PrewriteOptions,
+    ) -> Result<Prewritten> {
+        let context = context.into();
+        // A repetition must reach a key with its commit record before the list of conflicts is full.
+        prewrite.mutations.sort_by_key(Mutation::only_checks);
+        let (region, timestamps) = (context.region.region_id, self.timestamps.as_ref());
+        let command =
+            FullPrewrite { prewrite, options, region, latches: &self.latches, timestamps };
+        self.run(context, command).await
     }
 
     /// Executes a request in pages, and returns its final state.

@@ -87,6 +87,7 @@ pub use crate::raw::RawPair;
 pub use crate::replicated::Replicated;
 pub use crate::standalone::{GroupWriter, Standalone, WriteTask, Written};
 pub use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
+pub use crate::txn::Timestamps;
 pub use crate::wrapper::Wrapper;
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ mod fixture;
 mod known_bugs;
 mod latches;
 mod mvcc_model;
+mod one_phase;
 mod pessimistic;
 mod project1;
 mod project4a;

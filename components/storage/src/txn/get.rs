@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Query, View};
+use super::{Keys, Query, View};
 use crate::error::{KeyError, Locked, Result};
 use crate::limits::Limits;
 use crate::mvcc::{MvccReader, TS_MAX, encode_user_key};
@@ -26,6 +26,10 @@ impl Query for Get {
 
     fn version(&self) -> u64 {
         self.version
+    }
+
+    fn reads(&self) -> (Keys<'_>, u64) {
+        (Keys::One(&self.key), self.version)
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Option<Bytes>> {

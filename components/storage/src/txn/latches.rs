@@ -23,6 +23,8 @@
 //! Latches are only in memory, and are not part of the data. They do not protect against other
 //! stores; the stamp of a write does that.
 
+mod published;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
@@ -32,6 +34,8 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use engine::KeyRange;
 
+pub use self::published::Keys;
+use self::published::Published;
 use crate::error::{RegionError, Result};
 
 /// The latches of a storage.
@@ -53,6 +57,8 @@ struct Queues {
     commands: BTreeMap<u64, Waiting>,
     /// The start and the end of each command that latches a range.
     ranges: BTreeMap<u64, (Bytes, Bytes)>,
+    /// The commands for which readers wait.
+    published: BTreeMap<u64, Published>,
     last: u64,
     /// The number of waiting commands.
     waiting: usize,
@@ -155,7 +161,8 @@ impl Queues {
         let left = self.commands.remove(&command).expect("L1: a guard has its command");
         self.ranges.remove(&command);
         self.waiting -= usize::from(left.missing > 0);
-        left.keys.iter().filter_map(|key| self.leave_queue(command, key)).collect()
+        let readers = self.published.remove(&command).into_iter().flat_map(Published::into_readers);
+        readers.chain(left.keys.iter().filter_map(|key| self.leave_queue(command, key))).collect()
     }
 
     /// Removes a command from one queue. Returns the waker of the next command if it can run now.

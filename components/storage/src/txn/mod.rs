@@ -37,6 +37,7 @@
 //! No command waits, so a test can run commands one after the other. [`Kv`](crate::Kv) takes the
 //! [`Latches`] and a snapshot, runs the command, and writes the changes. A prewrite or commit is a
 //! single write, regardless of its number of keys.
+//! Beyond the course, [`one_phase`] does both in one write; it waits for a timestamp.
 //!
 //! The course does not need [`pessimistic`], [`heartbeat`], [`check_txn_status`] and [`strict_commit`]. They belong to
 //! TiKV's protocol.
@@ -49,6 +50,7 @@ pub mod gc;
 pub mod get;
 pub mod heartbeat;
 pub mod latches;
+pub mod one_phase;
 pub mod pessimistic;
 pub mod prewrite;
 pub mod resolve_lock;
@@ -67,7 +69,8 @@ pub use commit::Commit;
 pub use delete_range::DeleteRange;
 pub use get::Get;
 pub use heartbeat::Heartbeat;
-pub use latches::{Acquire, LatchGuard, Latches};
+pub use latches::{Acquire, Keys, LatchGuard, Latches};
+pub use one_phase::{PrewriteOptions, Prewritten, Timestamps};
 pub use pessimistic::{AcquireLocks, Acquired, LockTable, Locking, PessimisticLock, ReleaseLocks};
 pub use prewrite::{Mutation, Prewrite};
 pub use resolve_lock::ResolveLock;
@@ -128,6 +131,9 @@ pub trait Query: Send + Sync {
 
     /// Returns the timestamp to read at.
     fn version(&self) -> u64;
+
+    /// Returns the keys that the request may read, and the newest commit timestamp that it sees.
+    fn reads(&self) -> (Keys<'_>, u64);
 
     /// Executes the request. It does not wait, but pauses regularly, so that other requests can
     /// run.

@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use engine::WriteBatch;
 
-use super::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
+use super::{Command, KEYS_PER_TURN, Locking, Outcome, View, check_write_ts};
 use crate::budget::Reservation;
 use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
@@ -47,21 +48,33 @@ pub enum Mutation {
     Delete(Bytes),
     /// Only locks a key, so that no other transaction writes it.
     Lock(Bytes),
+    /// Sets the value of a key that must not have one. The course does not have this.
+    Insert(Bytes, Bytes),
+    /// Only checks that a key has no value. The course does not have this.
+    CheckNotExists(Bytes),
 }
 
 impl Mutation {
     /// Returns the user key.
     pub fn key(&self) -> &Bytes {
         match self {
-            Mutation::Put(key, _) | Mutation::Delete(key) | Mutation::Lock(key) => key,
+            Mutation::Put(key, _)
+            | Mutation::Delete(key)
+            | Mutation::Lock(key)
+            | Mutation::Insert(key, _)
+            | Mutation::CheckNotExists(key) => key,
         }
+    }
+
+    pub(crate) fn only_checks(&self) -> bool {
+        matches!(self, Mutation::CheckNotExists(_))
     }
 
     fn kind(&self) -> WriteKind {
         match self {
-            Mutation::Put(..) => WriteKind::Put,
+            Mutation::Put(..) | Mutation::Insert(..) => WriteKind::Put,
             Mutation::Delete(_) => WriteKind::Delete,
-            Mutation::Lock(_) => WriteKind::Lock,
+            Mutation::Lock(_) | Mutation::CheckNotExists(_) => WriteKind::Lock,
         }
     }
 }
@@ -78,7 +91,7 @@ impl Command for Prewrite {
         let mut bytes = 0;
         for mutation in &self.mutations {
             limits.check_key(mutation.key())?;
-            if let Mutation::Put(_, value) = mutation {
+            if let Mutation::Put(_, value) | Mutation::Insert(_, value) = mutation {
                 limits.check_value(value)?;
                 bytes += mutation.key().len() + value.len();
             }
@@ -95,19 +108,52 @@ impl Command for Prewrite {
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<Vec<KeyError>>> {
+        Ok(match self.check_keys(view, &Locking::Course).await? {
+            Checked::Free(free) => {
+                Outcome { writes: self.lock(view, &free).await?, answer: vec![] }
+            }
+            Checked::Committed(_) => Outcome::unchanged(vec![]),
+            Checked::Refused(refused) => Outcome::unchanged(refused),
+        })
+    }
+}
+
+/// The result of checking all keys for conflicts.
+pub(super) enum Checked<'a> {
+    /// The mutations that still need a lock, each with its time to live.
+    Free(Vec<(&'a Mutation, u64)>),
+    /// The request is a repetition, and the transaction is committed at this timestamp.
+    Committed(u64),
+    Refused(Vec<KeyError>),
+}
+
+/// The result of checking a key for conflicts.
+enum KeyState {
+    /// The key can be locked, with this time to live.
+    Free(u64),
+    /// An earlier copy of this request has already locked the key.
+    Duplicate,
+    /// The key has a lock of another transaction, or a write conflict.
+    Refused(KeyError),
+}
+
+impl Prewrite {
+    pub(super) async fn check_keys(
+        &self,
+        view: &View<'_>,
+        locking: &Locking,
+    ) -> Result<Checked<'_>> {
         let ts = self.start_ts;
         if view.may_be_collected(ts) {
             // GC may have deleted the rollback record of the transaction, so the prewrite could
             // bring the transaction back.
             let safe_point = view.safe_point;
             let refused = KeyError::Abort(Abort::BelowSafePoint { ts, safe_point });
-            return Ok(Outcome::unchanged(vec![refused]));
+            return Ok(Checked::Refused(vec![refused]));
         }
         let mut txn = MvccTxn::new(view.reader, ts);
-        let mut refused = Vec::new();
+        let (mut free, mut refused) = (Vec::new(), Vec::new());
         let mut size = ResponseSize::new(&view.limits, view.budget);
-        // Each lock repeats the primary key, so a small request can become a large write.
-        let (mut locks, mut memory) = (0, Reservation::new(view.budget));
         for (count, mutation) in (1..).zip(&self.mutations) {
             if count % KEYS_PER_TURN == 0 {
                 YieldNow::default().await;
@@ -118,78 +164,100 @@ impl Command for Prewrite {
                 break;
             }
             view.reader.check(&encode_user_key(mutation.key()))?;
-            match self.check_conflict(&mut txn, mutation.key())? {
-                KeyState::Free => {
-                    locks += mutation.key().len() + self.primary.len();
-                    memory.grow_to(locks)?;
-                    let lock = self.prepare(view, &mut txn, mutation, self.ttl);
-                    txn.put_lock(mutation.key(), &lock);
-                }
+            match self.check_conflict(view, &mut txn, mutation, locking)? {
+                KeyState::Free(ttl) => free.push((mutation, ttl)),
                 KeyState::Duplicate => {}
                 KeyState::Refused(error) => {
+                    // The obstacle may be the transaction's own commit, or may have come after it.
+                    if let Some((write, commit_ts)) = txn.current_write(mutation.key())?
+                        && write.kind != WriteKind::Rollback
+                    {
+                        util::mark!("a prewrite came after its commit");
+                        return Ok(Checked::Committed(commit_ts));
+                    }
                     let (key, primary) = error.keys();
                     size.add(key, primary)?;
                     refused.push(error);
                 }
             }
         }
-        if !refused.is_empty() {
-            return Ok(Outcome::unchanged(refused));
-        }
-        Ok(Outcome { writes: txn.into_writes(), answer: refused })
+        Ok(if refused.is_empty() { Checked::Free(free) } else { Checked::Refused(refused) })
     }
-}
 
-/// The result of checking a key for conflicts.
-enum KeyState {
-    /// The key can be locked.
-    Free,
-    /// An earlier copy of this request has already locked the key.
-    Duplicate,
-    /// The key has a lock of another transaction, or a write conflict.
-    Refused(KeyError),
-}
-
-impl Prewrite {
-    fn check_conflict(&self, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<KeyState> {
+    fn check_conflict(
+        &self,
+        view: &View<'_>,
+        txn: &mut MvccTxn<'_>,
+        mutation: &Mutation,
+        locking: &Locking,
+    ) -> Result<KeyState> {
+        let key = mutation.key();
         if let Some(lock) = txn.get_lock(key)? {
             if lock.ts == self.start_ts {
                 return Ok(KeyState::Duplicate);
             }
             return Ok(KeyState::Refused(KeyError::Locked(Locked { key: key.clone(), lock })));
         }
-        let found = txn.reader().walk(key, TS_MAX, |write, ts| self.check_write(key, write, ts))?;
-        Ok(found.unwrap_or(KeyState::Free))
+        let admitted = match locking.admit(view, self, key) {
+            Ok(admitted) => admitted,
+            Err(error) => return Ok(KeyState::Refused(error)),
+        };
+        let check = |write, ts| self.check_write(write, ts, admitted.checked_ts);
+        if let Some(conflict_ts) = txn.reader().walk(key, TS_MAX, check)?.flatten() {
+            let (key, primary) = (key.clone(), self.primary.clone());
+            let conflict = Conflict { start_ts: self.start_ts, conflict_ts, key, primary };
+            return Ok(KeyState::Refused(KeyError::Conflict(conflict)));
+        }
+        if matches!(mutation, Mutation::Insert(..) | Mutation::CheckNotExists(_))
+            && txn.reader().value(key, TS_MAX)?.is_some()
+        {
+            return Ok(KeyState::Refused(KeyError::AlreadyExists { key: key.clone() }));
+        }
+        Ok(KeyState::Free(admitted.ttl))
     }
 
-    /// Checks one record of the key. The caller starts with the newest one.
-    fn check_write(&self, key: &Bytes, write: Write, ts: u64) -> ControlFlow<KeyState> {
-        let conflict = || {
-            KeyState::Refused(KeyError::Conflict(Conflict {
-                start_ts: self.start_ts,
-                conflict_ts: ts,
-                key: key.clone(),
-                primary: self.primary.clone(),
-            }))
-        };
+    /// Checks one record of a key, and breaks with the timestamp of a conflict. The caller starts with the newest one.
+    /// With a pessimistic lock, the transaction has seen the commits up to `checked_ts`.
+    fn check_write(&self, write: Write, ts: u64, checked_ts: u64) -> ControlFlow<Option<u64>> {
         if ts < self.start_ts {
-            return ControlFlow::Break(KeyState::Free);
+            return ControlFlow::Break(None);
         }
+        let is_own = write.start_ts == self.start_ts;
         match write.kind {
-            WriteKind::Rollback if write.start_ts == self.start_ts => {
+            WriteKind::Rollback if is_own => {
                 util::mark!("a prewrite came after its rollback");
-                ControlFlow::Break(conflict())
+                ControlFlow::Break(Some(ts))
             }
             // Another transaction was rolled back, so the next record decides.
             WriteKind::Rollback => ControlFlow::Continue(()),
             WriteKind::Put | WriteKind::Delete | WriteKind::Lock => {
-                if write.start_ts == self.start_ts {
-                    util::mark!("a prewrite came after its commit");
-                    return ControlFlow::Break(KeyState::Duplicate);
-                }
-                ControlFlow::Break(conflict())
+                let is_seen = !is_own && self.start_ts < ts && ts <= checked_ts;
+                if is_seen { ControlFlow::Continue(()) } else { ControlFlow::Break(Some(ts)) }
             }
         }
+    }
+
+    /// Returns the changes that lock the free keys.
+    pub(super) async fn lock(
+        &self,
+        view: &View<'_>,
+        free: &[(&Mutation, u64)],
+    ) -> Result<WriteBatch> {
+        let mut txn = MvccTxn::new(view.reader, self.start_ts);
+        // Each lock repeats the primary key, so a small request can become a large write.
+        let (mut bytes, mut memory) = (0, Reservation::new(view.budget));
+        for (count, &(mutation, ttl)) in (1..).zip(free) {
+            if count % KEYS_PER_TURN == 0 {
+                YieldNow::default().await;
+            }
+            if !mutation.only_checks() {
+                bytes += mutation.key().len() + self.primary.len();
+                memory.grow_to(bytes)?;
+                let lock = self.prepare(view, &mut txn, mutation, ttl);
+                txn.put_lock(mutation.key(), &lock);
+            }
+        }
+        Ok(txn.into_writes())
     }
 
     /// Returns the lock for a mutation, and stores a value that is too long for the lock.
@@ -201,7 +269,7 @@ impl Prewrite {
         ttl: u64,
     ) -> Lock {
         let mut short_value = None;
-        if let Mutation::Put(key, value) = mutation {
+        if let Mutation::Put(key, value) | Mutation::Insert(key, value) = mutation {
             if value.len() < view.limits.short_value_bytes {
                 short_value = Some(value.clone());
             } else {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Query, View};
+use super::{Keys, Query, View};
 use crate::error::Result;
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{Direction, Row, Scanner, Step, encode_user_key};
@@ -32,6 +32,13 @@ impl Query for Scan {
 
     fn version(&self) -> u64 {
         self.version
+    }
+
+    fn reads(&self) -> (Keys<'_>, u64) {
+        match self.direction {
+            Direction::Forward => (Keys::Range(&self.start, b""), self.version),
+            Direction::Reverse => (Keys::Range(b"", &self.start), self.version),
+        }
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Vec<Row>> {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange};
 
 use super::resolve_lock::find_locks;
-use super::{Query, View};
+use super::{Keys, Query, View};
 use crate::error::{Error, Locked, Result};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::reader::value_is_missing;
@@ -75,6 +75,10 @@ impl Query for ScanChanges {
     /// The older timestamp: the safe point may not be after it.
     fn version(&self) -> u64 {
         self.since
+    }
+
+    fn reads(&self) -> (Keys<'_>, u64) {
+        (Keys::Range(&self.start, b""), self.until)
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<ChangesFound> {

@@ -1,0 +1,104 @@
+//! The locks in memory of a [one-phase commit](crate::txn::one_phase).
+//!
+//! Such a lock must stay until the fate of the write is known, and so do latches. Therefore the commit only
+//! *publishes* its latches: from then on, readers wait for them too.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use super::Latches;
+
+/// The user keys that a request may read.
+#[derive(Clone, Copy, Debug)]
+pub enum Keys<'a> {
+    /// A single key.
+    One(&'a [u8]),
+    /// The keys from a start up to an end, without the end. An empty end means no end.
+    Range(&'a [u8], &'a [u8]),
+}
+
+/// A one-phase commit in progress.
+#[derive(Debug)]
+pub(super) struct Published {
+    region: u64,
+    start_ts: u64,
+    readers: BTreeMap<u64, Waker>,
+}
+
+impl Published {
+    pub(super) fn into_readers(self) -> impl Iterator<Item = Waker> {
+        self.readers.into_values()
+    }
+}
+
+impl Latches {
+    /// Publishes all latches of the command that holds the latch of `key`.
+    pub(crate) fn publish(&self, key: &[u8], region: u64, start_ts: u64) {
+        let mut queues = self.lock();
+        let command = queues.by_key[key][0];
+        queues.published.insert(command, Published { region, start_ts, readers: BTreeMap::new() });
+    }
+
+    /// Returns the commits in progress that a read at `version` may have to see, if there are any. Those that are
+    /// published later get a later timestamp, so a reader waits only once.
+    pub(crate) fn commits(&self, region: u64, keys: Keys<'_>, version: u64) -> Option<Commits<'_>> {
+        let mut queues = self.lock();
+        let matters = |commit: &Published| commit.region == region && commit.start_ts <= version;
+        let mut commands = Vec::new();
+        match keys {
+            Keys::One(key) => {
+                let holder = queues.by_key.get(key)?[0];
+                commands.extend(matters(queues.published.get(&holder)?).then_some(holder));
+            }
+            Keys::Range(start, end) => {
+                let from_start = (Bound::Included(start), Bound::Unbounded);
+                for (command, _) in queues.published.iter().filter(|(_, commit)| matters(commit)) {
+                    let first = queues.commands[command].keys.range::<[u8], _>(from_start).next();
+                    if first.is_some_and(|key| end.is_empty() || **key < *end) {
+                        commands.push(*command);
+                    }
+                }
+            }
+        }
+        if commands.is_empty() {
+            return None;
+        }
+        queues.last += 1;
+        Some(Commits { latches: self, reader: queues.last, commands })
+    }
+}
+
+/// A reader that waits for the end of some commits, from the last to the first.
+pub(crate) struct Commits<'a> {
+    latches: &'a Latches,
+    reader: u64,
+    commands: Vec<u64>,
+}
+
+impl Future for Commits<'_> {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let mut queues = self.latches.lock();
+        while let Some(command) = self.commands.last() {
+            if let Some(commit) = queues.published.get_mut(command) {
+                commit.readers.insert(self.reader, context.waker().clone());
+                return Poll::Pending;
+            }
+            self.commands.pop();
+        }
+        Poll::Ready(())
+    }
+}
+
+impl Drop for Commits<'_> {
+    fn drop(&mut self) {
+        if let Some(command) = self.commands.last()
+            && let Some(commit) = self.latches.lock().published.get_mut(command)
+        {
+            commit.readers.remove(&self.reader);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! TiKV's prewrite, which can commit a transaction within one region in a single write.
+//!
+//! ```text
+//!   latch -> snapshot -> check -> publish -> fetch the commit timestamp -> write the commit records
+//!                                 |-------------------- readers wait ----------------------------|
+//! ```
+//!
+//! A reader that came before the publication already had its timestamp, so it reads below the commit. A later reader
+//! waits until the fate of the write is known. A reader at another leader, or in a region that was split off, cannot
+//! miss the commit either: the write is applied only in the term and the epoch of its snapshot.
+//!
+//! Without a suitable timestamp, the store *declines*: it writes ordinary locks, and the client commits them.
+//!
+//! Left out: TiKV computes the timestamp from those of its readers. That saves a round trip to the scheduler, but
+//! timestamps are then no longer unique.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use engine::WriteBatch;
+
+use super::prewrite::Checked;
+use super::{Command, KEYS_PER_TURN, Latches, Locking, Outcome, Prewrite, View};
+use crate::error::{Error, KeyError, Result};
+use crate::limits::Limits;
+use crate::mvcc::MvccTxn;
+use crate::storage::Pending;
+use crate::yield_now::YieldNow;
+
+/// The source of commit timestamps.
+pub trait Timestamps: Send + Sync {
+    /// Returns a timestamp that is greater than all that anybody has received before this call. Readers wait
+    /// meanwhile, so the call must fail soon if the scheduler is away.
+    fn next(&self) -> Pending<'_, u64>;
+}
+
+/// What TiKV's prewrite has beyond that of the course.
+#[derive(Clone, Debug, Default)]
+pub struct PrewriteOptions {
+    /// Whether the request contains the whole transaction, and the store should commit it.
+    pub try_one_pc: bool,
+    /// The lowest timestamp for this commit.
+    pub min_commit_ts: u64,
+    /// The highest timestamp for this commit. A client that sends zero has no limit, but cannot continue after the
+    /// store has declined. It gets an error instead.
+    pub max_commit_ts: u64,
+    /// The newest timestamp at which the transaction has read under a pessimistic lock.
+    pub for_update_ts: u64,
+    /// The pessimistic locks of the transaction.
+    pub locking: Locking,
+}
+
+/// The result of TiKV's prewrite.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Prewritten {
+    /// All keys are locked. The client continues with the second phase.
+    Locked,
+    /// This request or an earlier one has committed the transaction.
+    Committed {
+        /// The commit timestamp.
+        commit_ts: u64,
+    },
+    /// Keys have conflicts, and this request has written nothing.
+    Refused(Vec<KeyError>),
+}
+
+/// A prewrite, with what it needs for a commit.
+pub(crate) struct FullPrewrite<'a> {
+    pub(crate) prewrite: Prewrite,
+    pub(crate) options: PrewriteOptions,
+    pub(crate) region: u64,
+    pub(crate) latches: &'a Latches,
+    pub(crate) timestamps: Option<&'a Arc<dyn Timestamps>>,
+}
+
+impl Command for FullPrewrite<'_> {
+    type Answer = Prewritten;
+
+    fn check(&self, limits: &Limits) -> Result<()> {
+        let Prewrite { mutations, primary, .. } = &self.prewrite;
+        if self.options.try_one_pc && !mutations.iter().any(|mutation| mutation.key() == primary) {
+            return Err(Error::invalid("a one-phase commit must contain its primary key"));
+        }
+        self.prewrite.check(limits)
+    }
+
+    fn keys(&self) -> Vec<Bytes> {
+        self.prewrite.keys()
+    }
+
+    async fn execute(&self, view: &View<'_>) -> Result<Outcome<Prewritten>> {
+        let free = match self.prewrite.check_keys(view, &self.options.locking).await? {
+            Checked::Free(free) => free,
+            Checked::Committed(commit_ts) => {
+                return Ok(Outcome::unchanged(Prewritten::Committed { commit_ts }));
+            }
+            Checked::Refused(refused) => {
+                return Ok(Outcome::unchanged(Prewritten::Refused(refused)));
+            }
+        };
+        // If an earlier copy of the request was declined, its client may be in the second phase.
+        let was_declined = free.len() < self.prewrite.mutations.len();
+        if self.options.try_one_pc && !was_declined {
+            match self.commit_ts().await {
+                Ok(commit_ts) => {
+                    let writes = self.commit(view, commit_ts).await;
+                    return Ok(Outcome { writes, answer: Prewritten::Committed { commit_ts } });
+                }
+                Err(error) if self.options.max_commit_ts == 0 => return Err(error),
+                Err(_) => {
+                    util::mark!("a one-phase commit is declined");
+                }
+            }
+        }
+        Ok(Outcome { writes: self.prewrite.lock(view, &free).await?, answer: Prewritten::Locked })
+    }
+
+    fn unlocks(&self, answer: &Prewritten) -> Option<u64> {
+        (!matches!(answer, Prewritten::Refused(_))).then_some(self.prewrite.start_ts)
+    }
+}
+
+impl FullPrewrite<'_> {
+    async fn commit_ts(&self) -> Result<u64> {
+        let Some(timestamps) = self.timestamps else {
+            return Err(Error::invalid(
+                "a standalone node has no timestamps; commit in two phases",
+            ));
+        };
+        self.latches.publish(&self.prewrite.primary, self.region, self.prewrite.start_ts);
+        let ts = timestamps.next().await?;
+        let PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, .. } = self.options;
+        let is_early = ts <= self.prewrite.start_ts.max(for_update_ts) || ts < min_commit_ts;
+        if is_early || (1..ts).contains(&max_commit_ts) {
+            return Err(Error::invalid(format!(
+                "the request permits no commit at {ts}; take its timestamps from the scheduler"
+            )));
+        }
+        Ok(ts)
+    }
+
+    /// Returns the records that both phases together would leave.
+    async fn commit(&self, view: &View<'_>, commit_ts: u64) -> WriteBatch {
+        let mut txn = MvccTxn::new(view.reader, self.prewrite.start_ts);
+        for (count, mutation) in (1..).zip(&self.prewrite.mutations) {
+            if count % KEYS_PER_TURN == 0 {
+                YieldNow::default().await;
+            }
+            // A status check needs a record at the primary key.
+            if !mutation.only_checks() || *mutation.key() == self.prewrite.primary {
+                let lock = self.prewrite.prepare(view, &mut txn, mutation, 0);
+                txn.put_commit(mutation.key(), commit_ts, &lock);
+            }
+        }
+        txn.into_writes()
+    }
+}
