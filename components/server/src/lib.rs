@@ -37,4 +37,5 @@ mod standalone;
 mod status;
 #[cfg(test)]
 mod tests;
+mod timestamps;
 pub mod transport;

@@ -31,6 +31,7 @@ use crate::meters::StreamMeters;
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;
+use crate::timestamps::CommitTimestamps;
 use crate::transport::{self, CutOff, GrpcTransport, RateLimiter, Resolver};
 
 /// How long the transfer of all leaders may take.
@@ -142,6 +143,11 @@ impl Member {
             engines: vec![("kv", kv), ("raft", raft)],
             membership: Some(membership),
         }
+    }
+
+    /// Returns a source of timestamps for the calls on `runtime`.
+    pub(crate) fn timestamps(&self, runtime: &Handle) -> CommitTimestamps {
+        CommitTimestamps::new(&self.scheduler, runtime, self.log.clone())
     }
 
     /// Returns the limit on the rate of snapshots.

@@ -13,7 +13,7 @@ use server_common::{
     About, Failure, LiveSettings, async_runtime, listen, listen_to_signals, stop_on_panic,
 };
 use slog::{Logger, info, warn};
-use storage::{Kv, Replicated, Standalone, Storage};
+use storage::{Kv, Replicated, Standalone};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -128,7 +128,7 @@ fn run_until(
     if let Backend::Member { member, .. } = &backend {
         follow_settings(member, config, about);
     }
-    let kv = Arc::new(Kv::new(backend.storage(), storage::Limits::default()));
+    let kv = Arc::new(backend.kv(storage::Limits::default(), runtime.handle()));
     let (reporter, store) = (Arc::clone(failure), backend.store());
     let service = Service::new(kv, reporter, store, Arc::clone(&limiter), &metrics, logger.clone());
     let (service, reflection) = (service.with_disk(disk), config.reflection);
@@ -243,10 +243,11 @@ impl Backend {
         Ok(Some((backend, status)))
     }
 
-    fn storage(&self) -> Arc<dyn Storage> {
+    fn kv(&self, limits: storage::Limits, runtime: &Handle) -> Kv {
         match self {
-            Backend::Standalone { storage, .. } => Arc::clone(storage) as Arc<dyn Storage>,
-            Backend::Member { storage, .. } => Arc::clone(storage) as Arc<dyn Storage>,
+            Backend::Standalone { storage, .. } => Kv::new(Arc::clone(storage) as _, limits),
+            Backend::Member { storage, member } => Kv::new(Arc::clone(storage) as _, limits)
+                .with_timestamps(Arc::new(member.timestamps(runtime))),
         }
     }
 

@@ -34,7 +34,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct SchedulerAdapter {
     runtime: Runtime,
-    client: tinykv_client::SchedulerClient,
+    pub(crate) client: tinykv_client::SchedulerClient,
     heartbeats: RegionHeartbeats,
     router: Arc<Mutex<Option<Router>>>,
     /// Stops the process if the store no longer belongs to the cluster.

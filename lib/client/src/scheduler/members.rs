@@ -8,7 +8,8 @@
 //! The first response contains the cluster id. Every later request contains this id, and the client refuses
 //! schedulers of other clusters.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use proto::schedulerpb::scheduler_client::SchedulerClient as Stub;
 use proto::schedulerpb::{GetMembersRequest, GetMembersResponse, RequestHeader};
@@ -48,12 +49,14 @@ pub(crate) struct Members {
     /// The addresses of the settings. The client keeps them, because the addresses that members report may be
     /// valid only on their own machine.
     initial: Vec<String>,
+    /// The addresses that the members report.
+    advertised: Arc<parking_lot::Mutex<Vec<String>>>,
     /// Locked during a search, so that concurrent callers share it.
     known: Mutex<Known>,
 }
 
+#[derive(Default)]
 struct Known {
-    advertised: Vec<String>,
     leader: Option<Leader>,
     found: u64,
 }
@@ -68,8 +71,19 @@ pub(crate) enum AttemptError {
 
 impl Members {
     pub(crate) fn new(initial: Vec<String>, config: Config) -> Self {
-        let known = Mutex::new(Known { advertised: Vec::new(), leader: None, found: 0 });
-        Members { config, cluster: OnceLock::new(), initial, known }
+        let (advertised, known) = (Arc::default(), Mutex::default());
+        Members { config, cluster: OnceLock::new(), initial, advertised, known }
+    }
+
+    /// Returns the same members without a connection, and with another timeout for calls.
+    pub(crate) fn unconnected(&self, scheduler_total: Duration) -> Self {
+        Members {
+            config: Config { scheduler_total, ..self.config.clone() },
+            cluster: self.cluster.clone(),
+            initial: self.initial.clone(),
+            advertised: Arc::clone(&self.advertised),
+            known: Mutex::default(),
+        }
     }
 
     /// Returns the settings.
@@ -89,7 +103,7 @@ impl Members {
             return Ok(leader.clone());
         }
         let mut last = AttemptError::Again("the scheduler".to_owned(), "no address".to_owned());
-        let advertised = known.advertised.clone();
+        let advertised = self.advertised.lock().clone();
         let others = self.initial.iter().filter(|url| !advertised.contains(url));
         for url in advertised.iter().chain(others) {
             match self.find_leader(url, &mut known).await {
@@ -123,7 +137,7 @@ impl Members {
         let answer = answer.map_err(|_| unknown("no answer in time".to_owned()))?;
         let answer = answer.map_err(|status| unknown(describe(&status)))?.into_inner();
         let header = Some(RequestHeader { cluster_id: self.check_cluster(member, &answer)? });
-        known.advertised = addresses(&answer);
+        *self.advertised.lock() = addresses(&answer);
 
         let leader = answer.leader.ok_or_else(|| unknown("it knows no leader".to_owned()))?;
         let mut refused = "the leader has no address".to_owned();

@@ -30,6 +30,7 @@ mod timestamps;
 mod tokens;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::schedulerpb::scheduler_client::SchedulerClient as Stub;
@@ -84,6 +85,15 @@ impl SchedulerClient {
             Ok(Err(cause)) => Err(Error::new(OPERATION, cause, attempts)),
             Err(_) => Err(Error::new(OPERATION, Cause::Exhausted, attempts)),
         }
+    }
+
+    /// Returns a client of the same cluster whose connection belongs to the caller's async runtime, and whose calls
+    /// take at most `limit`. It connects at its first call.
+    #[must_use]
+    pub fn with_own_connection(&self, limit: Duration) -> Self {
+        let members = Arc::new(self.members.unconnected(limit));
+        let timestamps = Timestamps::start(Arc::clone(&members), self.new_rng());
+        SchedulerClient { members, timestamps, rng: Arc::clone(&self.rng) }
     }
 
     /// Returns the cluster id.

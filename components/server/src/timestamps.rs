@@ -1,0 +1,57 @@
+//! Gets the timestamps of one-phase commits from the scheduler.
+//!
+//! The connection belongs to the runtime of the calls, so that no other thread takes part. Concurrent commits share a
+//! round trip.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slog::{Logger, warn};
+use storage::{Pending, RegionError, Timestamps};
+use tinykv_client::SchedulerClient;
+use tokio::runtime::Handle;
+use util::clock::{Clock, Instant, SystemClock};
+
+use crate::scheduler_adapter::SchedulerAdapter;
+use crate::transport::CutOff;
+
+/// How long a commit, and the readers of its keys, wait for a timestamp.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// How long the store does not ask after a failure, so that most commits do not wait in vain.
+const PAUSE: Duration = Duration::from_secs(1);
+
+pub(crate) struct CommitTimestamps {
+    client: SchedulerClient,
+    cut_off: CutOff,
+    paused_until: Mutex<Instant>,
+    log: Logger,
+}
+
+impl CommitTimestamps {
+    pub(crate) fn new(scheduler: &SchedulerAdapter, runtime: &Handle, log: Logger) -> Self {
+        let _inside = runtime.enter();
+        let (client, cut_off) =
+            (scheduler.client.with_own_connection(WAIT_MAX), scheduler.cut_off());
+        CommitTimestamps { client, cut_off, paused_until: Mutex::default(), log }
+    }
+}
+
+impl Timestamps for CommitTimestamps {
+    fn next(&self) -> Pending<'_, u64> {
+        Box::pin(async {
+            let is_paused = SystemClock.now() < *self.paused_until.lock();
+            if !is_paused && !self.cut_off.is_on() {
+                let error = match self.client.timestamp().await {
+                    Ok(timestamp) => return Ok(timestamp.get()),
+                    Err(error) => error,
+                };
+                let now = SystemClock.now();
+                if std::mem::replace(&mut *self.paused_until.lock(), now + PAUSE) <= now {
+                    warn!(self.log, "no timestamp from the scheduler; commits need two phases"; "error" => %error);
+                }
+            }
+            Err(RegionError::Busy("the store gets no timestamp from the scheduler").into())
+        })
+    }
+}
