@@ -10,3 +10,4 @@ mod gc;
 mod playground;
 mod scheduler;
 mod server;
+mod waits;

@@ -20,6 +20,7 @@ use crate::schedule::controller::{Command, Controller};
 use crate::schedule::coordinator::{Coordinator, TickContext};
 use crate::schedule::operator::{Kind, Operator};
 use crate::schedule::{ClusterView, Context, merge_checker};
+use crate::waits::Waits;
 
 /// The cluster, the operators and the schedulers.
 #[derive(Debug)]
@@ -32,6 +33,8 @@ pub struct Core {
     pub coordinator: Coordinator,
     /// The reserved ids.
     pub ids: Ids,
+    /// The transactions that wait for locks.
+    pub waits: Waits,
     config: Config,
     rng: Rng,
 }
@@ -46,6 +49,7 @@ impl Core {
             controller: Controller::default(),
             coordinator: Coordinator::new(&config, now),
             ids: Ids::after(0),
+            waits: Waits::default(),
             config,
             rng,
         }

@@ -62,6 +62,7 @@ pub mod service;
 pub mod state;
 pub mod tick_worker;
 pub mod tso;
+pub mod waits;
 
 pub use error::{Error, Result};
 

@@ -39,3 +39,4 @@ mod status;
 mod tests;
 mod timestamps;
 pub mod transport;
+mod waits;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Engine, Engines, Metered, OpenMode};
-use proto::RegionId;
 use proto::metapb::Peer;
+use proto::{RegionId, StoreId};
 use raftstore::snapshot::{Limits, SnapManager};
 use raftstore::{
     Admin, Command, CommandResult, Header, Node, RegionView, Router, SchedulerClient, Setup,
@@ -148,6 +148,11 @@ impl Member {
     /// Returns a source of timestamps for the calls on `runtime`.
     pub(crate) fn timestamps(&self, runtime: &Handle) -> CommitTimestamps {
         CommitTimestamps::new(&self.scheduler, runtime, self.log.clone())
+    }
+
+    /// Returns the id of the store, and its connection to the scheduler.
+    pub(crate) fn in_cluster(&self) -> (StoreId, Arc<SchedulerAdapter>) {
+        (self.node.router().store(), Arc::clone(&self.scheduler))
     }
 
     /// Returns the limit on the rate of snapshots.

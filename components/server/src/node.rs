@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::StoreId;
 use security::{ExpiryMeter, Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
@@ -34,6 +35,7 @@ use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::{Service, StoreHandle, bounded};
 use crate::standalone;
 use crate::status::{self, NodeStatus};
+use crate::waits;
 
 /// Maximum number of concurrent calls on a connection. Further calls wait in the client.
 const CALLS_PER_CONNECTION: u32 = 1024;
@@ -128,7 +130,8 @@ fn run_until(
     if let Backend::Member { member, .. } = &backend {
         follow_settings(member, config, about);
     }
-    let kv = Arc::new(backend.kv(storage::Limits::default(), runtime.handle()));
+    let kv = Arc::new(backend.kv(waits::limits(config), runtime.handle()));
+    runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
     let (reporter, store) = (Arc::clone(failure), backend.store());
     let service = Service::new(kv, reporter, store, Arc::clone(&limiter), &metrics, logger.clone());
     let (service, reflection) = (service.with_disk(disk), config.reflection);
@@ -255,6 +258,13 @@ impl Backend {
         match self {
             Backend::Standalone { .. } => None,
             Backend::Member { member, .. } => Some(member.handle()),
+        }
+    }
+
+    fn in_cluster(&self) -> Option<(StoreId, Arc<SchedulerAdapter>)> {
+        match self {
+            Backend::Standalone { .. } => None,
+            Backend::Member { member, .. } => Some(member.in_cluster()),
         }
     }
 

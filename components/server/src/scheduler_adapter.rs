@@ -10,7 +10,7 @@ use std::time::Duration;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
-use proto::tinykvext::GcStats;
+use proto::tinykvext::{GcStats, WaitFor};
 use proto::{RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
@@ -47,6 +47,9 @@ pub(crate) struct SchedulerAdapter {
     started: u32,
     cut_off: CutOff,
 }
+
+/// After this time, a report of waits and its response are out of date.
+const WAITS_TIMEOUT: Duration = Duration::from_millis(500);
 
 const UNPOISONED: &str = "no thread panics while it holds the router";
 
@@ -142,6 +145,24 @@ impl SchedulerAdapter {
                 _ = is_closed.wait_for(|is_closed| *is_closed) => {}
             }
         });
+    }
+
+    /// Reports the waits for locks, and returns those at other stores. Returns `None` if the scheduler
+    /// does not answer, which the heartbeats already log.
+    pub(crate) async fn exchange_waits(
+        &self,
+        store: StoreId,
+        waits: Vec<WaitFor>,
+    ) -> Option<Vec<WaitFor>> {
+        if self.cut_off.is_on() {
+            return None;
+        }
+        let client = self.client.clone();
+        let others = self.runtime.spawn(async move {
+            let exchange = client.exchange_waits(store.get(), &waits);
+            tokio::time::timeout(WAITS_TIMEOUT, exchange).await.ok()?.ok()
+        });
+        others.await.ok()?
     }
 
     /// Sets the router for the commands of the scheduler.

@@ -25,12 +25,14 @@ use crate::txn::{
     Command, DeleteRange, Keys, Latches, LockTable, LocksFound, Mutation, Paged, Prewrite, Query,
     ResolveLock, Rollback, ScanLocks, View,
 };
+use crate::waits::LockWaits;
 use crate::yield_now::YieldNow;
 
 /// Executes raw and transactional requests on a storage.
 pub struct Kv {
     storage: Arc<dyn Storage>,
     timestamps: Option<Arc<dyn Timestamps>>,
+    pub(crate) waits: LockWaits,
     latches: Arc<Latches>,
     pub(crate) locks: LockTable,
     limits: Limits,
@@ -42,6 +44,7 @@ impl Kv {
         Kv {
             storage,
             timestamps: None,
+            waits: LockWaits::new(limits.lock_waiters),
             latches: Latches::new(limits.waiting_commands),
             locks: LockTable::default(),
             limits,
@@ -165,6 +168,7 @@ impl Kv {
             // The latches keep the keys from here on. If the write fails, the locks are lost, which is safe.
             self.locks.release(start_ts, u64::MAX, || command.keys());
         }
+        self.waits.wake(|| command.keys());
         if outcome.writes.is_empty() {
             return Ok(outcome.answer);
         }

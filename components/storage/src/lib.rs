@@ -73,6 +73,7 @@ mod safe_point;
 mod standalone;
 mod storage;
 pub mod txn;
+mod waits;
 mod wrapper;
 mod yield_now;
 
@@ -88,6 +89,7 @@ pub use crate::replicated::Replicated;
 pub use crate::standalone::{GroupWriter, Standalone, WriteTask, Written};
 pub use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 pub use crate::txn::Timestamps;
+pub use crate::waits::WAIT_TICK;
 pub use crate::wrapper::Wrapper;
 
 #[cfg(test)]

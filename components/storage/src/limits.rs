@@ -26,6 +26,9 @@ pub struct Limits {
     /// it fails. A scan never returns fewer rows instead, because a short response means to the client
     /// that there are no more rows.
     pub response_bytes: usize,
+    /// Maximum number of requests that wait for locks; half of them may wait for one key. Further
+    /// requests are refused as busy. Waiters must not fill a connection, which also carries commits.
+    pub lock_waiters: usize,
     /// Maximum number of commands that wait for latches. Further commands are refused as busy.
     pub waiting_commands: usize,
 }
@@ -39,6 +42,7 @@ impl Default for Limits {
             request_keys: 65_536,
             prewrite_bytes: 16 << 20,
             response_bytes: 64 << 20,
+            lock_waiters: 768,
             waiting_commands: 10_000,
         }
     }

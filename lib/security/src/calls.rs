@@ -78,7 +78,7 @@ fn scheduler(method: &str) -> Option<Class> {
 fn scheduler_extension(method: &str) -> Option<Class> {
     Some(match method {
         "ListStores" | "ListTokens" | "ListHolds" | "GcStatus" => Class::Status,
-        "GcHeartbeat" => Class::Registration,
+        "GcHeartbeat" | "ExchangeWaits" => Class::Registration,
         "ChangeStore" | "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold" => {
             Class::Administration
         }

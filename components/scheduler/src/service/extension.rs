@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use proto::tinykvext::scheduler_ext_server::{SchedulerExt, SchedulerExtServer};
 use proto::tinykvext::{
-    ChangeStoreRequest, ChangeStoreResponse, GcHeartbeatRequest, GcHeartbeatResponse,
-    GcStatusRequest, GcStatusResponse, Hold, HoldSafePointRequest, HoldSafePointResponse,
-    ListHoldsRequest, ListHoldsResponse, ListStoresRequest, ListStoresResponse, ListTokensRequest,
-    ListTokensResponse, MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse,
-    PutTokenRequest, PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, StoreChange,
-    StoreStatus,
+    ChangeStoreRequest, ChangeStoreResponse, ExchangeWaitsRequest, ExchangeWaitsResponse,
+    GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest, GcStatusResponse, Hold,
+    HoldSafePointRequest, HoldSafePointResponse, ListHoldsRequest, ListHoldsResponse,
+    ListStoresRequest, ListStoresResponse, ListTokensRequest, ListTokensResponse,
+    MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutTokenRequest,
+    PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, StoreChange, StoreStatus,
 };
 use security::{Class, Identity, Peer, Security};
 use tonic::{Request, Response};
@@ -159,6 +159,21 @@ impl SchedulerExt for Extension {
         });
         let safe_point = found.map_err(|error| respond::status(&error))?;
         Ok(Response::new(GcHeartbeatResponse { header: self.state.header(), safe_point }))
+    }
+
+    async fn exchange_waits(
+        &self,
+        request: Request<ExchangeWaitsRequest>,
+    ) -> Answer<ExchangeWaitsResponse> {
+        let ExchangeWaitsRequest { header, store_id, waits } = request.into_inner();
+        respond::check(&self.state, header.as_ref())?;
+        let now = self.state.clock.now();
+        let others = self.state.run_as_leader(|core| {
+            core.cluster.stores.get(store_id).ok_or(Error::StoreNotFound(store_id))?;
+            Ok(core.waits.exchange(store_id, waits, now))
+        });
+        let waits = others.map_err(|error| respond::status(&error))?;
+        Ok(Response::new(ExchangeWaitsResponse { header: self.state.header(), waits }))
     }
 
     async fn gc_status(&self, request: Request<GcStatusRequest>) -> Answer<GcStatusResponse> {

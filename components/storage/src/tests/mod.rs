@@ -25,3 +25,4 @@ mod replicated;
 mod script;
 mod si_model;
 mod unlabelled;
+mod waits;

@@ -28,6 +28,7 @@ mod members;
 mod stores;
 mod timestamps;
 mod tokens;
+mod waits;
 
 use std::sync::Arc;
 use std::time::Duration;

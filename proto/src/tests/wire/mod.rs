@@ -66,7 +66,7 @@ fn the_check_sees_every_package_whole() {
         ("tipb.", 8, 43),
         ("etcdserverpb.", 5, 43),
         ("mvccpb.", 1, 2),
-        ("tinykvext.", 3, 62),
+        ("tinykvext.", 3, 65),
     ] {
         assert_eq!(count(&document, "enum", package), enums, "enums of {package}");
         assert_eq!(count(&document, "message", package), messages, "messages of {package}");
@@ -77,7 +77,7 @@ fn the_check_sees_every_package_whole() {
         ("/tikvpb.Tikv/", 8),
         ("/etcdserverpb.", 17),
         ("/tinykvext.TinyKvExt/", 14),
-        ("/tinykvext.SchedulerExt/", 11),
+        ("/tinykvext.SchedulerExt/", 12),
         ("/tinykvext.Settings/", 2),
     ] {
         assert_eq!(count(&document, "call", service), calls, "calls of {service}");

@@ -1,0 +1,47 @@
+//! Tells each store which transactions wait for locks at the other stores, so that it can find deadlocks.
+//!
+//! Stores repeat their reports ten times a second, so a new leader needs nothing from the old one.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::tinykvext::WaitFor;
+use util::clock::Instant;
+
+/// How long a report counts. The waits of a store that has failed must not cause victims.
+const REPORT_LIFE_TIME: Duration = Duration::from_millis(500);
+
+/// Maximum number of waits that are kept of a report. A store has fewer waiters.
+const WAITS_MAX: usize = 1024;
+
+/// The latest report of each store.
+#[derive(Debug, Default)]
+pub struct Waits(BTreeMap<u64, (Instant, Vec<WaitFor>)>);
+
+impl Waits {
+    /// Replaces the waits of a store, and returns those of all other stores.
+    pub fn exchange(&mut self, store: u64, mut waits: Vec<WaitFor>, now: Instant) -> Vec<WaitFor> {
+        self.0.retain(|id, (reported, _)| *id != store && now.since(*reported) < REPORT_LIFE_TIME);
+        let others = self.0.values().flat_map(|(_, waits)| waits).copied().collect();
+        waits.truncate(WAITS_MAX);
+        waits.shrink_to_fit();
+        self.0.insert(store, (now, waits));
+        others
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_reaches_other_stores_until_it_is_replaced_or_old() {
+        let (mut waits, start) = (Waits::default(), Instant::from_start(Duration::ZERO));
+        let wait = |waiter| WaitFor { waiter, holder: 9 };
+        waits.exchange(1, vec![wait(1); 5000], start);
+        assert_eq!(waits.exchange(2, vec![wait(2)], start).len(), WAITS_MAX);
+        assert_eq!(waits.exchange(1, vec![wait(3)], start), [wait(2)]);
+        assert_eq!(waits.exchange(3, Vec::new(), start), [wait(3), wait(2)]);
+        assert!(waits.exchange(3, Vec::new(), start + REPORT_LIFE_TIME).is_empty());
+    }
+}

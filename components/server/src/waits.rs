@@ -1,0 +1,47 @@
+//! Drives the requests that wait for locks: lets their time pass, and looks for deadlocks.
+
+use std::sync::Arc;
+
+use proto::StoreId;
+use storage::{Kv, Limits, WAIT_TICK};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::config::Config;
+use crate::scheduler_adapter::SchedulerAdapter;
+
+/// Returns the limits of the storage. Waiters must leave calls for the commits that they wait for.
+pub(crate) fn limits(config: &Config) -> Limits {
+    let limits = Limits::default();
+    Limits {
+        lock_waiters: limits.lock_waiters.min(config.limits.calls.div_ceil(4) as usize),
+        ..limits
+    }
+}
+
+/// Runs until the future is dropped. A standalone node has no `cluster`.
+pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<SchedulerAdapter>)>) {
+    let (report, mut reports) = watch::channel(Vec::new());
+    let ticks = async {
+        loop {
+            sleep(WAIT_TICK).await;
+            let waits = kv.tick_waits();
+            // One empty report withdraws the last waits.
+            if !waits.is_empty() || !report.borrow().is_empty() {
+                kv.break_deadlocks(&[]);
+                report.send_replace(waits);
+            }
+        }
+    };
+    // A scheduler that does not answer must not delay the ticks.
+    let exchanges = async {
+        let Some((store, scheduler)) = cluster else { return };
+        while reports.changed().await.is_ok() {
+            let waits = reports.borrow_and_update().clone();
+            if let Some(others) = scheduler.exchange_waits(store, waits).await {
+                kv.break_deadlocks(&others);
+            }
+        }
+    };
+    tokio::join!(ticks, exchanges);
+}

@@ -1,0 +1,261 @@
+//! Tests of waiting for locks. A request is polled only after its waker was called.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{self, Poll, Wake, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::kvrpcpb::Context;
+use proto::tinykvext::WaitFor;
+use util::mark::hits;
+
+use super::fixture::{Builder, put, wait};
+use crate::txn::{AcquireLocks, Acquired, ReleaseLocks};
+use crate::{
+    Error, KeyError, Kv, Limits, Pending, Reader, RegionError, Result, Standalone, Storage, Wrapper,
+};
+
+struct Bell(AtomicBool);
+
+impl Wake for Bell {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+struct Request<'a> {
+    future: Pending<'a, Vec<Acquired>>,
+    bell: Arc<Bell>,
+}
+
+impl Request<'_> {
+    fn answer(&mut self) -> Option<Result<Vec<Acquired>>> {
+        let waker = Waker::from(Arc::clone(&self.bell));
+        let mut context = task::Context::from_waker(&waker);
+        while self.bell.0.swap(false, Ordering::SeqCst) {
+            if let Poll::Ready(answer) = self.future.as_mut().poll(&mut context) {
+                return Some(answer);
+            }
+        }
+        None
+    }
+
+    fn waits(&mut self) -> bool {
+        self.answer().is_none()
+    }
+
+    fn has_locked(&mut self) -> bool {
+        matches!(self.answer(), Some(Ok(_)))
+    }
+
+    fn key_error(&mut self) -> KeyError {
+        self.answer().unwrap().unwrap_err().as_key_error().unwrap().clone()
+    }
+
+    fn is_busy(&mut self) -> bool {
+        let Some(Err(Error::Region(error))) = self.answer() else { return false };
+        matches!(*error, RegionError::Busy(_))
+    }
+}
+
+/// Returns a key for each letter.
+fn letters(keys: &str) -> Vec<Bytes> {
+    keys.as_bytes().chunks(1).map(Bytes::copy_from_slice).collect()
+}
+
+fn request_for<'a>(kv: &'a Kv, keys: &str, start_ts: u64, timeout: Duration) -> Request<'a> {
+    let command = AcquireLocks {
+        keys: letters(keys),
+        primary: "p".into(),
+        start_ts,
+        for_update_ts: start_ts,
+        ttl: 3000,
+        read: true,
+        force: keys.len() == 1,
+        ..AcquireLocks::default()
+    };
+    let future = Box::pin(async move { kv.lock(&Context::default(), command, timeout).await });
+    Request { future, bell: Arc::new(Bell(AtomicBool::new(true))) }
+}
+
+fn request<'a>(kv: &'a Kv, keys: &str, start_ts: u64) -> Request<'a> {
+    request_for(kv, keys, start_ts, Duration::from_secs(1))
+}
+
+fn hold(kv: &Kv, keys: &str, start_ts: u64) {
+    assert!(request(kv, keys, start_ts).has_locked());
+}
+
+fn waiter<'a>(kv: &'a Kv, keys: &str, start_ts: u64) -> Request<'a> {
+    let mut request = request(kv, keys, start_ts);
+    assert!(request.waits(), "{start_ts} does not wait for {keys}");
+    request
+}
+
+fn release(kv: &Kv, keys: &str, start_ts: u64) {
+    let release = ReleaseLocks { keys: letters(keys), start_ts, for_update_ts: u64::MAX };
+    wait(kv.release_locks(&Context::default(), release)).unwrap();
+}
+
+/// Lets two ticks pass, and returns the waits that the store then reports.
+fn stalled(kv: &Kv) -> Vec<WaitFor> {
+    assert!(kv.tick_waits().is_empty(), "a new holder is not reported");
+    kv.tick_waits()
+}
+
+#[test]
+fn a_released_lock_goes_to_the_oldest_waiter_and_no_newcomer_passes() {
+    let kv = Builder::new().kv;
+    hold(&kv, "k", 50);
+    let (mut young, mut old) = (waiter(&kv, "k", 30), waiter(&kv, "k", 20));
+    assert_eq!(hits("a request waits for a lock"), 2);
+    // The holder repeats its request, and does not wait for its own lock.
+    hold(&kv, "k", 50);
+    assert!(old.waits());
+    release(&kv, "k", 50);
+    assert!(!young.bell.0.load(Ordering::SeqCst), "a release wakes one waiter");
+    let mut newcomer = waiter(&kv, "k", 40);
+    assert!(old.has_locked() && young.waits());
+    release(&kv, "k", 20);
+    assert!(newcomer.waits() && young.has_locked());
+    release(&kv, "k", 30);
+    assert!(newcomer.has_locked());
+    assert_eq!(kv.lock_waiters(), 0);
+}
+
+#[test]
+fn a_commit_hands_the_lock_over_with_the_new_value() {
+    let mut store = Builder::new();
+    let prewrite = store.prewrite(&[put(b"k", b"new")]);
+    let mut commit = store.commit(&[b"k"]);
+    (commit.start_ts, commit.commit_ts) = (prewrite.start_ts, 200);
+    assert!(store.run(prewrite).unwrap().is_empty());
+    let (mut plain, mut forced) = (waiter(&store.kv, "kl", 110), waiter(&store.kv, "k", 120));
+    store.run(commit).unwrap();
+    assert!(matches!(plain.key_error(), KeyError::Conflict(_)));
+    let acquired = forced.answer().unwrap().unwrap().remove(0);
+    assert_eq!((acquired.value, acquired.conflict_ts), (Some("new".into()), Some(200)));
+}
+
+#[test]
+fn a_waiter_that_disconnects_gives_up_or_needs_another_key_passes_its_turn_on() {
+    let kv = Builder::new().kv;
+    hold(&kv, "kl", 10);
+    let (gone, mut cancelled) = (waiter(&kv, "k", 20), waiter(&kv, "k", 30));
+    let (mut both, mut last) = (waiter(&kv, "kl", 40), waiter(&kv, "k", 50));
+    release(&kv, "k", 30);
+    release(&kv, "k", 10);
+    drop(gone);
+    assert!(cancelled.is_busy() && both.waits() && last.has_locked());
+    release(&kv, "k", 50);
+    release(&kv, "l", 10);
+    assert!(both.has_locked());
+}
+
+#[test]
+fn a_wait_ends_with_the_lock_of_the_holder_when_its_time_is_over() {
+    let kv = Builder::new().kv;
+    hold(&kv, "k", 10);
+    let _first = waiter(&kv, "k", 15);
+    for (millis, ticks) in [(0, 0), (1, 2), (1000, 11), (u64::MAX, 31)] {
+        let mut request = request_for(&kv, "k", 20, Duration::from_millis(millis));
+        for _ in 0..ticks {
+            assert!(request.waits());
+            kv.tick_waits();
+        }
+        assert!(matches!(request.key_error(), KeyError::Held(held) if held.lock.start_ts == 10));
+    }
+    assert_eq!(hits("a wait for a lock times out"), 3);
+}
+
+#[test]
+fn of_ten_thousand_requests_for_one_key_a_limited_number_waits() {
+    let kv = Builder::new().kv;
+    hold(&kv, "klm", 1);
+    let mut crowd: Vec<_> = (10..10_010).map(|ts| request(&kv, "k", ts)).collect();
+    crowd.retain_mut(|request| !request.is_busy());
+    assert_eq!((crowd.len(), kv.lock_waiters()), (384, 384));
+    assert_eq!(hits("too many requests wait for locks"), 10_000 - 384);
+    crowd.extend((20_000..20_384).map(|ts| waiter(&kv, "l", ts)));
+    assert!(request(&kv, "m", 5).is_busy(), "the store has a limit too");
+    hold(&kv, "n", 5);
+    release(&kv, "k", 1);
+    assert!(crowd[0].has_locked() && crowd[1].waits());
+    drop(crowd);
+    assert_eq!(kv.lock_waiters(), 0);
+}
+
+/// A region that can begin to refuse all requests.
+struct Changing(Standalone, Mutex<Option<RegionError>>);
+
+impl Wrapper for Changing {
+    fn inner(&self) -> &dyn Storage {
+        &self.0
+    }
+
+    fn snapshot<'a>(&'a self, context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
+        match self.1.lock().unwrap().clone() {
+            Some(error) => Box::pin(std::future::ready(Err(error.into()))),
+            None => self.0.snapshot(context),
+        }
+    }
+}
+
+#[test]
+fn all_waiters_learn_of_a_split_a_merge_or_a_new_leader_within_a_tick() {
+    for change in [
+        RegionError::EpochNotMatch { regions: Vec::new() },
+        RegionError::NotFound { region: 1 },
+        RegionError::NotLeader { region: 1, leader: None },
+    ] {
+        let region = Arc::new(Changing(Standalone::in_memory(), Mutex::default()));
+        let kv = Kv::new(Arc::clone(&region) as _, Limits::default());
+        hold(&kv, "k", 10);
+        let waiters = [20, 30, 40].map(|ts| waiter(&kv, "k", ts));
+        *region.1.lock().unwrap() = Some(change.clone());
+        kv.tick_waits();
+        for mut waiter in waiters {
+            assert_eq!(waiter.answer().unwrap().unwrap_err().to_string(), change.to_string());
+        }
+    }
+}
+
+#[test]
+fn a_cycle_over_three_stores_has_one_victim() {
+    let stores = [(); 3].map(|()| Builder::new().kv);
+    for (kv, holder) in stores.iter().zip([10, 20, 30]) {
+        hold(kv, "k", holder);
+    }
+    // 40 is the youngest, but only waits for the cycle.
+    let [mut old, mut middle, mut young, mut outside] =
+        [(1, 10), (2, 20), (0, 30), (0, 40)].map(|(store, ts)| waiter(&stores[store], "k", ts));
+    let all: Vec<_> = stores.iter().flat_map(stalled).collect();
+    stores[0].break_deadlocks(&[WaitFor { waiter: 10, holder: 20 }]);
+    assert!(young.waits(), "a chain is no cycle");
+    for kv in &stores {
+        kv.break_deadlocks(&all);
+    }
+    assert_eq!(hits("a deadlock is broken"), 1);
+    let deadlock = KeyError::Deadlock { start_ts: 30, holder_ts: 10, key: "k".into() };
+    assert_eq!(young.key_error(), deadlock);
+    release(&stores[2], "k", 30);
+    assert!(middle.has_locked() && old.waits() && outside.waits());
+}
+
+#[test]
+fn a_store_alone_finds_a_cycle_through_a_lock_that_was_handed_over() {
+    let kv = Builder::new().kv;
+    hold(&kv, "a", 10);
+    hold(&kv, "b", 40);
+    let [mut next, mut repeated, mut between, mut last] =
+        [20, 20, 30, 40].map(|ts| waiter(&kv, "a", ts));
+    assert_eq!(stalled(&kv).len(), 4);
+    release(&kv, "a", 10);
+    assert!(next.has_locked() && repeated.has_locked() && between.waits());
+    let mut closing = waiter(&kv, "b", 20);
+    stalled(&kv);
+    kv.break_deadlocks(&[]);
+    assert!(matches!(last.key_error(), KeyError::Deadlock { holder_ts: 20, .. }));
+    assert!(closing.waits() && between.waits());
+}

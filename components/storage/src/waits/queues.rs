@@ -1,0 +1,255 @@
+//! A queue of waiters for each contended key, with the oldest transaction first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::sync::{Mutex, MutexGuard};
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::tinykvext::WaitFor;
+
+use super::WAIT_TICK;
+use super::deadlock::Graph;
+use crate::{Error, KeyError, RegionError, Result};
+
+const W1: &str = "W1: a waiter is in the queue of its key";
+
+/// The requests of a store that wait for locks.
+pub(crate) struct LockWaits {
+    state: Mutex<State>,
+    waiters_max: usize,
+}
+
+/// W1: a waiter is in the queue of its key and in no other one, and no queue is empty.
+#[derive(Default)]
+struct State {
+    queues: BTreeMap<Bytes, Queue>,
+    waiters: BTreeMap<Place, Waiter>,
+    /// The sum of all ticks.
+    now: Duration,
+    last_request: u64,
+    /// The tasks to wake when the mutex is unlocked.
+    woken: Vec<Waker>,
+}
+
+/// The order in a queue. A client that repeats its request gets its place back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    start_ts: u64,
+    request: u64,
+}
+
+#[derive(Default)]
+struct Queue {
+    places: BTreeSet<Place>,
+    /// The transaction whose lock the latest attempt has met, and since when attempts meet it.
+    holder: Option<(u64, Duration)>,
+}
+
+struct Waiter {
+    key: Bytes,
+    deadline: Duration,
+    is_woken: bool,
+    /// Ends the request without another attempt.
+    error: Option<Error>,
+    waker: Option<Waker>,
+}
+
+impl LockWaits {
+    pub(crate) fn new(waiters_max: usize) -> Self {
+        LockWaits { state: Mutex::default(), waiters_max }
+    }
+
+    /// Wakes the first waiter of each key. The caller has the latches, and may have released locks.
+    pub(crate) fn wake(&self, keys: impl FnOnce() -> Vec<Bytes>) {
+        self.change(|state| {
+            if !state.queues.is_empty() {
+                for key in keys() {
+                    state.wake_first(&key);
+                }
+            }
+        });
+    }
+
+    /// Ends the waits of a transaction that gives up locks. Otherwise a request whose caller has gone
+    /// would get a lock that nobody releases. A client that still waits repeats its request.
+    pub(crate) fn cancel(&self, start_ts: u64) {
+        self.change(|state| {
+            let own = Place { start_ts, request: 0 }..=Place { start_ts, request: u64::MAX };
+            for (_, waiter) in state.waiters.range_mut(own) {
+                let busy = RegionError::Busy("the transaction has released locks while it waited");
+                waiter.error = Some(busy.into());
+                state.woken.extend(waiter.wake());
+            }
+        });
+    }
+
+    pub(super) fn ticket(&self, start_ts: u64, timeout: Duration) -> Ticket<'_> {
+        let mut state = self.lock();
+        state.last_request += 1;
+        let place = Place { start_ts, request: state.last_request };
+        // The next tick may come at once.
+        Ticket { waits: self, place, deadline: state.now + WAIT_TICK + timeout }
+    }
+
+    pub(super) fn tick(&self) -> Vec<WaitFor> {
+        self.change(|state| {
+            state.now += WAIT_TICK;
+            for (place, waiter) in &mut state.waiters {
+                // No command announces that the region has changed, so the first waiter looks.
+                let is_first = state.queues[&waiter.key].places.first() == Some(place);
+                if is_first || waiter.deadline <= state.now {
+                    state.woken.extend(waiter.wake());
+                }
+            }
+            state.stalled().into_values().collect()
+        })
+    }
+
+    pub(super) fn break_deadlocks(&self, others: &[WaitFor]) {
+        let own = self.lock().stalled();
+        let graph = Graph::new(own.values().chain(others).copied());
+        for (place, wait) in own.into_iter().filter(|(_, wait)| graph.is_victim(*wait)) {
+            self.change(|state| {
+                let Some(waiter) = state.waiters.get_mut(&place) else { return };
+                util::mark!("a deadlock is broken");
+                let (start_ts, holder_ts, key) = (wait.waiter, wait.holder, waiter.key.clone());
+                waiter.error = Some(KeyError::Deadlock { start_ts, holder_ts, key }.into());
+                state.woken.extend(waiter.wake());
+            });
+        }
+    }
+
+    pub(super) fn waiters(&self) -> usize {
+        self.lock().waiters.len()
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.lock();
+        let result = change(&mut state);
+        let woken = std::mem::take(&mut state.woken);
+        drop(state);
+        woken.into_iter().for_each(Waker::wake);
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no thread panics while it holds the queues")
+    }
+}
+
+impl State {
+    fn wake_first(&mut self, key: &Bytes) {
+        if let Some(first) = self.queues.get(key).and_then(|queue| queue.places.first()) {
+            self.woken.extend(self.waiters.get_mut(first).expect(W1).wake());
+        }
+    }
+
+    /// Removes a waiter. The next one finds the key free, or learns the new holder.
+    fn leave(&mut self, place: Place) -> Option<Waiter> {
+        let waiter = self.waiters.remove(&place)?;
+        let places = &mut self.queues.get_mut(&waiter.key).expect(W1).places;
+        places.remove(&place);
+        if places.is_empty() {
+            self.queues.remove(&waiter.key);
+        }
+        self.wake_first(&waiter.key);
+        Some(waiter)
+    }
+
+    /// Returns the waits for locks that have had one holder for a whole tick. A queue that moves is
+    /// in no deadlock, and its waits would be out of date before other stores see them.
+    fn stalled(&self) -> BTreeMap<Place, WaitFor> {
+        let waits = self.waiters.iter().filter_map(|(place, waiter)| {
+            let (holder, since) = self.queues[&waiter.key].holder?;
+            let is_stalled = since + WAIT_TICK < self.now && holder != place.start_ts;
+            is_stalled.then_some((*place, WaitFor { waiter: place.start_ts, holder }))
+        });
+        waits.collect()
+    }
+}
+
+impl Waiter {
+    fn wake(&mut self) -> Option<Waker> {
+        self.is_woken = true;
+        self.waker.take()
+    }
+}
+
+/// The place of a request. It keeps the place during its attempts, until the ticket is dropped.
+pub(super) struct Ticket<'a> {
+    waits: &'a LockWaits,
+    place: Place,
+    deadline: Duration,
+}
+
+impl Ticket<'_> {
+    /// Returns whether an older transaction waits for `key`.
+    pub(super) fn is_behind(&self, key: &Bytes) -> bool {
+        let state = self.waits.lock();
+        let first = state.queues.get(key).and_then(|queue| queue.places.first());
+        first.is_some_and(|first| first.start_ts < self.place.start_ts)
+    }
+
+    /// Enters the queue of `key`, or stays in it. `holder` has the lock that the request has met.
+    pub(super) fn enter(&self, key: &Bytes, holder: Option<u64>) -> Result<()> {
+        self.waits.change(|state| {
+            if state.waiters.get(&self.place).is_none_or(|waiter| waiter.key != *key) {
+                self.move_to(state, key)?;
+            }
+            let queue = state.queues.get_mut(key).expect(W1);
+            if let Some(holder) = holder
+                && queue.holder.is_none_or(|(known, _)| known != holder)
+            {
+                queue.holder = Some((holder, state.now));
+            }
+            Ok(())
+        })
+    }
+
+    fn move_to(&self, state: &mut State, key: &Bytes) -> Result<()> {
+        if let Some(Waiter { error: Some(error), .. }) = state.leave(self.place) {
+            return Err(error);
+        }
+        let queued = state.queues.get(key).map_or(0, |queue| queue.places.len());
+        if state.waiters.len().max(2 * queued) >= self.waits.waiters_max {
+            util::mark!("too many requests wait for locks");
+            return Err(RegionError::Busy("too many requests wait for locks").into());
+        }
+        // A copy, because the queue may outlive the message that contains the key.
+        let key = Bytes::copy_from_slice(key);
+        state.queues.entry(key.clone()).or_default().places.insert(self.place);
+        let waiter =
+            Waiter { key, deadline: self.deadline, is_woken: false, error: None, waker: None };
+        state.waiters.insert(self.place, waiter);
+        Ok(())
+    }
+
+    /// Waits in the queue until the next attempt is due. Returns whether there is time left after it.
+    pub(super) async fn woken(&self) -> Result<bool> {
+        poll_fn(|context| {
+            let mut state = self.waits.lock();
+            let waiter = state.waiters.get_mut(&self.place).expect(W1);
+            if !std::mem::take(&mut waiter.is_woken) {
+                waiter.waker = Some(context.waker().clone());
+                return Poll::Pending;
+            }
+            if let Some(error) = waiter.error.take() {
+                return Poll::Ready(Err(error));
+            }
+            if self.deadline <= state.now {
+                util::mark!("a wait for a lock times out");
+                return Poll::Ready(Ok(false));
+            }
+            Poll::Ready(Ok(true))
+        })
+        .await
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        self.waits.change(|state| state.leave(self.place));
+    }
+}
