@@ -75,7 +75,7 @@ impl From<Error> for CtlError {
             Error::Cluster(error) => error.into(),
             Error::Refused { what, advice } => CtlError::failed(what).hint(advice),
             Error::Lines { first, last, error } => {
-                let error = CtlError::from(error);
+                let error = CtlError::from(*error);
                 let hint = "the lines before them are written; run the import again, which may repeat lines";
                 CtlError { what: format!("lines {first} to {last}: {}", error.what), ..error }
                     .hint(hint)

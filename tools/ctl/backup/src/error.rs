@@ -19,7 +19,7 @@ pub enum Error {
         /// The number of the last line.
         last: u64,
         /// Why the cluster did not take them.
-        error: tinykv_client::Error,
+        error: Box<tinykv_client::Error>,
     },
     /// A data file is damaged. The others can still be restored.
     #[error(transparent)]

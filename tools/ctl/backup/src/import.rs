@@ -46,7 +46,9 @@ pub async fn import(
             target.write(Kind::Raw, batch.raw.into_iter().collect()).await
         };
         write.await.map_err(|error| match error {
-            Error::Cluster(error) => Error::Lines { first, last: lines.number, error },
+            Error::Cluster(error) => {
+                Error::Lines { first, last: lines.number, error: Box::new(error) }
+            }
             Error::Lines { .. } | Error::Damaged(_) | Error::Refused { .. } => error,
         })?;
         batches += 1;
