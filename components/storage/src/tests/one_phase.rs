@@ -220,7 +220,7 @@ fn a_repeated_request_finds_its_commit_behind_later_commits_and_locks() {
     let (builder, _) = store();
     let mutations = [Mutation::Insert("k".into(), "v".into())];
     let check = || {
-        assert_eq!(wait(commit(&builder, 10, &mutations)), Prewritten::Committed { commit_ts: 20 })
+        assert_eq!(wait(commit(&builder, 10, &mutations)), Prewritten::Committed { commit_ts: 20 });
     };
     check();
     check();
