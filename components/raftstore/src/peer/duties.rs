@@ -22,6 +22,9 @@ enum Duty {
     Report,
 }
 
+/// More bytes than an engine keeps outside its files.
+const UNFLUSHED_BYTES_MAX: u64 = 1 << 30;
+
 /// The counters behind the periodic work.
 #[derive(Debug)]
 pub(crate) struct PeerDuties {
@@ -78,6 +81,12 @@ impl PeerDuties {
         if let Some(size) = &mut self.size {
             *size += bytes;
         }
+    }
+
+    /// Adds the written bytes of a merged region. Both parts of a split inherit all written bytes, so without a limit
+    /// each split and merge would double the number.
+    pub(crate) fn absorb(&mut self, source: &PeerDuties) {
+        self.written(source.written.min(UNFLUSHED_BYTES_MAX.saturating_sub(self.written)));
     }
 
     /// Counts bytes that were deleted from the data.
@@ -320,5 +329,22 @@ impl Peer {
             .iter()
             .filter(|follower| follower.id != self.own.id && follower.match_index < truncated);
         behind.filter_map(|follower| self.find(follower.id)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn splits_and_merges_do_not_double_the_written_bytes_for_ever() {
+        let ticks = crate::Config::default().ticks();
+        let [mut left, mut right] = [1, 2].map(|id| PeerDuties::new(&ticks, RegionId::new(id)));
+        left.written(1000);
+        for _ in 0..100 {
+            right.set_written_before_split(left.all_written());
+            left.absorb(&right);
+        }
+        assert_eq!(left.all_written(), UNFLUSHED_BYTES_MAX);
     }
 }

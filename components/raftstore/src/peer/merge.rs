@@ -69,7 +69,7 @@ impl Peer {
     /// Takes over from the peer of the source.
     pub(crate) fn absorb(&mut self, source: &Peer) {
         info!(self.log, "regions merged"; "source" => source.region().id);
-        self.duties.written(source.duties.all_written());
+        self.duties.absorb(&source.duties);
     }
 
     /// Records that this store is ready. Returns the message that tells the leader, if that is another peer.
