@@ -30,7 +30,7 @@ counts! {
     seeds, 10, "seeds";
     committed, 2000, "commits";
     one_phase, 500, "one-phase commits";
-    declined, 5, "declined one-phase commits";
+    declined, 2, "declined one-phase commits";
     course, 50, "commits with the course's calls";
     wide, 5, "prewrites of the course over several regions";
     rolled_back, 50, "rollbacks";

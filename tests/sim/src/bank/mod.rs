@@ -157,8 +157,8 @@ impl Bank {
             params.fault_pace /= 2;
         })?;
         let mut rng = Rng::new(seed).fork("bank");
-        let speed = *rng.pick(&[4, 8, 16]).expect("not empty");
-        Ok(Bank::on(simulation, rng, speed))
+        let factor = *rng.pick(&[4, 8, 16]).expect("not empty");
+        Ok(Bank::on(simulation, rng, factor))
     }
 
     fn on(mut simulation: Simulation, mut rng: Rng, speed: u32) -> Self {

@@ -70,7 +70,7 @@ impl Program {
             let mode = Mode::draw(&mut rng);
             if rng.chance(1, 12) {
                 self.audit(self.some_version(&mut rng)).await;
-            } else if rng.chance(1, 12) {
+            } else if rng.chance(1, 11) {
                 CourseClient::new(&self.environment).transfer(&transfer).await;
             } else if environment.fault(1, 10) {
                 let limit = environment.delay() * 20;
