@@ -164,7 +164,13 @@ impl Client {
                         world.seen.borrow_mut().refused += 1;
                         return false;
                     }
-                    other => panic!("TinySQL does not understand {other:?}"),
+                    KeyError::Held(_)
+                    | KeyError::Deadlock { .. }
+                    | KeyError::AlreadyExists { .. }
+                    | KeyError::TxnNotFound { .. }
+                    | KeyError::PrimaryMismatch(_) => {
+                        panic!("TinySQL does not understand {error:?}")
+                    }
                 }
             }
         }

@@ -138,7 +138,7 @@ impl Client {
         let check = CheckStatus { primary, lock_ts: self.start_ts, current_ts: u64::MAX };
         match self.world.status(check, false).await {
             Some(FullStatus::Decided(TxnStatus::Committed { commit_ts })) => {
-                self.report(Outcome::CommittedAt(commit_ts))
+                self.report(Outcome::CommittedAt(commit_ts));
             }
             Some(FullStatus::Decided(_)) => {
                 self.report(Outcome::RolledBack);
