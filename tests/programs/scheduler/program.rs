@@ -110,8 +110,11 @@ async fn kills_lose_no_data_and_repeat_no_timestamp() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_paused_process_goes_on_with_the_time_of_day() {
     let home = tempfile::tempdir().unwrap();
+    let begin = tokio::time::Instant::now();
     let mut running = start(home.path()).await;
     let before = running.timestamps(1).await[0];
+    // So much of the window may have passed before the first timestamp.
+    let used = begin.elapsed().as_millis();
     running.process.pause();
     // The pause must be longer than the window of timestamps.
     tokio::time::sleep(Duration::from_millis(3500)).await;
@@ -119,7 +122,7 @@ async fn a_paused_process_goes_on_with_the_time_of_day() {
     let after = running.timestamps(1).await[0];
     assert!(after > before);
     let ms = (after >> 18) - (before >> 18);
-    assert!(ms >= 2_900, "the end of the old window, or later: {ms}");
+    assert!(u128::from(ms) + used >= 2_990, "the end of the old window, or later: {ms}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
