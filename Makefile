@@ -144,11 +144,11 @@ seeds = $(call option,seed,SEED) $(call option,from,FROM) $(call option,count,CO
 world = $(if $(filter hard,$(WORLD)),--hard) $(if $(filter real,$(SCHEDULER)),--real-scheduler)
 
 .PHONY: simulate simulate-bank soak simulate-raft check-raft
-simulate simulate-bank: compiler ## stores; transactions; SEED=n SECONDS=n WORLD=hard
+simulate simulate-bank: packages ## stores; transactions; SEED=n SECONDS=n WORLD=hard
 	$(SIMULATE) $(if $(filter simulate,$@),stores,bank) $(world) $(seeds) $(call option,seconds,SECONDS)
-soak: compiler
+soak: packages
 	$(SIMULATE) stores $(world) --seconds $(or $(SECONDS),3600) --keep-going
-simulate-raft check-raft: compiler ## Raft groups: random histories; all short ones
+simulate-raft check-raft: packages ## Raft groups: random histories; all short ones
 simulate-raft:
 	$(SIMULATE) raft $(seeds) $(call option,steps,STEPS) --seconds $(or $(SECONDS),120)
 check-raft:
