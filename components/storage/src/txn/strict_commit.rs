@@ -1,7 +1,8 @@
-//! The commit of TiKV's protocol: it succeeds if and only if the keys are committed afterwards.
+//! The commit of TiKV's protocol: it succeeds only if the transaction is committed afterwards.
 //!
 //! Unlike [`Commit`], it fails for a key that was never prewritten. It succeeds if the transaction is committed at
-//! another timestamp: a client may have missed the answer to its one-phase commit, and gone on in two phases.
+//! another timestamp: a client may have missed the answer to its one-phase commit, and gone on in two phases. It then
+//! writes nothing.
 
 use std::collections::BTreeSet;
 

@@ -74,14 +74,20 @@ impl Command for AcquireLocks {
             return Err(KeyError::Abort(refused).into());
         }
         let mut reader = MvccReader::new(view.reader);
+        // Values count against the memory of the call until it ends, so an attempt that must wait reads none.
+        for (count, key) in (1..).zip(&self.keys) {
+            if count % KEYS_PER_TURN == 0 {
+                YieldNow::default().await;
+            }
+            view.reader.check(&encode_user_key(key))?;
+            self.check_locks(view, &reader, key)?;
+        }
         let mut size = ResponseSize::new(&view.limits, view.budget);
         let (mut answer, mut granted) = (Vec::new(), Vec::new());
         for (count, key) in (1..).zip(&self.keys) {
             if count % KEYS_PER_TURN == 0 || size.is_turn_over() {
                 YieldNow::default().await;
             }
-            view.reader.check(&encode_user_key(key))?;
-            self.check_locks(view, &reader, key)?;
             let commit_ts = self.newest_commit(&mut reader, key)?;
             let acquired = self.check_value(&mut reader, key, commit_ts)?;
             size.add(b"", acquired.value.as_deref().unwrap_or_default())?;
