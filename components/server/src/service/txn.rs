@@ -180,14 +180,16 @@ impl Service {
         } else {
             request.txn_infos.iter().map(|info| outcome(info.txn, info.status)).collect()
         };
-        for resolve in transactions {
+        for (index, resolve) in transactions.into_iter().enumerate() {
+            // A long list must not keep the thread from other requests.
+            if index > 0 {
+                tokio::task::yield_now().await;
+            }
             if let Err(error) = self.kv.resolve_lock(&context, resolve).await {
                 let errors = self.error_fields(&error)?;
                 (response.region_error, response.error) = (errors.region, errors.key);
                 break;
             }
-            // A long list must not keep the thread from other requests.
-            tokio::task::coop::consume_budget().await;
         }
         Ok(response)
     }
