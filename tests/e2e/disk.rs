@@ -49,6 +49,11 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     let reserve = disk.0.join("data/RESERVE");
     eventually("a reserve", async || reserve.exists().then_some(())).await;
     world.wait_for_replicas().await;
+    // A store that is full before its snapshot arrives refuses it, and has nothing to write.
+    eventually("data on the disk", async || {
+        world.cluster.store(index).log().contains("snapshot installed").then_some(())
+    })
+    .await;
     let rows = world.fill(500).await;
     // Clients cannot fill the disk, but another program can.
     let mut other = std::fs::File::create(disk.0.join("other")).unwrap();
