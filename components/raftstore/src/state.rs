@@ -149,12 +149,14 @@ pub(crate) fn put_tombstone(batch: &mut WriteBatch, region: &Region) {
 pub(crate) fn removal(kv: &dyn Engine, id: RegionId, tombstone: &Region) -> Result<WriteBatch> {
     assert!(!tombstone.peers.is_empty(), "a tombstone contains the removed peer");
     let mut batch = WriteBatch::new();
-    // The record on disk has the present range of the peer, which a split may just have created.
-    if let Some(found) = region_state(kv, id)?
-        && !is_tombstone(&found)
-    {
+    let mut tombstone = tombstone.clone();
+    // The record on disk has the present range and version of the peer, which a split or a merge may just have changed.
+    if let Some(found) = region_state(kv, id)? {
         let covered = region_of(&found);
-        if !covered.is_uninitialized() {
+        if let Some(epoch) = &mut tombstone.region_epoch {
+            epoch.version = epoch.version.max(covered.epoch().version);
+        }
+        if !is_tombstone(&found) && !covered.is_uninitialized() {
             clear_data(&mut batch, &covered.start_key, &covered.end_key);
         }
     }
@@ -163,7 +165,7 @@ pub(crate) fn removal(kv: &dyn Engine, id: RegionId, tombstone: &Region) -> Resu
         clear_data(&mut batch, &marker.clear_start, &marker.clear_end);
         batch.delete(Cf::Local, keys::install_marker(id));
     }
-    put_tombstone(&mut batch, tombstone);
+    put_tombstone(&mut batch, &tombstone);
     batch.delete(Cf::Local, keys::apply_state(id));
     Ok(batch)
 }

@@ -45,6 +45,12 @@ fn banks_in_the_hard_world_that_have_failed_before_succeed() {
 }
 
 #[test]
+fn a_removal_that_overtakes_a_merge_keeps_the_version_of_the_region() {
+    let plain = Kind { is_hard: false, ..HARD };
+    check(vec![1_798_198_256_000_079], |seed| bank::run_in(plain, seed, LINES));
+}
+
+#[test]
 fn new_groups_violate_no_property() {
     check(new_seeds(30), |seed| raft::run(seed, raft::STEPS, raft::LINES));
 }
