@@ -75,7 +75,7 @@ project4: compiler
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-all test-long test-docs e2e model browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-all test-long test-docs test-clients e2e model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
@@ -122,6 +122,8 @@ abuse:
 	ABUSE=$(or $(SECONDS),10) $(E2E) abuse:: -- --nocapture
 check-http: s3
 	scripts/check-http "$(TARGET_DIR)/schemathesis"
+test-clients: $(if $(BIN),,build) ## TiKV's clients; ONLY=part BIN=directory QUICK=1
+	BIN="$(BIN)" QUICK="$(QUICK)" tests/clients/run $(ONLY)
 e2e-hosts: ## docs/operations, in namespaces; needs root
 	@tests/e2e/hosts/run
 	@$(MAKE) --no-print-directory deb
@@ -157,7 +159,7 @@ check-raft:
 ## Measure (docs/performance.md)
 
 LAYERS := bench-coprocessor bench-engine bench-raftstore bench-scheduler bench-storage
-.PHONY: bench bench-cluster bench-trials bench-micro bench-raft $(LAYERS)
+.PHONY: bench bench-clients bench-cluster bench-trials bench-micro bench-raft $(LAYERS)
 bench: bench-micro bench-raft $(LAYERS) bench-cluster bench-trials ## all benchmarks
 bench-cluster bench-trials: ## three stores beside etcd; crashes and long load
 # SECONDS and ROUNDS of each run; the raw disk rates that bench-raftstore reports are the upper bound.
@@ -174,7 +176,9 @@ bench-cluster: build etcd redis
 bench-trials: build etcd
 	bin/tinykv-bench trial $(or $(ONLY),all) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
 		--rounds $(or $(ROUNDS),3) --kills $(or $(KILLS),10) --endurance $(or $(ENDURANCE),600) \
-		$(if $(ENDURANCE),--steady $(ENDURANCE))
+		$(if $(ENDURANCE),--steady $(ENDURANCE) --watch $(ENDURANCE))
+bench-clients: $(if $(BIN),,build) etcd
+	PATH="$(abspath $(TARGET_DIR))/debian/usr/bin:$$PATH" tests/benches/clients/run $(or $(SECONDS),10) $(or $(ROUNDS),3)
 bench-micro: packages
 	$(CARGO) bench --features criterion --bench micro -- $(if $(QUICK),--quick) $(ONLY)
 bench-coprocessor bench-engine bench-raftstore bench-scheduler: packages

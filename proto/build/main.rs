@@ -22,7 +22,7 @@ const BOXED: [&str; 2] = [".errorpb.Error", ".kvrpcpb.KeyError"];
 
 /// A `oneof` whose members are boxed. Otherwise a batch of empty requests would take a hundred times more
 /// memory than it has bytes on the wire.
-const BOXED_ONEOF: &str = ".tinykvext.BatchedRequest.request";
+const BOXED_ONEOF: &str = ".tikvpb.BatchedRequest.request";
 
 /// Fields whose generated names would be `peer_ur_ls` and `client_ur_ls`, with better names.
 const RENAMED: [(&str, &str); 2] = [("peerURLs", "peer_urls"), ("clientURLs", "client_urls")];

@@ -3,7 +3,7 @@
 //!
 //! A new call needs three things:
 //!
-//! 1. its method in `tikvpb.proto`, and its request and response in the batches of `tinykvext.proto`;
+//! 1. its method, and its request and response in the batches, in `tikvpb.proto`;
 //! 2. a row in the table below;
 //! 3. a handler: a method of `server::service::Service` that has the name of the call.
 
@@ -31,46 +31,61 @@ impl Effect {
 }
 
 /// Passes the table to a macro. A row contains the method, the name in a batch, the effect, the request and the
-/// response. The rows are grouped by the service at which our client calls them: `kv` is `tinykvpb.TinyKv`, and
-/// `tikv` is `tikvpb.Tikv`.
+/// response. These are the calls of `tikvpb.Tikv` that a batch can contain.
 #[macro_export]
 macro_rules! for_each_call {
     ($macro:ident) => {
         $macro! {
-            kv {
-                kv_get as Get, Read:
-                    $crate::kvrpcpb::GetRequest => $crate::kvrpcpb::GetResponse;
-                kv_scan as Scan, Read:
-                    $crate::kvrpcpb::ScanRequest => $crate::kvrpcpb::ScanResponse;
-                raw_get as RawGet, Read:
-                    $crate::kvrpcpb::RawGetRequest => $crate::kvrpcpb::RawGetResponse;
-                raw_put as RawPut, NonIdempotent:
-                    $crate::kvrpcpb::RawPutRequest => $crate::kvrpcpb::RawPutResponse;
-                raw_delete as RawDelete, NonIdempotent:
-                    $crate::kvrpcpb::RawDeleteRequest => $crate::kvrpcpb::RawDeleteResponse;
-                raw_scan as RawScan, Read:
-                    $crate::kvrpcpb::RawScanRequest => $crate::kvrpcpb::RawScanResponse;
-                coprocessor as Coprocessor, Read:
-                    $crate::coprocessor::Request => $crate::coprocessor::Response;
-            }
-            tikv {
-                kv_prewrite as Prewrite, Idempotent:
-                    $crate::tikvpb::PrewriteRequest => $crate::tikvpb::PrewriteResponse;
-                kv_commit as Commit, Commit:
-                    $crate::tikvpb::CommitRequest => $crate::kvrpcpb::CommitResponse;
-                kv_check_txn_status as CheckTxnStatus, Idempotent:
-                    $crate::tikvpb::CheckTxnStatusRequest => $crate::tikvpb::CheckTxnStatusResponse;
-                kv_batch_rollback as BatchRollback, Idempotent:
-                    $crate::kvrpcpb::BatchRollbackRequest => $crate::kvrpcpb::BatchRollbackResponse;
-                kv_resolve_lock as ResolveLock, Idempotent:
-                    $crate::kvrpcpb::ResolveLockRequest => $crate::kvrpcpb::ResolveLockResponse;
-                kv_pessimistic_lock as PessimisticLock, Idempotent:
-                    $crate::tikvpb::PessimisticLockRequest => $crate::tikvpb::PessimisticLockResponse;
-                kv_pessimistic_rollback as PessimisticRollback, Idempotent:
-                    $crate::tikvpb::PessimisticRollbackRequest => $crate::tikvpb::PessimisticRollbackResponse;
-                kv_txn_heart_beat as TxnHeartBeat, Idempotent:
-                    $crate::tikvpb::TxnHeartBeatRequest => $crate::tikvpb::TxnHeartBeatResponse;
-            }
+            kv_get as Get, Read:
+                $crate::kvrpcpb::GetRequest => $crate::kvrpcpb::GetResponse;
+            kv_scan as Scan, Read:
+                $crate::kvrpcpb::ScanRequest => $crate::kvrpcpb::ScanResponse;
+            kv_prewrite as Prewrite, Idempotent:
+                $crate::tikvpb::PrewriteRequest => $crate::tikvpb::PrewriteResponse;
+            kv_commit as Commit, Commit:
+                $crate::tikvpb::CommitRequest => $crate::kvrpcpb::CommitResponse;
+            kv_cleanup as Cleanup, Idempotent:
+                $crate::tikvpb::CleanupRequest => $crate::tikvpb::CleanupResponse;
+            kv_batch_get as BatchGet, Read:
+                $crate::tikvpb::BatchGetRequest => $crate::tikvpb::BatchGetResponse;
+            kv_batch_rollback as BatchRollback, Idempotent:
+                $crate::kvrpcpb::BatchRollbackRequest => $crate::kvrpcpb::BatchRollbackResponse;
+            kv_scan_lock as ScanLock, Read:
+                $crate::tikvpb::ScanLockRequest => $crate::tikvpb::ScanLockResponse;
+            kv_resolve_lock as ResolveLock, Idempotent:
+                $crate::kvrpcpb::ResolveLockRequest => $crate::kvrpcpb::ResolveLockResponse;
+            kv_delete_range as DeleteRange, Idempotent:
+                $crate::tikvpb::DeleteRangeRequest => $crate::tikvpb::DeleteRangeResponse;
+            raw_get as RawGet, Read:
+                $crate::kvrpcpb::RawGetRequest => $crate::kvrpcpb::RawGetResponse;
+            raw_batch_get as RawBatchGet, Read:
+                $crate::tikvpb::RawBatchGetRequest => $crate::tikvpb::RawBatchGetResponse;
+            raw_put as RawPut, NonIdempotent:
+                $crate::kvrpcpb::RawPutRequest => $crate::kvrpcpb::RawPutResponse;
+            raw_batch_put as RawBatchPut, NonIdempotent:
+                $crate::tikvpb::RawBatchPutRequest => $crate::tikvpb::RawBatchPutResponse;
+            raw_delete as RawDelete, NonIdempotent:
+                $crate::kvrpcpb::RawDeleteRequest => $crate::kvrpcpb::RawDeleteResponse;
+            raw_batch_delete as RawBatchDelete, NonIdempotent:
+                $crate::tikvpb::RawBatchDeleteRequest => $crate::tikvpb::RawBatchDeleteResponse;
+            raw_scan as RawScan, Read:
+                $crate::tikvpb::RawScanRequest => $crate::tikvpb::RawScanResponse;
+            raw_delete_range as RawDeleteRange, NonIdempotent:
+                $crate::tikvpb::RawDeleteRangeRequest => $crate::tikvpb::RawDeleteRangeResponse;
+            raw_batch_scan as RawBatchScan, Read:
+                $crate::tikvpb::RawBatchScanRequest => $crate::tikvpb::RawBatchScanResponse;
+            coprocessor as Coprocessor, Read:
+                $crate::coprocessor::Request => $crate::coprocessor::Response;
+            kv_pessimistic_lock as PessimisticLock, Idempotent:
+                $crate::tikvpb::PessimisticLockRequest => $crate::tikvpb::PessimisticLockResponse;
+            kv_pessimistic_rollback as PessimisticRollback, Idempotent:
+                $crate::tikvpb::PessimisticRollbackRequest => $crate::tikvpb::PessimisticRollbackResponse;
+            kv_check_txn_status as CheckTxnStatus, Idempotent:
+                $crate::tikvpb::CheckTxnStatusRequest => $crate::tikvpb::CheckTxnStatusResponse;
+            kv_txn_heart_beat as TxnHeartBeat, Idempotent:
+                $crate::tikvpb::TxnHeartBeatRequest => $crate::tikvpb::TxnHeartBeatResponse;
+            raw_compare_and_swap as RawCompareAndSwap, NonIdempotent:
+                $crate::tikvpb::RawCasRequest => $crate::tikvpb::RawCasResponse;
         }
     };
 }

@@ -52,9 +52,9 @@ impl HardState {
 }
 
 impl ConfState {
-    /// Creates the list of members with these ids.
+    /// Creates the list of voters with these ids.
     pub fn new(nodes: impl IntoIterator<Item = u64>) -> Self {
-        Self { nodes: nodes.into_iter().collect() }
+        Self { nodes: nodes.into_iter().collect(), learners: Vec::new() }
     }
 
     /// Returns whether the list is empty. This is the case for a peer that waits for its first
@@ -63,9 +63,9 @@ impl ConfState {
         self.nodes.is_empty()
     }
 
-    /// Returns whether the node with this id is a member.
+    /// Returns whether the node with this id is a voter or a learner.
     pub fn contains(&self, id: u64) -> bool {
-        self.nodes.contains(&id)
+        self.nodes.contains(&id) || self.learners.contains(&id)
     }
 }
 

@@ -17,9 +17,10 @@
 //! | [`tipb`] | yes | | a store and TinySQL: the content of the byte fields in `coprocessor` |
 //! | [`raft_cmdpb`] | | yes | a store: the commands in its log that change a region |
 //! | [`raft_serverpb`] | yes | yes | stores; the local states of a region are on disk |
+//! | [`pdpb`] | yes | | the scheduler and TiKV's clients |
 //! | [`schedulerpb`] | yes | | the scheduler, stores and clients |
 //! | `tinykvpb` | yes | | the service of a store, which has no messages of its own |
-//! | [`tikvpb`] | yes | | a store and its clients: TiKV's transactions |
+//! | [`tikvpb`] | yes | | a store and its clients: TiKV's calls, and batches of them |
 //! | [`tinykvext`] | yes | | our own client and tools, and a store |
 //! | [`etcdserverpb`] | yes | | the scheduler, TinySQL and etcdctl |
 //! | [`mvccpb`] | yes | | the scheduler, TinySQL and etcdctl: keys and events |
@@ -80,6 +81,10 @@ pub use ids::{PeerId, RegionId, StoreId};
 /// status code is not sufficient, because a broken connection can have any code.
 pub const NOT_DONE: &str = "tinykv-not-done";
 
+/// How the `error` of a raw write starts if the write may have been applied. TiKV's clients would
+/// send the write again after a region error or a status.
+pub const OUTCOME_UNKNOWN: &str = "outcome unknown";
+
 #[cfg(test)]
 mod tests;
 
@@ -136,16 +141,20 @@ package!(
     schedulerpb
 );
 package!(
+    /// The supported part of the service of TiKV's scheduler.
+    pdpb
+);
+package!(
     /// The service of a store. The module contains only clients and servers.
     #[cfg(feature = "grpc")]
     tinykvpb
 );
 package!(
-    /// The supported part of TiKV's service: one-phase commits and pessimistic locks.
+    /// The supported part of TiKV's service.
     tikvpb
 );
 package!(
-    /// The additional service of a store: batches and administration.
+    /// The additional service of a store: administration and backups.
     tinykvext
 );
 package!(

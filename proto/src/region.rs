@@ -27,6 +27,7 @@
 
 use bytes::Bytes;
 
+use crate::eraftpb::ConfState;
 use crate::ids::{PeerId, RegionId, StoreId};
 use crate::metapb::{MergeStage, Peer, Region, RegionEpoch};
 
@@ -50,6 +51,7 @@ impl Region {
             region_epoch: Some(RegionEpoch::FIRST),
             peers: Vec::new(),
             merge: None,
+            learners: Vec::new(),
         }
     }
 
@@ -100,6 +102,25 @@ impl Region {
     /// message has created, until its first snapshot.
     pub fn is_uninitialized(&self) -> bool {
         self.peers.is_empty()
+    }
+}
+
+// Learners; see `docs/learners.md`.
+impl Region {
+    /// Returns whether the peer with this id does not vote yet.
+    pub fn is_learner(&self, peer: u64) -> bool {
+        self.learners.contains(&peer)
+    }
+
+    /// Returns the peers that count in majorities.
+    pub fn voters(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter().filter(|peer| !self.is_learner(peer.id))
+    }
+
+    /// Returns the peers as Raft knows them.
+    pub fn conf_state(&self) -> ConfState {
+        let nodes = self.voters().map(|peer| peer.id).collect();
+        ConfState { nodes, learners: self.learners.clone() }
     }
 }
 

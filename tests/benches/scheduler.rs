@@ -115,6 +115,7 @@ fn region(id: u64) -> RegionInfo {
         region_epoch: Some(RegionEpoch { conf_ver: 3, version: 1 }),
         peers: (0..3).map(peer).collect(),
         merge: None,
+        learners: Vec::new(),
     };
     let leader = meta.peers.first().copied();
     RegionInfo { size_mib: 96, ..RegionInfo::new(meta, leader) }

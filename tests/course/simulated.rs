@@ -55,7 +55,7 @@ enum Event {
     Apply,
     Region,
     Scheduler,
-    Deliver(RaftMessage),
+    Deliver(Box<RaftMessage>),
     Command(Header, Command, Reply<CommandResult>),
 }
 
@@ -130,12 +130,14 @@ impl Simulated {
         match event {
             Event::Tick => {
                 stepped.raft.tick(now).expect("the disk works");
+                stepped.raft.write_log().expect("the disk works");
                 let period = self.env.config.tick.get();
                 state.plan(self.now() + period, store, Event::Tick);
             }
             Event::Turn => {
                 stepped.due[0] = false;
                 stepped.raft.turn(now).expect("the disk works");
+                stepped.raft.write_log().expect("the disk works");
             }
             Event::Apply => {
                 stepped.due[1] = false;
@@ -149,7 +151,7 @@ impl Simulated {
                 stepped.due[3] = false;
                 stepped.scheduler.run_all();
             }
-            Event::Deliver(message) => self.env.network.deliver(message),
+            Event::Deliver(message) => self.env.network.deliver(*message),
             Event::Command(header, command, reply) => {
                 stepped.router.command(header, command, reply);
             }
@@ -166,7 +168,7 @@ impl Simulated {
             let last = state.links.entry((from, to)).or_default();
             *last = arrives.max(*last);
             let at = *last;
-            state.plan(at, to, Event::Deliver(message));
+            state.plan(at, to, Event::Deliver(Box::new(message)));
         }
         let stores: Vec<StoreId> = state.stores.keys().copied().collect();
         for store in stores {

@@ -11,6 +11,7 @@
 //! | `pause` | a leader is paused for five seconds |
 //! | `disk` | the disk of a store is full |
 //! | `recover` | two of three stores are lost for good |
+//! | `monitoring` | servers are killed while Prometheus watches |
 //! | `clocks` | wall clocks jump by days |
 //! | `encryption` | all certificates are replaced; encryption is switched on in a running cluster |
 //! | `proxy` | all servers are restarted with new certificates, and a store is added, under the load of a client without certificates |
@@ -27,6 +28,7 @@ mod crashes;
 mod disk;
 mod encryption;
 mod load;
+mod monitoring;
 mod pause;
 mod proxy;
 mod recover;

@@ -52,8 +52,9 @@ impl World {
     pub(crate) async fn wait_for_replicas(&self) {
         eventually("three replicas of everything", async || {
             let regions = self.regions().await;
-            let is_whole =
-                |found: &RegionAndLeader| found.region.peers.len() == 3 && found.leader.is_some();
+            let is_whole = |found: &RegionAndLeader| {
+                found.region.voters().count() == 3 && found.leader.is_some()
+            };
             (!regions.is_empty() && regions.iter().all(is_whole)).then_some(())
         })
         .await;

@@ -123,8 +123,8 @@ impl World<'_> {
             return Err(format!("the scheduler knows only {regions:?}").into());
         }
         let (admin, running) = (self.main.client.admin(), self.stores_in(State::Running));
-        if regions.iter().any(|region| region.merge.is_some()) {
-            return Err(format!("a merge has not ended: {regions:?}").into());
+        if regions.iter().any(|region| region.merge.is_some() || !region.learners.is_empty()) {
+            return Err(format!("a merge or a promotion has not ended: {regions:?}").into());
         }
         // `recover` may bring a merged region back.
         for &id in self.merged.iter().filter(|id| regions.iter().all(|region| region.id != **id)) {

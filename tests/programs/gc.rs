@@ -90,14 +90,19 @@ async fn a_living_lock_holds_the_safe_point_and_a_dead_client_loses_no_commit() 
     put(&client, "a", "first").await;
     let region = scheduler.region(b"").await.unwrap().unwrap().region;
     let (region_id, region_epoch, peer) = (region.id, region.region_epoch, Some(region.peers[0]));
-    let context = Some(Context { region_id, region_epoch, peer, term: 0 });
+    let context = Some(Context { region_id, region_epoch, peer, ..Context::default() });
     let mut store = TinyKvClient::new(channel(cluster.store_address(0)).await);
     let start_version = scheduler.timestamp().await.unwrap().get();
     let write =
         |key: &'static str| Mutation { key: key.into(), value: "v".into(), ..Mutation::default() };
     let (mutations, primary_lock) = (vec![write("a"), write("z")], "a".into());
-    let prewrite =
-        PrewriteRequest { context, mutations, primary_lock, start_version, lock_ttl: 3_600_000 };
+    let prewrite = PrewriteRequest {
+        context: context.clone(),
+        mutations,
+        primary_lock,
+        start_version,
+        lock_ttl: 3_600_000,
+    };
     store.kv_prewrite(prewrite).await.unwrap();
     assert_eq!(collect_garbage(&client).await.get(), start_version - 1);
     assert!(scheduler.gc_status().await.unwrap().held_by.starts_with("a lock"));
@@ -112,4 +117,17 @@ async fn a_living_lock_holds_the_safe_point_and_a_dead_client_loses_no_commit() 
     cluster.start_scheduler();
     assert!(collect_garbage(&client).await.get() > commit_version);
     assert_eq!(client.begin().await.unwrap().get("z").await.unwrap().unwrap(), "v");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_round_sends_no_read_to_a_region_without_locks() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let client = Client::connect(cluster.address()).await.unwrap();
+    put(&client, "k", "v").await;
+    let first = collect_garbage(&client).await;
+    let store = client.scheduler().region(b"").await.unwrap().unwrap().region.peers[0].store_id;
+    let reads = async || client.admin().store_load(store).await.unwrap().regions[0].snapshots;
+    let before = reads().await;
+    assert!(collect_garbage(&client).await > first);
+    assert_eq!(reads().await, before);
 }

@@ -14,7 +14,7 @@ const KEYS: [&str; 3] = ["a", "b", "c"];
 async fn spread(client: &Client) {
     let region_of = async |key: &str| {
         let found = client.scheduler().region(&codec::border::at(key.as_bytes())).await.unwrap()?;
-        (found.region.peers.len() == 3).then_some(found.region)
+        (found.region.voters().count() == 3).then_some(found.region)
     };
     eventually("three peers", async || region_of("a").await).await;
     for key in KEYS.into_iter().rev() {

@@ -52,7 +52,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "util",
         ],
     ),
-    ("backup", &["tinykv-client", "codec", "security", "util"]),
+    ("backup", &["tinykv-client", "codec", "proto", "security", "util"]),
     ("launcher", &[]),
 ];
 
@@ -123,7 +123,9 @@ fn manifests() -> Vec<Manifest> {
         folder: file.path.trim_end_matches("/Cargo.toml").to_owned(),
         table: file.text.parse().expect("cargo read it, so it is TOML"),
     };
-    let members = |file: &File| file.path != "Cargo.toml";
+    // Packages that use TiKV's client are outside the workspace.
+    let others = ["Cargo.toml", "examples/", "tests/clients/"];
+    let members = |file: &File| !others.iter().any(|other| file.path.starts_with(other));
     files(&["Cargo.toml"]).into_iter().filter(members).map(parse).collect()
 }
 

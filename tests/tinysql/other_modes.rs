@@ -95,8 +95,11 @@ async fn a_write_removes_an_expired_pessimistic_lock_whose_owner_then_fails() {
     let (mut other, context) = other_client(&mut sql).await;
     // Two seconds ago, with a time to live of one second.
     let start = sql.timestamp().await - (2000 << 18);
-    let locked =
-        other.kv_pessimistic_lock(lock(context, 1, start, 1000)).await.unwrap().into_inner();
+    let locked = other
+        .kv_pessimistic_lock(lock(context.clone(), 1, start, 1000))
+        .await
+        .unwrap()
+        .into_inner();
     assert_eq!((locked.region_error, locked.errors), (None, vec![]));
     let now = sql.timestamp().await;
     assert_eq!(sql.prewrite(now, &[put(row_key(1), ROW)]).await, []);
@@ -120,7 +123,7 @@ async fn reads_during_one_phase_commits_get_no_lock_and_are_repeatable() {
     let writer = async {
         let mut refusals = 0;
         while next.get() < ROWS {
-            let request = one_phase(context, next.get(), timestamps.timestamp().await);
+            let request = one_phase(context.clone(), next.get(), timestamps.timestamp().await);
             let response = other.kv_prewrite(request).await.unwrap().into_inner();
             // A store is busy if its timestamp is late.
             if response.region_error.is_some() && refusals < 10_000 {

@@ -69,8 +69,12 @@ async fn after_a_split_the_error_contains_both_regions() {
     }
 
     // A page of a scan ends at the end of its region.
-    let request =
-        ScanRequest { start_key: first.start.clone(), limit: 256, version: at, context: None };
+    let request = ScanRequest {
+        start_key: first.start.clone(),
+        limit: 256,
+        version: at,
+        ..Default::default()
+    };
     let (page, known) = sql.ask(b"t", request).await;
     assert!(!page.pairs.is_empty() && page.pairs.len() < 256);
     assert!(page.pairs.iter().all(|pair| pair.key < known.end), "{known:?}");
@@ -166,7 +170,7 @@ async fn after_a_leader_crash_stores_and_scheduler_name_the_new_leader() {
     let three = eventually("three replicas", async || {
         sql.forget_regions();
         let known = sql.locate(b"t1").await;
-        (known.region.peers.len() == 3).then_some(known)
+        (known.region.voters().count() == 3).then_some(known)
     })
     .await;
     let leader = eventually("a leader that both other peers know", async || {

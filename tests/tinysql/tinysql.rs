@@ -105,7 +105,7 @@ impl CachedRegion {
             region_id: self.region.id,
             region_epoch: self.region.region_epoch,
             peer: Some(self.peer()),
-            term: 0,
+            ..Context::default()
         }
     }
 
@@ -416,7 +416,7 @@ impl TinySql {
         let (mut found, mut next) = (Vec::new(), Bytes::copy_from_slice(start));
         loop {
             let request =
-                ScanRequest { start_key: next.clone(), limit: PAGE, version, context: None };
+                ScanRequest { start_key: next.clone(), limit: PAGE, version, ..Default::default() };
             let (response, known) = self.ask(&next, request).await;
             let is_full = response.pairs.len() == PAGE as usize;
             for pair in response.pairs {

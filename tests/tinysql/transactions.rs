@@ -51,7 +51,8 @@ impl TinySql {
     }
 
     pub(crate) async fn page(&mut self, start: &str, version: u64) -> Vec<KvPair> {
-        let request = ScanRequest { start_key: bytes(start), limit: 256, version, context: None };
+        let request =
+            ScanRequest { start_key: bytes(start), limit: 256, version, ..Default::default() };
         self.ask(start.as_bytes(), request).await.0.pairs
     }
 }

@@ -43,6 +43,7 @@
 //! Regions: this crate does not know them. Writing while iterating: collect a batch instead.
 
 mod batch;
+mod cache_only;
 mod cf;
 mod config;
 mod engine;
@@ -58,6 +59,7 @@ mod rocks;
 mod sst;
 
 pub use batch::{MAX_KEY_BYTES, Op, WriteBatch};
+pub use cache_only::cache_only;
 pub use cf::{Cf, Layout};
 pub use config::{Compression, Config, RocksConfig};
 pub use engine::{Cursor, Durability, Engine, Snapshot, SstInfo, SstWriter, Statistics};
@@ -77,7 +79,7 @@ pub use rocks::{OpenMode, Recovery, Rocks};
 /// number. Then a cluster can be upgraded store by store. A version that cannot do so skips a number.
 ///
 /// Version 0.1.0 has the number 2. Builds from before this number report 0.
-pub const FORMAT: u32 = 8;
+pub const FORMAT: u32 = 9;
 
 #[cfg(test)]
 mod tests;

@@ -123,6 +123,7 @@ impl Candidate {
             | Body::AppendAccept { .. }
             | Body::AppendRefuse { .. }
             | Body::HeartbeatResponse { .. }
+            | Body::Commit { .. }
             | Body::ReadIndexResponse { .. } => {}
         }
         Ok(Transition::Stay)

@@ -24,6 +24,8 @@ pub struct Core<S> {
     pub(crate) config: Config,
     /// The members of the group as of the last applied membership change.
     pub(crate) members: Vec<NodeId>,
+    /// The [learners](crate::learners) as of the same change. They are not members.
+    pub(crate) learners: Vec<NodeId>,
     /// The latest term that this node knows.
     pub(crate) term: Term,
     /// The candidate that this node has voted for in `term`.
@@ -97,6 +99,7 @@ impl<S: Storage> Core<S> {
         let mut core = Core {
             id: config.id,
             members: Vec::new(),
+            learners: conf_state.learners,
             term,
             vote,
             log: RaftLog::new(storage, committed, &config),
@@ -108,7 +111,7 @@ impl<S: Storage> Core<S> {
             config,
         };
         core.set_members(members);
-        if core.members == [core.id] {
+        if core.members == [core.id] && core.learners.is_empty() {
             // No other member can be a leader with a lease. A node that does not know its members
             // may have answered a leader, so that node waits.
             core.lease_ticks = 0;
@@ -133,7 +136,13 @@ impl<S: Storage> Core<S> {
     }
 
     pub(crate) fn conf_state(&self) -> ConfState {
-        ConfState { nodes: self.members.clone() }
+        ConfState { nodes: self.members.clone(), learners: self.learners.clone() }
+    }
+
+    /// Takes the group from a snapshot.
+    pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
+        self.set_members(conf_state.nodes);
+        self.learners = conf_state.learners;
     }
 
     /// Returns all members except this node.

@@ -114,6 +114,7 @@ impl Follower {
             | Body::AppendRefuse { .. }
             | Body::HeartbeatResponse { .. }
             | Body::VoteResponse { .. }
+            | Body::Commit { .. }
             | Body::PreVoteResponse { .. } => {}
         }
         Ok(Transition::Stay)
@@ -189,20 +190,20 @@ pub(crate) fn restore(
 ) -> Result<()> {
     let covered = Position::of_snapshot(&snapshot);
     let nodes = snapshot.metadata.as_ref().and_then(|metadata| metadata.conf_state.as_ref());
-    let nodes = nodes.map(|conf_state| conf_state.nodes.clone()).unwrap_or_default();
+    let nodes = nodes.cloned().unwrap_or_default();
     if covered.index <= core.log.committed {
         mark!("snapshot older than the commit index");
     } else if core.log.matches(covered)? {
         // The log has these entries already, and may have later ones that must not be lost.
         mark!("snapshot of entries that the log has");
         core.log.commit_to(covered.index);
-    } else if !nodes.contains(&core.id) {
+    } else if !nodes.contains(core.id) {
         // This snapshot is from before the node was added. The leader will send a later one.
         mark!("snapshot without this node");
     } else {
         slog::info!(core.logger, "restoring a snapshot"; "index" => covered.index);
         core.log.restore(snapshot);
-        core.set_members(nodes);
+        core.set_conf_state(nodes);
     }
     let match_index = core.log.committed;
     core.send(leader, Body::AppendAccept { match_index });

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //!
-//! - D1: `progress` has exactly the members of the group, sorted.
+//! - D1: `progress` has exactly the members of the group, sorted, and `learners` the learners.
 //! - D2: no `match_index` is beyond the leader's log.
 //! - D3: the log has an entry of the leader's own term, at `term_start`.
 
@@ -30,6 +30,8 @@ use crate::{Error, Index, NodeId};
 pub struct Leader {
     /// The replication progress of each member, including the leader.
     pub(crate) progress: Vec<Progress>,
+    /// The replication progress of the [learners](crate::learners).
+    pub(crate) learners: Vec<Progress>,
     /// The index of the empty entry with which the leader's term begins. The leader knows which
     /// entries are committed only when this entry is committed.
     pub(crate) term_start: Index,
@@ -67,6 +69,7 @@ impl Leader {
         let progress = core.members.iter().map(|member| Progress::new(*member, term_start));
         Leader {
             progress: progress.collect(),
+            learners: core.learners.iter().map(|id| Progress::new(*id, term_start)).collect(),
             term_start,
             // The end of the log may contain a membership change. Searching for it is not worth the
             // reads.
@@ -90,7 +93,7 @@ impl Leader {
 
     /// Advances the time by one tick.
     pub(crate) fn tick(&mut self, core: &mut Core<impl Storage>) -> Transition {
-        for progress in &mut self.progress {
+        for progress in self.all_mut() {
             progress.tick(&core.config);
         }
         if let Some(transfer) = &mut self.transfer {
@@ -156,6 +159,7 @@ impl Leader {
             | Body::TimeoutNow
             | Body::VoteResponse { .. }
             | Body::PreVoteResponse { .. }
+            | Body::Commit { .. }
             | Body::ReadIndexResponse { .. } => {}
         }
         Ok(Transition::Stay)
@@ -191,26 +195,26 @@ impl Leader {
         let position = Position { term: core.term, index: core.log.last_index() + 1 };
         core.log.append(Entry { index: position.index, term: position.term, ..entry });
         self.is_dirty = true;
-        if !core.config.async_persist {
+        if !core.counts_after_write() {
             self.update_own_match(core, position.index);
+            // The leader's own copy is the longest, so it decides only in a group of one.
+            if core.members.len() == 1 {
+                self.maybe_commit(core);
+            }
         }
         position
     }
 
-    /// Counts the leader's own copies that are on disk, if writes are asynchronous.
+    /// Counts the leader's own copies that are on disk.
     pub(crate) fn on_persisted(&mut self, core: &mut Core<impl Storage>) {
         let stabled = core.log.stabled();
         self.update_own_match(core, stabled);
+        self.maybe_commit(core);
     }
 
-    fn update_own_match(&mut self, core: &mut Core<impl Storage>, index: Index) {
+    fn update_own_match(&mut self, core: &Core<impl Storage>, index: Index) {
         if let Some(own) = self.progress.iter_mut().find(|progress| progress.id == core.id) {
             own.accepted(index);
-        }
-        // Without asynchronous writes, the leader's own copy is always the longest, so it decides
-        // only in a group of one.
-        if core.config.async_persist || core.members.len() == 1 {
-            self.maybe_commit(core);
         }
     }
 
@@ -299,7 +303,7 @@ impl Leader {
 
     /// Returns the progress of the follower `id`, or `None` if that node is not a follower.
     fn follower(&mut self, own: NodeId, id: NodeId) -> Option<&mut Progress> {
-        let progress = self.progress.iter_mut().find(|progress| progress.id == id && id != own);
+        let progress = self.all_mut().find(|progress| progress.id == id && id != own);
         if progress.is_none() {
             mark!("response from a node that is not a follower");
         }
@@ -307,7 +311,7 @@ impl Leader {
     }
 
     fn followers(&mut self, own: NodeId) -> impl Iterator<Item = &mut Progress> {
-        self.progress.iter_mut().filter(move |progress| progress.id != own)
+        self.all_mut().filter(move |progress| progress.id != own)
     }
 
     /// Sends a heartbeat to all followers. The round has a number if the leader needs the
@@ -411,6 +415,10 @@ impl Leader {
         if transferee == core.id {
             mark!("transfer to the leader itself");
             self.transfer = None;
+            return;
+        }
+        if core.learners.contains(&transferee) {
+            mark!("transfer to a learner");
             return;
         }
         let last_index = core.log.last_index();
@@ -524,7 +532,12 @@ impl Leader {
     pub(crate) fn check_invariants(&self, core: &Core<impl Storage>) {
         let ids = self.progress.iter().map(|progress| &progress.id);
         assert!(ids.eq(&core.members), "D1: {:?} {:?}", self.progress, core.members);
-        for progress in &self.progress {
+        assert!(
+            self.learners.iter().map(|it| &it.id).eq(&core.learners),
+            "D1: {:?}",
+            self.learners
+        );
+        for progress in self.all() {
             progress.check_invariants(&core.config);
             assert!(progress.match_index <= core.log.last_index(), "D2: {progress:?}");
         }

@@ -202,8 +202,6 @@
 //!
 //! - *Joint consensus* (paper, section 6). A store moves the replicas of its regions one at a time, so
 //!   changes of one member are sufficient. They are much easier to implement correctly.
-//! - *Learners.* A new member votes from the start. The driver should not propose a second change
-//!   before the new member has caught up.
 //! - *Proposals through a follower.* A follower refuses a proposal and names the leader. If a follower
 //!   forwarded proposals, a client could not know whether its command was executed.
 //! - *Byzantine members.* Each node trusts the senders of its messages to be members that follow the
@@ -230,6 +228,9 @@ pub mod progress;
 pub mod quorum;
 pub mod reads;
 mod replicate;
+
+mod deferred;
+pub mod learners;
 
 pub mod log;
 pub mod unstable;

@@ -168,6 +168,12 @@ pub enum Body {
     /// From a leader to its transferee, which has the whole log: asks the transferee to campaign at
     /// once.
     TimeoutNow,
+    /// Between a [learner](crate::learners) and a candidate. A receiver that knows of more
+    /// committed entries answers with the same message. The roles ignore it.
+    Commit {
+        /// The last entry that the sender knows to be committed.
+        position: Position,
+    },
     /// The response of a leader to a follower that has forwarded a [`Body::ReadIndex`].
     ReadIndexResponse {
         /// The commit index at which the read is linearizable.
@@ -216,6 +222,7 @@ impl Body {
             | Body::AppendRefuse { .. }
             | Body::Snapshot { .. }
             | Body::Heartbeat { .. }
+            | Body::Commit { .. }
             | Body::TimeoutNow => false,
         }
     }
@@ -278,6 +285,7 @@ impl fmt::Display for Body {
                 if *round == 0 { Ok(()) } else { write!(f, " round={round}") }
             }
             Body::TimeoutNow => f.write_str("timeout-now"),
+            Body::Commit { position } => write!(f, "commit {position}"),
             Body::ReadIndexResponse { index, context } => {
                 write!(f, "read index={index} {context:?}")
             }
@@ -305,10 +313,11 @@ impl fmt::Display for Entries<'_> {
 }
 
 fn describe_conf_change(data: &Bytes) -> String {
-    use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
+    use proto::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
     match <ConfChange as prost::Message>::decode(data.clone()) {
         Ok(change) => match change.change_type() {
             AddNode => format!("add {}", change.node_id),
+            AddLearnerNode => format!("add learner {}", change.node_id),
             RemoveNode => format!("remove {}", change.node_id),
         },
         Err(_) => "undecodable change".into(),

@@ -31,6 +31,7 @@ use std::collections::VecDeque;
 use proto::eraftpb::Entry;
 use util_core::mark;
 
+use crate::deferred::Deferred;
 use crate::message::Position;
 use crate::unstable::entry_bytes;
 use crate::{Config, Index, NodeId};
@@ -52,6 +53,8 @@ pub struct Progress {
     /// Ticks since the last message from the member, or since the leader was elected or the member
     /// added.
     pub(crate) silent_ticks: u32,
+    /// The factor by which the member may exceed the limits on the bytes of appends.
+    pub(crate) window_factor: u64,
     /// The latest heartbeat round that the member has answered.
     pub(crate) round: u64,
     /// The lease duration in that response.
@@ -61,6 +64,8 @@ pub struct Progress {
     pub(crate) is_installing: bool,
     /// The highest commit index that the leader has sent to the member in this state.
     sent_commit: Index,
+    /// The entries whose commit is not worth an append of its own.
+    pub(crate) deferred: Deferred,
     /// The member needs a snapshot because it does not know the members of the group, even if the
     /// leader still has the whole log.
     pub(crate) needs_snapshot: bool,
@@ -99,9 +104,9 @@ pub struct Inflights {
 }
 
 impl Inflights {
-    fn is_full(&self, config: &Config) -> bool {
+    fn is_full(&self, config: &Config, factor: u64) -> bool {
         self.appends.len() >= config.inflight_messages_max
-            || self.bytes >= config.inflight_bytes_max
+            || self.bytes / factor >= config.inflight_bytes_max
     }
 
     fn add(&mut self, last_index: Index, bytes: u64) {
@@ -145,10 +150,12 @@ impl Progress {
             state: ProgressState::Probe { is_waiting: false },
             is_active: false,
             silent_ticks: 0,
+            window_factor: 1,
             round: 0,
             lease_duration: 0,
             is_installing: false,
             sent_commit: 0,
+            deferred: Deferred::default(),
             needs_snapshot: false,
             is_append_required: true,
         }
@@ -221,7 +228,9 @@ impl Progress {
             ProgressState::Probe { is_waiting } => *is_waiting = false,
             // If the responses to all appends in flight were lost, the leader could never send
             // again. So one append is removed.
-            ProgressState::Replicate { inflights } if inflights.is_full(config) => {
+            ProgressState::Replicate { inflights }
+                if inflights.is_full(config, self.window_factor) =>
+            {
                 inflights.free_one();
             }
             ProgressState::Replicate { .. } | ProgressState::Snapshot { .. } => {}
@@ -276,13 +285,15 @@ impl Progress {
 
     /// Returns whether the leader should send an append now, and may do so.
     pub(crate) fn wants_append(&self, last_index: Index, commit: Index, config: &Config) -> bool {
-        let has_news = self.is_append_required || self.sent_commit < commit;
+        let has_news = self.is_append_required || self.sent_commit < self.deferred.urgent(commit);
         match &self.state {
             ProgressState::Probe { is_waiting } => {
                 !is_waiting && (has_news || self.next_index <= last_index)
             }
             ProgressState::Replicate { inflights } => {
-                has_news || (self.next_index <= last_index && !inflights.is_full(config))
+                has_news
+                    || (self.next_index <= last_index
+                        && !inflights.is_full(config, self.window_factor))
             }
             ProgressState::Snapshot { .. } => false,
         }
@@ -292,7 +303,9 @@ impl Progress {
     pub(crate) fn may_send_entries(&self, config: &Config) -> bool {
         match &self.state {
             ProgressState::Probe { .. } => true,
-            ProgressState::Replicate { inflights } => !inflights.is_full(config),
+            ProgressState::Replicate { inflights } => {
+                !inflights.is_full(config, self.window_factor)
+            }
             ProgressState::Snapshot { .. } => false,
         }
     }
@@ -303,7 +316,9 @@ impl Progress {
             ProgressState::Replicate { inflights } => inflights.bytes,
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => 0,
         };
-        config.message_bytes_max.min(config.inflight_bytes_max.saturating_sub(in_flight))
+        let widened = |bytes: u64| bytes.saturating_mul(self.window_factor);
+        widened(config.message_bytes_max)
+            .min(widened(config.inflight_bytes_max).saturating_sub(in_flight))
     }
 
     /// Records that the leader has sent an append with these entries and this commit index.

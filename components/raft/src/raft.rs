@@ -287,10 +287,12 @@ impl<S: Storage> Raft<S> {
             // has been removed since.
             return Ok(self.core.conf_state());
         }
+        self.change_learners(change);
         let mut members = self.core.members.clone();
         match change.change_type() {
             ConfChangeType::AddNode => members.push(change.node_id),
             ConfChangeType::RemoveNode => members.retain(|member| *member != change.node_id),
+            ConfChangeType::AddLearnerNode => {}
         }
         self.core.set_members(members);
         if let Role::Leader(leader) = &mut self.role {
@@ -308,11 +310,10 @@ impl<S: Storage> Raft<S> {
     /// Handles the report that entries are on disk, and with them the node's own vote in
     /// `vote_term`.
     pub(crate) fn on_persisted(&mut self, vote_term: Option<Term>) -> Result<()> {
-        if !self.core.config.async_persist {
-            return Ok(());
-        }
         match &mut self.role {
-            Role::Candidate(candidate) if vote_term == Some(self.core.term) => {
+            Role::Candidate(candidate)
+                if self.core.config.async_persist && vote_term == Some(self.core.term) =>
+            {
                 candidate.record(self.core.id, true);
                 self.tally()
             }

@@ -167,6 +167,7 @@ impl<S: Storage> RawNode<S> {
         if from == own && !body.has_no_term() {
             return Err(Error::Impossible { from, why: "this node never sent it" });
         }
+        self.raft.exchange_commit(&message)?;
         self.raft.step(message)
     }
 
@@ -245,11 +246,21 @@ impl<S: Storage> RawNode<S> {
         self.raft.core.log.limit_applying(bytes_max);
     }
 
-    /// Returns the number of followers that lack entries. It is zero if this node is no leader.
-    pub fn followers_behind(&self) -> usize {
+    /// Multiplies the limits of [`limit_appends`](Self::limit_appends) for one follower, while this node leads.
+    pub fn widen_window(&mut self, id: NodeId, factor: u64) {
+        if let Role::Leader(leader) = &mut self.raft.role
+            && let Some(progress) = leader.all_mut().find(|progress| progress.id == id)
+        {
+            progress.window_factor = factor.max(1);
+        }
+    }
+
+    /// Returns whether `id` is a follower of this node that lacks entries.
+    pub fn is_behind(&self, id: NodeId) -> bool {
         let last = self.raft.log().last_index();
-        let Role::Leader(leader) = &self.raft.role else { return 0 };
-        leader.progress.iter().filter(|progress| progress.match_index < last).count()
+        let Role::Leader(leader) = &self.raft.role else { return false };
+        id != self.raft.id()
+            && leader.all().any(|progress| progress.id == id && progress.match_index < last)
     }
 
     /// Reports that the transport could not deliver a message to `id`.

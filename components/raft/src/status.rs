@@ -80,6 +80,10 @@ pub struct FollowerStatus {
     pub silent_ticks: u32,
     /// Whether the follower has answered a heartbeat of this term.
     pub has_answered: bool,
+    /// The latest round of heartbeats that the follower has answered.
+    pub round: u64,
+    /// Whether the follower is a learner.
+    pub is_learner: bool,
     /// Whether the follower's state machine is installing a snapshot, so that it cannot become
     /// leader.
     pub is_installing: bool,
@@ -88,10 +92,10 @@ pub struct FollowerStatus {
 impl Status {
     pub(crate) fn of<S: Storage>(raft: &Raft<S>) -> Self {
         let followers = match raft.role() {
-            Role::Leader(leader) => leader.progress.as_slice(),
-            Role::Follower(_) | Role::Candidate(_) => &[],
+            Role::Leader(leader) => Some(leader.all()),
+            Role::Follower(_) | Role::Candidate(_) => None,
         };
-        let others = followers.iter().filter(|progress| progress.id != raft.id());
+        let others = followers.into_iter().flatten().filter(|progress| progress.id != raft.id());
         Status {
             id: raft.id(),
             term: raft.term(),
@@ -110,6 +114,8 @@ impl Status {
                     state: progress.state.clone(),
                     silent_ticks: progress.silent_ticks,
                     has_answered: progress.round > 0,
+                    round: progress.round,
+                    is_learner: raft.core.learners.contains(&progress.id),
                     is_installing: progress.is_installing,
                 })
                 .collect(),

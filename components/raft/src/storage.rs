@@ -124,7 +124,7 @@ impl MemoryStorage {
             return Err(StorageError::SnapshotOutOfDate);
         }
         assert!(index <= self.last_index(), "a snapshot at {index} is beyond the log");
-        let conf_state = ConfState { nodes: nodes.to_vec() };
+        let conf_state = ConfState::new(nodes.iter().copied());
         let term = self.term(index)?;
         self.snapshot = Snapshot {
             data: data.into(),

@@ -72,7 +72,7 @@ fn read_body(kind: MessageType, wire: eraftpb::Message) -> Result<Body> {
             require(covered.index <= NUMBER_MAX, "a number is out of range")?;
             require(covered.term <= wire.term, "a snapshot from a later term")?;
             let conf_state = snapshot.metadata.as_ref().and_then(|m| m.conf_state.as_ref());
-            let has_zero = conf_state.is_some_and(|conf_state| conf_state.nodes.contains(&0));
+            let has_zero = conf_state.is_some_and(|conf_state| conf_state.contains(0));
             require(!has_zero, "a member with id zero")?;
             Body::Snapshot { snapshot: Box::new(snapshot) }
         }
@@ -82,6 +82,7 @@ fn read_body(kind: MessageType, wire: eraftpb::Message) -> Result<Body> {
             Body::HeartbeatResponse { round, is_installing: !granted, lease_duration: index }
         }
         MessageType::MsgTimeoutNow => Body::TimeoutNow,
+        MessageType::MsgCommit => Body::Commit { position },
     })
 }
 
@@ -190,5 +191,9 @@ fn write_body(wire: &mut eraftpb::Message, body: Body) -> MessageType {
             MessageType::MsgHeartbeatResponse
         }
         Body::TimeoutNow => MessageType::MsgTimeoutNow,
+        Body::Commit { position } => {
+            (wire.index, wire.log_term) = (position.index, position.term);
+            MessageType::MsgCommit
+        }
     }
 }

@@ -21,6 +21,9 @@ pub struct Config {
     /// random time of one to two times this value. A lower value replaces a failed leader sooner, and a slow leader
     /// more often.
     pub election_ticks: u32,
+    /// Time without a command after which a region sleeps: it sends no heartbeats until it is needed again. The first
+    /// read after that waits for a majority. Zero means that regions never sleep.
+    pub sleep_after: Period,
 
     /// How often a leader checks whether its Raft log can be truncated.
     pub log_gc_period: Period,
@@ -85,6 +88,9 @@ pub struct Config {
     /// Whether a leader serves reads under its lease, without asking other stores. `false` means that a majority must
     /// confirm the leader before a read.
     pub lease_reads: bool,
+    /// Whether followers learn the commit of a write from the next append or heartbeat. `false` means that the leader
+    /// tells them at once, which takes up to twice as many messages.
+    pub defer_commit: bool,
 }
 
 impl Default for Config {
@@ -93,6 +99,7 @@ impl Default for Config {
             tick: Period::millis(100),
             heartbeat_ticks: 2,
             election_ticks: 10,
+            sleep_after: Period::secs(2),
             log_gc_period: Period::secs(10),
             log_gc_count: 128_000,
             log_gc_size: ByteSize::mib(72),
@@ -117,6 +124,7 @@ impl Default for Config {
             entry_cache_size: ByteSize::mib(4),
             entry_cache_total: ByteSize::mib(64),
             lease_reads: true,
+            defer_commit: true,
         }
     }
 }
@@ -124,6 +132,8 @@ impl Default for Config {
 /// The periods of [`Config`] in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticks {
+    /// See [`Config::sleep_after`]; `None` if regions never sleep.
+    pub sleep_after: Option<u64>,
     /// See [`Config::log_gc_period`].
     pub log_gc: u64,
     /// See [`Config::split_check_period`].
@@ -149,6 +159,7 @@ impl Config {
             u64::try_from(whole).unwrap_or(u64::MAX).max(1)
         };
         Ticks {
+            sleep_after: (!self.sleep_after.get().is_zero()).then(|| ticks(self.sleep_after)),
             log_gc: ticks(self.log_gc_period),
             split_check: ticks(self.split_check_period),
             region_heartbeat: ticks(self.region_heartbeat_period),

@@ -8,12 +8,16 @@ use proto::raft_serverpb::RaftMessage;
 use slog::Logger;
 use util::Rng;
 use util::clock::Instant;
+use util::worker::Tasks;
 
 use crate::config::{Config, Ticks};
+use crate::liveness::Liveness;
+use crate::message::Completion;
 use crate::ports::Transport;
 use crate::router::Router;
 use crate::snapshot::SnapManager;
 use crate::task::{ApplyTask, RegionTask, SchedulerTask};
+use crate::unpersisted::Unpersisted;
 
 /// The state that all peers of a store share.
 pub(crate) struct Context {
@@ -22,6 +26,9 @@ pub(crate) struct Context {
     pub(crate) store: StoreId,
     pub(crate) engines: Engines,
     pub(crate) router: Router,
+    pub(crate) liveness: Liveness,
+    /// The queue in which a log write reports its end.
+    pub(crate) completions: Tasks<Completion>,
     pub(crate) transport: Arc<dyn Transport>,
     /// Ticks for which a restarted peer does not vote.
     pub(crate) restart_wait_ticks: u32,
@@ -36,14 +43,12 @@ pub(crate) struct Context {
 pub(crate) struct Outgoing {
     /// The time when the turn began, which is not later than the sending of any message of the turn.
     pub(crate) now: Instant,
-    /// The changes of the raft engine.
+    /// The changes for the next write to the raft engine.
     pub(crate) batch: WriteBatch,
-    /// The batch contains state that a message of this turn confirms, so it must be synced.
-    pub(crate) must_sync: bool,
-    /// Messages that may leave before the batch is written.
+    /// What waits for that write, and for the one in progress.
+    pub(crate) unpersisted: Unpersisted,
+    /// Messages that may leave now.
     pub(crate) messages: Vec<RaftMessage>,
-    /// Messages that confirm what the batch contains, so they may leave only after the sync.
-    pub(crate) persisted_messages: Vec<RaftMessage>,
     /// The time when the oldest command was proposed that this turn has committed.
     pub(crate) oldest_committed: Option<Instant>,
     /// Tasks for the apply worker.

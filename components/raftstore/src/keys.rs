@@ -47,6 +47,9 @@ pub const PROMISE: &[u8] = &[LOCAL, 0x04];
 /// The [safe point](crate::safe_point) of the store.
 pub const SAFE_POINT: &[u8] = b"\x01gc-safe-point";
 
+/// The copy from which lost records of the scheduler are rebuilt.
+pub const RECORDS_COPY: &[u8] = b"\x01records-copy";
+
 fn region_key(kind: u8, region: RegionId, suffix: u8) -> Vec<u8> {
     let mut key = Vec::with_capacity(19);
     key.extend([LOCAL, kind]);

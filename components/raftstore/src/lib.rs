@@ -68,13 +68,12 @@
 //!
 //! A module uses only modules that come before it in this list: [`snapshot`] (files), [`keys`] and [`state`] (records
 //! on disk), `message` and `task` (the queues between threads), `traffic` and `router`, `apply` and `storage` (data and
-//! log of a region), `peer` (the decisions of a replica), [`worker`] (the loops), `node` (the threads).
+//! log of a region), `peer` (the decisions of a replica), [`worker`] (the loops), `raft_loop` and `node` (the threads).
 //!
 //! # What is left out
 //!
-//! - *Learners and joint consensus*, as in [`raft`].
+//! - *Joint consensus*, as in [`raft`].
 //! - *Reads from followers.* Each would need a message to the leader.
-//! - *Hibernation.* An idle region still ticks; a tick visits all regions in one pass.
 
 pub mod bootstrap;
 pub mod keys;
@@ -90,16 +89,19 @@ mod config;
 mod context;
 mod error;
 mod hash;
+mod liveness;
 mod message;
 mod meters;
 mod node;
 mod peer;
 mod ports;
+mod raft_loop;
 mod region_index;
 mod router;
 mod storage;
 mod task;
 mod traffic;
+mod unpersisted;
 
 pub use crate::config::{Config, Ticks};
 pub use crate::error::{Error, RegionError, Result};
@@ -110,6 +112,7 @@ pub use crate::router::{Inbound, LocalRead, RegionView, Router};
 pub use crate::storage::PeerStorage;
 pub use crate::task::*;
 pub use crate::traffic::RegionTraffic;
+pub use crate::worker::persist::LogWrite;
 pub use crate::worker::raft::RaftWorker;
 
 #[cfg(test)]

@@ -283,6 +283,8 @@ pub enum StoreMsg {
 /// A report of a worker to the raft thread.
 #[derive(Debug)]
 pub enum Completion {
+    /// The [log write](crate::LogWrite) in progress is synced.
+    Persisted,
     /// Entries are applied and written. One report covers all regions of a batch.
     Applied(Vec<Applied>),
     /// The apply worker has written the install marker of a snapshot, and applies no more entries of the region.

@@ -13,10 +13,27 @@
 //! | `answer` | the changes are written | the clients have their answers |
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use util::busy::{Activity, Busy};
 use util::clock::{Clock, Instant};
-use util::metrics::{Amount, Gauge, Latency, Metrics, Unit};
+use util::metrics::{Amount, Counter, Gauge, Latency, Metrics, Unit};
+
+/// Shows to other threads which step of some work is running. Clones share the count, which is odd during a step.
+#[derive(Clone, Default)]
+pub(crate) struct Steps(Arc<AtomicU64>);
+
+impl Steps {
+    /// Begins or ends a step.
+    pub(crate) fn advance(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn running(&self) -> Option<u64> {
+        let count = self.0.load(Ordering::Relaxed);
+        (count % 2 == 1).then_some(count)
+    }
+}
 
 /// The metrics of the raft thread.
 pub(crate) struct RaftMeters {
@@ -28,6 +45,10 @@ pub(crate) struct RaftMeters {
     pub(crate) commit: Latency,
     /// The number of messages and commands in a turn.
     pub(crate) arrived: Amount,
+    pub(crate) dropped: Counter,
+    pub(crate) write_began: Instant,
+    pub(crate) log_steps: Steps,
+    pub(crate) apply_steps: Steps,
     pub(crate) gauges: Gauges,
 }
 
@@ -35,12 +56,14 @@ pub(crate) struct RaftMeters {
 pub(crate) struct Gauges {
     pub(crate) regions: Gauge,
     pub(crate) leaders: Gauge,
+    pub(crate) sleeping: Gauge,
     pub(crate) installing: Gauge,
     pub(crate) snapshots: Gauge,
     pub(crate) inbox: Gauge,
     pub(crate) apply: Gauge,
     pub(crate) region: Gauge,
     pub(crate) scheduler: Gauge,
+    pub(crate) slow: Gauge,
 }
 
 /// The metrics of the apply worker.
@@ -50,6 +73,7 @@ pub(crate) struct ApplyMeters {
     since: Option<Instant>,
     apply: Latency,
     answer: Latency,
+    pub(crate) steps: Steps,
 }
 
 /// Declares all metrics of a store.
@@ -67,19 +91,30 @@ pub(crate) fn declare(metrics: &Metrics, clock: &Arc<dyn Clock>) -> (RaftMeters,
         sync: stages.of("sync"),
         commit: stages.of("commit"),
         arrived: metrics.amount("arrived", Unit::Count, "Messages and commands per turn"),
+        dropped: metrics.counter(
+            "dropped_messages",
+            Unit::Count,
+            "Raft messages that found a queue full",
+        ),
+        write_began: clock.now(),
+        log_steps: Steps::default(),
+        apply_steps: Steps::default(),
         gauges: Gauges {
             regions: gauge("regions", "Regions on this store"),
             leaders: gauge("leaders", "Regions that this store leads"),
+            sleeping: gauge("regions_sleeping", "Regions that sleep on this store"),
             installing: gauge("snapshots_installing", "Regions whose snapshot is being installed"),
             snapshots: gauge("snapshots", "Snapshots that have files here"),
             inbox: waiting.of("raft"),
             apply: waiting.of("apply"),
             region: waiting.of("region"),
             scheduler: waiting.of("scheduler"),
+            slow: gauge("slow", "1 while a disk is so slow that the store gives its leaders away"),
         },
     };
     let (apply, answer) = (stages.of("apply"), stages.of("answer"));
-    let apply = ApplyMeters { clock: Arc::clone(clock), since: None, apply, answer };
+    let steps = raft.apply_steps.clone();
+    let apply = ApplyMeters { clock: Arc::clone(clock), since: None, apply, answer, steps };
     (raft, apply)
 }
 

@@ -16,27 +16,25 @@
 //! other workers.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use crossbeam_channel::Select;
 use engine::Engines;
 use proto::StoreId;
 use proto::metapb::Store;
 use slog::{Logger, info, o};
 use util::Rng;
-use util::busy::Activity;
 use util::clock::Clock;
 use util::metrics::Metrics;
-use util::ticker::Ticker;
 use util::worker::{self, Alarm, Queue, Tasks, Thread, Worker};
 
 use crate::bootstrap;
 use crate::config::Config;
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::liveness::Liveness;
 use crate::message::{Completion, StoreMsg};
 use crate::meters::{self, RaftMeters};
 use crate::ports::{SchedulerClient, Transport};
+use crate::raft_loop;
 use crate::router::{Inbound, Router};
 use crate::snapshot::SnapManager;
 use crate::state;
@@ -134,14 +132,16 @@ impl Setup {
         );
         let apply =
             ApplyWorker::new(kv, router.clone(), Tasks::clone(&reports), apply_meters, log.clone());
-        let scheduler = SchedulerWorker::new(scheduler, reports, log.clone());
+        let scheduler = SchedulerWorker::new(scheduler, Tasks::clone(&reports), log.clone());
         let ticks = config.ticks();
         let context = Context {
+            liveness: Liveness::new(&config),
             config,
             ticks,
             store,
             engines,
             router: router.clone(),
+            completions: reports,
             transport,
             restart_wait_ticks: 0,
             snapshots,
@@ -226,13 +226,19 @@ impl Node {
         let StoreParts { router, apply, region, scheduler, raft } =
             setup.parts_with_metrics(false, metrics);
         let (apply, apply_worker) = Worker::spawn("apply", APPLY_QUEUE, alarm, apply)?;
+        let (scans, scan_worker) =
+            Worker::spawn("region-scans", SLOW_QUEUE, alarm, region.clone())?;
+        let region = region.with_scans(scans);
         let (region, region_worker) = Worker::spawn("region", SLOW_QUEUE, alarm, region)?;
         let (scheduler, scheduler_worker) =
             Worker::spawn("scheduler-calls", SLOW_QUEUE, alarm, scheduler)?;
-        let worker = raft.build(Workers { apply, region, scheduler })?;
+        let mut worker = raft.build(Workers { apply, region, scheduler })?;
+        // The only peer of a region does not wait for the first tick, and the scheduler must hear of its store first.
+        worker.report();
+        campaign_where_alone(&mut worker)?;
         let stop = router.inbox();
-        let raft = Thread::spawn("raft", alarm, move || run(worker, &*clock, tick))?;
-        let workers = vec![apply_worker, region_worker, scheduler_worker];
+        let (raft, standby) = raft_loop::spawn(worker, clock, tick, alarm)?;
+        let workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];
         Ok(Node { router, stop, raft, workers, engines, log })
     }
 
@@ -262,45 +268,13 @@ impl Node {
     }
 }
 
-/// The loop of the raft thread.
-fn run(mut worker: RaftWorker, clock: &dyn Clock, tick: Duration) {
-    let mut ticker = Ticker::new(tick, clock.now());
-    let failed = loop {
-        let mut now = clock.now();
-        if ticker.is_due(now) {
-            if let Err(error) = worker.tick(now) {
-                break error;
-            }
-            now = clock.now();
+/// Lets each peer campaign that is the only one of its region. It would wait for another leader in vain.
+fn campaign_where_alone(worker: &mut RaftWorker) -> Result<()> {
+    for (id, peer) in &mut worker.peers {
+        if peer.region().peers.len() == 1 && peer.stage.takes_messages() {
+            peer.node.campaign().map_err(crate::peer::at(*id))?;
+            worker.dirty.insert(*id);
         }
-        worker.meters.begin(Activity::Waiting, now);
-        wait(&worker, ticker.until_due(now));
-        let now = clock.now();
-        worker.meters.begin(Activity::Working, now);
-        if let Err(error) = worker.turn(now) {
-            break error;
-        }
-        if worker.is_stopping() {
-            return;
-        }
-    };
-    // The store can no longer persist its state, so the process must end.
-    panic!("the store stops: {failed}");
-}
-
-/// Time after which the raft thread offers a task again that did not fit into a worker's queue.
-const RETRY: Duration = Duration::from_millis(1);
-
-/// Waits until there is something to do, or a tick is due.
-fn wait(worker: &RaftWorker, until_tick: Duration) {
-    if worker.has_arrivals() {
-        return;
     }
-    let timeout = if worker.has_work() { until_tick.min(RETRY) } else { until_tick };
-    let (inbox, completions) = worker.queues();
-    let mut select = Select::new();
-    select.recv(inbox.receiver());
-    select.recv(completions.receiver());
-    // The next turn finds out which of the two happened.
-    let _ = select.ready_timeout(timeout);
+    Ok(())
 }

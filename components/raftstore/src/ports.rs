@@ -52,6 +52,8 @@ pub struct RegionHeartbeat {
     pub approximate_size: u64,
     /// The store's `region-size-split`, or zero until the store has measured the region.
     pub split_size: u64,
+    /// The region sleeps, so its next report may take minutes.
+    pub is_asleep: bool,
 }
 
 /// The calls to the scheduler. A worker of its own makes them, so they may block.

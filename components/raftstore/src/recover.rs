@@ -280,7 +280,13 @@ impl<'a> Kept<'a> {
     /// Returns a part as it begins again.
     fn alone(&self, part: &Region, epoch: RegionEpoch) -> Region {
         let own = part.peer_on_store(self.replica.store).copied().unwrap_or(self.replica.own);
-        Region { peers: vec![own], region_epoch: Some(epoch), merge: None, ..part.clone() }
+        Region {
+            peers: vec![own],
+            region_epoch: Some(epoch),
+            merge: None,
+            learners: Vec::new(),
+            ..part.clone()
+        }
     }
 }
 
@@ -398,6 +404,8 @@ impl<'a> Survivors<'a> {
             (*part == replayed.region || is_split_off) && self.loss(part) == Loss::Nothing
         };
         parts.iter().all(is_served)
+            // Neither a learner nor a voter without data campaigns.
+&& replicas.iter().any(|it| !it.region.is_learner(it.own.id))
             && replayed.region.merge.is_none()
             && replicas.iter().all(|it| it.storage.region().merge.is_none())
             && replicas.iter().all(|it| it.region.epoch().generation() == generation)
@@ -437,7 +445,7 @@ impl<'a> Survivors<'a> {
                 && !self.installs.iter().any(is_broken)
                 && tombstone.is_none_or(|gone| stale::is_newer_peer(**peer, region.epoch(), gone))
         };
-        region.peers.iter().filter(is_here).count() > region.peers.len() / 2
+        region.voters().filter(is_here).count() > region.voters().count() / 2
     }
 
     fn describe(&self, kept: &Kept<'_>, part: &Region, epoch: RegionEpoch) -> Recovered {

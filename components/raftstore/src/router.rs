@@ -22,7 +22,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 use engine::Engine;
@@ -54,6 +54,8 @@ pub struct RegionView {
     pub leader: Option<Peer>,
     /// The end of the lease, until which the peer may answer reads without its followers.
     pub lease_until: Option<Instant>,
+    /// The last index of the log, if the peer has applied all of it and the region is not part of a merge.
+    pub settled_at: Option<u64>,
 }
 
 impl RegionView {
@@ -89,8 +91,10 @@ struct Shared {
     kv: Arc<dyn Engine>,
     clock: Arc<dyn Clock>,
     inbox: Tasks<Inbound>,
+    dropped: AtomicUsize,
     slots: RwLock<BTreeMap<RegionId, Arc<Slot>>>,
     is_caught_up: AtomicBool,
+    has_lost_reports: AtomicBool,
     safe_point: AtomicU64,
 }
 
@@ -119,7 +123,18 @@ impl Router {
     ) -> Self {
         let (slots, is_caught_up) = (RwLock::default(), AtomicBool::new(false));
         let safe_point = AtomicU64::new(0);
-        Router(Arc::new(Shared { store, kv, clock, inbox, slots, is_caught_up, safe_point }))
+        let dropped = AtomicUsize::new(0);
+        Router(Arc::new(Shared {
+            store,
+            kv,
+            clock,
+            inbox,
+            dropped,
+            slots,
+            is_caught_up,
+            has_lost_reports: AtomicBool::new(false),
+            safe_point,
+        }))
     }
 
     /// Returns the id of the store.
@@ -194,7 +209,14 @@ impl Router {
         } else {
             Inbound::Store(StoreMsg::Raft(message))
         };
-        drop(self.0.inbox.try_send(inbound));
+        if self.0.inbox.try_send(inbound).is_err() {
+            self.0.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the number of Raft messages that were dropped since the last call.
+    pub(crate) fn take_dropped(&self) -> usize {
+        self.0.dropped.swap(0, Ordering::Relaxed)
     }
 
     /// Receives a message with a snapshot whose files have arrived. `taken` is answered when the store has
@@ -244,6 +266,27 @@ impl Router {
     pub fn views(&self) -> Vec<RegionView> {
         let slots = self.0.slots.read().expect(UNPOISONED);
         slots.values().map(|slot| slot.view()).collect()
+    }
+
+    /// Returns the published states of at most `limit` regions, from the id `start` on.
+    pub fn views_from(&self, start: RegionId, limit: usize) -> Vec<RegionView> {
+        let slots = self.0.slots.read().expect(UNPOISONED);
+        slots.range(start..).take(limit).map(|(_, slot)| slot.view()).collect()
+    }
+
+    /// Returns the number of regions of this store.
+    pub fn region_count(&self) -> usize {
+        self.0.slots.read().expect(UNPOISONED).len()
+    }
+
+    /// Lets all sleeping leaders report soon, because the scheduler has missed reports, or is a new one.
+    pub fn report_again(&self) {
+        self.0.has_lost_reports.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that was requested since the last call.
+    pub(crate) fn take_lost_reports(&self) -> bool {
+        self.0.has_lost_reports.swap(false, Ordering::Relaxed)
     }
 
     /// Returns the traffic of the regions with the most calls since the last report, the hottest first. The second
@@ -332,6 +375,16 @@ impl Router {
     pub fn read_stale(&self, view: &RegionView) -> engine::Result<RegionSnapshot> {
         let region = Arc::clone(&view.region);
         Ok(RegionSnapshot { region, term: view.term, snapshot: self.0.kv.snapshot()? })
+    }
+
+    /// Returns data that contains every entry that the peer had acknowledged at the time of `view`. Returns `None` if
+    /// that is not certain.
+    pub fn read_settled(&self, view: &RegionView) -> Option<RegionSnapshot> {
+        let index = view.settled_at?;
+        let snapshot = self.read_stale(view).ok()?;
+        // A removal or a Raft snapshot may have cleared the range meanwhile.
+        let after = self.view(view.region.region_id())?;
+        (after.peer.id == view.peer.id && after.settled_at == Some(index)).then_some(snapshot)
     }
 
     /// Returns the number of records that a region has put into the column family `write`, since this store started or

@@ -112,7 +112,7 @@ fn count(
 }
 
 /// Returns encoded keys closely before and after a raw key. Both are after the record `last_transactional`.
-fn fences(raw_key: &[u8], last_transactional: &[u8]) -> [Vec<u8>; 2] {
+pub fn fences(raw_key: &[u8], last_transactional: &[u8]) -> [Vec<u8>; 2] {
     let upper = border::first_key(raw_key).max(vec![0]);
     let mut lower = upper.clone();
     if let Some(last @ 1..) = lower.pop() {

@@ -13,6 +13,7 @@ use proto::metapb::{Region, RegionEpoch};
 use proto::raft_serverpb::{
     PeerState, RaftApplyState, RaftLocalState, RaftTruncatedState, RegionLocalState, StoreIdent,
 };
+use proto::tinykvext::RecordsCopy;
 use proto::{RegionId, StoreId};
 
 use crate::error::{Error, Result};
@@ -68,6 +69,11 @@ pub(crate) fn load<M: Message + Default>(
 /// Returns the ids of the cluster and the store.
 pub fn store_ident(kv: &dyn Engine) -> Result<Option<StoreIdent>> {
     load(kv, keys::STORE_IDENT, "store ident", RegionId::INVALID)
+}
+
+/// Returns the store's copy of the scheduler's records.
+pub fn records_copy(kv: &dyn Engine) -> Result<Option<RecordsCopy>> {
+    load(kv, keys::RECORDS_COPY, "copy of the scheduler's records", RegionId::INVALID)
 }
 
 /// Returns the [safe point](crate::safe_point) on disk; zero on a new disk.
@@ -238,6 +244,7 @@ pub(crate) fn tombstone_region(
     region.region_epoch = Some(epoch);
     if known.conf_ver < epoch.conf_ver {
         region.peers.clear();
+        region.learners.clear();
     }
     if region.peer_on_store(StoreId::new(peer.store_id)).is_none() {
         region.peers.push(peer);

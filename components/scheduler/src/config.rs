@@ -41,6 +41,10 @@ pub struct Config {
     /// Length of the window of timestamps that the scheduler reserves on disk in advance. A longer window means fewer
     /// writes. After a restart, timestamps continue behind the window.
     pub tso_save_interval: Period,
+    /// Rebuild lost records from these files of `tinykv-ctl inventory`, one of each store, and exit.
+    pub rebuild: Vec<PathBuf>,
+    /// Ids of the stores that are gone for good, and have no inventory for the rebuild.
+    pub lost: Vec<String>,
     /// Use of the etcd behind `etcd-endpoints`.
     pub etcd: Etcd,
     /// Replication of regions.
@@ -170,6 +174,8 @@ impl Default for Config {
             etcd_endpoints: Vec::new(),
             lease: Period::secs(3),
             tso_save_interval: Period::secs(3),
+            rebuild: Vec::new(),
+            lost: Vec::new(),
             etcd: Etcd::default(),
             replication: Replication::default(),
             schedule: schedule::config::Config::default(),
@@ -189,7 +195,7 @@ pub fn address(url: &str) -> Option<SocketAddr> {
     without_scheme(url)?.parse().ok()
 }
 
-fn without_scheme(url: &str) -> Option<&str> {
+pub(crate) fn without_scheme(url: &str) -> Option<&str> {
     let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))?;
     Some(rest.trim_end_matches('/'))
 }
@@ -257,6 +263,7 @@ impl Config {
             "etcd-endpoints with https need etcd.ca, etcd.certificate and etcd.key, from an \
              authority that only etcd uses; see docs/security.md",
         );
+        require(self.lost.is_empty() || !self.rebuild.is_empty(), "lost needs rebuild");
         require(self.lease >= Period::secs(1), "lease must be at least 1s");
         let window = Period::millis(100)..=Period::secs(60);
         require(window.contains(&self.tso_save_interval), "tso-save-interval must be 100ms to 1m");
@@ -337,6 +344,14 @@ pub struct Flags {
     #[arg(long, value_name = "URLS", global = true)]
     etcd_endpoints: Option<String>,
 
+    /// Rebuild lost records from these files of `tinykv-ctl inventory`, one of each store, and exit.
+    #[arg(long, value_name = "FILES", global = true)]
+    rebuild: Option<String>,
+
+    /// Ids of the stores that are gone for good, and have no inventory for the rebuild.
+    #[arg(long, value_name = "IDS", global = true)]
+    lost: Option<String>,
+
     #[command(flatten)]
     security: SecurityFlags,
 }
@@ -351,6 +366,8 @@ impl server_common::arguments::Flags for Flags {
             ("status-addr", "-status-addr", &self.status_addr),
             ("http-addr", "--http-addr", &self.http_addr),
             ("etcd-endpoints", "--etcd-endpoints", &self.etcd_endpoints),
+            ("rebuild", "--rebuild", &self.rebuild),
+            ("lost", "--lost", &self.lost),
         ];
         let given = |(setting, flag, value): (_, _, &Option<String>)| {
             FlagValue::from(setting, flag, value.as_ref())

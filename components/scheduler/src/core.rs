@@ -201,6 +201,11 @@ impl Core {
             );
             return Err(Error::invalid(text));
         }
+        if !self.context(now).view.keeps_apart(&region, from, to) {
+            return Err(Error::invalid(format!(
+                "store {to} shares its zone or host with another replica of region {id}; choose another store"
+            )));
+        }
         let peer = self.ids.take().ok_or_else(|| Error::Records("no ids are left".into()))?;
         let view = ClusterView { cluster: &self.cluster, now };
         let operator = view.move_peer("move-peer", &region, from, (to, peer), Kind::ADMIN);

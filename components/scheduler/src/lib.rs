@@ -39,7 +39,7 @@
 //!
 //! # What is left out
 //!
-//! Weights and labels of stores, and hot spots: TinyKV's protocol has no messages for them.
+//! Rules that place certain keys on certain stores, and moves of followers because of their load.
 
 pub mod cluster;
 pub mod config;
@@ -55,6 +55,7 @@ pub mod member;
 pub mod meta;
 pub mod metrics;
 pub mod node;
+pub mod rebuild;
 pub mod recorder;
 pub mod records;
 pub mod schedule;

@@ -19,6 +19,14 @@ pub struct Meters {
     pub regions: Gauge,
     /// Known stores.
     pub stores: Gauge,
+    /// 1 while this scheduler is the leader.
+    pub leader: Gauge,
+    /// Stores that send no heartbeats.
+    pub stores_down: Gauge,
+    /// Stores whose disk is almost full.
+    pub stores_full: Gauge,
+    /// Replicas that the region with the fewest lacks.
+    pub replicas_missing: Gauge,
     /// Operators in progress.
     pub operators: Gauge,
     /// Leases of etcd's API.
@@ -40,6 +48,13 @@ impl Meters {
             commands_dropped: count("commands_dropped", "Commands that could not be sent"),
             regions: gauge("regions", "Regions known"),
             stores: gauge("stores", "Stores known"),
+            leader: gauge("leader", "1 while this scheduler is the leader"),
+            stores_down: gauge("stores_down", "Stores that send no heartbeats"),
+            stores_full: gauge("stores_full", "Stores whose disk is almost full"),
+            replicas_missing: gauge(
+                "replicas_missing",
+                "Replicas that the region with the fewest lacks",
+            ),
             operators: gauge("plans", "Operators in progress"),
             leases: gauge("leases", "Leases of etcd's API"),
             watchers: gauge("watchers", "Watchers of etcd's API"),

@@ -33,11 +33,12 @@ use crate::meta::worker::KeySpaceWorker;
 use crate::meta::{self, Identity, KeySpace, Limits};
 use crate::metrics::Meters;
 use crate::recorder::{self, Recorder};
-use crate::records::{EngineRecords, Records};
+use crate::records::{EngineRecords, Record, Records};
 use crate::service::etcd::{Backend, Etcd};
 use crate::service::extension::Extension;
 use crate::service::forward::Forwarder;
 use crate::service::limits::CallLimits;
+use crate::service::pd::PdService;
 use crate::service::scheduler::Service;
 use crate::service::status::SchedulerStatus;
 use crate::state::State;
@@ -101,6 +102,9 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         about: about.clone(),
         logger: logger.clone(),
     };
+    if !config.rebuild.is_empty() {
+        return runtime.block_on(crate::rebuild::run(config, &environment));
+    }
     let running = runtime.block_on(async {
         let running = Running::start(config, environment).await?;
         if let Some(addr) = running.status_addr {
@@ -244,6 +248,26 @@ impl Metadata {
     }
 }
 
+/// Writes the first records of the cluster. Returns `false` if the cluster has records or a leader.
+pub(crate) async fn create_records(
+    config: &Config,
+    environment: &Environment,
+    records: &[Record],
+) -> Result<bool, NodeError> {
+    let security = open_security(config, environment)?;
+    let mut rng = Rng::new(environment.clock.seed());
+    let metadata = Metadata::find(config, environment, &security, &mut rng).await?;
+    if let Some(external) = metadata.external {
+        let created = external.etcd.create_records(records).await;
+        return created.map_err(|error| NodeError::Etcd(error.to_string()));
+    }
+    let is_new = metadata.records.load()?.cluster.is_none();
+    if is_new {
+        metadata.records.save(records)?;
+    }
+    Ok(is_new)
+}
+
 /// Starts the thread that owns the key space.
 fn own_space(
     config: &Config,
@@ -384,6 +408,7 @@ impl Running {
         background.spawn(gc.run(stopping.clone()));
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
+        let pd = PdService::new(Arc::clone(&state), recorder.clone());
         let routes = transport()
             .layer(peer_layer())
             .layer(Guard::new(&security, logger.clone()))
@@ -392,6 +417,7 @@ impl Running {
             )
             .add_service(limits.wrap(settings.into_server(logger.clone())))
             .add_service(limits.wrap(Service::new(Arc::clone(&state), recorder).into_server()))
+            .add_service(limits.wrap(pd.into_server()))
             .add_service(limits.wrap(etcd.kv()))
             .add_service(limits.wrap(etcd.watches()))
             .add_service(limits.wrap(etcd.leases()))

@@ -57,7 +57,7 @@ const IDS: &str = "alloc_id";
 const SAFE_POINT: &str = "gc/safe_point";
 const REQUESTED: &str = "gc/requested";
 const HOLDS: &str = "gc/named_holds";
-const CLUSTER: &str = "raft";
+pub(crate) const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
 pub(crate) const TOKENS: &str = "tokens/";
 

@@ -59,10 +59,6 @@ impl Runner for TickWorker {
         }
         let commands = {
             let mut core = state.core();
-            let signed = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-            state.meters.regions.set(signed(core.cluster.regions.len()));
-            state.meters.stores.set(signed(core.cluster.stores.len()));
-            state.meters.operators.set(signed(core.controller.iter().count()));
             self.log_shortage(&core.cluster, now);
             core.tick(now)
         };

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use proto::tinykvext::GcStats;
 use slog::{Logger, debug, warn};
 use storage::{Collector, Error};
 use tokio::time::{sleep, timeout};
@@ -13,6 +14,9 @@ use crate::scheduler_adapter::SchedulerAdapter;
 
 /// How often the store reports its progress, and learns the safe point.
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
+
+/// An idle collector looks at so many regions for each heartbeat, on average.
+const IDLE_REGIONS: usize = 2000;
 
 /// How long a region without a majority may delay the others.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,16 +29,27 @@ pub(crate) async fn run(mut collector: Collector, scheduler: &SchedulerAdapter, 
     let mut safe_point = 0;
     loop {
         let reported = collector.stats(SystemClock.now());
-        match scheduler.gc_heartbeat(reported).await {
-            Ok(published) => safe_point = published,
-            Err(error) => debug!(log, "the scheduler gives no safe point"; "error" => %error),
-        }
+        safe_point = heartbeat(scheduler, reported, log).await.unwrap_or(safe_point);
         collect(&mut collector, safe_point, log).await;
         // News is reported at once, because `tinykv-ctl gc` waits for it.
         if reported.regions_pending == 0 && collector.stats(SystemClock.now()) == reported {
             sleep(HEARTBEAT_PERIOD).await;
+            for _ in 0..collector.region_count() / IDLE_REGIONS {
+                if heartbeat(scheduler, reported, log).await.is_some_and(|new| new > safe_point) {
+                    break;
+                }
+                sleep(HEARTBEAT_PERIOD).await;
+            }
         }
     }
+}
+
+/// Reports to the scheduler, and returns its safe point.
+async fn heartbeat(scheduler: &SchedulerAdapter, stats: GcStats, log: &Logger) -> Option<u64> {
+    let published = scheduler.gc_heartbeat(stats).await;
+    published
+        .inspect_err(|error| debug!(log, "the scheduler gives no safe point"; "error" => %error))
+        .ok()
 }
 
 /// Collects until no region is due, or the next heartbeat is.

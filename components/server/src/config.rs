@@ -5,7 +5,11 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
-use util::units::ByteSize;
+use util::units::{ByteSize, Period};
+
+use crate::labels::Labels;
+
+use crate::machine::Machine;
 
 /// Maximum size of a gRPC message: the largest value with its key and the other fields. Go TinyKV has the
 /// same limit.
@@ -27,6 +31,9 @@ pub struct Config {
     pub status_addr: String,
     /// Address of the scheduler. Several addresses are separated by commas.
     pub scheduler: String,
+    /// Where the store is, as in `zone=a,host=h1`. The scheduler keeps the replicas of a region in different zones, or
+    /// else on different hosts.
+    pub labels: String,
     /// Whether the store belongs to a cluster and replicates its data. `false` means a single node without a scheduler
     /// and without regions.
     pub raft: bool,
@@ -39,11 +46,16 @@ pub struct Config {
     /// the file and can run. New data is refused while less than four times this size is free, and less than a quarter
     /// of the disk. `0` disables both.
     pub reserve: ByteSize,
+    /// Memory from which the sizes of caches and buffers follow. `0` means that of the machine, or the limit of the
+    /// cgroup if that is lower. Set it if the store shares the machine.
+    pub memory: ByteSize,
     /// Whether the store is cut off from the scheduler and from all other stores, as by a failed network. This is for
     /// drills: clients still reach the store.
     pub cut_off: bool,
     /// Limits on requests in progress.
     pub limits: Limits,
+    /// Regions with many calls.
+    pub hot_regions: HotRegions,
     /// Encryption of connections, and the roles of clients.
     pub security: security::Config,
     /// Logging.
@@ -61,7 +73,7 @@ pub struct Limits {
     /// Maximum number of calls in progress, over all clients. Further calls are refused, and clients retry them.
     pub calls: u32,
     /// Maximum memory for requests in progress and for responses that clients have not received yet. Further requests
-    /// are refused, and clients retry them.
+    /// are refused, and clients retry them. `0` means an eighth of `memory`, and at most 256 MiB.
     pub bytes: ByteSize,
     /// Maximum rate at which the store sends snapshots, in bytes per second over all receivers.
     pub snapshot_bytes: ByteSize,
@@ -69,7 +81,24 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits { calls: 8192, bytes: ByteSize::mib(256), snapshot_bytes: ByteSize::mib(100) }
+        Limits { calls: 8192, bytes: ByteSize::new(0), snapshot_bytes: ByteSize::mib(100) }
+    }
+}
+
+/// When a region is hot.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
+pub struct HotRegions {
+    /// Reads and writes a second at which a region is split, if it has two thirds of the calls of its store. From a
+    /// quarter of this number on, the scheduler spreads the leaders of regions and does not merge them. `0` disables both.
+    pub calls: u64,
+    /// Time over which the store measures its calls. A split needs two such periods.
+    pub period: Period,
+}
+
+impl Default for HotRegions {
+    fn default() -> Self {
+        HotRegions { calls: 3000, period: Period::secs(10) }
     }
 }
 
@@ -81,15 +110,23 @@ impl Default for Config {
             advertise_addr: String::new(),
             status_addr: "127.0.0.1:20180".to_owned(),
             scheduler: "127.0.0.1:2379".to_owned(),
+            labels: String::new(),
             raft: true,
             sync: true,
             reflection: false,
             reserve: ByteSize::mib(256),
+            memory: ByteSize::new(0),
             cut_off: false,
             limits: Limits::default(),
+            hot_regions: HotRegions::default(),
             security: security::Config::default(),
             log: util::log::Config::default(),
-            engine: engine::Config::default(),
+            engine: engine::Config {
+                block_cache: ByteSize::new(0),
+                write_buffer_total: ByteSize::new(0),
+                kv: engine::RocksConfig { open_files: 0, ..engine::RocksConfig::default() },
+                ..engine::Config::default()
+            },
             raftstore: raftstore::Config::default(),
         }
     }
@@ -115,10 +152,20 @@ impl Config {
         if !self.status_addr.is_empty() && self.status_addr.parse::<SocketAddr>().is_err() {
             problems.push("status-addr must be an IP address and a port, or empty".to_owned());
         }
+        problems.extend(Labels::parse(&self.labels).err());
+        // The scheduler expects to see the effect of a transfer after half a minute.
+        if !(Period::secs(1)..=Period::secs(10)).contains(&self.hot_regions.period) {
+            problems.push("hot-regions.period must be between 1s and 10s".to_owned());
+        }
         if self.limits.calls == 0 {
             problems.push("limits.calls must not be zero".to_owned());
         }
-        if self.limits.bytes.as_usize() < MESSAGE_BYTES_MAX {
+        if self.memory.get() != 0 && self.memory < ByteSize::mib(256) {
+            problems
+                .push("memory must be at least 256MiB, or 0 for that of the machine".to_owned());
+        }
+        let fitted = Machine::ASSUMED.fit(self);
+        if fitted.limits.bytes.as_usize() < MESSAGE_BYTES_MAX {
             problems.push("limits.bytes must be at least 10MiB, which is one message".to_owned());
         }
         if self.limits.snapshot_bytes < ByteSize::mib(1) {
@@ -134,7 +181,7 @@ impl Config {
             .extend(self.security.validate().into_iter().map(|text| format!("security.{text}")));
         let regions = self.raftstore.validate();
         problems.extend(regions.into_iter().map(|text| format!("raftstore.{text}")));
-        problems.extend(self.engine.validate().into_iter().map(|text| format!("engine.{text}")));
+        problems.extend(fitted.engine.validate().into_iter().map(|text| format!("engine.{text}")));
         problems
     }
 }
@@ -176,6 +223,10 @@ pub struct Flags {
     #[arg(long, value_name = "HOST:PORT,...", global = true)]
     scheduler: Option<String>,
 
+    /// Where the store is; the scheduler keeps replicas in different zones and on different hosts.
+    #[arg(long, value_name = "zone=NAME,host=NAME", global = true)]
+    labels: Option<String>,
+
     /// Run a single node without a scheduler and without replication.
     #[arg(long, global = true)]
     standalone: bool,
@@ -192,6 +243,7 @@ impl server_common::arguments::Flags for Flags {
             ("path", "-path", &self.path),
             ("status-addr", "-status-addr", &self.status_addr),
             ("scheduler", "-scheduler", &self.scheduler),
+            ("labels", "--labels", &self.labels),
             ("raft", "--standalone", &raft),
         ];
         let value = |(setting, flag, value): (_, _, &Option<String>)| {

@@ -27,7 +27,9 @@ use util::worker::{Alarm, Thread};
 
 use crate::config::Config;
 use crate::error::NodeError;
+use crate::hot::Watcher;
 use crate::meters::StreamMeters;
+use crate::records::Copier;
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;
@@ -82,6 +84,7 @@ impl Member {
         let cluster = scheduler.cluster();
         let store = raftstore::bootstrap_store(&engines, &*scheduler, cluster, address)?;
         info!(log, "joined the cluster"; "cluster" => cluster, "store" => store.id);
+        let copier = Copier::open(config, Arc::clone(&engines.kv), &scheduler)?;
 
         let snapshots = open_snapshots(config, log)?;
         let resolver = Arc::clone(&scheduler) as Arc<dyn Resolver>;
@@ -116,7 +119,8 @@ impl Member {
         scheduler.set_router(node.router().clone());
         let (storage, responses) = Replicated::new(node.router().clone()).for_runtime();
         runtime.spawn(responses);
-        let collector = spawn_collector(node.router(), &scheduler, alarm, log)?;
+        let watcher = Watcher::new(config, &storage, Arc::clone(&engines.kv), log.clone());
+        let collector = spawn_collector(node.router(), watcher, copier, &scheduler, alarm, log)?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
         let member = Member {
@@ -173,6 +177,7 @@ impl Member {
             snapshots: Arc::clone(&self.snapshots),
             kv: Arc::clone(&self.engines.kv),
             scheduler: Arc::clone(&self.scheduler) as Arc<dyn SchedulerClient>,
+            client: self.scheduler.stores.clone(),
             is_closing: self.closing.subscribe(),
             meters: self.meters.clone(),
             record: self.transport.record(),
@@ -196,7 +201,7 @@ impl Member {
         }
         info!(self.log, "transferring leaders to other stores"; "regions" => led.len());
         for view in &led {
-            let others = view.region.peers.iter().filter(|peer| **peer != view.peer);
+            let others = view.region.voters().filter(|peer| **peer != view.peer);
             transfer_leader(router, view.clone(), others.copied().collect());
         }
         let clock = SystemClock;
@@ -222,7 +227,8 @@ impl Member {
 
 /// Returns the regions that this store leads and that have other peers.
 fn led_regions(router: &Router) -> impl Iterator<Item = RegionView> {
-    let is_led = |view: &RegionView| view.leader == Some(view.peer) && view.region.peers.len() > 1;
+    let is_led =
+        |view: &RegionView| view.leader == Some(view.peer) && view.region.voters().count() > 1;
     router.views().into_iter().filter(is_led)
 }
 
@@ -246,9 +252,11 @@ fn transfer_leader(router: &Router, view: RegionView, mut others: Vec<Peer>) {
     router.command(header, command, reply);
 }
 
-/// Starts the thread that collects garbage until `scheduler` is closed.
+/// Starts the thread that collects garbage, watches for hot regions and copies the records until `scheduler` is closed.
 fn spawn_collector(
     router: &Router,
+    watcher: Watcher,
+    copier: Copier,
     scheduler: &Arc<SchedulerAdapter>,
     alarm: &Alarm,
     log: &Logger,
@@ -256,7 +264,13 @@ fn spawn_collector(
     let collector = Collector::new(router.clone());
     let (scheduler, log) = (Arc::clone(scheduler), log.clone());
     Thread::spawn("collector", alarm, move || {
-        scheduler.run_until_closed(crate::collector::run(collector, &scheduler, &log));
+        scheduler.run_until_closed(async {
+            tokio::join!(
+                crate::collector::run(collector, &scheduler, &log),
+                watcher.run(&scheduler),
+                copier.run(&scheduler)
+            );
+        });
     })
 }
 

@@ -29,6 +29,7 @@ use crate::address;
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::error::NodeError;
+use crate::machine::Machine;
 use crate::member::{ClusterContext, Member};
 use crate::reserve::Reserve;
 use crate::scheduler_adapter::SchedulerAdapter;
@@ -62,6 +63,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a node until a signal or an error stops it.
 pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeError> {
+    let config = &Machine::measure().fit(config);
     let addr = config.addr.parse().expect("the settings were validated");
     for address in std::iter::once(addr).chain(config.status_addr.parse()) {
         config.security.check_exposure(address).map_err(NodeError::Exposed)?;
@@ -70,6 +72,8 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         }
     }
     let security = Security::of_server(&config.security, Arc::new(SystemClock), logger.clone())?;
+    info!(logger, "memory divided"; "memory" => %config.memory,
+        "block_cache" => %config.engine.block_cache, "open_files" => config.engine.kv.open_files);
     let stop = Stop::new();
     listen_to_signals(stop.trigger(), logger.clone())?;
     let failure = Arc::new(Failure::new(stop.trigger()));
@@ -223,14 +227,8 @@ impl Backend {
         }
         let is_stopping = || environment.stopping.is_asked();
         let (disk, security) = (Arc::clone(environment.disk), environment.security);
-        let Some(scheduler) = SchedulerAdapter::connect(
-            &config.scheduler,
-            security,
-            disk,
-            failure,
-            logger,
-            is_stopping,
-        )?
+        let Some(scheduler) =
+            SchedulerAdapter::connect(config, security, disk, failure, logger, is_stopping)?
         else {
             return Ok(None);
         };

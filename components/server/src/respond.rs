@@ -1,4 +1,4 @@
-//! Translates our errors into those of the wire. Only this file creates `errorpb` errors, the errors of `kvrpcpb`,
+//! Translates our errors into those of the wire. Only this module creates `errorpb` errors, the errors of `kvrpcpb`,
 //! and gRPC status codes.
 //!
 //! Clients react to each kind of error differently, and some reactions are expensive:
@@ -10,6 +10,8 @@
 //! | the request is invalid | the error field; `INVALID_ARGUMENT` if the response has none | fails the statement |
 //! | the disk failed | gRPC status `INTERNAL` | drops its cache of this store, and tries others |
 
+mod call;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,68 +19,13 @@ use proto::kvrpcpb::{
     AlreadyExist, Deadlock, KeyError, LockInfo, LockType, PrimaryMismatch, TxnNotFound,
     WriteConflict,
 };
-use proto::{coprocessor as wire, errorpb, kvrpcpb, tinykvext};
-use storage::{Error, Held, Locked, RegionError};
+use proto::{coprocessor as wire, errorpb, kvrpcpb, tikvpb};
+use storage::{Held, Locked, RegionError};
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-/// An error in the forms that responses have fields for. A region error excludes the other two, which both
-/// describe the same error.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ErrorFields {
-    /// For the field `region_error` of all responses.
-    pub region: Option<Box<errorpb::Error>>,
-    /// For the field `error` of transactional responses.
-    pub key: Option<Box<KeyError>>,
-    /// For the field `error` of raw responses.
-    pub text: String,
-}
-
-/// Returns the fields for an error, or a status if responses have no field for it.
-pub fn error_fields(error: &Error) -> Result<ErrorFields, Status> {
-    match error {
-        Error::Region(error) => {
-            Ok(ErrorFields { region: Some(Box::new(region_error(error))), ..Default::default() })
-        }
-        Error::Key(key) => Ok(ErrorFields {
-            key: Some(Box::new(key_error(key))),
-            text: error.to_string(),
-            region: None,
-        }),
-        Error::Invalid(_) | Error::TooLarge { .. } => {
-            let text = error.to_string();
-            Ok(ErrorFields { key: Some(Box::new(abort(&text))), text, region: None })
-        }
-        Error::Corrupt { .. } => Err(Status::data_loss(error.to_string())),
-        Error::Engine(_) => Err(Status::internal(error.to_string())),
-    }
-}
-
-/// Returns the fields for the error of an admin command. A command that a region will always refuse gets a text
-/// and no region error, so that clients do not try again.
-pub fn admin_error_fields(error: &RegionError) -> ErrorFields {
-    match error {
-        RegionError::Refused(why) => {
-            ErrorFields { text: (*why).to_owned(), ..ErrorFields::default() }
-        }
-        RegionError::NotLeader { .. }
-        | RegionError::NotFound { .. }
-        | RegionError::KeyNotInRegion { .. }
-        | RegionError::EpochNotMatch { .. }
-        | RegionError::StaleCommand
-        | RegionError::StoreNotMatch { .. }
-        | RegionError::Busy(_) => {
-            ErrorFields { region: Some(Box::new(region_error(error))), ..Default::default() }
-        }
-    }
-}
-
-/// Returns the region error for a response that has no other error field.
-pub fn region_error_only(error: &Error) -> Result<Box<errorpb::Error>, Status> {
-    let ErrorFields { region, text, .. } = error_fields(error)?;
-    region.ok_or_else(|| Status::invalid_argument(text))
-}
+pub(crate) use self::call::{CallError, ErrorResponse, Protocol};
 
 /// Returns the error of an invalid request.
 pub fn abort(text: &str) -> KeyError {
@@ -209,12 +156,6 @@ pub fn coprocessor_response(response: coprocessor::Response) -> wire::Response {
     }
 }
 
-/// Returns the response to a plan that failed.
-pub fn coprocessor_error(error: &Error) -> Result<wire::Response, Status> {
-    let ErrorFields { region, text, .. } = error_fields(error)?;
-    Ok(wire::Response { region_error: region, other_error: text, ..wire::Response::default() })
-}
-
 /// A thread panicked before it finished the call.
 pub fn thread_panicked(reason: &dyn std::error::Error) -> Status {
     Status::internal(reason.to_string())
@@ -227,12 +168,17 @@ pub fn standalone() -> Status {
 
 /// The limit on streams is reached.
 pub fn too_many_streams() -> Status {
-    not_done("there are too many streams; send the calls one by one")
+    not_done("there are too many streams; send the calls one by one, or raise limits.calls")
 }
 
 /// A batch exceeds the limit on requests.
 pub fn too_many_requests(requests: usize, limit: usize) -> Status {
     Status::invalid_argument(format!("a batch of {requests} requests; the limit is {limit}"))
+}
+
+/// The two lists of a batch differ in length.
+pub fn unmatched_ids(requests: usize, ids: usize) -> Status {
+    Status::invalid_argument(format!("a batch of {requests} requests has {ids} ids"))
 }
 
 /// A batched request is empty, or of a type that this version does not know.
@@ -246,9 +192,9 @@ pub fn deadline_exceeded(waited: Duration) -> Status {
 }
 
 /// Returns the form that a gRPC status has in a batch.
-pub fn failure(status: &Status) -> tinykvext::Failure {
+pub fn failure(status: &Status) -> tikvpb::Failure {
     let code = u32::try_from(i32::from(status.code())).expect("codes are small");
-    tinykvext::Failure { code, message: status.message().to_owned() }
+    tikvpb::Failure { code, message: status.message().to_owned() }
 }
 
 /// A record of a region cannot be decoded.
@@ -305,11 +251,13 @@ pub fn snapshot_timeout(waited: Duration) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use proto::kvrpcpb::{CheckTxnStatusResponse, GetResponse, RawGetResponse};
     use proto::metapb::{Peer, Region};
     use storage::mvcc::{Lock, WriteKind};
-    use storage::{Abort, Conflict, KeyError as Ours, Retryable};
+    use storage::{Abort, Conflict, Error, KeyError as Ours, Retryable};
 
     use super::*;
+    use crate::tests::reported;
 
     fn key() -> Bytes {
         Bytes::from_static(b"k")
@@ -387,20 +335,19 @@ mod tests {
             assert!(!message.is_empty());
             let expected = errorpb::Error { message, ..fields };
             assert_eq!(region_error(&ours), expected);
-            let fields = error_fields(&Error::from(ours)).unwrap();
-            assert_eq!(fields.region.as_deref(), Some(&expected));
-            assert!(fields.key.is_none() && fields.text.is_empty());
+            let expected =
+                GetResponse { region_error: Some(expected.into()), ..Default::default() };
+            assert_eq!(reported::<GetResponse>(ours).unwrap(), expected);
         }
     }
 
     #[test]
     fn an_admin_command_that_is_always_refused_gets_a_text_and_no_region_error() {
-        let never = admin_error_fields(&RegionError::Refused("no such peer"));
-        let text = "no such peer".to_owned();
-        assert_eq!(never, ErrorFields { text, ..ErrorFields::default() });
-        let later = RegionError::Busy("a change is under way");
-        let region = Some(Box::new(region_error(&later)));
-        assert_eq!(admin_error_fields(&later), ErrorFields { region, ..ErrorFields::default() });
+        let admin = |error| reported::<RawGetResponse>(CallError::of_admin(error)).unwrap();
+        let never = admin(RegionError::Refused("no such peer"));
+        assert_eq!((never.region_error, never.error.as_str()), (None, "no such peer"));
+        let later = admin(RegionError::Busy("a change"));
+        assert_eq!((later.region_error, later.error.as_str()), (Some(busy("a change")), ""));
     }
 
     #[test]
@@ -459,24 +406,32 @@ mod tests {
         ];
         for (ours, expected) in cases {
             assert_eq!(key_error(&ours), expected);
-            let fields = error_fields(&Error::from(ours)).unwrap();
-            assert_eq!(fields.key.as_deref(), Some(&expected));
-            assert!(fields.region.is_none() && !fields.text.is_empty());
+            let expected = GetResponse { error: Some(expected.into()), ..Default::default() };
+            assert_eq!(reported::<GetResponse>(Error::from(ours)).unwrap(), expected);
         }
     }
 
     #[test]
     fn invalid_requests_get_error_fields_and_broken_stores_a_status() {
-        for error in [Error::Invalid("the key is empty".to_owned()), Error::TooLarge { limit: 3 }] {
-            let fields = error_fields(&error).unwrap();
-            assert_eq!(fields.text, error.to_string());
-            assert_eq!(fields.key.as_deref(), Some(&abort(&error.to_string())));
-            assert_eq!(region_error_only(&error).unwrap_err().code(), Code::InvalidArgument);
+        let errors: [fn() -> Error; 2] =
+            [|| Error::Invalid("the key is empty".to_owned()), || Error::TooLarge { limit: 3 }];
+        for error in errors {
+            let text = error().to_string();
+            assert_eq!(reported::<RawGetResponse>(error()).unwrap().error, text);
+            assert_eq!(
+                reported::<GetResponse>(error()).unwrap().error,
+                Some(Box::new(abort(&text)))
+            );
+            let status = reported::<CheckTxnStatusResponse>(error()).unwrap_err();
+            assert_eq!(status.code(), Code::InvalidArgument);
         }
         let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
-        assert_eq!(error_fields(&corrupt).unwrap_err().code(), Code::DataLoss);
+        assert_eq!(reported::<GetResponse>(corrupt).unwrap_err().code(), Code::DataLoss);
         let engine = engine::Error::Poisoned { reason: "disk".to_owned() };
-        assert_eq!(error_fields(&Error::Engine(engine)).unwrap_err().code(), Code::Internal);
+        assert_eq!(
+            reported::<GetResponse>(Error::Engine(engine)).unwrap_err().code(),
+            Code::Internal
+        );
     }
 
     #[test]
@@ -501,11 +456,11 @@ mod tests {
             ..wire::Response::default()
         };
         assert_eq!(coprocessor_response(answer), expected);
-        let busy = coprocessor_error(&RegionError::Busy("too much").into()).unwrap();
+        let busy = reported::<wire::Response>(RegionError::Busy("too much")).unwrap();
         assert!(busy.region_error.is_some() && busy.other_error.is_empty());
-        let fields = coprocessor_error(&Error::Invalid("no".to_owned())).unwrap();
+        let fields = reported::<wire::Response>(Error::Invalid("no".to_owned())).unwrap();
         assert_eq!(fields.other_error, "invalid request: no");
         let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
-        assert_eq!(coprocessor_error(&corrupt).unwrap_err().code(), Code::DataLoss);
+        assert_eq!(reported::<wire::Response>(corrupt).unwrap_err().code(), Code::DataLoss);
     }
 }

@@ -4,13 +4,14 @@
 //! runtime with one thread, which the calls of clients cannot delay. The scheduler's response to a region
 //! heartbeat contains the next step for the region. The module sends it to the region as a command.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
-use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
-use proto::tinykvext::{GcStats, WaitFor};
+use proto::schedulerpb::{HotRegion, RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
+use proto::tinykvext::{GcStats, RecordsCopy, WaitFor};
 use proto::{RegionId, StoreId};
 use raftstore::{
     Admin, Command, CommandResult, Header, RegionHeartbeat, Router, SchedulerClient, SchedulerError,
@@ -26,7 +27,9 @@ use util::Rng;
 use util::clock::{Clock, SystemClock};
 use util::reply::Reply;
 
+use crate::config::Config;
 use crate::disk::Disk;
+use crate::labels::Labels;
 use crate::transport::{AddressFuture, CutOff, Resolver, TransportError};
 
 /// The pause between two attempts to connect to the scheduler.
@@ -35,28 +38,38 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct SchedulerAdapter {
     runtime: Runtime,
     pub(crate) client: tinykv_client::SchedulerClient,
+    /// A client of the whole cluster. It connects to a store when it needs one.
+    pub(crate) stores: tinykv_client::Client,
     heartbeats: RegionHeartbeats,
     router: Arc<Mutex<Option<Router>>>,
     /// Stops the process if the store no longer belongs to the cluster.
-    failure: Arc<Failure>,
+    pub(crate) failure: Arc<Failure>,
     /// Whether the store is stopping.
     is_closed: watch::Sender<bool>,
     /// The disk whose usage the store reports.
     pub(crate) disk: Arc<Disk>,
     /// When the process started, in seconds since 1970.
     started: u32,
+    labels: Labels,
+    /// The last known addresses of the stores.
+    addresses: Mutex<BTreeMap<u64, String>>,
+    /// The calls a second of the store, and its hot regions.
+    heat: Mutex<(u64, Vec<HotRegion>)>,
     cut_off: CutOff,
 }
 
 /// After this time, a report of waits and its response are out of date.
 const WAITS_TIMEOUT: Duration = Duration::from_millis(500);
 
-const UNPOISONED: &str = "no thread panics while it holds the router";
+/// After this time without an answer of the scheduler, the transport uses the last known address of a store.
+const RESOLVE_TIMEOUT: Duration = Duration::from_millis(300);
+
+const UNPOISONED: &str = "no thread panics while it holds the lock";
 
 impl SchedulerAdapter {
     /// Tries to connect until it succeeds. Returns `None` if `is_stopping` becomes true first.
     pub(crate) fn connect(
-        addresses: &str,
+        settings: &Config,
         security: &Security,
         disk: Arc<Disk>,
         failure: &Arc<Failure>,
@@ -68,17 +81,20 @@ impl SchedulerAdapter {
             .thread_name("scheduler")
             .enable_all()
             .build()?;
-        let addresses: Vec<&str> = addresses.split(',').map(str::trim).collect();
+        let addresses: Vec<&str> = settings.scheduler.split(',').map(str::trim).collect();
+        // The certificate of a store does not permit batches, which could read data.
+        let config = tinykv_client::Config {
+            batched: false,
+            security: security.clone(),
+            ..Default::default()
+        };
         let client = loop {
             if is_stopping() {
                 return Ok(None);
             }
             let rng = Rng::new(SystemClock.seed());
-            let config = tinykv_client::Config {
-                security: security.clone(),
-                ..tinykv_client::Config::default()
-            };
-            let connected = tinykv_client::SchedulerClient::connect(&addresses, config, rng);
+            let connected =
+                tinykv_client::SchedulerClient::connect(&addresses, config.clone(), rng);
             match runtime.block_on(connected) {
                 Ok(client) => break client,
                 Err(error) => {
@@ -99,20 +115,29 @@ impl SchedulerAdapter {
             let (router, log) = (Arc::clone(&router), log.clone());
             client.region_heartbeats(move |answer| match answer {
                 Ok(command) => execute(&router, &command),
-                Err(error) => debug!(log, "reports do not reach the scheduler"; "error" => %error),
+                Err(error) => {
+                    debug!(log, "reports do not reach the scheduler"; "error" => %error);
+                    report_again(&router);
+                }
             })
         };
+        let rng = Rng::new(SystemClock.seed());
+        let stores = tinykv_client::Client::new(client.clone(), config, Arc::new(SystemClock), rng);
         let started = u32::try_from(SystemClock.wall().as_secs()).unwrap_or(u32::MAX);
         let is_closed = watch::Sender::new(false);
         Ok(Some(Arc::new(SchedulerAdapter {
             runtime,
             client,
+            stores,
             heartbeats,
             router,
             failure: Arc::clone(failure),
             is_closed,
             disk,
             started,
+            labels: Labels::parse(&settings.labels).map_err(std::io::Error::other)?,
+            addresses: Mutex::default(),
+            heat: Mutex::default(),
             cut_off: CutOff::default(),
         })))
     }
@@ -134,6 +159,25 @@ impl SchedulerAdapter {
         }
         let safe_point = self.client.gc_heartbeat(stats).await;
         Ok(safe_point.map_err(|error| SchedulerError(error.to_string()))?.get())
+    }
+
+    /// Reads the records of the scheduler, and notes the addresses in them. Returns `None` if the scheduler does not
+    /// answer, which the heartbeats already log.
+    pub(crate) async fn records(&self) -> Option<RecordsCopy> {
+        if self.cut_off.is_on() {
+            return None;
+        }
+        let mut timestamp = self.client.timestamp().await;
+        if timestamp.is_err() {
+            // A client refuses timestamps before its last one, but the caller must see them.
+            timestamp = self.client.with_own_connection(RETRY_PAUSE).timestamp().await;
+        }
+        let timestamp = timestamp.ok()?.get();
+        let stores = self.client.stores(true).await.ok()?;
+        let addresses = stores.iter().map(|store| (store.id, store.address.clone()));
+        self.addresses.lock().expect(UNPOISONED).extend(addresses);
+        let cluster = Some(self.client.cluster_config().await.ok()?);
+        Some(RecordsCopy { cluster, stores, timestamp, schedulers: Vec::new() })
     }
 
     /// Runs `work` on the calling thread until the store stops.
@@ -163,6 +207,16 @@ impl SchedulerAdapter {
             tokio::time::timeout(WAITS_TIMEOUT, exchange).await.ok()?.ok()
         });
         others.await.ok()?
+    }
+
+    /// Sets the calls a second and the hot regions for the next heartbeats of the store.
+    pub(crate) fn set_heat(&self, calls: u64, regions: Vec<HotRegion>) {
+        *self.heat.lock().expect(UNPOISONED) = (calls, regions);
+    }
+
+    fn labelled(&self, store: &Store) -> Store {
+        let Labels { zone, host } = self.labels.clone();
+        Store { zone, host, ..store.clone() }
     }
 
     /// Sets the router for the commands of the scheduler.
@@ -206,6 +260,13 @@ fn cut_off() -> SchedulerError {
     SchedulerError("the store is cut off".to_owned())
 }
 
+/// Tells the store that reports were lost.
+fn report_again(router: &Mutex<Option<Router>>) {
+    if let Some(router) = &*router.lock().expect(UNPOISONED) {
+        router.report_again();
+    }
+}
+
 /// Sends the next step of the scheduler to the region as a command.
 fn execute(router: &Mutex<Option<Router>>, command: &RegionHeartbeatResponse) {
     let Some(router) = router.lock().expect(UNPOISONED).clone() else { return };
@@ -245,16 +306,17 @@ impl SchedulerClient for SchedulerAdapter {
 
     /// The scheduler learns about the first region from the heartbeat of its leader.
     fn bootstrap(&self, store: &Store, _region: &Region) -> Result<bool, SchedulerError> {
-        self.call(self.client.bootstrap(store))
+        self.call(self.client.bootstrap(&self.labelled(store)))
     }
 
     fn put_store(&self, store: &Store) -> Result<(), SchedulerError> {
-        self.call(self.client.put_store(store))
+        self.call(self.client.put_store(&self.labelled(store)))
     }
 
     fn store_heartbeat(&self, stats: &StoreStats) -> Result<(), SchedulerError> {
         let mut stats = stats.clone();
         stats.start_time = self.started;
+        (stats.calls, stats.hot_regions) = self.heat.lock().expect(UNPOISONED).clone();
         if let Some((capacity, free)) = self.disk.space() {
             stats.capacity = capacity;
             // The rest is not for new data. The scheduler sends no peers, and `status` asks for help.
@@ -265,6 +327,7 @@ impl SchedulerClient for SchedulerAdapter {
 
     fn region_heartbeat(&self, heartbeat: RegionHeartbeat) -> Result<(), SchedulerError> {
         if self.cut_off.is_on() {
+            report_again(&self.router);
             return Err(cut_off());
         }
         let request = RegionHeartbeatRequest {
@@ -275,8 +338,10 @@ impl SchedulerClient for SchedulerAdapter {
             pending_peers: heartbeat.pending_peers,
             approximate_size: heartbeat.approximate_size,
             split_size: heartbeat.split_size,
+            is_asleep: heartbeat.is_asleep,
         };
-        self.heartbeats.report(request).map_err(|error| SchedulerError(error.to_string()))
+        let queued = self.heartbeats.report(request).inspect_err(|_| report_again(&self.router));
+        queued.map_err(|error| SchedulerError(error.to_string()))
     }
 
     fn ask_split(&self, region: &Region) -> Result<(RegionId, Vec<u64>), SchedulerError> {
@@ -296,12 +361,22 @@ impl SchedulerClient for SchedulerAdapter {
 
 impl Resolver for SchedulerAdapter {
     fn resolve(&self, store: StoreId) -> AddressFuture<'_> {
-        let client = self.client.clone();
+        let (client, id) = (self.client.clone(), store.get());
+        let known = self.addresses.lock().expect(UNPOISONED).get(&id).cloned();
         // The connections of the client belong to the runtime of this adapter.
-        let store = self.runtime.spawn(async move { client.store(store.get()).await });
+        let found = self.runtime.spawn(async move {
+            let asked = async { client.store(id).await.map(|store| store.map(|it| it.address)) };
+            if known.is_none() {
+                return asked.await;
+            }
+            let answer = tokio::time::timeout(RESOLVE_TIMEOUT, asked).await;
+            Ok(answer.ok().and_then(Result::ok).unwrap_or(known))
+        });
         Box::pin(async move {
-            let store = store.await?.map_err(|error| TransportError::Scheduler(Box::new(error)))?;
-            store.map(|store| store.address).ok_or(TransportError::UnknownStore)
+            let found = found.await?.map_err(|error| TransportError::Scheduler(Box::new(error)))?;
+            let address = found.ok_or(TransportError::UnknownStore)?;
+            self.addresses.lock().expect(UNPOISONED).insert(id, address.clone());
+            Ok(address)
         })
     }
 }

@@ -145,6 +145,11 @@ impl Collector {
         stats
     }
 
+    /// Returns the number of regions that a report, or a search for due regions, looks at.
+    pub fn region_count(&self) -> usize {
+        self.storage.router().region_count()
+    }
+
     fn led(&self) -> impl Iterator<Item = RegionView> + use<> {
         self.storage.router().views().into_iter().filter(is_led)
     }

@@ -34,6 +34,8 @@ pub struct Kv {
     timestamps: Option<Arc<dyn Timestamps>>,
     pub(crate) waits: LockWaits,
     latches: Arc<Latches>,
+    /// A raw key has nothing to do with the transactional key of the same bytes.
+    pub(crate) raw_latches: Arc<Latches>,
     pub(crate) locks: LockTable,
     limits: Limits,
 }
@@ -46,6 +48,7 @@ impl Kv {
             timestamps: None,
             waits: LockWaits::new(limits.lock_waiters),
             latches: Latches::new(limits.waiting_commands),
+            raw_latches: Latches::new(limits.waiting_commands),
             locks: LockTable::default(),
             limits,
         }
@@ -229,7 +232,7 @@ impl Kv {
         let context = context.into();
         scan.check(&self.limits)?;
         let reader = self.storage.snapshot(context.region).await?;
-        scan.execute(&self.view(&*reader, context.budget))
+        scan.execute(&self.view(&*reader, context.budget)).await
     }
 
     /// Raises the safe point, which never decreases, and returns the new one.

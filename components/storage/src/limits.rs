@@ -2,6 +2,7 @@
 
 use crate::budget::{Budget, Reservation};
 use crate::error::{Error, Result};
+use crate::mvcc::Row;
 
 /// What a row takes in a response beside its key and value, in bytes. Without this, a response of
 /// empty rows would have no limit.
@@ -146,6 +147,17 @@ impl<'a> ResponseSize<'a> {
             return Err(Error::TooLarge { limit: self.limit });
         }
         self.reservation.grow_to(self.bytes)
+    }
+
+    /// Counts a value or a lock.
+    pub(crate) fn add_row(&mut self, row: &Row) -> Result<()> {
+        match row {
+            Row::Value { key, value } => self.add(key, value),
+            Row::Locked(locked) => {
+                self.add(&locked.key, &locked.lock.primary)?;
+                locked.lock.short_value.as_ref().map_or(Ok(()), |value| self.add(b"", value))
+            }
+        }
     }
 }
 

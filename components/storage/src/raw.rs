@@ -3,6 +3,9 @@
 //! In a cluster, raw keys have a column family of their own, which clients call `default`. So a raw call can neither
 //! see nor change the records of transactions. On a single engine, raw calls use the three column families of
 //! transactions, because the tests of the first project require it.
+//!
+//! No write may come between the read and the write of a compare-and-swap. Latches exclude the writes of this store,
+//! and the stamp excludes those of other leaders and of other regions.
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange, WriteBatch};
@@ -13,11 +16,25 @@ use crate::error::{Error, Result};
 use crate::kv::Kv;
 use crate::limits::ResponseSize;
 use crate::mvcc::scanner::TURN_RECORDS;
-use crate::storage::Changes;
+use crate::storage::{Changes, Reader, Stamp};
+use crate::txn::{KEYS_PER_TURN, LatchGuard};
 use crate::yield_now::YieldNow;
 
 /// A raw key and its value.
 pub type RawPair = (Bytes, Bytes);
+
+/// A scan of the raw keys of one region.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RawScan {
+    /// The lower bounds, and the exclusive upper bounds, which are empty for no bound. They may exceed the region.
+    pub ranges: Vec<(Bytes, Bytes)>,
+    /// The maximum number of keys from each range.
+    pub limit: u32,
+    /// Whether each range is read from its upper bound downwards.
+    pub reverse: bool,
+    /// Whether the values are left empty.
+    pub key_only: bool,
+}
 
 impl Kv {
     /// Returns the value of a key. The value may be empty.
@@ -41,8 +58,9 @@ impl Kv {
         self.limits().check_key(&key)?;
         self.limits().check_value(&value)?;
         let mut batch = WriteBatch::new();
-        batch.put(cf, key, value);
-        self.storage().write(context, Changes::blind(batch)).await
+        batch.put(cf, key.clone(), value);
+        let guard = self.raw_latches.begin_blind_write(key).await?;
+        self.storage().write(context, blind(batch, guard)).await
     }
 
     /// Deletes a key, which need not exist.
@@ -50,8 +68,86 @@ impl Kv {
         let cf = self.raw_cf(cf)?;
         self.limits().check_key(&key)?;
         let mut batch = WriteBatch::new();
-        batch.delete(cf, key);
-        self.storage().write(context, Changes::blind(batch)).await
+        batch.delete(cf, key.clone());
+        let guard = self.raw_latches.begin_blind_write(key).await?;
+        self.storage().write(context, blind(batch, guard)).await
+    }
+
+    /// Returns those of `keys` that have a value, from one snapshot.
+    pub async fn raw_batch_get<'a>(
+        &self,
+        context: impl Into<RequestContext<'a>>,
+        cf: &str,
+        keys: Vec<Bytes>,
+    ) -> Result<Vec<RawPair>> {
+        let cf = self.raw_cf(cf)?;
+        let RequestContext { region, budget } = context.into();
+        let reader = self.storage().snapshot(region).await?;
+        let (mut pairs, mut size) = (Vec::new(), ResponseSize::new(self.limits(), budget));
+        for (index, key) in keys.into_iter().enumerate() {
+            self.limits().check_key(&key)?;
+            reader.check(&key)?;
+            if let Some(value) = reader.get(cf, &key)? {
+                size.add(&key, &value)?;
+                pairs.push((key, value));
+            }
+            if size.is_turn_over() || (index + 1).is_multiple_of(KEYS_PER_TURN) {
+                YieldNow::default().await;
+            }
+        }
+        Ok(pairs)
+    }
+
+    /// Sets the keys with a value and deletes the others, in their order and atomically.
+    pub async fn raw_batch_write(
+        &self,
+        context: &Context,
+        cf: &str,
+        writes: Vec<(Bytes, Option<Bytes>)>,
+    ) -> Result<()> {
+        let cf = self.raw_cf(cf)?;
+        self.limits().check_count(writes.len())?;
+        let (mut batch, mut keys) = (WriteBatch::new(), Vec::new());
+        for (key, value) in writes {
+            self.limits().check_key(&key)?;
+            keys.push(key.clone());
+            if let Some(value) = value {
+                self.limits().check_value(&value)?;
+                batch.put(cf, key, value);
+            } else {
+                batch.delete(cf, key);
+            }
+        }
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let guard = self.raw_latches.acquire(keys)?.await;
+        self.storage().write(context, blind(batch, guard)).await
+    }
+
+    /// Returns the value of a key, and replaces it if it is `expected`. `None` expects that the key does not exist.
+    pub async fn raw_compare_and_swap(
+        &self,
+        context: &Context,
+        cf: &str,
+        (key, value): RawPair,
+        expected: Option<&[u8]>,
+    ) -> Result<Option<Bytes>> {
+        let cf = self.raw_cf(cf)?;
+        self.limits().check_key(&key)?;
+        self.limits().check_value(&value)?;
+        let guard = self.raw_latches.acquire([key.clone()])?.await;
+        guard.await_blind_writes(&key).await;
+        let reader = self.storage().snapshot(context).await?;
+        reader.check(&key)?;
+        let (previous, stamp) = (reader.get(cf, &key)?, reader.stamp());
+        drop(reader);
+        if previous.as_deref() == expected {
+            let mut batch = WriteBatch::new();
+            batch.put(cf, key, value);
+            self.storage().write(context, Changes { stamp, batch, latches: Some(guard) }).await?;
+        }
+        Ok(previous)
     }
 
     /// Deletes the keys of the region from `start` to `end`, exclusive. An empty `end` means no end.
@@ -65,9 +161,10 @@ impl Kv {
         let cf = self.raw_cf(cf)?;
         self.limits().check_border(&start)?;
         self.limits().check_border(&end)?;
+        let guard = self.raw_latches.acquire_range(&start, &end).await;
         let mut batch = WriteBatch::new();
         batch.delete_range(cf, start, end);
-        self.storage().write(context, Changes::blind(batch)).await
+        self.storage().write(context, blind(batch, guard)).await
     }
 
     /// Returns the first `limit` keys that are greater than or equal to `start`. It returns fewer
@@ -84,33 +181,81 @@ impl Kv {
         let RequestContext { region, budget } = context.into();
         let reader = self.storage().snapshot(region).await?;
         reader.check(&start)?;
-        let mut pairs = Vec::new();
-        if limit == 0 {
-            return Ok(pairs);
+        let scan = RawScan { ranges: vec![(start, Bytes::new())], limit, ..RawScan::default() };
+        scan.execute(&*reader, cf, ResponseSize::new(self.limits(), budget)).await
+    }
+
+    /// Returns the keys of one range after the other, from one snapshot.
+    ///
+    /// A range need not begin in the region, because TiKV's Rust client does not cut reverse scans at borders. The
+    /// epoch proves that the client knows which part it gets.
+    pub async fn raw_batch_scan<'a>(
+        &self,
+        context: impl Into<RequestContext<'a>>,
+        cf: &str,
+        scan: RawScan,
+    ) -> Result<Vec<RawPair>> {
+        let cf = self.raw_cf(cf)?;
+        self.limits().check_count(scan.ranges.len())?;
+        for (lower, upper) in &scan.ranges {
+            self.limits().check_border(lower)?;
+            self.limits().check_border(upper)?;
         }
-        let mut size = ResponseSize::new(self.limits(), budget);
-        let mut cursor = reader.cursor(cf, KeyRange::from(&start))?;
-        let mut is_valid = cursor.seek_to_first()?;
-        while is_valid && (pairs.len() as u64) < u64::from(limit) {
-            let (key, value) = cursor.entry();
-            size.add(key, value)?;
-            pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            if size.is_turn_over() || (pairs.len() as u64).is_multiple_of(TURN_RECORDS) {
-                YieldNow::default().await;
-            }
-            is_valid = cursor.next()?;
-        }
-        Ok(pairs)
+        let RequestContext { region, budget } = context.into();
+        let reader = self.storage().snapshot(region).await?;
+        scan.execute(&*reader, cf, ResponseSize::new(self.limits(), budget)).await
     }
 
     /// Returns the column family with this name. An empty name means `default`.
     fn raw_cf(&self, name: &str) -> Result<Cf> {
         let named = if name.is_empty() { Some(Cf::Default) } else { Cf::from_name(name) };
         let Some(cf) = named else {
+            // Escapes make a name six times as long, and no limit counts the response of a write.
+            let name: String = name.chars().take(32).collect();
             return Err(Error::invalid(format!("there is no column family {name:?}")));
         };
         self.storage().raw_cf(cf).ok_or_else(|| {
             Error::invalid(format!("raw calls have no access to the column family {name:?} here"))
         })
+    }
+}
+
+fn blind(batch: WriteBatch, guard: LatchGuard) -> Changes {
+    Changes { stamp: Stamp::NONE, batch, latches: Some(guard) }
+}
+
+impl RawScan {
+    async fn execute(
+        &self,
+        reader: &dyn Reader,
+        cf: Cf,
+        mut size: ResponseSize<'_>,
+    ) -> Result<Vec<RawPair>> {
+        let mut pairs = Vec::new();
+        for (index, (lower, upper)) in self.ranges.iter().enumerate() {
+            if index > 0 {
+                YieldNow::default().await;
+            }
+            let mut cursor = reader.cursor(cf, KeyRange::new(lower, upper))?;
+            for row in 0..self.limit {
+                let is_valid = match (row, self.reverse) {
+                    (0, false) => cursor.seek_to_first()?,
+                    (0, true) => cursor.seek_to_last()?,
+                    (_, false) => cursor.next()?,
+                    (_, true) => cursor.prev()?,
+                };
+                if !is_valid {
+                    break;
+                }
+                let (key, value) = cursor.entry();
+                let value = if self.key_only { &[][..] } else { value };
+                size.add(key, value)?;
+                pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                if size.is_turn_over() || (pairs.len() as u64).is_multiple_of(TURN_RECORDS) {
+                    YieldNow::default().await;
+                }
+            }
+        }
+        Ok(pairs)
     }
 }

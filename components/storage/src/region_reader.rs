@@ -14,6 +14,7 @@ use raftstore::RegionSnapshot;
 
 use crate::error::{Error, RegionError, Result};
 use crate::mvcc::{decode_user_key, encode_user_key};
+use crate::sampler::Probe;
 use crate::storage::{Reader, Stamp};
 
 /// Returns the key under which a region stores the lock of a user key.
@@ -22,11 +23,16 @@ pub(crate) fn lock_key(user_key: &[u8]) -> Bytes {
 }
 
 /// A snapshot of a region. Reads outside the region fail.
-pub(crate) struct RegionReader(RegionSnapshot);
+pub(crate) struct RegionReader(RegionSnapshot, Option<Probe>);
 
 impl RegionReader {
     pub(crate) fn new(snapshot: RegionSnapshot) -> Self {
-        RegionReader(snapshot)
+        RegionReader(snapshot, None)
+    }
+
+    /// Shows the first key that is read to `probe`.
+    pub(crate) fn with_probe(self, probe: Option<Probe>) -> Self {
+        RegionReader(self.0, probe)
     }
 
     /// Returns the part of a range that is in the region.
@@ -50,6 +56,9 @@ impl Reader for RegionReader {
 
     fn check(&self, region_key: &[u8]) -> Result<()> {
         if self.0.region.contains(region_key) {
+            if let Some(probe) = &self.1 {
+                probe.record(self.0.region.id, region_key);
+            }
             return Ok(());
         }
         Err(RegionError::key_not_in_region(region_key, &self.0.region).into())

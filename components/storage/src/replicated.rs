@@ -11,11 +11,12 @@ use std::sync::Arc;
 use engine::{Cf, Op};
 use proto::RegionId;
 use proto::kvrpcpb::Context;
-use raftstore::{Command, CommandResult, Header, LocalRead, Router};
+use raftstore::{Command, CommandResult, Header, LocalRead, RegionSnapshot, Router};
 use util::reply::{self, Handover, Reply};
 
 use crate::error::{Error, RegionError};
 use crate::region_reader::{RegionReader, lock_key};
+use crate::sampler::Sampler;
 use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 
 /// Maximum number of answers that wait for tasks of the runtime. A connection may have the same number of calls in
@@ -25,13 +26,14 @@ const ANSWERS_WAITING_MAX: usize = 1024;
 /// The storage of the regions of one store.
 pub struct Replicated {
     router: Router,
+    sampler: Arc<Sampler>,
     handover: Option<Handover<CommandResult>>,
 }
 
 impl Replicated {
     /// Creates a storage of the regions behind `router`.
     pub fn new(router: Router) -> Self {
-        Replicated { router, handover: None }
+        Replicated { router, sampler: Arc::default(), handover: None }
     }
 
     /// Makes the storage deliver its answers to tasks of a runtime in batches. The runtime must run the returned
@@ -45,6 +47,15 @@ impl Replicated {
     /// Returns the router to the regions.
     pub fn router(&self) -> &Router {
         &self.router
+    }
+
+    /// Returns the sampler of the calls to this storage.
+    pub fn sampler(&self) -> Arc<Sampler> {
+        Arc::clone(&self.sampler)
+    }
+
+    fn reader(&self, snapshot: RegionSnapshot) -> Arc<dyn Reader> {
+        Arc::new(RegionReader::new(snapshot).with_probe(self.sampler.count()))
     }
 
     fn reply(&self) -> (Reply<CommandResult>, reply::Answer<CommandResult>) {
@@ -82,17 +93,16 @@ impl Storage for Replicated {
         let header = header(context);
         match self.router.read(&header) {
             LocalRead::Answered(answer) => {
-                let reader =
-                    answer.map(|view| Arc::new(RegionReader::new(view)) as Arc<dyn Reader>);
+                let reader = answer.map(|view| self.reader(view));
                 Box::pin(std::future::ready(reader.map_err(refusal)))
             }
             LocalRead::Ask => {
                 let (reply, answer) = self.reply();
                 self.router.command(header, Command::Read, reply);
-                Box::pin(async {
+                Box::pin(async move {
                     let CommandResult(answer) = answer.await;
                     match answer.map_err(refusal)?.into_snapshot() {
-                        Some(view) => Ok(Arc::new(RegionReader::new(view)) as Arc<dyn Reader>),
+                        Some(view) => Ok(self.reader(view)),
                         None => Err(RegionError::StaleCommand.into()),
                     }
                 })
@@ -105,6 +115,11 @@ impl Storage for Replicated {
         let Changes { stamp, mut batch, latches } = changes;
         // Regions are split at encoded keys, so a lock must be under the encoded key as well.
         batch.map_keys(Cf::Lock, lock_key);
+        if let Some(probe) = self.sampler.count()
+            && let Some(Op::Put { key, .. } | Op::Delete { key, .. }) = batch.ops().first()
+        {
+            probe.record(context.region_id, key);
+        }
         // GC1: a replica that applies the deletes of garbage collection must refuse older reads.
         if batch.ops().iter().any(|op| matches!(op, Op::Delete { cf: Cf::Write, .. })) {
             raftstore::safe_point::put(&mut batch, self.router.safe_point());

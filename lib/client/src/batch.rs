@@ -1,4 +1,4 @@
-//! Sends the requests to one store in batches, over one stream.
+//! Sends the requests to one store in batches, over one stream of `BatchCommands`.
 //!
 //! A unary call costs more than the small read or write in it. So callers put their requests into a queue, and a
 //! task sends everything in the queue as one message. New requests collect in the meantime:
@@ -27,12 +27,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use proto::tinykvext::batched_request::Request as AnyRequest;
-use proto::tinykvext::batched_response::Response as AnyResponse;
-use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
-use proto::tinykvext::{BatchRequest, BatchResponse, BatchedRequest};
+use proto::tikvpb::batched_request::Request as AnyRequest;
+use proto::tikvpb::batched_response::Response as AnyResponse;
+use proto::tikvpb::tikv_client::TikvClient;
+use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchedRequest};
 use tokio::sync::{mpsc, oneshot};
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
@@ -49,7 +48,7 @@ const IN_FLIGHT_MAX: usize = 1024;
 const REQUESTS_MAX: usize = 256;
 
 /// A message gets no more requests once it has so many bytes. The last request may exceed the limit: the largest
-/// one has six mebibytes, and a store accepts ten.
+/// one has eight mebibytes, and a store accepts ten.
 const BYTES_MAX: usize = 1 << 20;
 
 /// Why a request has no response.
@@ -77,16 +76,14 @@ pub(crate) struct Batches {
 }
 
 impl Batches {
-    /// Starts the task that sends the batches. The store may execute each request for `limit`.
-    pub(crate) fn start(store: TinyKvExtClient, limit: Duration) -> Self {
+    /// Starts the task that sends the batches.
+    pub(crate) fn start(store: TikvClient) -> Self {
         let (sender, queue) = mpsc::channel(QUEUE_MAX);
         let is_supported = Arc::new(AtomicBool::new(true));
-        let timeout_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
         let task = Task {
             queue,
             in_flight: BTreeMap::new(),
             next_id: 1,
-            timeout_ms,
             is_supported: Arc::clone(&is_supported),
         };
         tokio::spawn(task.run(store));
@@ -116,7 +113,6 @@ struct Task {
     /// The callers of the requests without a response, by the id of the request.
     in_flight: BTreeMap<u64, Caller>,
     next_id: u64,
-    timeout_ms: u32,
     is_supported: Arc<AtomicBool>,
 }
 
@@ -130,9 +126,9 @@ enum End {
 }
 
 impl Task {
-    async fn run(mut self, mut store: TinyKvExtClient) {
+    async fn run(mut self, mut store: TikvClient) {
         let (sender, messages) = mpsc::channel(1);
-        let mut opening = Box::pin(store.batch(ReceiverStream::new(messages)));
+        let mut opening = Box::pin(store.batch_commands(ReceiverStream::new(messages)));
         let sender = Some(sender);
         // The first requests are sent before the store has accepted the stream.
         let opened = loop {
@@ -164,8 +160,8 @@ impl Task {
     /// Sends requests and receives responses until the stream ends.
     async fn exchange(
         &mut self,
-        mut sender: Option<mpsc::Sender<BatchRequest>>,
-        mut responses: Streaming<BatchResponse>,
+        mut sender: Option<mpsc::Sender<BatchCommandsRequest>>,
+        mut responses: Streaming<BatchCommandsResponse>,
     ) -> End {
         loop {
             let is_closing = tokio::select! {
@@ -198,8 +194,9 @@ impl Task {
     }
 
     /// Sends a batch, without the requests whose callers are gone.
-    fn send(&mut self, permit: mpsc::Permit<'_, BatchRequest>, batch: Vec<Queued>) {
+    fn send(&mut self, permit: mpsc::Permit<'_, BatchCommandsRequest>, batch: Vec<Queued>) {
         let mut requests = Vec::with_capacity(batch.len());
+        let mut request_ids = Vec::with_capacity(batch.len());
         for Queued { request, caller } in batch {
             if caller.is_closed() {
                 continue;
@@ -207,18 +204,18 @@ impl Task {
             let id = self.next_id;
             self.next_id += 1;
             self.in_flight.insert(id, caller);
-            let timeout_ms = self.timeout_ms;
-            requests.push(BatchedRequest { id, timeout_ms, request: Some(request) });
+            request_ids.push(id);
+            requests.push(BatchedRequest { request: Some(request) });
         }
         if !requests.is_empty() {
-            permit.send(BatchRequest { requests });
+            permit.send(BatchCommandsRequest { requests, request_ids });
         }
     }
 
     /// Returns the responses to their callers. An id that is not in flight is an error.
-    fn receive(&mut self, message: BatchResponse) -> Result<(), u64> {
-        for response in message.responses {
-            let caller = self.in_flight.remove(&response.id).ok_or(response.id)?;
+    fn receive(&mut self, message: BatchCommandsResponse) -> Result<(), u64> {
+        for (id, response) in message.request_ids.into_iter().zip(message.responses) {
+            let caller = self.in_flight.remove(&id).ok_or(id)?;
             let result = match response.response {
                 Some(AnyResponse::Failure(failure)) => {
                     Err(BatchError::Failed(Failure::from_batch(&failure)))
@@ -259,9 +256,9 @@ fn is_unsupported(status: &Status) -> bool {
 /// completes while the limit on requests in flight is reached or the store is stopping.
 async fn next<'a>(
     queue: &mut mpsc::Receiver<Queued>,
-    sender: Option<&'a mpsc::Sender<BatchRequest>>,
+    sender: Option<&'a mpsc::Sender<BatchCommandsRequest>>,
     in_flight: usize,
-) -> Option<(mpsc::Permit<'a, BatchRequest>, Vec<Queued>)> {
+) -> Option<(mpsc::Permit<'a, BatchCommandsRequest>, Vec<Queued>)> {
     let free = IN_FLIGHT_MAX.saturating_sub(in_flight);
     let Some(sender) = sender.filter(|_| free > 0) else {
         return std::future::pending().await;

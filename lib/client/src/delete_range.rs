@@ -1,11 +1,13 @@
 //! Deletes a range of keys, region by region. Each region has a time limit of its own.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use proto::region::{ends_within, is_before_end};
-use proto::tinykvext::{DeleteRangeRequest, RawDeleteRangeRequest};
+use proto::tikvpb::{DeleteRangeRequest, RawDeleteRangeRequest};
 
 use crate::error::{Cause, Result};
-use crate::request::{Operation, check_error};
+use crate::request::{Operation, check_error, check_write};
 use crate::txn::{encode, first_key};
 use crate::{Client, IntoBytes, Raw};
 
@@ -18,10 +20,21 @@ impl Client {
     /// **This is no transaction, and it also removes history**: older snapshots miss the keys, too. After any error, a
     /// part of the range may be deleted. A running backup fails, and the next one is full.
     pub async fn delete_range(&self, start: impl IntoBytes, end: impl IntoBytes) -> Result<()> {
-        let (start_key, end_key) = (start.into_bytes(), end.into_bytes());
-        let version = self.scheduler().timestamp().await?.get();
-        let mut request = DeleteRangeRequest { context: None, start_key, end_key, version };
-        self.resolve_locks_of(&request).await?;
+        let (start, end) = (start.into_bytes(), end.into_bytes());
+        let version = self.unlock_range(start.clone(), end.clone(), false).await?;
+        self.delete_unlocked_range(start, end, version).await
+    }
+
+    /// The second half of [`delete_range`](Self::delete_range), for stores. `version` is the result of the first half.
+    #[doc(hidden)]
+    pub async fn delete_unlocked_range(
+        &self,
+        start_key: Bytes,
+        end_key: Bytes,
+        version: u64,
+    ) -> Result<()> {
+        let mut request =
+            DeleteRangeRequest { start_key, end_key, version, ..DeleteRangeRequest::default() };
         loop {
             let delete = async |operation: &mut Operation| {
                 check_order(&request.start_key, &request.end_key)?;
@@ -39,22 +52,37 @@ impl Client {
 
     /// Resolves the locks in the range, and those in any region whose primary key is in the range. Without the record
     /// of its primary key, the rest of a committed transaction would be rolled back.
-    async fn resolve_locks_of(&self, range: &DeleteRangeRequest) -> Result<()> {
-        let covers = |key: &Bytes| *key >= range.start_key && is_before_end(key, &range.end_key);
+    ///
+    /// Returns the timestamp up to which no such lock is left. With `force`, it rolls living transactions back instead of
+    /// waiting for them.
+    #[doc(hidden)]
+    pub async fn unlock_range(&self, first: Bytes, end: Bytes, force: bool) -> Result<u64> {
+        let version = self.scheduler().timestamp().await?.get();
+        let covers = |key: &Bytes| *key >= first && is_before_end(key, &end);
         let (admin, mut start) = (self.admin(), Bytes::new());
         loop {
             let page = async |operation: &mut Operation| loop {
-                let found = admin.scan_locks(start.clone(), range.version).await;
+                let found = admin.scan_locks(start.clone(), version).await;
                 let (mut locks, next) = found.map_err(|error| error.cause().clone())?;
                 locks.retain(|lock| covers(&lock.key) || covers(&lock.primary_lock));
                 if locks.is_empty() {
                     return Ok(next);
                 }
+                if force {
+                    let primaries: BTreeMap<u64, Bytes> = locks
+                        .iter()
+                        .map(|lock| (lock.lock_version, lock.primary_lock.clone()))
+                        .collect();
+                    for (lock_ts, primary) in primaries {
+                        let status = admin.check_txn_status(primary, lock_ts, u64::MAX).await;
+                        status.map_err(|error| error.cause().clone())?;
+                    }
+                }
                 self.requests.resolve(operation, locks).await?;
             };
             start = Box::pin(self.requests.run("resolve the locks of a range", page)).await?;
             if start.is_empty() {
-                return Ok(());
+                return Ok(version);
             }
         }
     }
@@ -73,7 +101,7 @@ impl Raw {
                 check_order(&request.start_key, &request.end_key)?;
                 let (response, region) =
                     self.requests.send(operation, &request.start_key, &request).await?;
-                check_error(response.error).map(|()| region.end_key.clone())
+                check_write(operation, response.error).map(|()| region.end_key.clone())
             };
             let next = self.requests.run(NAME, delete).await?;
             if ends_within(&request.end_key, &next) {

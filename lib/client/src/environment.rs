@@ -131,9 +131,15 @@ impl Environment for Network {
         self.scheduler.hold_safe_point(name, at, period).await
     }
 
-    async fn call<R: Rpc>(&self, request: &R, context: Context) -> Result<R::Response, Failure> {
+    async fn call<R: Rpc>(
+        &self,
+        request: &R,
+        mut context: Context,
+    ) -> Result<R::Response, Failure> {
+        context.max_execution_duration_ms =
+            u64::try_from(self.store_attempt.as_millis()).unwrap_or(u64::MAX);
         let stub = self.stores.get(context.peer.unwrap_or_default().store_id).await?;
-        let exchanged = timeout(self.store_attempt, exchange(&stub, request, context)).await;
+        let exchanged = timeout(self.store_attempt, exchange(&stub, request, &context)).await;
         exchanged.unwrap_or_else(|_| Err(Failure::from_timeout(self.store_attempt)))
     }
 

@@ -10,7 +10,7 @@
 //! | `key_not_in_region` | no | removes the region | 2 to 500 ms |
 //! | `epoch_not_match`, with regions | no | inserts the regions that are newer | 2 to 500 ms |
 //! | `epoch_not_match`, without | no | removes the region | 2 to 500 ms |
-//! | `stale_command` | **unknown** | none | 2 to 500 ms |
+//! | `stale_command`, or for a commit the status `ABORTED` | **unknown** | none | 2 to 500 ms |
 //! | `store_not_match` | no | removes the store's address | 20 ms to 2 s |
 //! | a region error with only a message: busy | no | none | 2 to 500 ms |
 //! | a status with the mark [`NOT_DONE`](proto::NOT_DONE): the store has no memory for the request | no | none | 2 to 500 ms |
@@ -31,7 +31,7 @@ use std::time::Duration;
 use proto::errorpb;
 use proto::kvrpcpb::{KeyError, LockInfo};
 use proto::metapb::{Peer, Region};
-use proto::tinykvext;
+use proto::tikvpb;
 use tonic::{Code, ConnectError, Status};
 
 use crate::backoff::Reason;
@@ -163,9 +163,9 @@ impl Failure {
             | Code::Cancelled
             | Code::Unknown
             | Code::Internal
-            | Code::Aborted
             | Code::ResourceExhausted
             | Code::Ok => Failure::NoResponse(text),
+            Code::Aborted => Failure::StaleCommand,
             Code::DataLoss => Failure::Damaged(text),
             Code::InvalidArgument
             | Code::NotFound
@@ -179,7 +179,7 @@ impl Failure {
     }
 
     /// Returns the failure for the form that a gRPC status has in a batch.
-    pub fn from_batch(failure: &tinykvext::Failure) -> Self {
+    pub fn from_batch(failure: &tikvpb::Failure) -> Self {
         let code = i32::try_from(failure.code).map_or(Code::Unknown, Code::from);
         Failure::from_status(&Status::new(code, failure.message.clone()))
     }
@@ -381,7 +381,9 @@ mod tests {
         let refused = [3, 5, 6, 7, 9, 11, 12, 16];
         for code in 0..=16 {
             let failure = Failure::from_status(&Status::new(Code::from(code), "why"));
-            let kind = if Code::from(code) == Code::DataLoss {
+            let kind: fn(String) -> Failure = if Code::from(code) == Code::Aborted {
+                |_| Failure::StaleCommand
+            } else if Code::from(code) == Code::DataLoss {
                 Failure::Damaged
             } else if refused.contains(&code) {
                 Failure::Refused

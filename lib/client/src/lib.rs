@@ -67,6 +67,7 @@
 pub mod admin;
 mod backoff;
 mod batch;
+mod batch_get;
 mod config;
 mod delete_range;
 pub mod dial;
@@ -94,13 +95,13 @@ pub use config::Config;
 pub use environment::{Environment, Network};
 pub use error::{Error, Result};
 pub use into_bytes::{IntoBytes, prefix_end};
-pub use paged_scan::Page;
-pub use raw::Raw;
+pub use paged_scan::{Direction, Page};
+pub use raw::{Raw, Swap};
 pub use request::check_pair;
 pub use rpc::Rpc;
 pub use scheduler::SchedulerClient;
 pub use timestamp::Timestamp;
-pub use txn::{ChangesPage, Committed, Options, Snapshot, Transaction};
+pub use txn::{ChangesPage, Committed, Options, Snapshot, Transaction, batch_len};
 
 use crate::request::Requests;
 

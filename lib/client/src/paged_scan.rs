@@ -2,27 +2,39 @@
 //!
 //! After a full page, the scan continues after the last key. After any other page, it continues at the end of
 //! the region. A region may split between two pages. The page then ends at the boundary that came with its
-//! response, so the scan skips no key.
+//! response, so the scan skips no key. A reverse scan does the same from the end of its range.
 
 use bytes::Bytes;
+use proto::metapb::Region;
+use proto::region::is_before_end;
 
 use crate::request::after;
+
+/// The order in which a scan reads its range. In both, the range includes its start and excludes its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// The smallest key first.
+    Forward,
+    /// The largest key first.
+    Reverse,
+}
 
 /// The pairs of one response, and where the next page begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// The pairs in key order. Only the last page of a range may be empty.
+    /// The pairs in the order of the scan. Only the last page of a range may be empty.
     pub pairs: Vec<(Bytes, Bytes)>,
-    /// The start of the next page, or `None` at the end of the range.
+    /// The start of the remaining range, or in a reverse scan its end. `None` if nothing remains.
     pub next: Option<Bytes>,
 }
 
 /// The state of a scan.
 pub(crate) struct PagedScan {
-    /// The first key of the next page.
+    /// The start of the remaining range.
     pub(crate) start: Bytes,
     /// The end of the range, exclusive. An empty key stands for the end of the key space.
-    end: Bytes,
+    pub(crate) end: Bytes,
+    pub(crate) is_reverse: bool,
     /// Maximum number of pairs in a page.
     page: u32,
     is_done: bool,
@@ -30,25 +42,31 @@ pub(crate) struct PagedScan {
 
 impl PagedScan {
     /// Returns a scan of a range with at most `page` pairs in a page.
-    pub(crate) fn new((start, end): (Bytes, Bytes), page: u32) -> Self {
-        PagedScan { start, end, page, is_done: false }
+    pub(crate) fn new(direction: Direction, (start, end): (Bytes, Bytes), page: u32) -> Self {
+        PagedScan { start, end, is_reverse: direction == Direction::Reverse, page, is_done: false }
     }
 
     /// Returns the size of the next page if the caller wants so many pairs, or `None` at the end.
     pub(crate) fn page_size(&self, wanted: usize) -> Option<u32> {
-        let is_done = self.is_done || wanted == 0 || !self.contains(&self.start);
+        let is_done = self.is_done || wanted == 0 || !is_before_end(&self.start, &self.end);
         (!is_done).then(|| u32::try_from(wanted).unwrap_or(self.page).min(self.page))
     }
 
     /// Ends the scan after a page.
     pub(crate) fn into_page(self, pairs: Vec<(Bytes, Bytes)>) -> Page {
-        let next = self.page_size(1).map(|_| self.start);
+        let next = self.page_size(1).map(|_| if self.is_reverse { self.end } else { self.start });
         Page { pairs, next }
     }
 
-    /// Returns whether a key is before the end of the range.
-    pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        proto::region::is_before_end(key, &self.end)
+    /// Returns `start_key` and `end_key` of the next request. A reverse request starts at the end of its range.
+    pub(crate) fn request_keys(&self) -> (Bytes, Bytes) {
+        let (start, end) = (self.start.clone(), self.end.clone());
+        if self.is_reverse { (end, start) } else { (start, end) }
+    }
+
+    /// Returns the border at which the scan leaves a region.
+    pub(crate) fn exit<'a>(&self, region: &'a Region) -> &'a Bytes {
+        if self.is_reverse { &region.start_key } else { &region.end_key }
     }
 
     /// Reduces the page size after a store has refused a page. If the values are large, fewer of them fit
@@ -60,11 +78,13 @@ impl PagedScan {
     }
 
     /// Continues after a page with this last key. A page that is not full was the last one of its region.
-    pub(crate) fn advance(&mut self, last: Option<&Bytes>, is_full: bool, region_end: &Bytes) {
+    pub(crate) fn advance(&mut self, last: Option<&Bytes>, is_full: bool, exit: &Bytes) {
         match last.filter(|_| is_full) {
+            Some(last) if self.is_reverse => self.end = last.clone(),
             Some(last) => self.start = after(last),
-            None if region_end.is_empty() => self.is_done = true,
-            None => self.start = region_end.clone(),
+            None if exit.is_empty() => self.is_done = true,
+            None if self.is_reverse => self.end = exit.clone(),
+            None => self.start = exit.clone(),
         }
     }
 }
@@ -76,7 +96,7 @@ mod tests {
     #[test]
     fn a_full_page_continues_after_its_last_key_and_others_at_the_next_region() {
         let key = |text: &'static str| Bytes::from_static(text.as_bytes());
-        let mut scan = PagedScan::new((key("a"), key("m")), 2);
+        let mut scan = PagedScan::new(Direction::Forward, (key("a"), key("m")), 2);
         assert_eq!(
             (scan.page_size(9), scan.page_size(1), scan.page_size(0)),
             (Some(2), Some(1), None)
@@ -88,13 +108,13 @@ mod tests {
         scan.advance(None, false, &key("m"));
         assert_eq!(scan.page_size(6), None, "the end is not in the range");
 
-        let mut scan = PagedScan::new((key("a"), key("")), 10);
+        let mut scan = PagedScan::new(Direction::Forward, (key("a"), key("")), 10);
         assert_eq!((scan.shrink(9), scan.page_size(9)), (true, Some(2)));
         assert_eq!((scan.shrink(2), scan.page_size(9)), (true, Some(1)));
         assert!(!scan.shrink(1), "it is not the size");
         assert_eq!(scan.into_page(Vec::new()).next, Some(key("a")));
 
-        let mut scan = PagedScan::new((key(""), key("")), 2);
+        let mut scan = PagedScan::new(Direction::Forward, (key(""), key("")), 2);
         scan.advance(None, false, &key(""));
         assert_eq!(scan.page_size(6), None, "there is no region behind the last");
         assert_eq!(scan.into_page(Vec::new()), Page::default());

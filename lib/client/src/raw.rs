@@ -14,15 +14,30 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{RawDeleteRequest, RawGetRequest, RawPutRequest, RawScanRequest};
+use proto::kvrpcpb::{KvPair, RawDeleteRequest, RawGetRequest, RawPutRequest};
+use proto::tikvpb::{RawBatchPutRequest, RawCasRequest, RawScanRequest};
 
 use crate::error::{Cause, Result};
 use crate::into_bytes::{IntoBytes, prefix_end};
-use crate::paged_scan::{Page, PagedScan};
-use crate::request::{Operation, Requests, check_error, check_key, check_value};
+use crate::paged_scan::{Direction, Page, PagedScan};
+use crate::request::{Operation, Requests, check_error, check_key, check_value, check_write};
+use crate::txn::batch_len;
 
 /// Maximum number of pairs in a response.
 const PAGE: u32 = 1024;
+
+/// Maximum size of both values of a compare-and-swap together. A message that is too large would end the stream.
+const SWAP_BYTES_MAX: usize = 8 << 20;
+
+/// The result of a [compare-and-swap](Raw::compare_and_swap).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Swap {
+    /// The key had the expected value, and now has the new one.
+    Done,
+    /// The key has this value instead, or none. Nothing is written.
+    Found(Option<Bytes>),
+}
 
 /// Reads and writes raw keys. Raw keys and transactional keys are separate: neither kind sees the other.
 #[derive(Clone)]
@@ -57,9 +72,78 @@ impl Raw {
             let (key, value) = (key.clone(), value.clone());
             let request = RawPutRequest { key, value, ..RawPutRequest::default() };
             let (response, _) = self.requests.send(operation, &request.key, &request).await?;
-            check_error(response.error)
+            check_write(operation, response.error)
         };
         self.requests.run("put", put).await
+    }
+
+    /// Writes pairs, with one request for consecutive keys of a region. So sorted keys are fastest. After any error, some
+    /// of the pairs may be written.
+    pub async fn batch_put(&self, pairs: &[(Bytes, Bytes)]) -> Result<()> {
+        let put = async |operation: &mut Operation| {
+            for (key, value) in pairs {
+                check_key(key)?;
+                check_value(value)?;
+            }
+            let mut rest = pairs;
+            while let Some((first, _)) = rest.first() {
+                let route = self.requests.locate(operation, first).await?;
+                let mut request = RawBatchPutRequest::default();
+                for (key, value) in rest[..batch_len(rest)].iter().cloned() {
+                    if !route.region.contains(&key) {
+                        break;
+                    }
+                    request.pairs.push(KvPair { key, value, ..KvPair::default() });
+                }
+                operation.set_in_flight(true);
+                let attempt = self.requests.attempt(&route, &request).await;
+                operation.set_in_flight(false);
+                match attempt {
+                    Ok(response) => {
+                        check_write(operation, response.error)?;
+                        rest = &rest[request.pairs.len()..];
+                    }
+                    Err(failure) => {
+                        self.requests
+                            .recover::<RawBatchPutRequest>(operation, &route, &failure)
+                            .await?;
+                    }
+                }
+            }
+            Ok(())
+        };
+        self.requests.run("put", put).await
+    }
+
+    /// Writes a key only if it has the `expected` value, or with `None` only if it does not exist.
+    pub async fn compare_and_swap(
+        &self,
+        key: impl IntoBytes,
+        expected: Option<Bytes>,
+        value: impl IntoBytes,
+    ) -> Result<Swap> {
+        let request = RawCasRequest {
+            key: key.into_bytes(),
+            value: value.into_bytes(),
+            previous_not_exist: expected.is_none(),
+            previous_value: expected.unwrap_or_default(),
+            ..RawCasRequest::default()
+        };
+        let swap = async |operation: &mut Operation| {
+            check_key(&request.key)?;
+            check_value(&request.value)?;
+            let len = request.value.len() + request.previous_value.len();
+            if len > SWAP_BYTES_MAX {
+                let text =
+                    format!("the two values have {len} bytes, the limit is {SWAP_BYTES_MAX}");
+                return Err(Cause::Invalid(text));
+            }
+            let (response, _) = self.requests.send(operation, &request.key, &request).await?;
+            check_write(operation, response.error)?;
+            let found = (!response.previous_not_exist).then_some(response.previous_value);
+            Ok(if response.succeed { Swap::Done } else { Swap::Found(found) })
+        };
+        self.requests.run("compare and swap", swap).await
     }
 
     /// Deletes a key. It succeeds also if the key does not exist.
@@ -69,7 +153,7 @@ impl Raw {
             check_key(&key)?;
             let request = RawDeleteRequest { key: key.clone(), ..RawDeleteRequest::default() };
             let (response, _) = self.requests.send(operation, &key, &request).await?;
-            check_error(response.error)
+            check_write(operation, response.error)
         };
         self.requests.run("delete", delete).await
     }
@@ -82,9 +166,21 @@ impl Raw {
         end: impl IntoBytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.scan_in(Direction::Forward, start, end, limit).await
+    }
+
+    /// Does what [`scan`](Self::scan) does, in either direction.
+    pub async fn scan_in(
+        &self,
+        direction: Direction,
+        start: impl IntoBytes,
+        end: impl IntoBytes,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
         let range = (start.into_bytes(), end.into_bytes());
         let scan = async |operation: &mut Operation| {
-            let (mut scan, mut pairs) = (PagedScan::new(range.clone(), PAGE), Vec::new());
+            let (mut scan, mut pairs) =
+                (PagedScan::new(direction, range.clone(), PAGE), Vec::new());
             while let Some(page) = scan.page_size(limit.saturating_sub(pairs.len())) {
                 pairs.extend(self.read_page(operation, &mut scan, page).await?);
             }
@@ -102,9 +198,21 @@ impl Raw {
         end: impl IntoBytes,
         limit: u32,
     ) -> Result<Page> {
+        self.scan_page_in(Direction::Forward, start, end, limit).await
+    }
+
+    /// Does what [`scan_page`](Self::scan_page) does, in either direction.
+    pub async fn scan_page_in(
+        &self,
+        direction: Direction,
+        start: impl IntoBytes,
+        end: impl IntoBytes,
+        limit: u32,
+    ) -> Result<Page> {
         let range = (start.into_bytes(), end.into_bytes());
         let read = async |operation: &mut Operation| {
-            let (mut scan, mut pairs) = (PagedScan::new(range.clone(), limit), Vec::new());
+            let (mut scan, mut pairs) =
+                (PagedScan::new(direction, range.clone(), limit), Vec::new());
             while pairs.is_empty()
                 && let Some(page) = scan.page_size(usize::MAX)
             {
@@ -115,27 +223,30 @@ impl Raw {
         self.requests.run("scan", read).await
     }
 
-    /// Reads the next page of a scan. It is empty if the region has no such keys, or if the store refused the size.
+    /// Reads the next page of a scan. It is empty if the region has no such keys, or if the attempt has failed.
     async fn read_page(
         &self,
         operation: &mut Operation,
         scan: &mut PagedScan,
         page: u32,
     ) -> Result<Vec<(Bytes, Bytes)>, Cause> {
-        let start_key = scan.start.clone();
-        let request = RawScanRequest { start_key, limit: page, ..RawScanRequest::default() };
-        let sent = self.requests.send(operation, &scan.start, &request);
-        let (response, region) = sent.await?;
-        if !response.error.is_empty() && scan.shrink(page) {
-            return Ok(Vec::new());
-        }
-        check_error(response.error)?;
-        let is_full = response.kvs.len() >= page as usize;
-        let last = response.kvs.last().map(|pair| pair.key.clone());
-        let wanted = response.kvs.into_iter().filter(|pair| scan.contains(&pair.key));
-        let pairs = wanted.map(|pair| (pair.key, pair.value)).collect();
-        scan.advance(last.as_ref(), is_full, &region.end_key);
-        Ok(pairs)
+        let route = if scan.is_reverse {
+            self.requests.locate_before(operation, &scan.end).await?
+        } else {
+            self.requests.locate(operation, &scan.start).await?
+        };
+        let ((start_key, end_key), reverse) = (scan.request_keys(), scan.is_reverse);
+        let request =
+            RawScanRequest { start_key, end_key, reverse, limit: page, ..Default::default() };
+        let pairs = match self.requests.try_read(operation, &route, &request).await {
+            Ok(Some(response)) => response.kvs,
+            Ok(None) => return Ok(Vec::new()),
+            Err(Cause::Refused(_)) if scan.shrink(page) => return Ok(Vec::new()),
+            Err(cause) => return Err(cause),
+        };
+        let (is_full, exit) = (pairs.len() >= page as usize, scan.exit(&route.region));
+        scan.advance(pairs.last().map(|pair| &pair.key), is_full, exit);
+        Ok(pairs.into_iter().map(|pair| (pair.key, pair.value)).collect())
     }
 
     /// Returns the first `limit` pairs whose keys start with `prefix`.

@@ -220,6 +220,7 @@ mod tests {
             region_epoch: Some(RegionEpoch { conf_ver: 1, version }),
             peers: (1..=3).map(|store| Peer { id: id * 10 + store, store_id: store }).collect(),
             merge: None,
+            learners: Vec::new(),
         }
     }
 

@@ -17,7 +17,7 @@
 //! | reads | yes | no effect |
 //! | lock, heartbeat, prewrite, rollback, status check, lock resolution, commit of secondary keys | yes, they are idempotent | other clients find the outcome |
 //! | commit of the primary key, one-phase commit | yes, it is idempotent | **the operation is undetermined** |
-//! | raw put, raw delete | no: it could overwrite a newer write | **the operation is undetermined** |
+//! | raw put, raw delete, compare-and-swap | no: it could overwrite a newer write | **the operation is undetermined** |
 //! | split, change of peers | no: if the first request succeeded, the second one is refused | **the operation is undetermined** |
 
 use std::pin::{Pin, pin};
@@ -218,6 +218,24 @@ impl<E: Environment> Requests<E> {
         }
     }
 
+    /// Sends a read that was made for this region. After `None`, the caller locates the region again.
+    pub(crate) async fn try_read<R: Rpc>(
+        &self,
+        operation: &mut Operation,
+        route: &Route,
+        request: &R,
+    ) -> Result<Option<R::Response>, Cause> {
+        let failure = match self.attempt(route, request).await {
+            Ok(response) => {
+                operation.backoff.answered();
+                return Ok(Some(response));
+            }
+            Err(failure) => failure,
+        };
+        self.recover::<R>(operation, route, &failure).await?;
+        Ok(None)
+    }
+
     /// Handles a failed attempt, and waits before the next one. Fails if there is none.
     pub(crate) async fn recover<R: Rpc>(
         &self,
@@ -280,6 +298,27 @@ impl<E: Environment> Requests<E> {
         }
     }
 
+    /// Returns the region of the keys just before `end`. An empty `end` stands for the end of the key space.
+    pub(crate) async fn locate_before(
+        &self,
+        operation: &mut Operation,
+        end: &[u8],
+    ) -> Result<Route, Cause> {
+        // Most keys have no direct predecessor. So the search begins at a close key, and seldom needs a second step.
+        let mut key = Bytes::from(match end {
+            [] => vec![u8::MAX],
+            [rest @ .., 0] => rest.to_vec(),
+            [rest @ .., last] => [rest, &[last - 1, u8::MAX]].concat(),
+        });
+        loop {
+            let route = self.locate(operation, &key).await?;
+            if proto::region::ends_within(end, &route.region.end_key) {
+                return Ok(route);
+            }
+            key = route.region.end_key.clone();
+        }
+    }
+
     /// Sends a request once.
     pub(crate) async fn attempt<R: Rpc>(
         &self,
@@ -290,7 +329,7 @@ impl<E: Environment> Requests<E> {
             region_id: route.region.id,
             region_epoch: route.region.region_epoch,
             peer: Some(route.peer),
-            term: 0,
+            ..Context::default()
         };
         let mut response = self.environment.call(request, region).await?;
         match R::take_region_error(&mut response) {
@@ -319,6 +358,15 @@ impl<E: Environment> Requests<E> {
 /// Checks the error text of a response. An empty text means success.
 pub(crate) fn check_error(text: String) -> Result<(), Cause> {
     if text.is_empty() { Ok(()) } else { Err(Cause::Refused(text)) }
+}
+
+/// Checks the error text of a raw write, which also reports an unknown outcome.
+pub(crate) fn check_write(operation: &mut Operation, text: String) -> Result<(), Cause> {
+    if text.starts_with(proto::OUTCOME_UNKNOWN) {
+        operation.record_failure("the store", &text);
+        return Err(Cause::Undetermined);
+    }
+    check_error(text)
 }
 
 /// The limits of stores.

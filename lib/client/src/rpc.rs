@@ -4,14 +4,13 @@ use proto::calls::Effect;
 use proto::eraftpb::ConfChangeType;
 use proto::errorpb;
 use proto::kvrpcpb::Context;
-use proto::tinykvext::batched_request::Request as AnyRequest;
-use proto::tinykvext::batched_response::Response as AnyResponse;
+use proto::tikvpb::batched_request::Request as AnyRequest;
+use proto::tikvpb::batched_response::Response as AnyResponse;
+use proto::tikvpb::{SplitRegionRequest, SplitRegionResponse};
 use proto::tinykvext::{
     ChangePeerRequest, ChangePeerResponse, ComputeHashRequest, ComputeHashResponse,
-    CountRangeDeletesRequest, CountRangeDeletesResponse, DeleteRangeRequest, DeleteRangeResponse,
-    RawDeleteRangeRequest, ScanChangesRequest, ScanChangesResponse, ScanLocksRequest,
-    ScanLocksResponse, SplitRegionRequest, SplitRegionResponse, TransferLeaderRequest,
-    TransferLeaderResponse,
+    CountRangeDeletesRequest, CountRangeDeletesResponse, ScanChangesRequest, ScanChangesResponse,
+    TransferLeaderRequest, TransferLeaderResponse,
 };
 use tonic::{Response, Status};
 
@@ -49,7 +48,7 @@ pub trait Rpc: Clone + Send + Sync + 'static {
     fn take_region_error(response: &mut Self::Response) -> Option<Box<errorpb::Error>>;
 }
 
-/// Implements [`Rpc`] for the request of a method of the service `kv`, `tikv` or `ext`.
+/// Implements [`Rpc`] for the request of a method of the service `tikv` or `ext`.
 macro_rules! rpc {
     ($service:ident.$method:ident $(as $batched:ident)?, $effect:ident:
         $request:path => $response:path) => {
@@ -80,23 +79,18 @@ macro_rules! rpc {
     };
 }
 
-macro_rules! kv {
-    ($($service:ident {
-        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
-    })+) => {
-        $($(rpc!($service.$method as $batched, $effect: $request => $response);)+)+
+macro_rules! batched {
+    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
+        $(rpc!(tikv.$method as $batched, $effect: $request => $response);)+
     };
 }
 
-proto::for_each_call!(kv);
+proto::for_each_call!(batched);
 
-rpc!(ext.kv_delete_range, Idempotent: DeleteRangeRequest => DeleteRangeResponse);
-rpc!(ext.raw_delete_range, NonIdempotent: RawDeleteRangeRequest => DeleteRangeResponse);
+rpc!(tikv.split_region, NonIdempotent: SplitRegionRequest => SplitRegionResponse);
 rpc!(ext.count_range_deletes, Read: CountRangeDeletesRequest => CountRangeDeletesResponse);
-rpc!(ext.split_region, NonIdempotent: SplitRegionRequest => SplitRegionResponse);
 rpc!(ext.transfer_leader, Idempotent: TransferLeaderRequest => TransferLeaderResponse);
 rpc!(ext.compute_hash, Idempotent: ComputeHashRequest => ComputeHashResponse);
-rpc!(ext.scan_locks, Read: ScanLocksRequest => ScanLocksResponse);
 rpc!(ext.scan_changes, Read: ScanChangesRequest => ScanChangesResponse);
 
 /// A request to add or to remove a peer. Both have the same message.
@@ -117,7 +111,9 @@ impl Rpc for ChangePeer {
     async fn send(self, stub: &Stub) -> Result<Response<Self::Response>, Status> {
         let mut ext = stub.ext.clone();
         match self.change {
-            ConfChangeType::AddNode => ext.add_peer(self.request).await,
+            ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => {
+                ext.add_peer(self.request).await
+            }
             ConfChangeType::RemoveNode => ext.remove_peer(self.request).await,
         }
     }
@@ -131,11 +127,11 @@ impl Rpc for ChangePeer {
 pub(crate) async fn exchange<R: Rpc>(
     stub: &Stub,
     request: &R,
-    region: Context,
+    region: &Context,
 ) -> Result<R::Response, Failure> {
     let with_context = || {
         let mut request = request.clone();
-        request.set_context(region);
+        request.set_context(region.clone());
         request
     };
     if let Some(batches) = stub.batches()
@@ -150,6 +146,7 @@ pub(crate) async fn exchange<R: Rpc>(
             Err(BatchError::Unsupported) => {}
         }
     }
-    let response = with_context().send(stub).await;
+    // A unary call would be the largest part of the future of every request.
+    let response = Box::pin(with_context().send(stub)).await;
     response.map(Response::into_inner).map_err(|status| Failure::from_status(&status))
 }

@@ -6,13 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::metapb::StoreState;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
-use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use tokio::sync::OnceCell;
 
 use crate::batch::Batches;
@@ -27,22 +25,19 @@ const ANSWER_BYTES_MAX: usize = 128 << 20;
 /// The stubs of the gRPC services of a store, on one connection.
 #[derive(Clone)]
 pub struct Stub {
-    /// Reads, and raw writes.
-    pub(crate) kv: TinyKvClient,
-    /// Locks and commits.
+    /// Reads and writes.
     pub(crate) tikv: TikvClient,
-    /// Administration and batches.
+    /// Administration and backups.
     pub(crate) ext: TinyKvExtClient,
-    /// The stream of batches, which starts with the first request, and the time limit of its requests. `None`
-    /// if the settings disable batches.
-    batches: Option<(OnceLock<Batches>, Duration)>,
+    /// The stream of batches, which starts with the first request. `None` if the settings disable batches.
+    batches: Option<OnceLock<Batches>>,
 }
 
 impl Stub {
     /// Returns the stream of batches, if the settings and the store allow it.
     pub(crate) fn batches(&self) -> Option<&Batches> {
-        let (stream, timeout) = self.batches.as_ref()?;
-        let batches = stream.get_or_init(|| Batches::start(self.ext.clone(), *timeout));
+        let stream = self.batches.as_ref()?;
+        let batches = stream.get_or_init(|| Batches::start(self.tikv.clone()));
         batches.is_supported().then_some(batches)
     }
 }
@@ -81,10 +76,9 @@ impl Stores {
         let store = store.ok_or_else(|| Failure::NotLocated(format!("there is no store {id}")))?;
         let url = url(&store.address)?;
         let channel = dial(&url, &self.config).await?;
-        let kv = TinyKvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
         let tikv = TikvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
         let ext = TinyKvExtClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let batches = self.config.batched.then(|| (OnceLock::new(), self.config.store_attempt));
-        Ok(Arc::new(Stub { kv, tikv, ext, batches }))
+        let batches = self.config.batched.then(OnceLock::new);
+        Ok(Arc::new(Stub { tikv, ext, batches }))
     }
 }

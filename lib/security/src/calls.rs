@@ -13,6 +13,7 @@ pub fn class(path: &str) -> Option<Class> {
         "tikvpb.Tikv" => tikv(method),
         "tinykvext.TinyKvExt" => store_extension(method),
         "schedulerpb.Scheduler" => scheduler(method),
+        "pdpb.PD" => pd(method),
         "tinykvext.SchedulerExt" => scheduler_extension(method),
         "tinykvext.Settings" => settings(method),
         "grpc.health.v1.Health" | "grpc.reflection.v1.ServerReflection" => Some(Class::Status),
@@ -32,36 +33,55 @@ fn store(method: &str) -> Option<Class> {
 
 fn tikv(method: &str) -> Option<Class> {
     Some(match method {
-        "KvCheckTxnStatus" | "KvResolveLock" => Class::Locks,
-        "KvPrewrite"
+        // A store that gets UnsafeDestroyRange sends KvDeleteRange to the leaders.
+        "KvCheckTxnStatus" | "KvResolveLock" | "KvCleanup" | "KvScanLock" | "KvDeleteRange" => {
+            Class::Locks
+        }
+        // A batch contains no call that needs more than this.
+        "BatchCommands"
+        | "KvGet"
+        | "KvScan"
+        | "KvBatchGet"
+        | "KvPrewrite"
         | "KvCommit"
         | "KvBatchRollback"
         | "KvPessimisticLock"
         | "KVPessimisticRollback"
-        | "KvTxnHeartBeat" => Class::Data,
+        | "KvTxnHeartBeat"
+        | "UnsafeDestroyRange"
+        | "RawGet"
+        | "RawBatchGet"
+        | "RawPut"
+        | "RawBatchPut"
+        | "RawDelete"
+        | "RawBatchDelete"
+        | "RawScan"
+        | "RawBatchScan"
+        | "RawDeleteRange"
+        | "RawCompareAndSwap"
+        | "RawGetKeyTTL"
+        | "Coprocessor" => Class::Data,
+        "SplitRegion" => Class::Administration,
         _ => return None,
     })
 }
 
 fn store_extension(method: &str) -> Option<Class> {
     Some(match method {
-        "ScanLocks" => Class::Locks,
-        // Each request of a batch reads or writes data.
-        "Batch" | "ScanChanges" | "KvDeleteRange" | "RawDeleteRange" | "CountRangeDeletes" => {
-            Class::Data
-        }
+        "ScanChanges" | "CountRangeDeletes" => Class::Data,
         "RegionState" | "RaftState" | "StoreLoad" => Class::Status,
+        "BatchRaft" => Class::Raft,
+        "ListLockFree" => Class::Locks,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.
-        "SplitRegion" | "TransferLeader" | "AddPeer" | "RemovePeer" | "ComputeHash" => {
-            Class::Administration
-        }
+        "TransferLeader" | "AddPeer" | "RemovePeer" | "ComputeHash" => Class::Administration,
         _ => return None,
     })
 }
 
 fn scheduler(method: &str) -> Option<Class> {
     Some(match method {
-        "Tso" => Class::Data,
+        // A store takes the timestamp of a one-phase commit.
+        "Tso" => Class::Locks,
         "GetMembers" | "IsBootstrapped" | "GetStore" | "GetAllStores" | "GetRegion"
         | "GetPrevRegion" | "GetRegionByID" | "ScanRegions" | "GetClusterConfig"
         | "GetGCSafePoint" | "GetOperator" => Class::Status,
@@ -75,6 +95,16 @@ fn scheduler(method: &str) -> Option<Class> {
     })
 }
 
+fn pd(method: &str) -> Option<Class> {
+    Some(match method {
+        "QueryRegion" | "GetGCState" => Class::Status,
+        // A backup needs no other permission than to read the data. A caller changes only its own holds.
+        "UpdateServiceGCSafePoint" => Class::Data,
+        "AdvanceTxnSafePoint" => Class::Administration,
+        _ => return scheduler(method),
+    })
+}
+
 fn scheduler_extension(method: &str) -> Option<Class> {
     Some(match method {
         "ListStores" | "ListTokens" | "ListHolds" | "GcStatus" => Class::Status,
@@ -82,8 +112,6 @@ fn scheduler_extension(method: &str) -> Option<Class> {
         "ChangeStore" | "MovePeer" | "MergeRegion" | "PutToken" | "ReleaseHold" => {
             Class::Administration
         }
-        // A backup needs no other permission than to read the data. A caller changes only its own holds.
-        "HoldSafePoint" => Class::Data,
         _ => return None,
     })
 }

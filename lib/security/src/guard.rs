@@ -37,6 +37,9 @@ const UNIDENTIFIED: &str = "show a certificate, or a token that `tinykv-ctl toke
 const UNKNOWN_TOKEN: &str =
     "the token is unknown, has ended, or was revoked; a new one works after ten seconds";
 
+/// What a client of TiKV reads that is set to API V2. It looks up its keyspace before it calls a store.
+const NO_KEYSPACES: &str = "API V2 is not supported; connect without a keyspace";
+
 /// Puts a guard before services.
 #[derive(Clone, Debug)]
 pub struct Guard {
@@ -55,7 +58,9 @@ impl Guard {
     fn check<B>(&self, call: &http::Request<B>) -> Result<Option<Permission>, (u8, String)> {
         let path = call.uri().path();
         let Some(class) = class(path) else {
-            return Err((UNIMPLEMENTED, "there is no such call".to_owned()));
+            let is_v2 = path.starts_with("/keyspacepb.");
+            let text = if is_v2 { NO_KEYSPACES } else { "there is no such call" };
+            return Err((UNIMPLEMENTED, text.to_owned()));
         };
         let peer = call.extensions().get::<Peer>();
         let address = peer.map(|peer| peer.address().to_string());

@@ -63,7 +63,7 @@ impl fmt::Display for Role {
 pub enum Class {
     /// Reads the state of the cluster: its members, regions, metrics.
     Status,
-    /// Reads or writes data, or takes timestamps.
+    /// Reads or writes data.
     Data,
     /// Changes regions, the safe point, members or settings.
     Administration,
@@ -73,7 +73,7 @@ pub enum Class {
     Raft,
     /// Takes ids for stores, regions and peers.
     Ids,
-    /// Lists and resolves the locks of transactions, as the garbage collection does. This shows keys, but no values.
+    /// Takes timestamps, lists and resolves locks, and deletes ranges, as servers do. This shows keys, but no values.
     Locks,
 }
 
@@ -100,7 +100,7 @@ impl fmt::Display for Class {
             Class::Registration => "registering a store",
             Class::Raft => "Raft messages",
             Class::Ids => "taking ids",
-            Class::Locks => "resolving locks",
+            Class::Locks => "taking timestamps and resolving locks",
         })
     }
 }

@@ -52,9 +52,12 @@ pub use service::{Admission, Bounded, CallPolicy};
 /// Maximum number of connections, also if the system allows more descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
 
-/// Maximum number of streams of batches. Clients without a stream send unary calls. What a stream has not read waits in
-/// its window, so this number also limits memory.
-const STREAMS_MAX: usize = 256;
+/// One stream of batches is permitted for so many calls. What a stream has not read waits in its window, so this also
+/// limits memory.
+const CALLS_PER_STREAM: usize = 32;
+
+/// So many streams of batches are permitted, however low the limit on calls is.
+const STREAMS_MIN: usize = 256;
 
 /// Maximum number of streams from other stores: one for Raft messages from each, and snapshots.
 const STORE_STREAMS_MAX: usize = 256;
@@ -126,7 +129,7 @@ pub(crate) fn connections_max() -> usize {
 impl Limiter {
     /// Returns a limiter for so many calls, with so many bytes together.
     pub fn new(calls_max: usize, bytes_max: usize) -> Arc<Limiter> {
-        Self::with_streams(calls_max, bytes_max, STREAMS_MAX, 0)
+        Self::with_streams(calls_max, bytes_max, STREAMS_MIN.max(calls_max / CALLS_PER_STREAM), 0)
     }
 
     /// Returns a limiter that also has limits for streams and watchers.

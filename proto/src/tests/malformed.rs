@@ -11,7 +11,7 @@ use crate::eraftpb::{self, Entry, Snapshot};
 use crate::etcdserverpb::request_op::Request as Op;
 use crate::etcdserverpb::{RequestOp, TxnRequest};
 use crate::metapb::{Region, Store};
-use crate::tinykvext::{BatchRequest, BatchedRequest};
+use crate::tikvpb::{BatchCommandsRequest, BatchedRequest};
 use crate::tipb::{Expr, RpnExpr};
 
 /// The maximum depth of nested messages.
@@ -115,6 +115,6 @@ fn damage<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usiz
 #[test]
 fn a_request_of_a_batch_that_says_nothing_is_small() {
     let said = b"\x0a\x00\x0a\x00".as_slice();
-    assert_eq!(BatchRequest::decode(said).map(|batch| batch.requests.len()), Ok(2));
+    assert_eq!(BatchCommandsRequest::decode(said).map(|batch| batch.requests.len()), Ok(2));
     assert!(size_of::<BatchedRequest>() <= 32, "{} bytes", size_of::<BatchedRequest>());
 }

@@ -94,8 +94,10 @@ fn the_other_services() {
         "/schedulerpb.Scheduler/RegionHeartbeat",
     ];
     assert_eq!(asked, expected);
-    let asked = paths!(TinyKvExtClient: unary split_region; stream batch);
-    assert_eq!(asked, ["/tinykvext.TinyKvExt/SplitRegion", "/tinykvext.TinyKvExt/Batch"]);
+    let asked = paths!(TinyKvExtClient: unary add_peer; stream);
+    assert_eq!(asked, ["/tinykvext.TinyKvExt/AddPeer"]);
+    let asked = paths!(TikvClient: unary split_region; stream batch_commands);
+    assert_eq!(asked, ["/tikvpb.Tikv/SplitRegion", "/tikvpb.Tikv/BatchCommands"]);
     let asked = paths!(TikvClient: unary kv_pessimistic_lock kv_pessimistic_rollback; stream);
     assert_eq!(asked, ["/tikvpb.Tikv/KvPessimisticLock", "/tikvpb.Tikv/KVPessimisticRollback"]);
     let asked = paths!(MaintenanceClient: unary status; stream);

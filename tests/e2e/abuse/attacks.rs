@@ -12,8 +12,8 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, WatchCreateRequest, WatchRequest};
 use proto::kvrpcpb::{Mutation, Op, PrewriteRequest, RawGetRequest, RawScanRequest};
-use proto::tinykvext::batched_request::Request as AnyRequest;
-use proto::tinykvext::{BatchRequest, BatchedRequest};
+use proto::tikvpb::batched_request::Request as AnyRequest;
+use proto::tikvpb::{self, BatchCommandsRequest, BatchedRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::AsyncWriteExt;
@@ -48,6 +48,10 @@ pub(crate) enum Attack {
     SmallWindows,
     /// Clients send as many requests as possible on streams of batches, and do not read the responses.
     UnreadBatches,
+    /// Small requests that ask for one large row very often, and swaps that fail on it. Nobody reads the responses.
+    RepeatedKeys,
+    /// Queries for ten thousand regions each, whose responses nobody reads.
+    RegionQueries,
     /// Small prewrites are refused because of large locks.
     Locks,
     /// Statistics about millions of columns.
@@ -61,7 +65,7 @@ pub(crate) enum Attack {
 }
 
 impl Attack {
-    pub(crate) const ALL: [Attack; 12] = [
+    pub(crate) const ALL: [Attack; 14] = [
         Attack::UnsentRequests,
         Attack::HalfRequests,
         Attack::EmptyParts,
@@ -69,6 +73,8 @@ impl Attack {
         Attack::UnreadAnswers,
         Attack::SmallWindows,
         Attack::UnreadBatches,
+        Attack::RepeatedKeys,
+        Attack::RegionQueries,
         Attack::Locks,
         Attack::Columns,
         Attack::Connections,
@@ -86,7 +92,12 @@ impl Attack {
             | Attack::UnreadBatches
             | Attack::Leases
             | Attack::Watchers => 3.0,
-            Attack::EmptyParts | Attack::Scans | Attack::Locks | Attack::Columns => 8.0,
+            Attack::EmptyParts
+            | Attack::Scans
+            | Attack::Locks
+            | Attack::Columns
+            | Attack::RepeatedKeys
+            | Attack::RegionQueries => 8.0,
         }
     }
 
@@ -103,6 +114,8 @@ impl Attack {
             Attack::UnreadAnswers => unread(target).await,
             Attack::SmallWindows => small_windows(target).await,
             Attack::UnreadBatches => unread_batches(target).await,
+            Attack::RepeatedKeys => repeated_keys(target).await,
+            Attack::RegionQueries => region_queries(target).await,
             Attack::Locks => locks(target).await,
             Attack::Columns => columns(target).await,
             Attack::Connections => connections(target).await,
@@ -143,7 +156,7 @@ async fn unfinished(target: &Target, start: Bytes) {
 }
 
 fn whole_region(target: &Target) -> RawScanRequest {
-    let context = Some(target.context);
+    let context = Some(target.context.clone());
     RawScanRequest { context, limit: u32::MAX, ..RawScanRequest::default() }
 }
 
@@ -177,12 +190,18 @@ async fn empty_parts(target: &Target) {
     message.put_u32(u32::try_from(2 + 2 * PARTS).unwrap());
     // An empty group, which a decoder skips.
     message.put_slice(&[0x7b, 0x7c]);
-    // The second field of a prewrite contains its mutations.
+    // The second field of each of these requests is a list.
     message.extend([0x12, 0].repeat(PARTS));
     let (message, channel) = (message.freeze(), connect(&target.store).await.unwrap());
+    let paths = [
+        "/tinykvpb.TinyKv/KvPrewrite",
+        "/tikvpb.Tikv/KvPrewrite",
+        "/tikvpb.Tikv/KvBatchGet",
+        "/tikvpb.Tikv/RawBatchPut",
+    ];
     loop {
         let mut calls = JoinSet::new();
-        for path in ["/tinykvpb.TinyKv/KvPrewrite", "/tikvpb.Tikv/KvPrewrite"].repeat(8) {
+        for path in paths.repeat(4) {
             calls.spawn(send(channel.clone(), path, message.clone()));
         }
         calls.join_all().await;
@@ -205,7 +224,7 @@ async fn unread(target: &Target) {
 }
 
 fn get_row(target: &Target) -> RawGetRequest {
-    let (context, key) = (Some(target.context), Bytes::from_static(b"row0"));
+    let (context, key) = (Some(target.context.clone()), Bytes::from_static(b"row0"));
     RawGetRequest { context, key, cf: String::new() }
 }
 
@@ -230,18 +249,17 @@ async fn small_windows(target: &Target) {
 }
 
 async fn unread_batches(target: &Target) {
-    let request = |id| BatchedRequest {
-        id,
-        timeout_ms: 0,
-        request: Some(AnyRequest::RawGet(Box::new(get_row(target)))),
-    };
-    let batch = framed(&BatchRequest { requests: (0..500).map(request).collect() });
+    let request = BatchedRequest { request: Some(AnyRequest::RawGet(Box::new(get_row(target)))) };
+    let batch = framed(&BatchCommandsRequest {
+        requests: vec![request; 500],
+        request_ids: (0..500).collect(),
+    });
     let (mut calls, mut streams) = (JoinSet::new(), Vec::new());
     for _ in 0..20 {
         let Some(channel) = connect(&target.store).await else { continue };
         for _ in 0..20 {
             let requests = batch.repeat(3).into();
-            calls.spawn(call(channel.clone(), "/tinykvext.TinyKvExt/Batch", requests));
+            calls.spawn(call(channel.clone(), "/tikvpb.Tikv/BatchCommands", requests));
         }
     }
     while let Some(stream) = calls.join_next().await {
@@ -250,11 +268,54 @@ async fn unread_batches(target: &Target) {
     pending::<()>().await;
 }
 
+async fn repeated_keys(target: &Target) {
+    let RawGetRequest { context, key, cf } = get_row(target);
+    let keys = vec![key.clone(); 500];
+    let gets = framed(&tikvpb::RawBatchGetRequest { context: context.clone(), keys, cf });
+    let scans = framed(&tikvpb::RawBatchScanRequest {
+        context: context.clone(),
+        ranges: vec![tikvpb::KeyRange::default(); 500],
+        each_limit: 1,
+        ..Default::default()
+    });
+    let swap = framed(&tikvpb::RawCasRequest { context, key, ..Default::default() });
+    let mut calls = JoinSet::new();
+    for _ in 0..20 {
+        let Some(channel) = connect(&target.store).await else { continue };
+        for (path, request, count) in [
+            ("/tikvpb.Tikv/RawBatchGet", &gets, 10),
+            ("/tikvpb.Tikv/RawBatchScan", &scans, 10),
+            ("/tikvpb.Tikv/RawCompareAndSwap", &swap, 900),
+        ] {
+            for _ in 0..count {
+                calls.spawn(send(channel.clone(), path, request.clone()));
+            }
+        }
+    }
+    let _unread = calls.join_all().await;
+    pending::<()>().await;
+}
+
+async fn region_queries(target: &Target) {
+    let keys = vec![Bytes::new(); 10_000];
+    let query =
+        proto::pdpb::QueryRegionRequest { header: Some(target.header), keys, ..Default::default() };
+    let (queries, mut calls) = (Bytes::from(framed(&query).repeat(30)), JoinSet::new());
+    for _ in 0..10 {
+        let Some(channel) = connect(&target.scheduler).await else { continue };
+        for _ in 0..20 {
+            calls.spawn(call(channel.clone(), "/pdpb.PD/QueryRegion", queries.clone()));
+        }
+    }
+    let _unread = calls.join_all().await;
+    pending::<()>().await;
+}
+
 fn prewrite(target: &Target, primary: Bytes, start_version: u64) -> PrewriteRequest {
     let key = |number| Bytes::from(format!("lock{number}"));
     let lock = |number| Mutation { op: Op::Lock.into(), key: key(number), value: Bytes::new() };
     PrewriteRequest {
-        context: Some(target.context),
+        context: Some(target.context.clone()),
         mutations: (0..LOCKS).map(lock).collect(),
         primary_lock: primary,
         start_version,
@@ -288,7 +349,7 @@ async fn columns(target: &Target) {
     data.extend_from_slice(&columns);
     let range = KeyRange { start: Bytes::from_static(b"t"), end: Bytes::from_static(b"u") };
     let request = Request {
-        context: Some(target.context),
+        context: Some(target.context.clone()),
         tp: coprocessor::ANALYZE,
         data: data.freeze(),
         start_ts: 1 << 60,

@@ -1,4 +1,4 @@
-//! Hostile clients against real processes: a scheduler and a store with default settings.
+//! Hostile clients against real processes: a scheduler and a store with the defaults for 2 GiB of memory.
 //!
 //! While each attack runs, well-behaved clients read and write. They must be served all the time, the memory of both
 //! processes must stay below the bound of `docs/configuration.md`, and after the attacks everything must be as before.
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{Context, RawPutRequest};
+use proto::schedulerpb::RequestHeader;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use test_cluster::eventually;
 use test_cluster::{Cluster, Settings};
@@ -26,7 +27,7 @@ use util::Rng;
 use attacks::Attack;
 use normal::NormalClients;
 
-/// The bound on the memory of a store, and of a scheduler, with default settings.
+/// The bound on the memory of a store, and of a scheduler, with these settings.
 const MEMORY_MAX: u64 = 1536 << 20;
 
 /// How long an attack takes in the short form.
@@ -42,6 +43,8 @@ pub(crate) struct Target {
     pub(crate) scheduler: String,
     /// The context for requests to the only region.
     pub(crate) context: Context,
+    /// The header for requests to the scheduler.
+    pub(crate) header: RequestHeader,
 }
 
 impl Target {
@@ -54,20 +57,25 @@ impl Target {
         })
         .await;
         let epoch = region.region_epoch;
-        let context =
-            Context { region_id: region.id, region_epoch: epoch, peer: Some(peer), term: 0 };
+        let context = Context {
+            region_id: region.id,
+            region_epoch: epoch,
+            peer: Some(peer),
+            ..Context::default()
+        };
+        let header = RequestHeader { cluster_id: scheduler.cluster_id() };
         let (store, scheduler) = (cluster.store_address(0), cluster.address());
-        Target { store: store.to_owned(), scheduler: scheduler.to_owned(), context }
+        Target { store: store.to_owned(), scheduler: scheduler.to_owned(), context, header }
     }
 
     async fn fill(&self) {
         let mut stub = TinyKvClient::new(connect(&self.store).await.unwrap());
         for row in 0..ROWS {
             let request = RawPutRequest {
-                context: Some(self.context),
+                context: Some(self.context.clone()),
                 key: format!("row{row}").into(),
                 value: Bytes::from(vec![b'v'; ROW_BYTES]),
-                cf: String::new(),
+                ..RawPutRequest::default()
             };
             let answer = stub.raw_put(request).await.unwrap().into_inner();
             assert_eq!((answer.region_error, answer.error.as_str()), (None, ""));
@@ -108,7 +116,8 @@ async fn hostile_clients_take_neither_the_memory_nor_the_service_of_others() {
     let seconds = std::env::var("ABUSE").ok().map(|seconds| seconds.parse::<u64>().unwrap());
     let only = std::env::var("ONLY").unwrap_or_default();
     let length = seconds.map_or(SHORT, Duration::from_secs);
-    let mut cluster = Cluster::start(1, &Settings::default());
+    let settings = Settings { store: vec!["memory=2GiB"], ..Settings::default() };
+    let mut cluster = Cluster::start(1, &settings);
     let target = Arc::new(Target::find(&cluster).await);
     target.fill().await;
     let normal = NormalClients::start(&target).await;

@@ -37,7 +37,7 @@ impl NormalClients {
         for number in 0..CLIENTS {
             let stub = TinyKvClient::new(connect(&target.store).await.unwrap());
             let (answered, is_over) = (Arc::clone(&answered), Arc::clone(&is_over));
-            let context = target.context;
+            let context = target.context.clone();
             clients.spawn(async move {
                 while !is_over.load(Relaxed) {
                     let served = timeout(PATIENCE, exchange(stub.clone(), &context, number));
@@ -82,10 +82,10 @@ async fn exchange(mut stub: TinyKvClient, context: &Context, number: usize) {
     let key = Bytes::from(format!("tame{number}"));
     loop {
         let request = RawPutRequest {
-            context: Some(*context),
+            context: Some(context.clone()),
             key: key.clone(),
             value: Bytes::from_static(b"value"),
-            cf: String::new(),
+            ..RawPutRequest::default()
         };
         let put = stub.raw_put(request).await;
         if put.is_ok_and(|answer| answer.into_inner().region_error.is_none()) {
@@ -94,7 +94,7 @@ async fn exchange(mut stub: TinyKvClient, context: &Context, number: usize) {
         sleep(PAUSE).await;
     }
     loop {
-        let (context, key, cf) = (Some(*context), key.clone(), String::new());
+        let (context, key, cf) = (Some(context.clone()), key.clone(), String::new());
         if let Ok(answer) = stub.raw_get(RawGetRequest { context, key, cf }).await
             && let answer = answer.into_inner()
             && answer.region_error.is_none()

@@ -118,6 +118,7 @@ fn region(number: u64, stores: &[u64]) -> Region {
         region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
         peers: (0..3).map(peer).collect(),
         merge: None,
+        learners: Vec::new(),
     }
 }
 

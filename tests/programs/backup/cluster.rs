@@ -71,6 +71,11 @@ async fn a_backup_is_a_snapshot_and_is_restored_into_a_new_cluster() {
     let restored = restore_from(&client, &path, Options::default()).await.unwrap();
     assert_eq!(restored, Restored { manifest, backups: 1, missing: Vec::new() });
     assert!(read(&client).await == pairs, "all keys and values, and no mark");
+    eventually("a region for each file", async || {
+        let found = client.scheduler().region(b"z").await.unwrap()?;
+        (found.region.start_key == codec::border::at(b"k2500")).then_some(())
+    })
+    .await;
 
     let refused = restore_from(&client, &path, Options::default()).await.unwrap_err();
     assert!(refused.to_string().contains("the cluster contains data"), "{refused}");
@@ -196,6 +201,8 @@ async fn both_kinds_of_keys_are_restored_whatever_the_borders() {
     let refused = restore_from(&other, &next, Options::default()).await.unwrap_err();
     assert!(refused.to_string().contains("the cluster contains data"), "{refused}");
     other.raw().delete("hello").await.unwrap();
+    // A batch of raw keys then spans two regions.
+    other.admin().split("user000045").await.unwrap();
     restore_from(&other, &next, Options::default()).await.unwrap();
     assert_eq!(
         other.raw().scan("", "", 1000).await.unwrap(),

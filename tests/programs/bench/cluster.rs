@@ -38,6 +38,14 @@ fn the_trial_of_aging_runs_only_the_selected_part() {
     assert!(text.contains("| queue, after 1000 keys |") && !text.contains("top rate"), "{text}");
 }
 
+#[test]
+fn the_trial_of_growth_makes_regions_and_loses_a_zone() {
+    let text = run(&["trial", "growth", "--rows=zones", "--keys=12"]);
+    let row = text.lines().find(|row| row.starts_with("| of 12 regions, those that stop"));
+    assert!(row.is_some_and(|row| row.ends_with("| reached |")), "{text}");
+    assert!(!text.contains("timed out") && !text.contains("idle"), "{text}");
+}
+
 /// The trial itself fails if the counters have lost an increment.
 #[test]
 fn the_trial_of_transactions_lets_processes_contend() {

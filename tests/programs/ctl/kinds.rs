@@ -1,16 +1,20 @@
 //! Raw and transactional keys in one cluster.
 
-use std::process::Command;
+use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 use test_cluster::{Cluster, Settings, eventually, program};
 use tinykv_client::Client;
 
-/// Runs a command that must succeed.
-fn run(cluster: &Cluster, line: &str) -> Vec<u8> {
+fn attempt(cluster: &Cluster, line: &str) -> Output {
     let mut command = Command::new(program("tinykv-ctl"));
     command.args(line.split(' ')).args(["--scheduler", cluster.address(), "-o", "json"]);
-    let output = command.output().expect("the program is built");
+    command.output().expect("the program is built")
+}
+
+/// Runs a command that must succeed.
+fn run(cluster: &Cluster, line: &str) -> Vec<u8> {
+    let output = attempt(cluster, line);
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     output.stdout
 }
@@ -59,6 +63,10 @@ async fn both_kinds_of_keys_work_at_any_border() {
     for kind in ["raw", "txn"] {
         let pairs = keys.map(|key| json!({"key": key, "value": kind}));
         assert_eq!(ctl(&cluster, &format!("{kind} scan")), json!(pairs));
+        assert_eq!(ctl(&cluster, &format!("{kind} batch-get z n m a user000015")), json!(pairs));
+        let reversed: Vec<_> = pairs.iter().rev().collect();
+        assert_eq!(ctl(&cluster, &format!("{kind} scan --reverse")), json!(reversed));
+        assert_eq!(ctl(&cluster, &format!("{kind} scan m z --reverse")), json!(reversed[1..3]));
     }
     let parts = client.admin().split("c").await.unwrap();
     assert_eq!(parts[1].start_key, codec::border::at(b"c"), "the region holds a transactional key");
@@ -83,7 +91,7 @@ async fn small_regions_merge_by_themselves_and_a_client_follows() {
     let client = Client::connect(cluster.address()).await.unwrap();
     let has_regions = async |count: usize| {
         let regions = client.scheduler().scan_regions(b"", b"", 0).await.ok()?;
-        let is_replicated = regions.iter().all(|found| found.region.peers.len() == 3);
+        let is_replicated = regions.iter().all(|found| found.region.voters().count() == 3);
         (is_replicated && regions.len() == count).then_some(())
     };
     eventually("three replicas", async || has_regions(1).await).await;
@@ -105,4 +113,18 @@ async fn small_regions_merge_by_themselves_and_a_client_follows() {
     }
     assert_eq!(ctl(&cluster, "check")["replicas"], 3);
     assert!(ctl(&cluster, "status")["gc"].as_str().unwrap().contains("of live data"));
+}
+
+#[test]
+fn a_swap_writes_only_over_the_expected_value() {
+    let cluster = Cluster::start(1, &Settings::default());
+    for kind in ["raw", "txn"] {
+        for (words, status) in
+            [("0 --expect 1", 1), ("1", 0), ("2", 1), ("3 --expect 1", 0), ("4 --expect 1", 1)]
+        {
+            let line = format!("{kind} cas k {words}");
+            assert_eq!(attempt(&cluster, &line).status.code(), Some(status), "{line}");
+        }
+        assert_eq!(ctl(&cluster, &format!("{kind} get k"))["value"], "3");
+    }
 }

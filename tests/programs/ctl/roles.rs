@@ -48,6 +48,11 @@ async fn the_role_decides_about_peers_holds_and_hashes() {
     .await;
     ctl(&format!("add-peer {} {}", region.id, free.id));
     ada.alloc_id().await.unwrap_err();
+    // Without timestamps, a store would decline every one-phase commit.
+    let store = Config::default().with_certificates(&ca, &server.certificate, &server.key).unwrap();
+    let store = Client::connect_with(cluster.address(), store).await.unwrap();
+    store.scheduler().timestamp().await.unwrap();
+    viewer.timestamp().await.unwrap_err();
 
     let (at, period) = (ada.timestamp().await.unwrap(), Duration::from_mins(10));
     ada.hold_safe_point("night", at, period).await.unwrap();

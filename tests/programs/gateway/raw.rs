@@ -20,7 +20,7 @@ fn raw_keys_are_written_read_and_listed() {
     world.get("/v1/raw/a").expect_problem(404, "not-found");
 
     assert_eq!(world.get("/v1/keys/a").text(), "transactional");
-    world.send("PUT", "/v1/raw/a", &["If-Match: *"], b"").expect_problem(400, "invalid");
+    world.send("DELETE", "/v1/raw/a", &["If-Match: *"], b"").expect_problem(400, "invalid");
     world.get("/v1/raw/a?at=1").expect_problem(400, "invalid");
 
     // The store receives the write, and does not answer.
@@ -28,4 +28,31 @@ fn raw_keys_are_written_read_and_listed() {
     let unknown = world.send("PUT", "/v1/raw/a", &[], b"3");
     world.cluster.store(0).resume();
     unknown.expect_problem(504, "outcome-unknown");
+}
+
+#[test]
+fn both_kinds_have_conditions_reverse_lists_and_batch_gets() {
+    let world = World::start(&[]);
+    let pair = |key: &str| json!({"key": key, "value": "1"});
+    for path in ["/v1/raw", "/v1/keys"] {
+        for key in ["a", "b", "c", "d"] {
+            let target = format!("{path}/{key}");
+            let put = |condition: &str, value: &[u8]| {
+                world.send("PUT", &target, &[condition], value).status
+            };
+            assert_eq!(put("If-Match: *", b"2"), 412);
+            assert_eq!([put("If-None-Match: *", b"0"), put("If-None-Match: *", b"2")], [204, 412]);
+            let same = format!("If-Match: {}", world.get(&target).tag());
+            assert_eq!([put(&same, b"1"), put(&same, b"2")], [204, 412]);
+        }
+        let get = |query: &str| world.get(&format!("{path}?{query}"));
+        let page = get("reverse=true&end=d&limit=1");
+        assert_eq!(page.pairs(), [pair("c")]);
+        let cursor = format!("cursor={}", page.json()["next"].as_str().expect("there is more"));
+        assert_eq!(get(&cursor).pairs(), ["b", "a"].map(pair));
+        assert_eq!(get("keys=d&keys=x&keys_base64=YQ&keys=d").pairs(), ["a", "d"].map(pair));
+        for query in ["reverse=1", "keys=a&prefix=a", "keys="] {
+            get(query).expect_problem(400, "invalid");
+        }
+    }
 }

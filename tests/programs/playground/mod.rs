@@ -1,5 +1,6 @@
 //! `tinykv-playground`.
 
 mod console;
+mod fixture;
 mod script;
 mod terminal;

@@ -39,7 +39,7 @@ help
 fn a_script_runs_line_by_line() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().to_str().expect("the path is text").to_owned();
-    let result = run_script(&["--dir", &dir], SCRIPT);
+    let result = run_script(&["--dir", &dir, "--zones", "3"], SCRIPT);
     let (output, errors) = (text(&result.stdout), text(&result.stderr));
     assert!(result.status.success(), "{output}{errors}");
     let (_, output) = output.split_once("Ctrl-c stops the cluster.\n").expect("a banner");
@@ -48,6 +48,7 @@ fn a_script_runs_line_by_line() {
         "key    value\napple  red\npear   green and round\n",
         "region  start  end  leader",
         "store  address",
+        "  z3",
         "peers:\npeer  store  role",
         "key   value\npear  green and round\n",
         "move-leader REGION STORE",

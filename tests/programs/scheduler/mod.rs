@@ -2,6 +2,7 @@
 
 mod failover;
 mod load;
+mod loss;
 mod program;
 
 use tonic::transport::{Channel, Endpoint};

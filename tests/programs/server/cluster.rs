@@ -30,7 +30,7 @@ impl Client {
             region_id: region.id,
             region_epoch: region.region_epoch,
             peer: Some(peer),
-            term: 0,
+            ..Context::default()
         };
         Some((stub, context))
     }
@@ -43,6 +43,7 @@ impl Client {
                 key: Bytes::copy_from_slice(key.as_bytes()),
                 value: Bytes::copy_from_slice(value.as_bytes()),
                 cf: "default".to_owned(),
+                ttl: 0,
             };
             let response = stub.raw_put(request).await.ok()?.into_inner();
             assert_eq!(response.error, "");
@@ -97,7 +98,7 @@ async fn a_cluster_of_three_survives_the_loss_of_its_leader_and_of_everything() 
     // The scheduler adds peers until the region has three.
     eventually("three replicas", async || {
         let (region, _) = client.region("k1").await?;
-        (region.peers.len() == 3).then_some(())
+        (region.voters().count() == 3).then_some(())
     })
     .await;
     client.put("k2", "v2").await;
@@ -161,4 +162,28 @@ async fn a_region_counts_its_reads_and_writes() {
     let after = load().await;
     let new = (after.snapshots - before.snapshots, after.blind_writes - before.blind_writes);
     assert_eq!((new, after.computed_writes), ((1, 3), 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn one_request_splits_a_region_at_several_encoded_keys() {
+    let cluster = Cluster::start(1, &Settings::default());
+    let (config, rng) = (tinykv_client::Config::default(), Rng::new(1));
+    let scheduler = SchedulerClient::connect(&[cluster.address()], config, rng).await.unwrap();
+    let client = Client { scheduler };
+    client.put("k", "v").await;
+    let context = Some(client.leader("k").await.unwrap().1);
+    let address = format!("http://{}", cluster.store_address(0));
+    let channel = tonic::transport::Endpoint::try_from(address).unwrap().connect().await.unwrap();
+    let mut stub = proto::tikvpb::tikv_client::TikvClient::new(channel);
+    let mut request = proto::tikvpb::SplitRegionRequest { context, ..Default::default() };
+    let refused = stub.split_region(request.clone()).await.unwrap_err();
+    assert!(refused.message().contains("a split needs"), "{refused}");
+
+    request.split_keys = ["m", "c", "", "x", "m"].map(Bytes::from).into();
+    let response = stub.split_region(request.clone()).await.unwrap().into_inner();
+    let ends: Vec<_> = response.regions.iter().map(|region| region.end_key.to_vec()).collect();
+    let at = |key: &[u8]| [key, &[0; 7][..], &[0xf8][..]].concat();
+    assert_eq!(ends, [at(b"c"), at(b"m"), at(b"x"), Vec::new()], "{response:?}");
+    assert!(stub.split_region(request).await.unwrap().into_inner().region_error.is_some());
+    assert_eq!(client.get("k").await.unwrap(), "v");
 }

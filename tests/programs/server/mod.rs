@@ -2,5 +2,7 @@
 
 mod cluster;
 mod coprocessor;
+mod delete_range;
 mod ops;
+mod placement;
 mod standalone;

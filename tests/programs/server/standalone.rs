@@ -9,8 +9,8 @@ use proto::kvrpcpb::{
     PrewriteRequest, RawDeleteRequest, RawGetRequest, RawPutRequest, RawScanRequest,
     ResolveLockRequest, ScanRequest,
 };
-use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
-use proto::tinykvext::{BatchRequest, BatchedRequest, batched_request};
+use proto::tikvpb::tikv_client::TikvClient;
+use proto::tikvpb::{BatchCommandsRequest, BatchedRequest, batched_request};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use test_cluster::Process;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
@@ -137,22 +137,23 @@ async fn a_stopping_node_ends_its_streams_after_the_requests_in_progress() {
     let mut process = Process::start(&mut program(home.path()));
     let address = process.wait_until_serving();
     let endpoint = Endpoint::try_from(format!("http://{address}")).expect("an address");
-    let mut ext = TinyKvExtClient::new(endpoint.connect().await.expect(SERVES));
+    let mut tikv = TikvClient::new(endpoint.connect().await.expect(SERVES));
     let (requests, sent) = tokio::sync::mpsc::channel(1);
-    let mut answers = ext.batch(ReceiverStream::new(sent)).await.expect(SERVES).into_inner();
+    let mut answers =
+        tikv.batch_commands(ReceiverStream::new(sent)).await.expect(SERVES).into_inner();
     let put = |id| {
         let (key, value) = (bytes("key"), bytes("value"));
         let put = RawPutRequest { key, value, ..RawPutRequest::default() };
         let request = Some(batched_request::Request::RawPut(Box::new(put)));
-        BatchRequest { requests: vec![BatchedRequest { id, timeout_ms: 0, request }] }
+        BatchCommandsRequest { requests: vec![BatchedRequest { request }], request_ids: vec![id] }
     };
     requests.send(put(1)).await.unwrap();
-    assert_eq!(answers.message().await.unwrap().unwrap().responses[0].id, 1);
+    assert_eq!(answers.message().await.unwrap().unwrap().request_ids[0], 1);
     process.terminate();
     assert!(answers.message().await.unwrap().unwrap().is_closing);
     requests.send(put(2)).await.unwrap();
     drop(requests);
-    assert_eq!(answers.message().await.unwrap().unwrap().responses[0].id, 2);
+    assert_eq!(answers.message().await.unwrap().unwrap().request_ids[0], 2);
     assert_eq!(answers.message().await.unwrap(), None);
     let (status, log) = process.finish();
     assert!(status.success(), "{log:?}");

@@ -7,10 +7,11 @@
 //!
 //! [`raft`] simulates the Raft core alone, [`store`] simulates whole stores, and [`bank`] runs
 //! transactions on simulated stores. [`check_raft`] is a model checker: it tries all runs of the
-//! core within bounds.
+//! core within bounds. [`growth`] runs the scheduler with a very large cluster.
 
 pub mod bank;
 pub mod check_raft;
+pub mod growth;
 pub mod marks;
 pub mod outcome;
 pub mod raft;

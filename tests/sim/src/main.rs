@@ -15,7 +15,7 @@ use sim::marks::{self, Reached};
 use sim::outcome::{Failure, Run};
 use sim::store::{Kind, SchedulerCounts};
 use sim::swarm::{Seeds, new_seed};
-use sim::{bank, raft, store};
+use sim::{bank, growth, raft, store};
 use util::clock::{Clock, SystemClock};
 use util::mark;
 
@@ -42,6 +42,15 @@ enum Command {
     Bank(Stores),
     /// Try all runs of three or four Raft nodes within bounds.
     CheckRaft(Bounds),
+    /// Let a large cluster with the real scheduler lose one of five zones, and grow to twice its size.
+    Growth {
+        /// Number of stores in each zone.
+        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
+        zone_stores: u64,
+        /// Number of regions.
+        #[arg(long, default_value_t = 300_000)]
+        regions: u64,
+    },
 }
 
 #[derive(Args)]
@@ -120,6 +129,12 @@ fn main() -> ExitCode {
         Command::Stores(stores) => stores.run(),
         Command::Bank(stores) => stores.run_banks(),
         Command::CheckRaft(bounds) => bounds.search(),
+        Command::Growth { zone_stores, regions } => {
+            drop(std::panic::take_hook());
+            let [repair, growth] = growth::run(5 * zone_stores, regions);
+            println!("repair: {repair}\ngrowth: {growth}");
+            repair.misplaced + growth.misplaced == 0
+        }
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

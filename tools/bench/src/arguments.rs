@@ -34,7 +34,7 @@ pub(crate) enum Command {
         after: PathBuf,
     },
     /// Start clusters, cause events such as the crash of a leader, and compare the measured effects with targets.
-    Trial(Trials),
+    Trial(Box<Trials>),
     /// Increment two counters, as one process of the trial `transactions`.
     #[command(hide = true)]
     Count(Count),
@@ -222,10 +222,8 @@ pub(crate) enum Trial {
     Syncs,
     /// Throughput while a store receives a snapshot.
     Snapshot,
-    /// Downtime after the crash of a leader.
-    LeaderKill,
-    /// Throughput of eight regions, compared with one.
-    Regions,
+    /// Many regions, leader crashes, a slow disk, a memory ceiling, a restore, and the loss of a zone.
+    Growth,
     /// Latency at half of the maximum load, compared with etcd.
     HalfLoad,
     /// Throughput of reads that a majority confirms, compared with reads under a lease.
@@ -238,6 +236,29 @@ pub(crate) enum Trial {
     Transactions,
     /// All trials.
     All,
+}
+
+/// A row of the trial `growth`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Row {
+    /// Cores that idle regions take.
+    Idle,
+    /// Puts beside idle regions, compared with puts alone.
+    Beside,
+    /// Downtime after a leader crash, beside idle regions and alone.
+    Crash,
+    /// Puts into many regions, compared with one.
+    Spread,
+    /// Puts while the syncs of one store take 200 ms. Needs `cc`.
+    SlowDisk,
+    /// Latency of one client's put, compared with etcd.
+    Latency,
+    /// Elections and pauses with more data than memory. Needs the right to make cgroups.
+    Ceiling,
+    /// Speed of a restore, compared with a backup.
+    Restore,
+    /// Regions that stop when one of three zones dies.
+    Zones,
 }
 
 /// A part of the trial `aging`.
@@ -297,7 +318,45 @@ pub(crate) struct Trials {
           value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub(crate) region_mib: u64,
 
-    /// Trial `leader-kill`: number of leaders to kill.
+    /// Trial `growth`: rows to measure, separated by commas.
+    #[arg(
+        long,
+        value_name = "ROW",
+        value_delimiter = ',',
+        default_value = "idle,beside,crash,spread,slow-disk,latency,ceiling,restore,zones"
+    )]
+    pub(crate) rows: Vec<Row>,
+
+    /// Trial `growth`: how long to watch idle regions, a slow disk, and the load under the ceiling, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = some_seconds)]
+    pub(crate) watch: Duration,
+
+    /// Trial `growth`: number of idle regions.
+    #[arg(long, value_name = "NUMBER", default_value_t = 10_000,
+          value_parser = clap::value_parser!(u64).range(1..1_000_000))]
+    pub(crate) idle_regions: u64,
+
+    /// Trial `growth`: number of regions over which puts are spread.
+    #[arg(long, value_name = "NUMBER", default_value_t = 1000,
+          value_parser = clap::value_parser!(u64).range(8..1_000_000))]
+    pub(crate) busy_regions: u64,
+
+    /// Trial `growth`: data of each store under the ceiling, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 5120,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(crate) data_mib: u64,
+
+    /// Trial `growth`: memory ceiling of each store, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 1024,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(crate) ceiling_mib: u64,
+
+    /// Trial `growth`: size of the backup, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 512,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(crate) backup_mib: u64,
+
+    /// Trial `growth`: number of leaders to kill.
     #[arg(long, value_name = "NUMBER", default_value_t = 10,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) kills: u32,
@@ -348,9 +407,9 @@ mod tests {
 
     #[test]
     fn trials_have_their_own_names_and_settings() {
-        let line = parse_all("trial leader-kill memory --kills 2 --seconds 0.5").unwrap();
+        let line = parse_all("trial growth memory --kills 2 --seconds 0.5").unwrap();
         let Some(Command::Trial(trials)) = line.command else { panic!("not a trial") };
-        assert_eq!(trials.names, [Trial::LeaderKill, Trial::Memory]);
+        assert_eq!(trials.names, [Trial::Growth, Trial::Memory]);
         assert_eq!((trials.kills, trials.seconds), (2, Duration::from_millis(500)));
         assert_eq!(trials.endurance, Duration::from_mins(10));
     }

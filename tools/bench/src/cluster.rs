@@ -2,7 +2,9 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub(crate) use launcher::REPORTS;
 use launcher::Server;
@@ -57,11 +59,22 @@ pub(crate) struct Settings<'a> {
     pub(crate) tls: bool,
 }
 
+/// Arguments of `env` in front of a store's command: variables, and then perhaps a program that executes the store.
+pub(crate) type Wrapper = Vec<String>;
+
 /// A store, whether or not its process runs.
 pub(crate) struct Store {
     /// The id that the scheduler has given to the store.
     pub(crate) id: u64,
     server: Server,
+    wrapper: Wrapper,
+}
+
+impl Store {
+    /// Returns the id of the process, unless it was killed.
+    pub(crate) fn process(&self) -> Option<u32> {
+        Some(self.server.process.as_ref()?.id())
+    }
 }
 
 /// A scheduler and its stores. When this value is dropped, all processes are killed and their data is deleted.
@@ -84,6 +97,15 @@ impl<'a> Cluster<'a> {
         count: usize,
         settings: Settings<'a>,
     ) -> Result<Self> {
+        Self::start_wrapped(clock, vec![Wrapper::new(); count], settings).await
+    }
+
+    /// Does the same with one store for each wrapper.
+    pub(crate) async fn start_wrapped(
+        clock: &Arc<dyn Clock>,
+        wrappers: Vec<Wrapper>,
+        settings: Settings<'a>,
+    ) -> Result<Self> {
         let home = TempDir::new()?;
         let encryption = if settings.tls {
             Encryption::new(&home.path().join("certificates"))?
@@ -91,40 +113,45 @@ impl<'a> Cluster<'a> {
             Encryption::default()
         };
         let mut scheduler = Server::scheduler(home.path(), &encryption.with(settings.scheduler))?;
-        run(clock.as_ref(), &mut scheduler).await?;
+        run(clock.as_ref(), &mut scheduler, &[]).await?;
         let address = scheduler.address.clone();
         let config = Config { security: encryption.client.clone(), ..Config::default() };
         let client = Client::connect_with(&address, config).await?;
         let (clock, stores) = (Arc::clone(clock), Vec::new());
         let mut cluster =
             Cluster { clock, settings, encryption, client, address, scheduler, stores, home };
-        for _ in 0..count {
-            cluster.add_store().await?;
+        for wrapper in wrappers {
+            cluster.add_wrapped(wrapper).await?;
         }
-        cluster.wait_for_replicas(count.min(REPLICAS)).await?;
+        cluster.wait_for_replicas(cluster.stores.len().min(REPLICAS)).await?;
         Ok(cluster)
     }
 
     /// Starts one more store, and returns its id.
     pub(crate) async fn add_store(&mut self) -> Result<u64> {
+        self.add_wrapped(Wrapper::new()).await
+    }
+
+    async fn add_wrapped(&mut self, wrapper: Wrapper) -> Result<u64> {
         let data = format!("store{}", self.stores.len());
         let home = self.home.path();
         let settings = self.encryption.with(self.settings.stores);
         let mut server = Server::store(home, data, &self.address, &settings)?;
-        run(self.clock.as_ref(), &mut server).await?;
+        run(self.clock.as_ref(), &mut server, &wrapper).await?;
         let registered = async || {
             let stores = self.client.scheduler().stores(false).await.ok()?;
             stores.into_iter().find(|store| store.address == server.address)
         };
         let id = self.wait_for("a store to register with the scheduler", registered).await?.id;
-        self.stores.push(Store { id, server });
+        self.stores.push(Store { id, server, wrapper });
         Ok(id)
     }
 
     /// Restarts a store that was killed, with the same data and the same address.
     pub(crate) async fn restart(&mut self, id: u64) -> Result<()> {
         let index = self.index(id);
-        run(self.clock.as_ref(), &mut self.stores[index].server).await
+        let store = &mut self.stores[index];
+        run(self.clock.as_ref(), &mut store.server, &store.wrapper).await
     }
 
     /// Kills the process of a store.
@@ -152,7 +179,7 @@ impl<'a> Cluster<'a> {
             let regions = self.client.scheduler().scan_regions(b"", b"", 0).await.ok()?;
             let all = regions
                 .iter()
-                .all(|found| found.leader.is_some() && found.region.peers.len() >= replicas);
+                .all(|found| found.leader.is_some() && found.region.voters().count() >= replicas);
             (all && !regions.is_empty()).then_some(())
         };
         self.wait_for("all replicas of the regions", is_complete).await
@@ -214,10 +241,18 @@ impl<'a> Cluster<'a> {
 
     /// Returns the present and the maximum resident memory of each store, in bytes. All stores must run.
     pub(crate) fn memory(&self) -> Result<Vec<(u64, u64)>> {
-        let of = |store: &Store| usage::memory(store.server.process.as_ref()?.id());
+        let of = |store: &Store| usage::memory(store.process()?);
         let found = self.stores.iter().map(|store| (store.id, of(store)));
         let missing = |id| ClusterError::Unreported(id, "its memory");
         found.map(|(id, memory)| memory.ok_or_else(|| missing(id))).collect()
+    }
+
+    /// Returns the CPU time that the running servers have used so far.
+    pub(crate) fn cpu(&self) -> std::io::Result<Duration> {
+        let servers = self.stores.iter().map(|store| &store.server).chain([&self.scheduler]);
+        let processes = servers.filter_map(|server| server.process.as_ref());
+        let sum: Option<Duration> = processes.map(|process| usage::cpu(process.id())).sum();
+        sum.ok_or_else(|| std::io::Error::other("cannot read the CPU time of the servers"))
     }
 
     /// Returns the bytes that all servers occupy on the disk.
@@ -245,10 +280,25 @@ fn allocated(path: &Path) -> u64 {
     below + path.metadata().map_or(0, |file| file.blocks() * 512)
 }
 
+fn wrap(command: Command, wrapper: &[String]) -> Command {
+    if wrapper.is_empty() {
+        return command;
+    }
+    let mut outer = Command::new("env");
+    outer.args(wrapper).arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => outer.env(name, value),
+            None => outer.env_remove(name),
+        };
+    }
+    outer
+}
+
 /// Starts a server, and waits until it is ready for requests.
-async fn run(clock: &dyn Clock, server: &mut Server) -> Result<()> {
+async fn run(clock: &dyn Clock, server: &mut Server, wrapper: &[String]) -> Result<()> {
     // The addresses are logged at the default level, which this variable would change.
-    server.start(server.command().env_remove("LOG_LEVEL"))?;
+    server.start(wrap(server.command(), wrapper).env_remove("LOG_LEVEL"))?;
     let is_ready = async || {
         if server.exit_status().is_some() {
             let last = server.process.as_ref().map(last_line).unwrap_or_default();

@@ -4,7 +4,7 @@
 //! tinykv-bench --playground 3 --peer etcd,bare --workload put,get --clients 1,256 --json a.json
 //! tinykv-bench --system mine=10.0.0.1:2379 --workload ycsb-a --rate 5000 --html page.html
 //! tinykv-bench compare a.json b.json
-//! tinykv-bench trial leader-kill memory
+//! tinykv-bench trial growth memory
 //! ```
 //!
 //! # Guarantees

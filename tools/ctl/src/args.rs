@@ -215,6 +215,15 @@ pub enum Command {
         /// Id of a region to show in detail; without it, all regions are listed.
         region: Option<u64>,
     },
+    /// Write what a stopped store knows of its cluster into a file, after the records of the scheduler were lost.
+    ///
+    /// `tinyscheduler-server --rebuild` makes new records from the files of all stores.
+    Inventory {
+        /// Data directory of the store.
+        dir: PathBuf,
+        /// File to write.
+        file: PathBuf,
+    },
     /// Repair the regions that have lost their majority, after most of their stores were lost for good.
     ///
     /// Stop all stores first. For each such region, the surviving replica with the longest log becomes the only member,
@@ -259,12 +268,31 @@ pub enum Data {
         #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
         at: Option<u64>,
     },
+    /// Print the values of several keys. Keys that do not exist are left out.
+    BatchGet {
+        /// Keys to read.
+        #[arg(required = true)]
+        keys: Vec<String>,
+        /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
+        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
+        at: Option<u64>,
+    },
     /// Write a key.
     Put {
         /// Key to write.
         key: String,
         /// Value; it may be empty.
         value: String,
+    },
+    /// Compare and swap: write a key only if it has the expected value.
+    Cas {
+        /// Key to write.
+        key: String,
+        /// New value.
+        value: String,
+        /// Value that the key must have; without it, the key must not exist.
+        #[arg(long, value_name = "VALUE")]
+        expect: Option<String>,
     },
     /// Delete a key.
     Delete {
@@ -295,6 +323,9 @@ pub enum Data {
         /// Maximum number of pairs.
         #[arg(long, default_value_t = 100, value_name = "NUMBER")]
         limit: usize,
+        /// List the same range from its last key down.
+        #[arg(long)]
+        reverse: bool,
         /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
         #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
         at: Option<u64>,
@@ -394,13 +425,8 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_parsed() {
+    fn commands_on_keys_are_parsed() {
         let text = str::to_owned;
-        let location = PeerLocation { region: 2, store: 3 };
-        let gc = |keep: Option<u64>, safe_point| {
-            Command::Gc(Gc { keep: keep.map(Period::secs), safe_point })
-        };
-        let cert = |folder: &str, command| Command::Cert(Cert { folder: folder.into(), command });
         let cases = [
             ("raw get k", Command::Raw(Data::Get { key: text("k"), at: None })),
             ("txn put k v", Command::Txn(Data::Put { key: text("k"), value: text("v") })),
@@ -412,8 +438,29 @@ mod tests {
             ),
             (
                 "raw scan a b --limit 3",
-                Command::Raw(Data::Scan { start: text("a"), end: text("b"), limit: 3, at: None }),
+                Command::Raw(Data::Scan {
+                    start: text("a"),
+                    end: text("b"),
+                    limit: 3,
+                    reverse: false,
+                    at: None,
+                }),
             ),
+        ];
+        for (line, expected) in cases {
+            assert_eq!(parse(line), Ok(expected), "{line}");
+        }
+    }
+
+    #[test]
+    fn commands_on_the_cluster_are_parsed() {
+        let text = str::to_owned;
+        let location = PeerLocation { region: 2, store: 3 };
+        let gc = |keep: Option<u64>, safe_point| {
+            Command::Gc(Gc { keep: keep.map(Period::secs), safe_point })
+        };
+        let cert = |folder: &str, command| Command::Cert(Cert { folder: folder.into(), command });
+        let cases = [
             (
                 "regions -o json",
                 Command::Regions(Regions { start: text(""), raw: false, limit: 1000 }),

@@ -113,16 +113,18 @@ pub(crate) async fn add_peer(session: &Session, location: PeerLocation) -> Resul
 pub(crate) async fn remove_peer(session: &Session, location: PeerLocation) -> Result<Output> {
     let region = find(session, location.region).await?;
     let peer = peer_on(&region, location.store)?;
-    if region.peers.len() == 1 {
+    let others: Vec<&Peer> = region.voters().filter(|other| other.id != peer.id).collect();
+    if others.is_empty() {
         let what = format!("region {} has no other peer; its data would be lost", region.id);
-        return Err(CtlError::failed(what).hint("add another peer first, with `add-peer`"));
+        return Err(CtlError::failed(what)
+            .hint("add another peer first, with `add-peer`, and wait until it votes"));
     }
     let mut left = 0;
-    for other in region.peers.iter().filter(|other| other.id != peer.id) {
+    for other in &others {
         let responds = session.client.admin().raft_state(other.store_id, region.id).await.is_ok();
         left += usize::from(responds);
     }
-    if left <= (region.peers.len() - 1) / 2 {
+    if left <= others.len() / 2 {
         let what = format!("region {} would lose its majority", region.id);
         return Err(CtlError::failed(what).hint("start the stores of its other peers first"));
     }

@@ -1,7 +1,7 @@
 //! Commands that read and write keys.
 
 use bytes::Bytes;
-use tinykv_client::{Snapshot, Timestamp};
+use tinykv_client::{Direction, Snapshot, Swap, Timestamp};
 
 use crate::args::Data;
 use crate::error::CtlError;
@@ -12,7 +12,9 @@ use crate::{Form, Result, Session};
 pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
     let (raw, form) = (session.client.raw(), session.form);
     match args {
-        Data::Get { at: Some(_), .. } | Data::Scan { at: Some(_), .. } => {
+        Data::Get { at: Some(_), .. }
+        | Data::BatchGet { at: Some(_), .. }
+        | Data::Scan { at: Some(_), .. } => {
             Err(CtlError::usage("raw keys have one version only; --at is for `txn`"))
         }
         Data::Get { key, at: None } => {
@@ -24,6 +26,17 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
             raw.put(form.read(key)?, form.read(value)?).await?;
             Ok(Output::Record(vec![("written", Cell::Key(key.clone()))]))
         }
+        Data::BatchGet { keys, at: None } => {
+            Ok(many(form, raw.batch_get(read_all(form, keys)?).await?))
+        }
+        Data::Cas { key, value, expect } => {
+            let expected =
+                expect.as_ref().map(|text| form.read(text).map(Bytes::from)).transpose()?;
+            match raw.compare_and_swap(form.read(key)?, expected, form.read(value)?).await? {
+                Swap::Done => Ok(Output::Record(vec![("written", Cell::Key(key.clone()))])),
+                Swap::Found(found) => Err(unexpected(form, key, found)),
+            }
+        }
         Data::Delete { key } => {
             raw.delete(form.read(key)?).await?;
             Ok(Output::Record(vec![("deleted", Cell::Key(key.clone()))]))
@@ -32,9 +45,11 @@ pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
             raw.delete_range(form.read(start)?, form.read(end)?).await?;
             Ok(deleted(start, end))
         }
-        Data::Scan { start, end, limit, at: None } => {
-            let pairs = raw.scan(form.read(start)?, form.read(end)?, *limit).await?;
-            Ok(many(form, &pairs))
+        Data::Scan { start, end, limit, reverse, at: None } => {
+            let pairs = raw
+                .scan_in(direction(*reverse), form.read(start)?, form.read(end)?, *limit)
+                .await?;
+            Ok(many(form, pairs))
         }
     }
 }
@@ -54,6 +69,21 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             let done = vec![("written", Cell::Key(key.clone()))];
             commit(txn, done).await
         }
+        Data::BatchGet { keys, at } => {
+            let keys = read_all(form, keys)?;
+            Ok(many(form, snapshot(session, *at).await?.batch_get(keys).await?))
+        }
+        Data::Cas { key, value, expect } => {
+            let expected =
+                expect.as_ref().map(|text| form.read(text).map(Bytes::from)).transpose()?;
+            let mut txn = session.client.begin().await?;
+            let found = txn.get(form.read(key)?).await?;
+            if found != expected {
+                return Err(unexpected(form, key, found));
+            }
+            txn.put(form.read(key)?, form.read(value)?)?;
+            commit(txn, vec![("written", Cell::Key(key.clone()))]).await
+        }
         Data::Delete { key } => {
             let mut txn = session.client.begin().await?;
             txn.delete(form.read(key)?)?;
@@ -64,10 +94,12 @@ pub(crate) async fn txn(session: &Session, args: &Data) -> Result<Output> {
             session.client.delete_range(form.read(start)?, form.read(end)?).await?;
             Ok(deleted(start, end))
         }
-        Data::Scan { start, end, limit, at } => {
+        Data::Scan { start, end, limit, reverse, at } => {
             let snapshot = snapshot(session, *at).await?;
-            let pairs = snapshot.scan(form.read(start)?, form.read(end)?, *limit).await?;
-            Ok(many(form, &pairs))
+            let pairs = snapshot
+                .scan_in(direction(*reverse), form.read(start)?, form.read(end)?, *limit)
+                .await?;
+            Ok(many(form, pairs))
         }
     }
 }
@@ -91,6 +123,21 @@ async fn commit(
     Ok(Output::Record(done))
 }
 
+fn direction(is_reverse: bool) -> Direction {
+    if is_reverse { Direction::Reverse } else { Direction::Forward }
+}
+
+fn read_all(form: Form, keys: &[String]) -> Result<Vec<Vec<u8>>> {
+    keys.iter().map(|key| form.read(key)).collect()
+}
+
+fn unexpected(form: Form, key: &str, found: Option<Bytes>) -> CtlError {
+    CtlError::failed(match found {
+        Some(value) => format!("nothing is written: {key} has the value {}", form.write(&value)),
+        None => format!("nothing is written: there is no key {key}"),
+    })
+}
+
 fn deleted(start: &str, end: &str) -> Output {
     Output::Record(vec![
         ("deleted_from", Cell::Key(start.into())),
@@ -106,9 +153,9 @@ fn one(form: Form, key: &[u8], value: Option<Bytes>) -> Result<Output> {
     Ok(Output::Record(vec![("key", Cell::Key(shown)), ("value", Cell::Key(form.write(&value)))]))
 }
 
-fn many(form: Form, pairs: &[(Bytes, Bytes)]) -> Output {
+fn many(form: Form, pairs: impl IntoIterator<Item = (Bytes, Bytes)>) -> Output {
     let cells = pairs
-        .iter()
-        .map(|(key, value)| vec![Cell::Key(form.write(key)), Cell::Key(form.write(value))]);
+        .into_iter()
+        .map(|(key, value)| vec![Cell::Key(form.write(&key)), Cell::Key(form.write(&value))]);
     Output::Table(Table { columns: &["key", "value"], rows: cells.collect() })
 }

@@ -33,6 +33,7 @@ pub mod export;
 pub mod form;
 mod garbage;
 pub mod hold;
+mod inventory;
 mod offline;
 pub mod output;
 pub mod proxy;

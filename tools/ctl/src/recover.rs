@@ -3,10 +3,11 @@
 //! [`raftstore::recover`] explains what happens to a region, and why that is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use engine::{Engines, OpenMode};
+use proto::raft_serverpb::StoreIdent;
 use proto::{RegionId, StoreId};
 use raftstore::recover::{Gap, Loss, Recovered, Recovery, recover};
 use raftstore::state;
@@ -36,10 +37,7 @@ pub(crate) fn run(dirs: &[PathBuf], lost: Option<&[u64]>, form: Form) -> Result<
         } else {
             Engines::open_read_only(dir, &config)?
         };
-        let Some(ident) = state::store_ident(&*engines.kv)? else {
-            let what = format!("the store in {} has never joined a cluster", dir.display());
-            return Err(CtlError::failed(what).hint("leave this directory out"));
-        };
+        let ident = ident_of(dir, &engines)?;
         if *cluster.get_or_insert(ident.cluster_id) != ident.cluster_id {
             return Err(CtlError::failed("the directories belong to different clusters"));
         }
@@ -61,6 +59,14 @@ pub(crate) fn run(dirs: &[PathBuf], lost: Option<&[u64]>, form: Form) -> Result<
         found = recover(&stores, now, true)?;
     }
     Ok(describe(&found, &stores.into_keys().collect::<Vec<_>>(), writes, form))
+}
+
+/// Returns the ids of the store in `dir`, and of its cluster.
+pub(crate) fn ident_of(dir: &Path, engines: &Engines) -> Result<StoreIdent> {
+    state::store_ident(&*engines.kv)?.ok_or_else(|| {
+        let what = format!("the store in {} has never joined a cluster", dir.display());
+        CtlError::failed(what).hint("leave this directory out")
+    })
 }
 
 /// Refuses to repair a region without a store that may still exist. Otherwise both could serve the region, and the writes
@@ -133,10 +139,14 @@ fn recovered(regions: &[Recovered], form: Form) -> Table {
     Table { columns, rows: regions.iter().map(row).collect() }
 }
 
+/// Returns the timestamp in the key of a commit record.
+pub(crate) fn timestamp_of(key: &[u8]) -> Option<u64> {
+    codec::number::decode_u64_desc(&mut key.last_chunk::<8>()?.as_slice()).ok()
+}
+
 /// Returns the time in the key of a commit record.
 fn time_of(key: &[u8]) -> Option<String> {
-    let mut timestamp = key.last_chunk::<8>()?.as_slice();
-    let timestamp = Timestamp::new(codec::number::decode_u64_desc(&mut timestamp).ok()?);
+    let timestamp = Timestamp::new(timestamp_of(key)?);
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(timestamp.physical_ms()))?;
     Some(humantime::format_rfc3339_seconds(time).to_string())
 }

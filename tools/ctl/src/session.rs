@@ -13,8 +13,8 @@ use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::Output;
 use crate::{
-    Progress, Result, backup, certificates, change, check, data, export, garbage, hold, offline,
-    proxy, recover, rolling_restart, settings, show, store, token,
+    Progress, Result, backup, certificates, change, check, data, export, garbage, hold, inventory,
+    offline, proxy, recover, rolling_restart, settings, show, store, token,
 };
 
 /// The time limit for the connection to a scheduler. A running scheduler responds at once.
@@ -102,6 +102,7 @@ impl Session {
             Command::Proxy(args) => proxy::run(self, *args, progress).await,
             Command::Restore(_)
             | Command::Offline { .. }
+            | Command::Inventory { .. }
             | Command::Recover { .. }
             | Command::Cert(_)
             | Command::Completion { .. } => {
@@ -135,7 +136,7 @@ impl Session {
     pub fn fewest_replicas(&self) -> BoxedFuture<'_, usize> {
         Box::pin(async {
             let regions = self.client.scheduler().scan_regions(b"", b"", 0).await?;
-            Ok(regions.iter().map(|found| found.region.peers.len()).min().unwrap_or_default())
+            Ok(regions.iter().map(|found| found.region.voters().count()).min().unwrap_or_default())
         })
     }
 
@@ -149,6 +150,7 @@ impl Session {
         match command {
             Command::Offline { dir, region: None } => Some(offline::regions(dir, form)),
             Command::Offline { dir, region: Some(id) } => Some(offline::region(dir, *id, form)),
+            Command::Inventory { dir, file } => Some(inventory::write(dir, file)),
             Command::Recover { dirs, yes, lost } => {
                 Some(recover::run(dirs, yes.then_some(lost.as_slice()), form))
             }
@@ -214,6 +216,6 @@ mod tests {
         let mut bash = bash.expect("there is a bash");
         bash.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
         let words = String::from_utf8(bash.wait_with_output().unwrap().stdout).unwrap();
-        assert!(words.contains("get put delete delete-range scan"), "{words}");
+        assert!(words.contains("get batch-get put cas delete delete-range scan"), "{words}");
     }
 }

@@ -108,7 +108,7 @@ pub(crate) async fn region(session: &Session, args: &Region) -> Result<Output> {
     let leading: Option<&RaftStateResponse> =
         progress.filter(|state| state.role() == Role::Leader).max_by_key(|state| term(state));
     let cells = rows.iter().map(|(peer, state)| match state {
-        Ok(state) => peer_row(*peer, state, leading),
+        Ok(state) => peer_row(*peer, region.is_learner(peer.id), state, leading),
         Err(error) => error_row(*peer, error),
     });
     let peers = Table {
@@ -144,10 +144,12 @@ fn term(state: &RaftStateResponse) -> u64 {
 
 fn peer_row(
     peer: Peer,
+    is_learner: bool,
     state: &RaftStateResponse,
     leading: Option<&RaftStateResponse>,
 ) -> Vec<Cell> {
     let role = match state.role() {
+        Role::Follower if is_learner => "learner",
         Role::Follower => "follower",
         Role::PreCandidate => "pre-candidate",
         Role::Candidate => "candidate",
@@ -191,7 +193,13 @@ fn error_row(peer: Peer, error: &tinykv_client::Error) -> Vec<Cell> {
 /// Lists the stores.
 pub(crate) async fn stores(session: &Session, all: bool) -> Result<Output> {
     let mut rows = Vec::new();
-    for status in session.client.scheduler().store_statuses().await? {
+    let statuses = session.client.scheduler().store_statuses().await?;
+    let mut records = statuses.iter().filter_map(|status| status.store.as_ref());
+    let has_labels = records.any(|store| !store.zone.is_empty() || !store.host.is_empty());
+    let columns: &[&str] =
+        &["store", "address", "state", "peers", "disk_bytes", "disk_used", "busy", "zone", "host"];
+    let columns = if has_labels { columns } else { &columns[..columns.len() - 2] };
+    for status in statuses {
         let state = describe(&status);
         let store = status.store.unwrap_or_default();
         if store.state() == StoreState::Tombstone && !all {
@@ -199,7 +207,7 @@ pub(crate) async fn stores(session: &Session, all: bool) -> Result<Output> {
         }
         let StoreStats { capacity, available, is_busy, .. } = status.stats.unwrap_or_default();
         let used = Cell::Number(capacity.saturating_sub(available));
-        rows.push(vec![
+        let mut row = vec![
             Cell::Number(store.id),
             Cell::Text(store.address.clone()),
             Cell::Text(state),
@@ -207,9 +215,12 @@ pub(crate) async fn stores(session: &Session, all: bool) -> Result<Output> {
             Cell::nonzero(capacity),
             if capacity == 0 { Cell::Empty } else { used },
             Cell::Flag(is_busy),
-        ]);
+            Cell::Text(store.zone),
+            Cell::Text(store.host),
+        ];
+        row.truncate(columns.len());
+        rows.push(row);
     }
-    let columns = &["store", "address", "state", "peers", "disk_bytes", "disk_used", "busy"];
     Ok(Output::Table(Table { columns, rows }))
 }
 

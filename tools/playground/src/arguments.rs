@@ -18,6 +18,10 @@ pub(crate) struct CommandLine {
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(STORES_MAX)))]
     pub(crate) stores: u16,
 
+    /// Number of zones, which get the stores in turn. Without it, the stores have no labels.
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) zones: Option<u16>,
+
     /// Directory for data and logs. They are kept, and the next start uses them again.
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
@@ -33,6 +37,10 @@ pub(crate) struct CommandLine {
     /// Port of the console, which shows the cluster in a browser; 0 means any free port.
     #[arg(long, value_name = "PORT", default_value_t = 2382)]
     pub(crate) console_port: u16,
+
+    /// Read no commands, and run until SIGINT or SIGTERM: a fixture for the tests of other programs.
+    #[arg(long)]
+    pub(crate) no_prompt: bool,
 
     /// Use raw keys at the prompt, without transactions.
     #[arg(long)]

@@ -138,7 +138,7 @@ impl Cluster {
         print("starting the scheduler ...");
         let mut scheduler = Server::scheduler(&self.dir, &encryption)?;
         scheduler.address = format!("127.0.0.1:{}", self.line.scheduler_port);
-        start(&mut scheduler).await?;
+        start(&mut scheduler, self.line.stores).await?;
         self.scheduler = Some(scheduler);
         for number in 1..=self.line.stores {
             print(&format!("starting store {number} ..."));
@@ -152,10 +152,12 @@ impl Cluster {
         let data = format!("store{number}");
         let encryption = self.certificates.settings();
         let settings = REPORTS.into_iter().chain(encryption.iter().map(String::as_str));
-        let settings: Vec<&str> = settings.collect();
+        let zone =
+            self.line.zones.map(|zones| format!("labels=zone=z{}", (number - 1) % zones + 1));
+        let settings: Vec<&str> = settings.chain(zone.as_deref()).collect();
         let mut server = Server::store(&self.dir, data, self.scheduler_address(), &settings)?;
         server.address = format!("127.0.0.1:{}", self.line.port_of_store(number));
-        start(&mut server).await?;
+        start(&mut server, self.line.stores).await?;
         self.stores.push(Store { id: 0, server });
         Ok(())
     }
@@ -265,7 +267,8 @@ impl Cluster {
         }
         // It may have ended by itself.
         self.faults.end(id);
-        start(&mut self.store(id)?.server).await
+        let stores = self.line.stores;
+        start(&mut self.store(id)?.server, stores).await
     }
 
     /// Fails if there is no such store.
@@ -335,9 +338,9 @@ fn not_running(id: u64) -> PlaygroundError {
     PlaygroundError::Store(format!("store {id} does not run; `restart {id}` starts it"))
 }
 
-/// Starts a server, and waits until it serves. A server that does not is killed.
-async fn start(server: &mut Server) -> Result<(), PlaygroundError> {
-    let result = timeout(START_MAX, serve(server)).await;
+/// Starts a server of a cluster with so many stores, and waits until it serves. A server that does not is killed.
+async fn start(server: &mut Server, stores: u16) -> Result<(), PlaygroundError> {
+    let result = timeout(START_MAX, serve(server, stores)).await;
     let late = |_| Err(std::io::Error::other(format!("it does not serve after {START_MAX:?}")));
     result.unwrap_or_else(late).map_err(|why| {
         server.process = None;
@@ -346,9 +349,14 @@ async fn start(server: &mut Server) -> Result<(), PlaygroundError> {
 }
 
 /// Starts a server, and waits without a time limit. The error is the reason why the server does not serve.
-async fn serve(server: &mut Server) -> std::io::Result<()> {
+async fn serve(server: &mut Server, stores: u16) -> std::io::Result<()> {
+    let mut command = server.command();
+    if stores == 1 {
+        // Such a cluster is chosen for its size, and huge pages double the memory of an empty server.
+        command.env("MALLOC_CONF", "thp:never");
+    }
     // The terminal sends ctrl-c to a process group. The servers have their own, because the playground stops them.
-    server.start(server.command().process_group(0))?;
+    server.start(command.process_group(0))?;
     while !server.is_serving() {
         if let Some(status) = server.exit_status() {
             return Err(std::io::Error::other(format!("it ended ({status})")));

@@ -70,7 +70,7 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
         ("delete", [key]) => data(Data::Delete { key: (*key).to_owned() }),
         ("scan", [] | [_] | [_, _]) => {
             let word = |at: usize| words.get(at).copied().unwrap_or_default().to_owned();
-            data(Data::Scan { start: word(0), end: word(1), limit: 100, at: None })
+            data(Data::Scan { start: word(0), end: word(1), limit: 100, reverse: false, at: None })
         }
         ("regions", []) => {
             let (start, limit) = (String::new(), 1000);

@@ -119,7 +119,7 @@ async fn use_cluster(
     signals: &mut Signals,
 ) -> Result<(), PlaygroundError> {
     let console = Console::open(line.console_port).await;
-    let mut lines = Lines::open(session)?;
+    let mut lines = Lines::open(session, line.no_prompt)?;
     let url = console.as_ref().map(Console::url);
     print_banner(&*cluster.lock().await, line, url, lines.is_terminal());
     let result = tokio::select! {

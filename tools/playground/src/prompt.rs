@@ -63,13 +63,16 @@ pub(crate) struct Lines {
 
 impl Lines {
     /// Starts the thread that reads the standard input. The thread cannot be stopped, and ends with the process.
-    pub(crate) fn open(session: &Session) -> std::io::Result<Self> {
-        let is_terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+    /// An ignored input is like an empty one.
+    pub(crate) fn open(session: &Session, is_ignored: bool) -> std::io::Result<Self> {
+        let is_terminal =
+            !is_ignored && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
         let is_closing = Arc::new(AtomicBool::new(false));
         let (requests, mut requested) = channel(1);
         let (sender, responses) = channel(1);
         let mut printer: Option<Box<dyn ExternalPrinter + Send>> = None;
-        let mut read: Box<dyn FnMut() -> Option<String> + Send> = Box::new(read_line);
+        let mut read: Box<dyn FnMut() -> Option<String> + Send> =
+            Box::new(move || if is_ignored { None } else { read_line() });
         if is_terminal {
             let mut editor = editor(session).map_err(std::io::Error::other)?;
             // A terminal without cursor movement has no printer, and needs none.

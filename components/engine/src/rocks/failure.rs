@@ -6,9 +6,13 @@ use std::path::{Path, PathBuf};
 use rocksdb::ErrorKind;
 
 use crate::Error;
+use crate::cache_only::HAS_MISSED;
 
 /// Translates an error of a read.
 pub(super) fn on_read(path: &Path, error: &rocksdb::Error) -> Error {
+    if error.kind() == ErrorKind::Incomplete && HAS_MISSED.get().is_some() {
+        HAS_MISSED.set(Some(true));
+    }
     translate(path, "reading", error)
 }
 

@@ -192,7 +192,7 @@ impl Engine for Rocks {
     fn sst_writer(&self, cf: Cf, path: &Path) -> Result<Box<dyn SstWriter>> {
         self.poison.check()?;
         self.layout().check(cf);
-        Ok(Box::new(sst::RocksSstWriter::create(path)?))
+        Ok(Box::new(sst::RocksSstWriter::create(cf, path)?))
     }
 
     fn ingest(&self, cf: Cf, files: &[PathBuf]) -> Result<()> {

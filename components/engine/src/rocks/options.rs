@@ -108,7 +108,9 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
         // last level removes the tombstones of deleted locks.
         options.set_level_zero_file_num_compaction_trigger(1);
     }
-    options.set_block_based_table_factory(&tables(cache, has_point_reads(cf)));
+    let mut tables = tables(has_point_reads(cf));
+    tables.set_block_cache(cache);
+    options.set_block_based_table_factory(&tables);
     options
 }
 
@@ -133,10 +135,11 @@ fn memtables(cf: Cf) -> Memtables {
     }
 }
 
-/// Returns the options of a sorted file for an ingestion.
-pub(super) fn sorted_file() -> Options {
+/// Returns the options of a sorted file for an ingestion. No compaction may ever rewrite it, so it needs its filter now.
+pub(super) fn sorted_file(cf: Cf) -> Options {
     let mut options = Options::default();
     options.set_compression_type(DBCompressionType::Lz4);
+    options.set_block_based_table_factory(&tables(has_point_reads(cf)));
     options
 }
 
@@ -150,9 +153,8 @@ fn has_point_reads(cf: Cf) -> bool {
     }
 }
 
-fn tables(cache: &Cache, filter: bool) -> BlockBasedOptions {
+fn tables(filter: bool) -> BlockBasedOptions {
     let mut tables = BlockBasedOptions::default();
-    tables.set_block_cache(cache);
     tables.set_block_size(16 << 10);
     tables.set_format_version(5);
     if filter {

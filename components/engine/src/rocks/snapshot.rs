@@ -1,14 +1,15 @@
 //! A RocksDB snapshot that keeps its database open.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use rocksdb::{DBPinnableSlice, ReadOptions};
+use rocksdb::{ReadOptions, ReadTier};
 use self_cell::self_cell;
 
 use super::Opened;
 use super::cursor::RocksCursor;
 use super::failure::on_read;
+use crate::cache_only::HAS_MISSED;
 use crate::{Cf, Cursor, KeyRange, Result, Snapshot};
 
 type View<'a> = rocksdb::Snapshot<'a>;
@@ -25,16 +26,23 @@ self_cell!(
 
 pub(super) struct RocksSnapshot {
     view: OwnedView,
-    /// For point reads. It is created only once, because that takes as long as a short read.
-    point: ReadOptions,
+    /// For point reads from the disk, and from the cache. Each is created only once, because that takes as long as a
+    /// short read.
+    point: [OnceLock<ReadOptions>; 2],
 }
 
 impl RocksSnapshot {
     pub(super) fn new(opened: Arc<Opened>) -> Self {
         let view = OwnedView::new(opened, |opened| opened.db.snapshot());
-        let mut point = ReadOptions::default();
-        point.set_snapshot(view.borrow_dependent());
-        RocksSnapshot { view, point }
+        RocksSnapshot { view, point: [OnceLock::new(), OnceLock::new()] }
+    }
+
+    fn point(&self) -> &ReadOptions {
+        self.point[usize::from(is_cache_only())].get_or_init(|| {
+            let mut point = read_options();
+            point.set_snapshot(self.view.borrow_dependent());
+            point
+        })
     }
 
     fn iterate(&self, cf: Cf, options: ReadOptions) -> Box<dyn Cursor + '_> {
@@ -47,21 +55,24 @@ impl RocksSnapshot {
 impl Snapshot for RocksSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
         let opened = self.view.borrow_owner();
-        let value = opened.db.get_pinned_cf_opt(opened.handle(cf), key, &self.point);
+        let value = opened.db.get_pinned_cf_opt(opened.handle(cf), key, self.point());
         let value = value.map_err(|error| on_read(&opened.path, &error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn get_many(&self, cf: Cf, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>> {
+        if is_cache_only() {
+            // For many keys, RocksDB reads some missing blocks nevertheless, and reports others as empty values.
+            return keys.iter().map(|key| self.get(cf, key)).collect();
+        }
         let opened = self.view.borrow_owner();
         // Otherwise RocksDB sorts them itself.
         let sorted = keys.is_sorted();
         let handle = opened.handle(cf);
-        let keys = keys.iter().copied();
-        let values = opened.db.batched_multi_get_cf_opt(&handle, keys, sorted, &self.point);
-        let own = |value: DBPinnableSlice<'_>| Bytes::copy_from_slice(&value);
+        let values =
+            opened.db.batched_multi_get_cf_opt(&handle, keys.iter().copied(), sorted, self.point());
         let answers = values.into_iter().map(|answer| match answer {
-            Ok(value) => Ok(value.map(own)),
+            Ok(value) => Ok(value.map(|value| Bytes::copy_from_slice(&value))),
             Err(error) => Err(on_read(&opened.path, &error)),
         });
         answers.collect()
@@ -78,9 +89,21 @@ impl Snapshot for RocksSnapshot {
     }
 }
 
+fn is_cache_only() -> bool {
+    HAS_MISSED.get().is_some()
+}
+
+fn read_options() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    if is_cache_only() {
+        options.set_read_tier(ReadTier::BlockCache);
+    }
+    options
+}
+
 /// Returns the options of an iterator over `range`.
 fn within(range: KeyRange<'_>) -> ReadOptions {
-    let mut options = ReadOptions::default();
+    let mut options = read_options();
     options.set_total_order_seek(true);
     if range.is_empty() {
         // RocksDB does not define the meaning of reversed bounds. No key is between these.

@@ -7,7 +7,7 @@ use self_cell::self_cell;
 
 use super::failure::on_write;
 use super::options;
-use crate::{Error, Result, SstInfo, SstWriter};
+use crate::{Cf, Error, Result, SstInfo, SstWriter};
 
 type Writer<'a> = SstFileWriter<'a>;
 
@@ -27,11 +27,11 @@ pub(super) struct RocksSstWriter {
 }
 
 impl RocksSstWriter {
-    pub(super) fn create(path: &Path) -> Result<Self> {
+    pub(super) fn create(cf: Cf, path: &Path) -> Result<Self> {
         if path.exists() {
             return Err(Error::exists(path));
         }
-        let writer = OwnedWriter::try_new(options::sorted_file(), |options| {
+        let writer = OwnedWriter::try_new(options::sorted_file(cf), |options| {
             let writer = SstFileWriter::create(options);
             writer.open(path).map(|()| writer)
         })

@@ -1,5 +1,7 @@
 //! Tests of the contract on all engines, and of the features of single engines.
 
+#[cfg(feature = "rocksdb")]
+mod cache;
 mod conformance;
 mod faults;
 mod model;

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod found;
+mod learners;
 mod limits;
 mod network;
 mod project2aa;
@@ -77,7 +78,7 @@ fn storage_with(terms: &[Term]) -> MemoryStorage {
 }
 
 fn snapshot(index: Index, term: Term, nodes: &[NodeId]) -> Snapshot {
-    let conf_state = Some(ConfState { nodes: nodes.to_vec() });
+    let conf_state = Some(ConfState::new(nodes.iter().copied()));
     Snapshot { metadata: Some(SnapshotMetadata { conf_state, index, term }), ..Snapshot::default() }
 }
 

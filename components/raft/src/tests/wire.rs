@@ -33,6 +33,7 @@ fn one_of_each() -> Vec<Message> {
         Body::HeartbeatResponse { round: 5, is_installing: false, lease_duration: 640 },
         Body::HeartbeatResponse { round: 0, is_installing: true, lease_duration: 0 },
         Body::TimeoutNow,
+        Body::Commit { position: Position { term: 1, index: 4 } },
         Body::ReadIndexResponse { index: 6, context: "r".into() },
     ];
     let mut messages: Vec<_> = bodies.into_iter().map(|body| message(1, 2, 3, body)).collect();

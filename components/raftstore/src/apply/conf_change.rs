@@ -1,4 +1,4 @@
-//! Adding and removing a peer.
+//! Adding, promoting and removing a peer.
 //!
 //! *Propose:* the leader, as an entry of a type that Raft reads, one at a time. *Apply:* the region gets the new list
 //! of peers and the next `conf_ver`. A peer that applies its own removal writes its tombstone and deletes its data in
@@ -74,7 +74,9 @@ pub(crate) fn changed(
     let mut after = region.clone();
     let here = region.peer_on_store(StoreId::new(peer.store_id));
     match kind {
-        ConfChangeType::AddNode => {
+        // A promotion.
+        ConfChangeType::AddNode if here == Some(&peer) && region.is_learner(peer.id) => {}
+        ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => {
             if here.is_some() {
                 return Err(RegionError::Refused("the region has a peer on that store already"));
             }
@@ -87,12 +89,14 @@ pub(crate) fn changed(
             if here != Some(&peer) {
                 return Err(RegionError::Refused("the region has no such peer"));
             }
-            if region.peers.len() == 1 {
+            if region.voters().eq([&peer]) {
                 return Err(RegionError::Refused("it is the region's last peer"));
             }
             after.peers.retain(|other| *other != peer);
         }
     }
+    after.learners.retain(|id| *id != peer.id);
+    after.learners.extend((kind == ConfChangeType::AddLearnerNode).then_some(peer.id));
     after.region_epoch = Some(region.epoch().after_peer_change());
     Ok(after)
 }

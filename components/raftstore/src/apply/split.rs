@@ -89,6 +89,8 @@ fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), Re
         request.split_key.clone(),
         region.end_key.clone(),
     );
+    let learners = peers.clone().filter(|(peer, _)| region.is_learner(peer.id));
+    right.learners = learners.map(|(_, id)| *id).collect();
     right.peers = peers.map(|(peer, id)| Peer { id: *id, store_id: peer.store_id }).collect();
     right.region_epoch = epoch;
     Ok((left, right))

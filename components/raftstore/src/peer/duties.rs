@@ -15,8 +15,9 @@ use crate::message::{Admin, Command, CommandResult, Header};
 use crate::ports::RegionHeartbeat;
 use crate::task::{RegionTask, SchedulerTask};
 
+/// What a leader does once in a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Duty {
+pub(crate) enum Duty {
     CompactLog,
     CheckSize,
     Report,
@@ -151,14 +152,19 @@ impl Peer {
         self.tick_snapshot(context);
         self.log_gc.tick();
         for duty in self.duties.due.tick() {
-            if !self.is_leader() {
-                continue;
-            }
-            match duty {
-                Duty::CompactLog => self.compact_log(context),
-                Duty::CheckSize => self.check_size(context, out),
-                Duty::Report => self.report(context, out),
-            }
+            self.do_duty(duty, context, out);
+        }
+    }
+
+    /// Does one duty, if this peer is the leader.
+    pub(crate) fn do_duty(&mut self, duty: Duty, context: &Context, out: &mut Outgoing) {
+        if !self.is_leader() {
+            return;
+        }
+        match duty {
+            Duty::CompactLog => self.compact_log(context),
+            Duty::CheckSize => self.check_size(context, out),
+            Duty::Report => self.report(context, out),
         }
     }
 
@@ -302,6 +308,7 @@ impl Peer {
             down_peers: self.down_peers(context),
             pending_peers: self.pending_peers(),
             approximate_size: self.duties.size.unwrap_or(self.duties.written),
+            is_asleep: self.is_asleep(),
             split_size: self.duties.size.map_or(0, |_| context.config.region_size_split.get()),
         };
         out.scheduler.push(SchedulerTask::Heartbeat(Box::new(heartbeat)));
@@ -312,22 +319,25 @@ impl Peer {
     fn down_peers(&self, context: &Context) -> Vec<PeerStats> {
         let tick = context.config.tick.get();
         let followers = self.node.status().followers.into_iter();
-        let down = followers
-            .filter(|follower| u64::from(follower.silent_ticks) >= context.ticks.leader_missing);
-        let stats = down.map(|follower| PeerStats {
-            peer: self.find(follower.id),
-            down_seconds: (tick * follower.silent_ticks).as_secs(),
+        let down = followers.filter_map(|follower| {
+            let peer = self.find(follower.id)?;
+            // A sleeping leader counts no ticks, but its store does.
+            let ticks =
+                context.liveness.silent_ticks(peer.store_id).max(follower.silent_ticks.into());
+            let down_seconds = (tick * u32::try_from(ticks).unwrap_or(u32::MAX)).as_secs();
+            (ticks >= context.ticks.leader_missing)
+                .then_some(PeerStats { peer: Some(peer), down_seconds })
         });
-        stats.filter(|stats| stats.peer.is_some()).collect()
+        down.collect()
     }
 
-    /// Returns the members that need a snapshot.
+    /// Returns the learners, and the voters that need a snapshot.
     fn pending_peers(&self) -> Vec<PeerRecord> {
         let truncated = self.storage().truncated().index;
         let followers = self.node.status().followers;
         let behind = followers
             .iter()
-            .filter(|follower| follower.id != self.own.id && follower.match_index < truncated);
+            .filter(|follower| follower.is_learner || follower.match_index < truncated);
         behind.filter_map(|follower| self.find(follower.id)).collect()
     }
 }

@@ -4,7 +4,7 @@ use proto::metapb::{Peer as PeerRecord, Region};
 use raft::Storage as _;
 use slog::{error, info};
 
-use super::{Peer, at};
+use super::Peer;
 use crate::context::{Context, Outgoing};
 use crate::error::Result;
 use crate::peer::stage::Stage;
@@ -34,16 +34,14 @@ impl Peer {
     ) -> Result<()> {
         let Stage::Stopping(ready) = &mut self.stage else { return Ok(()) };
         let mut ready = std::mem::take(&mut **ready);
-        assert!(out.batch.is_empty(), "T2: no write to the old log is pending");
-        self.node.storage_mut().accept_snapshot(&ready, &marker)?;
+        self.node.storage_mut().accept_snapshot(&ready, &marker, &mut out.batch);
         self.stage = Stage::Installing;
-        out.region.push(RegionTask::Install(marker));
-        self.node.on_persisted(ready.number).map_err(at(self.region_id()))?;
+        out.unpersisted.add(self.region_id());
+        // The install removes the marker, without which a start could not replace the log.
+        out.unpersisted.next.tasks.push(RegionTask::Install(marker));
         let messages = std::mem::take(&mut ready.messages);
         self.send_all(messages, &mut out.messages);
-        let persisted_messages = std::mem::take(&mut ready.messages_after_persist);
-        self.send_all(persisted_messages, &mut out.persisted_messages);
-        Ok(())
+        self.confirm_when_persisted(&mut ready, out)
     }
 
     /// Handles the end of an install. Returns the region if it is installed, and `None` if the files are

@@ -16,7 +16,7 @@
 //!
 //! # Why this is safe
 //!
-//! - *Peer 2 has all committed entries.* A tombstone that contains only peers 2 and 1 was written when peer 1 applied
+//! - *Peer 2 has all committed entries.* A tombstone whose only voters are 2 and 1 was written when peer 1 applied
 //!   its own removal. This entry was on both disks.
 //! - *After the removal, peer 2 is the whole group.* It needs no other vote. The responses only let it do what it may
 //!   do alone.
@@ -38,7 +38,7 @@ pub(crate) fn is_from_last_member(message: &RaftMessage, tombstone: &Region) -> 
     let (from, to) = (message.from_peer.unwrap_or_default(), message.to_peer.unwrap_or_default());
     let epoch = message.region_epoch.unwrap_or_default();
     // The removed peer is the last in its tombstone.
-    tombstone.peers == [from, to] && epoch.conf_ver < tombstone.epoch().conf_ver
+    tombstone.voters().eq(&[from, to]) && epoch.conf_ver < tombstone.epoch().conf_ver
 }
 
 /// Returns the positive response to a message of the last member, if the message needs one.
@@ -53,6 +53,7 @@ pub(crate) fn answer(message: &RaftMessage, tombstone: &Region) -> Option<RaftMe
         Body::Heartbeat { .. }
         | Body::Snapshot { .. }
         | Body::TimeoutNow
+        | Body::Commit { .. }
         | Body::AppendAccept { .. }
         | Body::AppendRefuse { .. }
         | Body::HeartbeatResponse { .. }

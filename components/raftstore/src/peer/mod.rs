@@ -16,9 +16,11 @@
 //! | [`install`] | installing a snapshot |
 //! | [`stale`] | outdated messages |
 //! | [`last_member`] | responses of a removed peer |
+//! | [`learners`] | promoting learners |
 //! | [`duties`] | periodic work |
 //! | [`log_gc`] | how much of the log is kept |
 //! | [`merge`] | the part of a peer in a merge |
+//! | [`sleep`] | when a peer needs no ticks |
 //!
 //! Invariants:
 //!
@@ -31,6 +33,7 @@ pub(crate) mod applied;
 pub(crate) mod duties;
 pub(crate) mod install;
 pub(crate) mod last_member;
+pub(crate) mod learners;
 pub(crate) mod log_gc;
 pub(crate) mod merge;
 pub(crate) mod proposal_batch;
@@ -38,6 +41,7 @@ pub(crate) mod proposals;
 pub(crate) mod propose;
 pub(crate) mod read;
 pub(crate) mod ready;
+pub(crate) mod sleep;
 pub(crate) mod stage;
 pub(crate) mod stale;
 
@@ -60,6 +64,7 @@ use crate::peer::merge::MergeProgress;
 use crate::peer::proposal_batch::ProposalBatch;
 use crate::peer::proposals::Proposals;
 use crate::peer::read::{Leases, Reads};
+use crate::peer::sleep::Sleep;
 use crate::peer::stage::Stage;
 use crate::router::RegionView;
 use crate::storage::PeerStorage;
@@ -77,7 +82,9 @@ pub(crate) struct Peer {
     proposals: Proposals,
     reads: Reads,
     leases: Leases,
+    goals: Vec<learners::Goal>,
     duties: PeerDuties,
+    sleep: Sleep,
     pub(crate) log_gc: LogGc,
     pub(crate) merge: MergeProgress,
     /// The region in the message that created this peer, until the peer has data.
@@ -121,7 +128,9 @@ impl Peer {
             proposals: Proposals::default(),
             reads: Reads::default(),
             leases: Leases::default(),
+            goals: Vec::new(),
             duties: PeerDuties::new(&context.ticks, region),
+            sleep: Sleep::new(context.liveness.now()),
             log_gc: LogGc::default(),
             merge: MergeProgress::default(),
             created_at: Region::default(),
@@ -226,10 +235,11 @@ impl Peer {
 
     /// Counts a tick.
     pub(crate) fn tick(&mut self, context: &Context, out: &mut Outgoing) -> Result<()> {
-        if self.stage.takes_messages() {
+        if self.stage.takes_messages() && !self.waits_for_own_vote(out) {
             self.node.tick().map_err(at(self.region_id()))?;
         }
         self.do_duties(context, out);
+        self.tick_learners(context);
         Ok(())
     }
 
@@ -238,6 +248,7 @@ impl Peer {
         let to = self.find(message.to)?;
         let region = self.region();
         let may_create = may_create(&message.body);
+        let sleep_index = self.sleep.index_for(&message.body);
         let message: proto::eraftpb::Message = message.into();
         let mut envelope = RaftMessage {
             region_id: region.id,
@@ -245,6 +256,7 @@ impl Peer {
             to_peer: Some(to),
             message: Some(message),
             region_epoch: Some(region.epoch()),
+            sleep_index,
             ..RaftMessage::default()
         };
         if may_create && self.storage().is_initialized() {
@@ -263,10 +275,12 @@ impl Peer {
         let lease_until = self.lease_until(context);
         let term = self.term();
         let leader = self.leader();
+        let settled_at = self.settled_at();
         if let Some(known) = &self.published
             && known.term == term
             && known.leader == leader
             && known.lease_until == lease_until
+            && known.settled_at == settled_at
             && *known.region == *self.region()
         {
             return;
@@ -279,9 +293,16 @@ impl Peer {
             assert!(self.is_leader(), "E3: only a leader has a lease");
             assert_eq!(self.storage().applied_term(), term, "E3: earlier terms are applied");
         }
-        let view = RegionView { region, peer: self.own, term, leader, lease_until };
+        let view = RegionView { region, peer: self.own, term, leader, lease_until, settled_at };
         context.router.publish(self.region_id(), view.clone());
         self.published = Some(view);
+    }
+
+    /// See [`RegionView::settled_at`]. A change is published before the peer acknowledges a new entry.
+    fn settled_at(&self) -> Option<u64> {
+        let last = self.node.raft().log().last_index();
+        let is_applied = self.storage().applied_index() == last;
+        (is_applied && self.stage.is_active() && self.region().merge.is_none()).then_some(last)
     }
 
     /// Returns the number of waiting commands and reads.
@@ -346,7 +367,7 @@ fn raft_config(
             0
         },
         lease_duration: u64::try_from(config.lease().as_micros()).unwrap_or(u64::MAX),
-        async_persist: false,
+        async_persist: true,
         cache_bytes_max: config.entry_cache_size.get(),
         pending_bytes_max: config.proposing_size_max.get(),
         applying_bytes_max: config.applying_size_max.get(),

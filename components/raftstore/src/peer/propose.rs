@@ -107,6 +107,9 @@ impl Peer {
             util::mark!("a batch that was admitted in another term");
             Err(RegionError::Busy("leadership has changed since the command was admitted"))
         };
+        if context.config.defer_commit && proposed.is_ok() {
+            self.node.defer_commit();
+        }
         self.wait_for(proposed, since, replies);
     }
 
@@ -158,7 +161,7 @@ impl Peer {
     ) -> Result<Position, RegionError> {
         if change == ConfChangeType::RemoveNode && peer == self.own {
             // If the leader removed itself, its last follower might never learn that it is the only member.
-            if let Some(transferee) = self.best_transferee(context) {
+            if let Some(transferee) = self.best_transferee(context, |_| true) {
                 self.transfer(context, transferee)?;
             }
             return Err(RegionError::Busy(
@@ -171,13 +174,19 @@ impl Peer {
 
     /// Returns the responsive follower with the longest log. A follower that needs or installs a snapshot is not
     /// considered, because it could not lead.
-    fn best_transferee(&self, context: &Context) -> Option<PeerRecord> {
+    pub(crate) fn best_transferee(
+        &self,
+        context: &Context,
+        is_suitable: impl Fn(PeerRecord) -> bool,
+    ) -> Option<PeerRecord> {
         let truncated = self.storage().truncated().index;
         let status = self.node.status();
         let transferees = status.followers.iter().filter(|follower| {
             follower.match_index >= truncated
                 && is_responsive(context, follower)
                 && !follower.is_installing
+                && !follower.is_learner
+                && self.find(follower.id).is_some_and(&is_suitable)
                 && matches!(follower.state, ProgressState::Replicate { .. })
         });
         self.find(transferees.max_by_key(|follower| follower.match_index)?.id)
@@ -190,13 +199,19 @@ impl Peer {
         }
         let status = self.node.status();
         let transferee = status.followers.iter().find(|follower| follower.id == to.id);
-        if transferee.is_some_and(|transferee| !is_responsive(context, transferee)) {
+        // A leader that has slept knows less than its store.
+        if !context.liveness.is_live(to.store_id)
+            || transferee.is_some_and(|transferee| !is_responsive(context, transferee))
+        {
             util::mark!("a transferee that does not respond");
             return Err(RegionError::Busy("the transferee does not respond"));
         }
         if transferee.is_some_and(|transferee| transferee.is_installing) {
             util::mark!("a transferee that installs a snapshot");
             return Err(RegionError::Busy("the transferee is installing a snapshot"));
+        }
+        if self.region().is_learner(to.id) {
+            return Err(RegionError::Busy("the transferee is still a learner"));
         }
         info!(self.log, "leader transfer started"; "to" => to.id);
         self.node.transfer_leader(to.id).map_err(|error| self.refusal(&error))

@@ -9,27 +9,22 @@ use raft::Ready;
 use super::PeerStorage;
 use crate::{keys, state};
 
-/// The raft state after the write of a batch.
-#[derive(Clone, Copy, Debug, PartialEq)]
-#[must_use = "pass it to `install` after the write"]
-pub(crate) struct Saved(RaftLocalState);
-
 impl PeerStorage {
-    /// Adds the entries and the hard state of a Ready to `batch`. Returns `None` if nothing must be written.
+    /// Adds the entries and the hard state of a Ready to `batch`. Returns whether it has added anything.
     /// A new commit index alone is not written, because the leader sends it again.
-    pub(crate) fn save_ready_state(&self, ready: &Ready, batch: &mut WriteBatch) -> Option<Saved> {
+    pub(crate) fn save_ready_state(&mut self, ready: &Ready, batch: &mut WriteBatch) -> bool {
         assert!(ready.snapshot.is_none(), "a snapshot is saved only after its install marker");
         debug_assert!(ready.entries.is_sorted_by(|a, b| a.index + 1 == b.index), "P2: no gap");
         if !ready.must_sync {
             assert!(ready.entries.is_empty(), "P2: every new entry is written");
-            return None;
+            return false;
         }
         let mut after = self.append(&ready.entries, batch);
         if let Some(hard_state) = ready.hard_state {
             after.hard_state = Some(hard_state);
         }
         self.put_state(&after, batch);
-        Some(Saved(after))
+        true
     }
 
     /// Adds entries to `batch`. They replace all entries of the log from the first of them on. Compacted
@@ -55,21 +50,21 @@ impl PeerStorage {
         after
     }
 
-    /// Uses the new state, after the batch is written.
-    pub(crate) fn install(&mut self, saved: Saved) {
-        self.raft_state = saved.0;
-        self.owner = None;
-    }
-
-    /// Returns the hard state on disk.
+    /// Returns the hard state that was saved last.
     pub(crate) fn hard_state(&self) -> HardState {
         self.raft_state.hard_state.unwrap_or_default()
     }
 
-    fn put_state(&self, after: &RaftLocalState, batch: &mut WriteBatch) {
-        if let Some(owner) = &self.owner {
+    /// Returns the raft state that was saved last.
+    pub(crate) fn raft_state(&self) -> RaftLocalState {
+        self.raft_state
+    }
+
+    pub(super) fn put_state(&mut self, after: &RaftLocalState, batch: &mut WriteBatch) {
+        if let Some(owner) = self.owner.take() {
             batch.put(Cf::Local, keys::raft_owner(self.region_id()), owner.encode_to_vec());
         }
         state::put_raft_state(batch, self.region_id(), after);
+        self.raft_state = *after;
     }
 }

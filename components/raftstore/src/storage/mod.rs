@@ -2,12 +2,13 @@
 //!
 //! [`PeerStorage`] reads the log from the raft engine, and keeps the records about the log in memory. It does
 //! not write by itself: [`append`] adds the entries of a [`Ready`](raft::Ready) to a batch that all regions
-//! share. After the write, the store installs the new records in memory.
+//! share. The records in memory include that batch, because the next Ready builds on it. Raft keeps each entry
+//! until the store reports that it is on disk, so Raft never reads an unwritten one from here.
 //!
 //! Invariants:
 //!
 //! - P1: `truncated <= applied <= last`.
-//! - P2: the raft engine contains every entry after `truncated` up to `last`.
+//! - P2: the raft engine contains, after its pending writes, every entry after `truncated` up to `last`.
 //! - P3: no entry and no snapshot changes the id of the region.
 
 mod append;
@@ -22,7 +23,6 @@ use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftLocalState, RaftTruncatedState};
 use raft::{Storage, StorageError};
 
-pub(crate) use append::Saved;
 pub(crate) use snapshot::{SnapshotRequest, cleared_by, finish_install};
 
 use crate::error::{Error, Result};
@@ -48,8 +48,17 @@ impl PeerStorage {
     /// new region wrote anything. If a message created the peer before the split was applied, there is a raft
     /// state with a vote, but without a log. The storage keeps this term and vote.
     pub fn load(engines: Engines, region: Region) -> Result<Self> {
+        let saved = state::raft_state(&*engines.raft, region.region_id())?;
+        Self::load_with(engines, region, saved)
+    }
+
+    /// The same, with a raft state that may not be on disk yet.
+    pub(crate) fn load_with(
+        engines: Engines,
+        region: Region,
+        saved: Option<RaftLocalState>,
+    ) -> Result<Self> {
         let id = region.region_id();
-        let saved = state::raft_state(&*engines.raft, id)?;
         if region.is_uninitialized() {
             let raft_state = saved.unwrap_or_default();
             if raft_state.last_index != 0 {
@@ -197,7 +206,7 @@ impl PeerStorage {
 
 impl Storage for PeerStorage {
     fn initial_state(&self) -> Result<(HardState, ConfState), StorageError> {
-        let members = ConfState::new(self.region.peers.iter().map(|peer| peer.id));
+        let members = self.region.conf_state();
         Ok((self.raft_state.hard_state.unwrap_or_default(), members))
     }
 

@@ -135,18 +135,17 @@ impl PeerStorage {
     }
 
     /// Step 3: replaces the log by the snapshot of `ready`. `marker` is on disk, so the data will follow.
-    pub(crate) fn accept_snapshot(&mut self, ready: &Ready, marker: &InstallMarker) -> Result<()> {
-        self.replace_log(marker)?;
+    pub(crate) fn accept_snapshot(
+        &mut self,
+        ready: &Ready,
+        marker: &InstallMarker,
+        batch: &mut WriteBatch,
+    ) {
+        self.replace_log(marker, batch);
         // Entries after the snapshot are written like all entries, together with the new hard state.
-        let mut batch = WriteBatch::new();
-        let mut after = self.append(&ready.entries, &mut batch);
-        if !batch.is_empty() {
-            after.hard_state = ready.hard_state.or(after.hard_state);
-            state::put_raft_state(&mut batch, self.region_id(), &after);
-            self.engines.raft.write(&batch, Durability::Synced)?;
-            self.raft_state = after;
-        }
-        Ok(())
+        let mut after = self.append(&ready.entries, batch);
+        after.hard_state = ready.hard_state.or(after.hard_state);
+        self.put_state(&after, batch);
     }
 
     /// Returns the range that the install of `region` clears.
@@ -154,19 +153,16 @@ impl PeerStorage {
         cleared_by(self.is_initialized().then_some(&self.region), region)
     }
 
-    /// Executes step 3, and updates the records in memory.
-    fn replace_log(&mut self, marker: &InstallMarker) -> Result<()> {
+    /// Adds step 3 to `batch`, and updates the records in memory.
+    fn replace_log(&mut self, marker: &InstallMarker, batch: &mut WriteBatch) {
         let id = self.region_id();
         let snapshot = marker.snapshot.clone().unwrap_or_default();
         assert_eq!(marker.region.as_ref().map(Region::region_id), Some(id), "P3: the same region");
         let raft_state = marker.raft_state.unwrap_or_default();
-        let mut batch = WriteBatch::new();
-        state::clear_raft(&mut batch, id);
-        state::put_raft_state(&mut batch, id, &raft_state);
+        state::clear_raft(batch, id);
+        state::put_raft_state(batch, id, &raft_state);
         batch.put(Cf::Local, keys::raft_base(id), base_of(&snapshot).encode_to_vec());
-        self.engines.raft.write(&batch, Durability::Synced)?;
         self.set_snapshot_state(marker, raft_state);
-        Ok(())
     }
 
     fn set_snapshot_state(&mut self, marker: &InstallMarker, raft_state: RaftLocalState) {
@@ -200,7 +196,9 @@ impl PeerStorage {
                 // The peer may have voted since the snapshot was made.
                 let mut marker = marker.clone();
                 merge_hard_state(&mut marker, saved);
-                storage.replace_log(&marker)?;
+                let mut batch = WriteBatch::new();
+                storage.replace_log(&marker, &mut batch);
+                storage.engines.raft.write(&batch, Durability::Synced)?;
             }
         }
         Ok(storage)

@@ -35,11 +35,13 @@ pub(crate) type Waiter = reply::Answer<CommandResult>;
 /// Settings without periodic work, except the reports to the scheduler.
 pub(crate) fn quiet() -> Config {
     Config {
+        sleep_after: Period::secs(0),
         log_gc_period: Period::secs(100_000),
         split_check_period: Period::secs(100_000),
         snapshot_gc_period: Period::secs(100_000),
         leader_missing_period: Period::secs(100_000),
         region_heartbeat_period: Period::secs(1),
+        defer_commit: false,
         ..Config::default()
     }
 }
@@ -353,7 +355,7 @@ impl Cluster {
 
     /// Changes the peers of a region, and repeats the command until the region has changed.
     pub(crate) fn change(&mut self, region: RegionId, change: ConfChangeType, peer: Peer) {
-        let adds = change == ConfChangeType::AddNode;
+        let adds = change != ConfChangeType::RemoveNode;
         for _ in 0..300 {
             if let Some(leader) = self.leader(region) {
                 if self.region(leader, region).peers.contains(&peer) == adds {

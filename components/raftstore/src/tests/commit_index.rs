@@ -94,8 +94,8 @@ fn entries_that_come_with_a_snapshot_survive_a_crash_in_between() {
     let mut cluster = left_behind(short_logs());
     snapshot_with_entries(&mut cluster);
     cluster.plan = Some(Plan { store: 3, loss: 1, happened: 0 });
-    // The first write replaces the log. The second one would write the entries.
-    cluster.at(3).raft_disk.faults.fail_write_after(1);
+    // The marker is on disk. This write would replace the log, and add the entries.
+    cluster.at(3).raft_disk.faults.fail_write_after(0);
     cluster.settle();
     assert_eq!(cluster.plan.unwrap().happened, 1, "it crashed, and came back");
     cluster.converge(FIRST);

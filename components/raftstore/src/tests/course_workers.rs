@@ -32,6 +32,10 @@ pub(super) struct Stepped {
 
 impl Stepped {
     pub(super) fn new(config: &Config) -> Self {
+        Self::with(config, |worker| worker)
+    }
+
+    pub(super) fn with(config: &Config, change: impl FnOnce(RegionWorker) -> RegionWorker) -> Self {
         let faults = Faults::none();
         let kv = Arc::new(Faulty::new(Layout::Kv, Arc::clone(&faults)));
         let engines = Engines::new(kv, Arc::new(Memory::new(Layout::Raft)));
@@ -43,7 +47,7 @@ impl Stepped {
         let (reports, completions) = worker::queue(16, true);
         let clock = Arc::new(ManualClock::new());
         let worker = RegionWorker::new(engines.clone(), snapshots, clock, config, reports, log);
-        let (tasks, worker) = Inline::new(16, worker);
+        let (tasks, worker) = Inline::new(16, change(worker));
         Stepped { engines, tasks, worker, completions, faults, _folder: folder }
     }
 

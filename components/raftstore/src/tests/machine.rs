@@ -91,6 +91,8 @@ pub(crate) struct Machine {
     /// The apply worker, or the region worker, does nothing for now.
     pub(crate) holds_apply: bool,
     pub(crate) holds_region: bool,
+    /// No write of the log ends for now.
+    pub(crate) holds_log: bool,
     raft_turn: Arc<RaftTurn>,
 }
 
@@ -98,6 +100,7 @@ pub(crate) struct Machine {
 pub(crate) struct Process {
     pub(crate) router: Router,
     pub(crate) raft: RaftWorker,
+    held_write: Option<crate::LogWrite>,
     pub(crate) apply: Inline<ApplyWorker>,
     pub(crate) region: Inline<RegionWorker>,
     pub(crate) scheduler: Inline<SchedulerWorker>,
@@ -117,6 +120,7 @@ impl Machine {
             stopped: None,
             holds_apply: false,
             holds_region: false,
+            holds_log: false,
             raft_turn,
         }
     }
@@ -126,8 +130,8 @@ impl Machine {
         Engines::new(kv, raft)
     }
 
-    /// Starts the process on the present disks.
-    pub(crate) fn start(&mut self, world: &World) -> crate::Result<()> {
+    /// Returns what a process needs.
+    pub(crate) fn setup(&self, world: &World) -> crate::Result<Setup> {
         let limits = Limits {
             space_bytes: world.config.snapshot_space_max.get(),
             builds: world.config.snapshots_at_once,
@@ -137,17 +141,23 @@ impl Machine {
         };
         let dir = world.dir.join(format!("snap-{}", self.id));
         let snapshots = Arc::new(SnapManager::open(dir, limits, world.log.clone())?);
-        let setup = Setup {
+        Ok(Setup {
             config: world.config.clone(),
             engines: self.engines(),
             store: self.id,
             transport: Arc::new(world.net.clone()),
             scheduler: Arc::new(world.scheduler.clone()),
-            snapshots: Arc::clone(&snapshots),
+            snapshots,
             clock: Arc::new(world.clock.clone()),
             rng: Rng::new(7).fork(&format!("store {}", self.id)),
             log: world.log.clone(),
-        };
+        })
+    }
+
+    /// Starts the process on the present disks.
+    pub(crate) fn start(&mut self, world: &World) -> crate::Result<()> {
+        let setup = self.setup(world)?;
+        let snapshots = Arc::clone(&setup.snapshots);
         let StoreParts { router, apply, region, scheduler, raft } = setup.into_parts(true);
         let (apply_tasks, apply) = Inline::new(256, apply);
         let (region_tasks, region) = Inline::new(world.region_queue, region);
@@ -156,7 +166,8 @@ impl Machine {
             Workers { apply: apply_tasks, region: region_tasks, scheduler: scheduler_tasks };
         let raft = raft.build(workers)?;
         self.stopped = None;
-        self.process = Some(Process { router, raft, apply, region, scheduler, snapshots });
+        self.process =
+            Some(Process { router, raft, held_write: None, apply, region, scheduler, snapshots });
         Ok(())
     }
 
@@ -202,7 +213,25 @@ impl Machine {
             self.raft_turn.0.store(false, Ordering::Relaxed);
             self.note(result);
         }
+        let written = self.write_log();
+        moved |= !matches!(written, Ok(false));
+        if let Err(error) = written {
+            self.stopped = Some(error.to_string());
+        }
         moved
+    }
+
+    fn write_log(&mut self) -> crate::Result<bool> {
+        let (Some(process), None) = (&mut self.process, &self.stopped) else { return Ok(false) };
+        let held = process.held_write.take();
+        if self.holds_log {
+            process.held_write = held.or_else(|| process.raft.take_write());
+            return Ok(false);
+        }
+        match held {
+            Some(write) => write.execute().map(|()| true),
+            None => process.raft.write_log(),
+        }
     }
 
     /// Lets the store handle one tick.

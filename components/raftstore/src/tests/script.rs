@@ -386,6 +386,7 @@ fn kind_name(message: &proto::raft_serverpb::RaftMessage) -> &'static str {
             | Kind::MsgBeat
             | Kind::MsgPropose
             | Kind::MsgTransferLeader
+            | Kind::MsgCommit
             | Kind::MsgReadIndex
             | Kind::MsgReadIndexResponse,
         )

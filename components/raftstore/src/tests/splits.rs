@@ -199,3 +199,16 @@ fn a_region_that_cannot_be_read_does_not_stop_the_store_at_the_check_of_its_size
     let report = stepped.completions.try_take();
     assert!(matches!(report, Some(Completion::SizeUnknown { region: FIRST })), "{report:?}");
 }
+
+#[test]
+fn a_snapshot_does_not_wait_for_the_checks_of_sizes() {
+    let (scans, waiting) = util::worker::queue(1, true);
+    let mut stepped = Stepped::with(&Config::default(), |worker| worker.with_scans(scans));
+    let check = || RegionTask::CheckSize { region: Region::new(FIRST, "", ""), written: 0 };
+    stepped.run(check());
+    stepped.run(RegionTask::BuildSnapshot(FIRST));
+    assert!(matches!(stepped.completions.try_take(), Some(Completion::SnapshotBuilt { .. })));
+    assert_eq!(waiting.len(), 1);
+    stepped.run(check());
+    assert!(matches!(stepped.completions.try_take(), Some(Completion::SizeUnknown { .. })));
+}

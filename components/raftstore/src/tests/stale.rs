@@ -325,6 +325,7 @@ fn a_peer_that_is_removed_in_two_ways_does_not_take_its_successor_along() {
     let machine = cluster.at(3);
     let process = machine.process.as_mut().unwrap();
     process.raft.turn(clock.now()).unwrap();
+    process.raft.write_log().unwrap();
     let mut call = message(1, Peer { id: 33, store_id: 3 }, 10);
     call.message = Some(Message {
         msg_type: MessageType::MsgRequestVote.into(),
@@ -337,8 +338,10 @@ fn a_peer_that_is_removed_in_two_ways_does_not_take_its_successor_along() {
     });
     process.router.raft_message(Box::new(call));
     process.raft.turn(clock.now()).unwrap();
+    process.raft.write_log().unwrap();
     process.apply.run_all();
     process.raft.turn(clock.now()).unwrap();
+    process.raft.write_log().unwrap();
     let status = cluster.status(3, FIRST).expect("the successor is there");
     assert_eq!((status.id, status.vote), (33, Some(1)));
     let saved = state::raft_state(&*cluster.machines[&3].raft_disk.engine, FIRST).unwrap();
@@ -412,7 +415,7 @@ fn messages_that_make_no_sense_are_dropped() {
         cluster.settle();
     }
     let dropped = mark::hits("a malformed message between stores");
-    assert_eq!(dropped, count - 1, "all but the one for no region at all");
+    assert_eq!(dropped, 2 * count - 1, "all but the one that the id 77 has repaired");
     let mut nonsense = good.clone();
     nonsense.message.as_mut().unwrap().msg_type = 99;
     cluster.deliver(nonsense);

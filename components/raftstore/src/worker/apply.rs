@@ -311,7 +311,9 @@ impl ApplyWorker {
     /// Does some work, and never anything again if it fails.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) {
         assert!(!self.has_failed, "A5: a failed worker does nothing");
+        self.meters.steps.advance();
         let done = catch_unwind(AssertUnwindSafe(|| work(self)));
+        self.meters.steps.advance();
         let error = match done {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),

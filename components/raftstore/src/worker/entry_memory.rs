@@ -4,9 +4,12 @@
 //! of all its regions send it their entries at the same time. So once a tick, each region that needs memory gets an equal
 //! share of the store's.
 
+use std::collections::BTreeMap;
+
 use util::units::ByteSize;
 
 use super::raft::RaftWorker;
+use crate::config::Config;
 
 /// Maximum number of shares. If more regions need memory, they exceed the total a little: with tiny shares, a region
 /// with many writes would wait for the network all the time.
@@ -41,34 +44,46 @@ impl RaftWorker {
     /// A region with more than its share drops entries from its cache, and reads them from disk if they are needed.
     fn share_cache(&mut self) {
         let total_max = self.context.config.entry_cache_total.get();
-        let caches = self.peers.values().map(|peer| peer.node.raft().log().memory_bytes());
+        let caches = self.awake_peers().map(|peer| peer.node.raft().log().memory_bytes());
         let (count, total) =
             caches.filter(|bytes| *bytes > 0).fold((0, 0), |(n, sum), bytes| (n + 1, sum + bytes));
         if total > total_max {
-            for peer in self.peers.values_mut() {
-                peer.node.limit_cache(total_max / count);
-            }
+            self.for_awake_peers(|peer| peer.node.limit_cache(total_max / count));
         }
     }
 
     /// Limits the entries that are on their way to a follower, or to the apply worker. Others wait in the log.
     fn share_in_flight(&mut self) {
-        let config = &self.context.config;
-        let (mut behind, mut applying) = (0, 0);
-        for peer in self.peers.values() {
+        let Config { in_flight_total, in_flight_size_max, applying_size_max, .. } =
+            self.context.config;
+        let (mut behind, mut applying) = (BTreeMap::<u64, u64>::new(), 0);
+        for peer in self.awake_peers() {
             let log = peer.node.raft().log();
-            behind += peer.node.followers_behind() as u64;
+            for member in peer.region().peers.iter().filter(|member| peer.node.is_behind(member.id))
+            {
+                *behind.entry(member.store_id).or_default() += 1;
+            }
             applying += u64::from(log.applied() < log.committed());
         }
         let share = |count: u64, size_max: ByteSize| {
-            let share = config.in_flight_total.get() / count.clamp(1, SHARES_MAX);
+            let share = in_flight_total.get() / count.clamp(1, SHARES_MAX);
             share.min(size_max.get()).max(1)
         };
-        let in_flight = share(behind, config.in_flight_size_max);
-        let applying = share(applying, config.applying_size_max);
-        for peer in self.peers.values_mut() {
+        let in_flight = share(behind.values().sum(), in_flight_size_max);
+        // A dead store is behind in all regions. So that it does not slow down the others, each store may also use an
+        // equal part of the total.
+        let factor = |store: u64| {
+            let count = behind.get(&store).copied().unwrap_or(1) * behind.len() as u64;
+            share(count, in_flight_size_max) / in_flight
+        };
+        let applying = share(applying, applying_size_max);
+        self.for_awake_peers(|peer| {
             peer.node.limit_appends(in_flight / APPENDS, in_flight);
             peer.node.limit_applying(applying);
-        }
+            for place in 0..peer.region().peers.len() {
+                let member = peer.region().peers[place];
+                peer.node.widen_window(member.id, factor(member.store_id));
+            }
+        });
     }
 }

@@ -10,7 +10,6 @@ use proto::metapb::{MergeStage, MergeState, Region};
 use proto::raft_cmdpb::{MergeRequest, MergeStep};
 
 use super::raft::RaftWorker;
-use crate::error::Result;
 use crate::message::Admin;
 use crate::peer::Peer;
 
@@ -18,24 +17,22 @@ impl RaftWorker {
     /// Counts a tick for all merges, and repeats their messages and proposals.
     pub(super) fn tick_merges(&mut self) {
         let mut merging = Vec::new();
-        for peer in self.peers.values_mut().filter(|peer| peer.region().merge.is_some()) {
-            peer.merge.ticks = peer.merge.ticks.saturating_add(1);
-            merging.push(peer.region_id());
-        }
+        self.for_awake_peers(|peer| {
+            if peer.region().merge.is_some() {
+                peer.merge.ticks = peer.merge.ticks.saturating_add(1);
+                merging.push(peer.region_id());
+            }
+        });
         for id in merging {
             self.advance_merge(id);
         }
     }
 
     /// Continues a merge after one of its regions has applied a step.
-    pub(super) fn on_merge_step(
-        &mut self,
-        region: &Region,
-        absorbed: Option<RegionId>,
-    ) -> Result<()> {
+    pub(super) fn on_merge_step(&mut self, region: &Region, absorbed: Option<RegionId>) {
         let id = region.region_id();
         if let Some(source) = absorbed {
-            let source = self.remove_peer(source)?.expect("J4: the store has the source");
+            let source = self.remove_peer(source).expect("J4: the store has the source");
             self.peers.entry(id).and_modify(|target| target.absorb(&source));
         }
         self.index.put(region);
@@ -43,7 +40,6 @@ impl RaftWorker {
         if let Some(merge) = region.merge {
             self.advance_merge(RegionId::new(merge.partner_id));
         }
-        Ok(())
     }
 
     /// Does what is due for a region, if it takes part in a merge.

@@ -16,17 +16,25 @@
 //! | file | handles |
 //! |---|---|
 //! | `store` | messages for regions that this store does not have |
+//! | `persist` | the end of a turn, and the writes of the log |
+//! | `slow_disk` | what a store does while one of its disks is slow |
 //! | `merge` | the steps of merges, which depend on two peers |
+//! | `sleep` | ticks for the peers that are awake, and waking the others |
 //! | `entry_memory` | the memory for log entries, which all regions share |
+//! | `sweep` | the periodic work of leaders that sleep |
 //! | `status` | questions of tools, tests and the simulation |
 
 pub mod apply;
 mod entry_memory;
 mod merge;
 mod pending_votes;
+pub(crate) mod persist;
 pub mod raft;
 pub mod region;
 mod reports;
 pub mod scheduler;
+pub(crate) mod sleep;
+mod slow_disk;
 mod status;
 mod store;
+mod sweep;

@@ -1,16 +1,16 @@
 //! The loop of the raft thread, which owns all peers of a store.
 //!
 //! In each turn, [`RaftWorker`] passes all waiting messages to the peers. Then it executes the effects of all
-//! peers together: one write to the raft engine with one sync, and one round of messages. Messages that
-//! arrive meanwhile belong to the next turn, so a busy store handles more messages with each sync.
+//! peers together: one round of messages, and one [`LogWrite`](crate::LogWrite) with one sync, which its
+//! driver executes. What arrives meanwhile shares the next write, so a busy store does more with each sync.
 //!
 //! The worker never waits for another worker. If a queue is full, the worker offers the task again in the
 //! next turn, or drops it if the task will be requested again.
 //!
 //! Invariants:
 //!
-//! - T1: votes and acknowledgements leave, and entries are applied, only after the batch of the turn is written.
-//! - T2: the batch is empty while the worker handles messages and reports, so the raft engine is up to date.
+//! - T1: votes and acknowledgements leave, and entries are applied, only after their writes are synced.
+//! - T2: no peer is loaded from the raft engine while a write of its region is pending.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,6 @@ use proto::metapb::{Peer as PeerRecord, Region};
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::schedulerpb::StoreStats;
 use slog::{debug, info};
-use util::busy::Activity;
 use util::clock::Instant;
 use util::reply::Reply;
 use util::ticker::Duties;
@@ -29,6 +28,9 @@ use util::worker::{Queue, Tasks};
 
 use super::pending_votes::PendingVotes;
 use super::reports::Reports;
+use super::sleep::Sleepers;
+use super::slow_disk::SlowDisk;
+use super::sweep::Sweeps;
 use crate::context::{Context, Outgoing};
 use crate::error::{Error, RegionError, Result};
 use crate::message::{
@@ -73,6 +75,7 @@ pub struct RaftWorker {
     pub(crate) context: Context,
     pub(crate) peers: BTreeMap<RegionId, Peer>,
     pub(super) index: RegionIndex,
+    pub(super) sleepers: Sleepers,
     pub(super) pending_votes: PendingVotes,
     inbox: Queue<Inbound>,
     completions: Queue<Completion>,
@@ -86,10 +89,12 @@ pub struct RaftWorker {
     stepped_snapshots: Vec<RegionId>,
     pub(super) out: Outgoing,
     reports: Reports,
+    pub(super) sweeps: Sweeps,
     duties: Duties<StoreDuty>,
     pub(crate) meters: RaftMeters,
     /// The time when the commands of this turn were admitted, until the batch is written.
-    admitted: Option<Instant>,
+    pub(super) admitted: Option<Instant>,
+    pub(super) slow_disk: SlowDisk,
     /// The region worker is computing a hash.
     is_hashing: bool,
     /// The number of ticks until the last promise under earlier settings ends.
@@ -118,6 +123,7 @@ impl RaftWorker {
             context,
             peers: BTreeMap::new(),
             index: RegionIndex::default(),
+            sleepers: Sleepers::default(),
             pending_votes: PendingVotes::default(),
             inbox,
             completions,
@@ -127,9 +133,11 @@ impl RaftWorker {
             stepped_snapshots: Vec::new(),
             out: Outgoing::default(),
             reports: Reports::default(),
+            sweeps: Sweeps::default(),
             duties,
             meters,
             admitted: None,
+            slow_disk: SlowDisk::default(),
             is_hashing: false,
             old_restart_wait_ticks: 0,
             is_busy: false,
@@ -137,16 +145,9 @@ impl RaftWorker {
         };
         worker.load_restart_wait()?;
         worker.load()?;
+        worker.start_asleep();
         worker.schedule_tasks();
         Ok(worker)
-    }
-
-    fn clear_log(&self, id: RegionId) -> Result<()> {
-        assert!(self.out.batch.is_empty(), "T2: no pending write restores a deleted log");
-        let mut batch = WriteBatch::new();
-        state::clear_raft(&mut batch, id);
-        self.context.engines.raft.write(&batch, Durability::Synced)?;
-        Ok(())
     }
 
     /// Adds a peer, and publishes its state.
@@ -180,7 +181,6 @@ impl RaftWorker {
     /// Handles all waiting messages, and executes the effects. `now` must be a time before the turn. After an
     /// error the store must stop, because it can no longer persist its state.
     pub fn turn(&mut self, now: Instant) -> Result<()> {
-        assert!(self.out.persisted_messages.is_empty(), "T1: messages leave in their own turn");
         self.out.now = now;
         // There is no limit here: the number of reports is limited by the number of tasks, and a report makes
         // room for new tasks.
@@ -193,7 +193,7 @@ impl RaftWorker {
             arrived += 1;
             match inbound {
                 Inbound::Peer(region, message) => self.on_peer_message(region, message)?,
-                Inbound::Store(StoreMsg::Raft(message)) => self.on_unknown(*message)?,
+                Inbound::Store(StoreMsg::Raft(message)) => self.on_raft_message(*message)?,
                 Inbound::Store(StoreMsg::PrepareToStop) => {
                     self.is_busy = true;
                     self.report();
@@ -211,11 +211,10 @@ impl RaftWorker {
     /// Counts a tick.
     pub fn tick(&mut self, now: Instant) -> Result<()> {
         self.out.now = now;
-        for (id, peer) in &mut self.peers {
-            peer.tick(&self.context, &mut self.out)?;
-            self.dirty.insert(*id);
-        }
+        self.tick_peers()?;
+        self.watch_disks();
         self.tick_merges();
+        self.sweep();
         self.share_entry_memory();
         self.tick_restart_wait();
         for duty in self.duties.tick() {
@@ -232,13 +231,15 @@ impl RaftWorker {
     /// Updates the metrics that are measured once a tick.
     fn measure(&mut self) {
         let router = &self.context.router;
-        let is_caught_up = router.is_caught_up() || self.peers.values().all(Peer::is_caught_up);
+        let is_caught_up = router.is_caught_up()
+            || (self.sleepers.queue.is_empty() && self.awake_peers().all(Peer::is_caught_up));
         if is_caught_up {
             router.set_caught_up();
         }
         let gauges = &self.meters.gauges;
         gauges.regions.set(number(self.peers.len()));
-        gauges.leaders.set(number(self.peers.values().filter(|peer| peer.is_leader()).count()));
+        gauges.leaders.set(number(self.sleepers.leaders.len()));
+        gauges.sleeping.set(number(self.peers.len() - self.awake_peers().count()));
         gauges.installing.set(number(self.installing()));
         gauges.snapshots.set(number(self.context.snapshots.list().len()));
         gauges.inbox.set(number(self.inbox.len()));
@@ -248,7 +249,7 @@ impl RaftWorker {
     }
 
     fn installing(&self) -> usize {
-        self.peers.values().filter(|peer| matches!(peer.stage, Stage::Installing)).count()
+        self.awake_peers().filter(|peer| matches!(peer.stage, Stage::Installing)).count()
     }
 
     /// Releases the range and the files of a snapshot that will not be installed, unless they belong to
@@ -296,96 +297,22 @@ impl RaftWorker {
     }
 
     /// Deletes the log of a removed peer, and takes the peer out. The tombstone is on disk.
-    pub(super) fn remove_peer(&mut self, id: RegionId) -> Result<Option<Peer>> {
-        let Some(mut peer) = self.peers.remove(&id) else { return Ok(None) };
+    pub(super) fn remove_peer(&mut self, id: RegionId) -> Option<Peer> {
+        let mut peer = self.peers.remove(&id)?;
         peer.refuse_waiting();
         // A message may create a new peer of this region afterwards, whose log must not begin with these
         // entries.
-        self.clear_log(id)?;
+        self.clear_log(id);
         self.index.remove(id);
         self.release(id);
         self.context.router.withdraw(id);
         self.dirty.remove(&id);
-        Ok(Some(peer))
-    }
-
-    /// Executes the effects of all peers together.
-    fn handle_ready(&mut self) -> Result<()> {
-        let dirty = std::mem::take(&mut self.dirty);
-        let mut collected = Vec::with_capacity(dirty.len());
-        for id in dirty {
-            let Some(peer) = self.peers.get_mut(&id) else { continue };
-            if let Some(part) = peer.collect(&self.context, &mut self.out)? {
-                collected.push((id, part));
-            }
-        }
-        self.release_unused();
-        let messages = std::mem::take(&mut self.out.messages);
-        let has_sent = !messages.is_empty();
-        self.send(messages);
-        if has_sent {
-            self.context.transport.flush();
-        }
-        self.write()?;
-        for (id, part) in collected {
-            let Some(peer) = self.peers.get_mut(&id) else { continue };
-            peer.finish(&mut self.out, part)?;
-            peer.answer_reads(&self.context)?;
-            if peer.node.has_ready() {
-                self.dirty.insert(id);
-            }
-        }
-        if let Some(oldest) = self.out.oldest_committed.take() {
-            self.meters.ended(&self.meters.commit, oldest);
-        }
-        let persisted_messages = std::mem::take(&mut self.out.persisted_messages);
-        if !persisted_messages.is_empty() {
-            self.send(persisted_messages);
-            self.context.transport.flush();
-        }
-        self.schedule_tasks();
-        Ok(())
-    }
-
-    fn write(&mut self) -> Result<()> {
-        if self.out.batch.is_empty() {
-            assert!(!self.out.must_sync, "T1: the state that needs a sync is in the batch");
-            self.admitted = None;
-            return Ok(());
-        }
-        let before = self.meters.now();
-        if let Some(admitted) = self.admitted.take() {
-            self.meters.propose.observe(before.since(admitted));
-        }
-        self.meters.begin(Activity::Syncing, before);
-        let durability = if self.out.must_sync { Durability::Synced } else { Durability::Unsynced };
-        self.context.engines.raft.write(&self.out.batch, durability)?;
-        let after = self.meters.ended(&self.meters.sync, before);
-        self.meters.begin(Activity::Working, after);
-        self.out.batch.clear();
-        self.out.must_sync = false;
-        Ok(())
-    }
-
-    fn send(&mut self, messages: Vec<RaftMessage>) {
-        for message in messages {
-            let (region, to) =
-                (RegionId::new(message.region_id), message.to_peer.unwrap_or_default());
-            let is_snapshot =
-                message.message.as_ref().is_some_and(|inner| inner.snapshot.is_some());
-            if self.context.transport.send(message).is_err()
-                && let Some(peer) = self.peers.get_mut(&region)
-            {
-                if is_snapshot {
-                    peer.node.report_snapshot(to.id, false);
-                }
-                peer.node.report_unreachable(to.id);
-            }
-        }
+        self.sleepers.leaders.remove(&id);
+        Some(peer)
     }
 
     /// Releases the ranges of snapshots that Raft has not accepted.
-    fn release_unused(&mut self) {
+    pub(super) fn release_unused(&mut self) {
         for id in std::mem::take(&mut self.stepped_snapshots) {
             let is_used = self.peers.get(&id).is_some_and(|peer| {
                 matches!(peer.stage, Stage::Stopping(_) | Stage::Installing | Stage::Broken)
@@ -397,7 +324,7 @@ impl RaftWorker {
     }
 
     /// Offers the tasks to the other workers.
-    fn schedule_tasks(&mut self) {
+    pub(super) fn schedule_tasks(&mut self) {
         if !self.out.apply.is_empty() {
             let tasks = std::mem::take(&mut self.out.apply);
             if let Err(refused) = self.workers.apply.try_send(tasks) {
@@ -438,13 +365,14 @@ impl RaftWorker {
         }
     }
 
-    fn report(&mut self) {
+    pub(crate) fn report(&mut self) {
         let count = u32::try_from(self.peers.len()).unwrap_or(u32::MAX);
         let stats = StoreStats {
             store_id: self.context.store.get(),
             region_count: count,
             applying_snap_count: u32::try_from(self.installing()).unwrap_or(u32::MAX),
             is_busy: self.is_busy,
+            is_slow: self.slow_disk.is_slow,
             ..StoreStats::default()
         };
         self.out.scheduler.push(SchedulerTask::StoreHeartbeat(Box::new(stats)));
@@ -557,7 +485,7 @@ impl RaftWorker {
             stale::is_newer_peer(peer, owner.epoch(), tombstone)
         });
         if !is_later {
-            self.clear_log(id)?;
+            self.clear_log(id);
         }
         Ok(())
     }
@@ -616,7 +544,9 @@ impl RaftWorker {
         let Some(peer) = self.peers.get_mut(&id) else {
             return reply.answer(CommandResult(Err(RegionError::NotFound { region: id.get() })));
         };
-        match peer.admit(header, &command) {
+        peer.stay_awake(&self.context);
+        match peer.admit(header, &command).and_then(|()| self.slow_disk.admit(&command, &self.out))
+        {
             Ok(()) => peer.begin(&self.context, Some(self.out.now), header, command, reply),
             Err(error) => reply.answer(CommandResult(Err(self.with_neighbours(error)))),
         }
@@ -639,11 +569,17 @@ impl RaftWorker {
 
     /// The same; `taken` is answered if the message has a snapshot.
     fn on_envelope(&mut self, envelope: RaftMessage, taken: Reply<SnapshotAccepted>) -> Result<()> {
+        if self.on_signal(&envelope)? {
+            return Ok(());
+        }
         let id = RegionId::new(envelope.region_id);
         let Some(from) = super::store::validate(&envelope, self.context.store) else {
             util::mark!("a malformed message between stores");
             return Ok(());
         };
+        if self.drops_append(&envelope) {
+            return Ok(());
+        }
         let Some(peer) = self.peers.get_mut(&id) else { return self.on_unknown(envelope) };
         if envelope.is_ready_to_merge {
             peer.on_ready_to_merge(from, envelope.region_epoch.unwrap_or_default().version);
@@ -674,6 +610,7 @@ impl RaftWorker {
         if !peer.stage.takes_messages() {
             return Ok(());
         }
+        peer.negotiate_sleep(&self.context, &message, envelope.sleep_index)?;
         if let Some(snapshot) = &message.snapshot {
             if !peer.could_use_snapshot(snapshot.index()) {
                 // The snapshot is a duplicate, or late. If the leader learned that it was not accepted, it
@@ -711,6 +648,7 @@ impl RaftWorker {
 impl RaftWorker {
     fn on_completion(&mut self, completion: Completion) -> Result<()> {
         match completion {
+            Completion::Persisted => self.on_persisted()?,
             Completion::Applied(reports) => {
                 for applied in reports {
                     self.on_applied(applied)?;
@@ -724,7 +662,7 @@ impl RaftWorker {
             }
             Completion::Destroyed { region, peer } => {
                 if self.peers.get(&region).is_some_and(|known| known.own() == peer) {
-                    self.remove_peer(region)?;
+                    self.remove_peer(region);
                 } else {
                     util::mark!("a peer that was removed twice");
                 }
@@ -801,8 +739,8 @@ impl RaftWorker {
                 StoreEffect::NewSplitRegion { right, campaigns, written } => {
                     self.create_split_peer(&right, campaigns, written)?;
                 }
-                StoreEffect::Merge { region, absorbed } => self.on_merge_step(&region, absorbed)?,
-                StoreEffect::Destroyed => drop(self.remove_peer(id)?),
+                StoreEffect::Merge { region, absorbed } => self.on_merge_step(&region, absorbed),
+                StoreEffect::Destroyed => drop(self.remove_peer(id)),
             }
         }
         Ok(())
@@ -811,7 +749,6 @@ impl RaftWorker {
     /// Creates the peer of the right part of a split. A message may have created this peer before, without
     /// data.
     fn create_split_peer(&mut self, right: &Region, campaigns: bool, written: u64) -> Result<()> {
-        assert!(self.out.batch.is_empty(), "T2: the votes of a replaced peer are on disk");
         let id = right.region_id();
         let Some(own) = right.peer_on_store(self.context.store).copied() else { return Ok(()) };
         if let Some(known) = self.peers.get(&id)
@@ -820,12 +757,13 @@ impl RaftWorker {
             util::mark!("the right part of a split is being removed already");
             return Ok(());
         }
-        // If the peer existed without data, its votes are on disk. But it may also have responded to a
+        // If the peer existed without data, its votes are saved. But it may also have responded to a
         // leader's heartbeat, which promises not to vote for a while, and the new peer does not remember
         // that. So it waits like a restarted peer. A peer that has responded to any message has written its
         // term, so it has a raft state, also after a restart.
-        let has_promised = state::raft_state(&*self.context.engines.raft, id)?.is_some();
-        let storage = PeerStorage::load(self.context.engines.clone(), right.clone())?;
+        let saved = self.inherit_raft_state(id)?;
+        let has_promised = saved.is_some();
+        let storage = PeerStorage::load_with(self.context.engines.clone(), right.clone(), saved)?;
         let mut peer = Peer::new(&self.context, own, storage, Stage::Active, has_promised)?;
         peer.set_written_before_split(written);
         self.out.apply.push(peer.registration());

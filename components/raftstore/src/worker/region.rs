@@ -6,7 +6,7 @@ use std::sync::Arc;
 use engine::{Cf, Durability, Engines, Snapshot as EngineSnapshot, WriteBatch};
 use prost::Message;
 use proto::RegionId;
-use proto::eraftpb::{ConfState, Entry, Snapshot};
+use proto::eraftpb::{Entry, Snapshot};
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftApplyState, RaftMessage, RaftSnapshotData, RegionLocalState};
 use slog::{Logger, debug, error, warn};
@@ -24,6 +24,7 @@ use crate::task::RegionTask;
 use crate::{hash, keys};
 
 /// Executes one task after the other. All deletions of log entries share one sync.
+#[derive(Clone)]
 pub struct RegionWorker {
     engines: Engines,
     snapshots: Arc<SnapManager>,
@@ -33,6 +34,8 @@ pub struct RegionWorker {
     log: Logger,
     /// The first entry that remains in the log of each region, until the earlier ones are deleted.
     log_gc_ends: BTreeMap<RegionId, u64>,
+    /// A second worker, for sizes and hashes. They read whole regions, and a repair must not wait for that.
+    scans: Option<Tasks<RegionTask>>,
 }
 
 impl RegionWorker {
@@ -55,6 +58,7 @@ impl RegionWorker {
             completions,
             log,
             log_gc_ends: BTreeMap::new(),
+            scans: None,
         }
     }
 
@@ -62,6 +66,11 @@ impl RegionWorker {
     /// between the worker and the raft thread.
     pub fn report_to(&mut self, completions: Tasks<Completion>) -> Tasks<Completion> {
         std::mem::replace(&mut self.completions, completions)
+    }
+
+    /// Passes scans to another worker. They only read a snapshot, so their order among the other tasks does not matter.
+    pub(crate) fn with_scans(self, scans: Tasks<RegionTask>) -> Self {
+        RegionWorker { scans: Some(scans), ..self }
     }
 
     fn do_task(&mut self, task: RegionTask) -> Result<()> {
@@ -122,7 +131,7 @@ impl RegionWorker {
         let mut data = snapshot::build(&*view, &*self.engines.kv, &region, key, &self.snapshots)?;
         data.safe_point = state::safe_point(&*self.engines.kv)?;
         let offer = self.snapshots.offer(key)?;
-        let members = ConfState::new(region.peers.iter().map(|peer| peer.id));
+        let members = region.conf_state();
         let data = RaftSnapshotData { range_deletes: applied.range_deletes, ..data };
         Ok(Some((Snapshot::new(term, key.index, members, data.encode_to_vec()), offer)))
     }
@@ -249,7 +258,17 @@ impl RegionWorker {
 impl Runner for RegionWorker {
     type Task = RegionTask;
 
-    fn run(&mut self, task: RegionTask) {
+    fn run(&mut self, mut task: RegionTask) {
+        if let Some(scans) = &self.scans
+            && matches!(task, RegionTask::CheckSize { .. } | RegionTask::Hash { .. })
+        {
+            let Err(refused) = scans.try_send(task) else { return };
+            task = refused.into_task();
+            if let RegionTask::CheckSize { region, .. } = &task {
+                // The leader asks again.
+                return self.report(Completion::SizeUnknown { region: region.region_id() });
+            }
+        }
         if let Err(error) = self.do_task(task) {
             self.fail(&error);
         }

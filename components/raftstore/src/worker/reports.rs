@@ -44,7 +44,9 @@ impl Reports {
     pub(super) fn add(&mut self, task: SchedulerTask) {
         let subject = Subject::of(&task);
         if self.newest.insert(subject, task).is_none() {
-            self.order.push_back(subject);
+            // Behind thousands of regions, the store would look disconnected.
+            let place = if subject == Subject::Store { 0 } else { self.order.len() };
+            self.order.insert(place, subject);
         }
     }
 
@@ -79,6 +81,7 @@ mod tests {
             pending_peers: Vec::new(),
             approximate_size: 0,
             split_size: 0,
+            is_asleep: false,
         }))
     }
 

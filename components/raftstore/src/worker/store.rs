@@ -40,12 +40,6 @@ impl RaftWorker {
     /// Handles a message for a region that this store does not have.
     pub(super) fn on_unknown(&mut self, envelope: RaftMessage) -> Result<()> {
         let id = RegionId::new(envelope.region_id);
-        if validate(&envelope, self.context.store).is_none() {
-            return Ok(());
-        }
-        if self.peers.contains_key(&id) {
-            return self.on_raft_message(envelope);
-        }
         let Some(message) = envelope.message.clone() else { return Ok(()) };
         let wants_vote = peer::wants_vote(&message);
         let known = state::region_state(&*self.context.engines.kv, id)?;
@@ -69,10 +63,16 @@ impl RaftWorker {
             return Ok(());
         }
         if self.index.is_taken(id, &envelope.start_key, &envelope.end_key) {
+            self.wake_range(&envelope.start_key, &envelope.end_key);
             if wants_vote {
                 util::mark!("a vote request for the right part of a pending split");
                 self.pending_votes.keep(id, envelope);
             }
+            return Ok(());
+        }
+        if self.out.unpersisted.contains(id) {
+            // T2. The sender repeats its message.
+            util::mark!("a new peer waits until the log of the old one is deleted");
             return Ok(());
         }
         self.create(&envelope)?;
@@ -140,6 +140,7 @@ impl RaftWorker {
         if self.index.is_taken(id, &range.start, &range.end) {
             util::mark!("a snapshot that overlaps another region");
             debug!(self.context.log, "a snapshot has to wait for its range"; "region" => id.get());
+            self.wake_range(&range.start, &range.end);
             return false;
         }
         let key = SnapKey::of(snapshot, id.get());

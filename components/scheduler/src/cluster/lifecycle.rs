@@ -156,7 +156,7 @@ impl Cluster {
         for region in self.regions.on_store(id) {
             let mut left = self.reliable_stores(region, now);
             left.retain(|&other| other != id);
-            if left.len() <= region.meta.peers.len() / 2 {
+            if left.len() <= region.meta.voters().count() / 2 {
                 let drained =
                     region.stores().find(|id| self.stores.get(*id).is_some_and(Store::is_drained));
                 let drained = drained.map(|id| format!("; store {id} is drained: resume it first"));
@@ -171,7 +171,8 @@ impl Cluster {
             // if the leader has sent it when the store was already down.
             let is_recent = region.reported.is_some_and(|reported| {
                 let age = now.since(reported);
-                age <= store.disconnected_after && age + store.disconnected_after < silence
+                (region.is_asleep || age <= store.disconnected_after)
+                    && age + store.disconnected_after < silence
             });
             if !is_recent || region.leader_store() == Some(id) {
                 return Err(refuse(format!(

@@ -2,6 +2,8 @@
 //!
 //! A peer is *reliable* if its store sends heartbeats and is not drained, the peer answers the leader, and it does not
 //! need a snapshot. A drained store may stop at any time.
+//!
+//! A learner counts as a voter that is not reliable, because the leader may promote it at any time.
 
 use proto::metapb::Peer;
 use util::clock::Instant;
@@ -23,15 +25,18 @@ impl Cluster {
 
     /// Returns whether the region keeps a majority of reliable peers after the peer on `store` was removed from it.
     pub fn keeps_majority_without(&self, region: &RegionInfo, store: u64, now: Instant) -> bool {
+        if region.peer_on(store).is_some_and(|peer| region.meta.is_learner(peer.id)) {
+            return true;
+        }
         let remaining = region.stores().filter(|&other| other != store).count();
         let reliable =
             self.reliable_stores(region, now).into_iter().filter(|&other| other != store);
         reliable.count() > remaining / 2
     }
 
-    /// Returns whether the region keeps its majority while a new peer catches up.
+    /// Returns whether the region keeps its majority if a new voter fails.
     ///
-    /// The new peer is a member at once, but it confirms no entry until it has the data. With an even number of
+    /// Otherwise the promotion would make the region depend on one more store. With an even number of
     /// peers, one more does not increase the majority. A region with a single peer has no choice.
     pub fn may_add_peer(&self, region: &RegionInfo, now: Instant) -> bool {
         let peers = region.meta.peers.len();

@@ -27,6 +27,8 @@ pub struct RegionInfo {
     pub size: u64,
     /// The size of the left part of a split, in bytes. Zero until the leader has measured the region.
     pub split_size: u64,
+    /// The region sleeps, so its next heartbeat may take minutes.
+    pub is_asleep: bool,
     /// The time of the first heartbeat, of the last split, or of the last attempt to merge the region into another.
     pub stable_since: Option<Instant>,
     /// The time of the heartbeat. `None` until the first heartbeat after a start of the scheduler.
@@ -53,6 +55,7 @@ impl RegionInfo {
             size_mib: (heartbeat.approximate_size / MIB).max(1),
             size: heartbeat.approximate_size,
             split_size: heartbeat.split_size,
+            is_asleep: heartbeat.is_asleep,
             stable_since: None,
             reported: None,
         }
@@ -83,18 +86,18 @@ impl RegionInfo {
         self.meta.peers.iter().map(|peer| peer.store_id)
     }
 
-    /// Returns the stores of the followers, in ascending order.
+    /// Returns the stores of the followers that vote, in ascending order.
     pub fn follower_stores(&self) -> Vec<u64> {
         let leader = self.leader.as_ref().map(|leader| leader.id);
-        let followers = self.meta.peers.iter().filter(|peer| Some(peer.id) != leader);
+        let followers = self.meta.voters().filter(|peer| Some(peer.id) != leader);
         let mut stores: Vec<u64> = followers.map(|peer| peer.store_id).collect();
         stores.sort_unstable();
         stores
     }
 
-    /// Returns whether a peer lags so far behind that it needs a snapshot.
+    /// Returns whether a peer is a learner, or lags so far behind that it needs a snapshot.
     pub fn is_pending(&self, peer: u64) -> bool {
-        self.pending.iter().any(|pending| pending.id == peer)
+        self.meta.is_learner(peer) || self.pending.iter().any(|pending| pending.id == peer)
     }
 
     /// Returns how long a peer has not answered the leader. `None` if it answers.
@@ -110,7 +113,7 @@ impl RegionInfo {
 
     /// Returns whether all peers are healthy.
     pub fn is_healthy(&self) -> bool {
-        self.pending.is_empty() && self.down.is_empty()
+        self.pending.is_empty() && self.down.is_empty() && self.meta.learners.is_empty()
     }
 }
 

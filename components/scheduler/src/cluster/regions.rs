@@ -67,13 +67,6 @@ pub struct Load {
     pub region_mib: u64,
 }
 
-impl Load {
-    /// Returns the measure by which schedulers compare stores: first the number of regions, then their size.
-    pub fn fullness(&self) -> (u64, u64) {
-        (self.regions, self.region_mib)
-    }
-}
-
 /// The role of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerRole {
@@ -165,26 +158,23 @@ impl Regions {
 
     /// Adds a region. Removes the region with the same id, and returns the other regions that it replaces.
     pub fn put(&mut self, region: Arc<RegionInfo>) -> Vec<Arc<RegionInfo>> {
+        // Most heartbeats change no border, and need no search for neighbours.
+        if let Some(known) = self.ids.get_mut(&region.id())
+            && known.meta.start_key == region.meta.start_key
+            && known.meta.end_key == region.meta.end_key
+        {
+            let old = std::mem::replace(known, Arc::clone(&region));
+            self.remove_peers(&old);
+            self.add_peers(&region);
+            self.starts.insert(region.meta.start_key.clone(), region);
+            return Vec::new();
+        }
         self.remove(region.id());
         let evicted = self.overlapping(&region.meta.start_key, &region.meta.end_key);
         for old in &evicted {
             self.remove(old.id());
         }
-        for peer in &region.meta.peers {
-            let on_store = self.stores.entry(peer.store_id).or_default();
-            if region.leader.as_ref().is_some_and(|leader| leader.id == peer.id) {
-                if on_store.leaders.insert(region.id()) {
-                    on_store.leader_mib += region.size_mib;
-                }
-            } else if on_store.followers.insert(region.id()) {
-                on_store.follower_mib += region.size_mib;
-            }
-        }
-        for peer in &region.pending {
-            self.stores.entry(peer.store_id).or_default().pending.insert(region.id());
-        }
-        self.leaderless += usize::from(region.leader.is_none());
-        *self.replicas.entry(region.meta.peers.len()).or_default() += 1;
+        self.add_peers(&region);
         self.connected_ends += self.count_connected_ends(&region);
         self.ids.insert(region.id(), Arc::clone(&region));
         let replaced = self.starts.insert(region.meta.start_key.clone(), region);
@@ -200,14 +190,38 @@ impl Regions {
             at_its_key.is_some_and(|other| other.id() == id),
             "M2: region {id} is not at its key"
         );
+        self.connected_ends -= self.count_connected_ends(&region);
+        self.remove_peers(&region);
+        Some(region)
+    }
+
+    fn add_peers(&mut self, region: &RegionInfo) {
+        for peer in &region.meta.peers {
+            let on_store = self.stores.entry(peer.store_id).or_default();
+            if region.leader.as_ref().is_some_and(|leader| leader.id == peer.id) {
+                if on_store.leaders.insert(region.id()) {
+                    on_store.leader_mib += region.size_mib;
+                }
+            } else if on_store.followers.insert(region.id()) {
+                on_store.follower_mib += region.size_mib;
+            }
+        }
+        for peer in &region.pending {
+            self.stores.entry(peer.store_id).or_default().pending.insert(region.id());
+        }
+        self.leaderless += usize::from(region.leader.is_none());
+        *self.replicas.entry(region.meta.voters().count()).or_default() += 1;
+    }
+
+    fn remove_peers(&mut self, region: &RegionInfo) {
+        let id = region.id();
         self.leaderless -= usize::from(region.leader.is_none());
-        let replicas = region.meta.peers.len();
+        let replicas = region.meta.voters().count();
         let count = self.replicas.get_mut(&replicas).expect("M3: every region is counted");
         *count -= 1;
         if *count == 0 {
             self.replicas.remove(&replicas);
         }
-        self.connected_ends -= self.count_connected_ends(&region);
         for peer in region.meta.peers.iter().chain(&region.pending) {
             let Some(on_store) = self.stores.get_mut(&peer.store_id) else { continue };
             if on_store.leaders.remove(id) {
@@ -221,7 +235,6 @@ impl Regions {
                 self.stores.remove(&peer.store_id);
             }
         }
-        Some(region)
     }
 
     /// Returns the load of a store.

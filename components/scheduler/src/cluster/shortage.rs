@@ -41,7 +41,7 @@ impl Cluster {
     /// Describes a shortage, with the region or the number of regions that it concerns.
     pub fn describe(&self, shortage: Shortage) -> String {
         let Shortage { replicas, needed, missing_stores } = shortage;
-        let mut short = self.regions.iter().filter(|region| region.meta.peers.len() < needed);
+        let mut short = self.regions.iter().filter(|region| region.meta.voters().count() < needed);
         let subject = match (short.next(), short.count()) {
             (Some(region), 0) => {
                 format!("region {} has {replicas} of {needed} replicas", region.id())

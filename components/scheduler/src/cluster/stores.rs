@@ -84,6 +84,11 @@ impl Store {
         self.stats.as_ref().is_some_and(|stats| stats.is_busy)
     }
 
+    /// Returns whether the store gives its leaders away, because a disk is slow.
+    pub fn is_slow(&self) -> bool {
+        self.stats.as_ref().is_some_and(|stats| stats.is_slow)
+    }
+
     /// Returns whether the disk has room for more regions. Otherwise the store may have to stop soon.
     pub fn has_space(&self) -> bool {
         let least = |stats: &StoreStats| SPACE_MIN.min(stats.capacity / 20);
@@ -215,6 +220,7 @@ impl Stores {
         }
         if known.is_none() {
             self.check_is_reachable(&wanted.address)?;
+            self.check_zone(wanted)?;
         }
         // A store may use the address of a removed store.
         let others = self.iter().filter(|store| store.id() != wanted.id && !store.is_tombstone());
@@ -231,6 +237,8 @@ impl Stores {
         let mut record = known.map_or_else(|| wanted.clone(), |store| store.meta.clone());
         record.address.clone_from(&wanted.address);
         record.format = wanted.format;
+        record.zone.clone_from(&wanted.zone);
+        record.host.clone_from(&wanted.host);
         // A registration can make a store leave the cluster. A restart of that store does not cancel this.
         if wanted.state() == StoreState::Offline {
             if record.is_drained {
@@ -241,6 +249,19 @@ impl Stores {
             record.state = StoreState::Offline.into();
         }
         Ok(record)
+    }
+
+    /// Checks that a new store has a zone if all others have one. It could otherwise get a second replica in its zone.
+    fn check_zone(&self, wanted: &metapb::Store) -> Result<()> {
+        let zones = self.iter().filter(|store| !store.is_tombstone()).map(|store| &store.meta.zone);
+        match zones.min() {
+            Some(zone) if !zone.is_empty() && wanted.zone.is_empty() => {
+                Err(Error::invalid(format!(
+                    "all other stores have a zone; start this store with its own, as in --labels zone={zone}"
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Checks that the stores of a cluster with several machines can reach each other. They could otherwise form a

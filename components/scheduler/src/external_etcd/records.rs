@@ -11,12 +11,32 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
 
-use super::{Etcd, EtcdClient, created_at, first_range, put, read_txn};
+use super::{Answer, Etcd, EtcdClient, created_at, first_range, put, read_txn};
 use crate::error::{Error, Result};
-use crate::records::{Loaded, Record, Records};
+use crate::records::{CLUSTER, Loaded, Record, Records};
 
 /// The name of the key with the number of the last write.
 const SEQUENCE: &str = "sequence";
+
+/// Maximum number of puts in one transaction. etcd accepts 128 operations.
+const PUTS_MAX: usize = 100;
+
+impl<E: Etcd> EtcdClient<E> {
+    /// Writes records in their order. Returns `false` if the cluster is bootstrapped, or a scheduler leads.
+    pub(crate) async fn create_records(&self, records: &[Record]) -> Answer<bool> {
+        let root = &self.root;
+        let absent = [self.term_key(), format!("{root}{CLUSTER}")];
+        for part in records.chunks(PUTS_MAX) {
+            let compare = absent.iter().map(|name| created_at(name, 0)).collect();
+            let puts = part.iter().map(|it| put(&format!("{root}{}", it.name()), it.value(), 0));
+            let request = TxnRequest { compare, success: puts.collect(), failure: Vec::new() };
+            if !self.etcd.txn(request).await?.succeeded {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
 
 /// Records in an external etcd. Only the leader can access them.
 pub struct EtcdRecords<E> {

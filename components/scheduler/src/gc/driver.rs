@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use proto::etcdserverpb::PutRequest;
 use proto::etcdserverpb::kv_server::Kv as _;
 use slog::{Logger, debug, warn};
 use tinykv_client::{Admin, Client};
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::Request;
 use util::shutdown::Stopping;
 use util::worker::Tasks;
 
-use super::{Round, Step};
+use super::{LockFree, Round, Step};
 use crate::recorder::Task;
 use crate::service::etcd::Etcd;
 use crate::service::record;
@@ -75,16 +77,52 @@ impl Driver {
         Some(if target > cluster.safe_point { target } else { 0 })
     }
 
+    /// Asks all stores that send heartbeats for their replicas without locks.
+    async fn list_lock_free(&self, admin: &Admin) -> LockFree {
+        let (mut lists, now) = (JoinSet::new(), self.state.clock.now());
+        for store in self.state.core().cluster.stores.iter() {
+            if !store.is_tombstone() && !store.is_disconnected(now) {
+                let (admin, id) = (admin.clone(), store.id());
+                lists.spawn(async move { (id, Box::pin(admin.list_lock_free(id)).await) });
+            }
+        }
+        let mut lock_free = LockFree::default();
+        while let Some(list) = lists.join_next().await {
+            lock_free.0.extend(list.ok());
+        }
+        lock_free
+    }
+
+    /// Returns the start of the next page, if the next step is a needless scan.
+    fn skip(&self, round: &Round, lock_free: &LockFree) -> Option<Bytes> {
+        let Step::ScanLocks { start, .. } = round.step() else { return None };
+        let mut key = Vec::new();
+        codec::bytes::encode(&mut key, &start);
+        lock_free.skip(&self.state.core().cluster.regions.at(&key)?.meta)
+    }
+
     /// Begins or continues a round, and publishes its result.
-    async fn finish(&self, round: &mut Option<Round>, target: u64) -> Result<(), Failure> {
+    async fn finish(
+        &self,
+        begun: &mut Option<(Round, LockFree)>,
+        target: u64,
+    ) -> Result<(), Failure> {
         let now = compose(self.state.take_timestamps(1)?);
-        let round = round.get_or_insert_with(|| Round::new(target, now));
         // The certificate of a scheduler does not permit batches, which could read data.
         let security = self.state.security.clone();
         let config = tinykv_client::Config { batched: false, security, ..Default::default() };
         let url = self.state.membership.me().client_urls.concat();
         let admin = Client::connect_with(&url, config).await?.admin();
+        let (round, lock_free) = match begun {
+            Some(begun) => begun,
+            None if target == 0 => begun.insert((Round::new(0, now), LockFree::default())),
+            None => begun.insert((Round::new(target, now), self.list_lock_free(&admin).await)),
+        };
         let wanted = loop {
+            while let Some(next) = self.skip(round, lock_free) {
+                round.scanned(Vec::new(), next);
+                tokio::task::coop::consume_budget().await;
+            }
             self.state.check_leader()?;
             let end = Box::pin(step(&admin, round)).await.inspect_err(|_| round.failed())?;
             self.state.core().cluster.gc.progress = round.progress();

@@ -10,6 +10,7 @@
 //! nor a living lock. A round has no durable state: the next leader starts its own.
 
 pub(crate) mod driver;
+mod lock_free;
 mod round;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use util::clock::Instant;
 use util::units::Period;
 
+pub use self::lock_free::LockFree;
 pub use self::round::{Progress, Round, Step};
 use crate::cluster::Cluster;
 use crate::tso::{LOGICAL_BITS, Time, ms};

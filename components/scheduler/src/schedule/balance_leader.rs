@@ -33,6 +33,11 @@ use crate::cluster::stores::Store;
 impl Context<'_> {
     /// Returns an operator that transfers one leader, or `None` if the stores are balanced.
     pub fn balance_leader(&mut self) -> Option<Operator> {
+        self.balance_leader_within(usize::MAX)
+    }
+
+    /// The same, but gives up after this number of regions.
+    pub fn balance_leader_within(&mut self, mut regions_left: usize) -> Option<Operator> {
         let regions = &self.view.cluster.regions;
         let operators = self.operators;
         let loads = operators.expected_loads(self.view.cluster);
@@ -55,11 +60,15 @@ impl Context<'_> {
                     continue;
                 }
                 for region in regions.sample(source, PeerRole::Leader, self.rng) {
+                    regions_left = regions_left.checked_sub(1)?;
                     if operators.get(region.id()).is_some() {
                         continue;
                     }
                     let mut followers = healthy_followers(region);
-                    followers.retain(|store| targets.contains(store));
+                    followers.retain(|&to| {
+                        targets.contains(&to)
+                            && !(is_low(leaders(to)) && self.view.would_overheat(region, to))
+                    });
                     followers.sort_by_key(|&store| leaders(store));
                     match followers.first() {
                         Some(&target) if is_low(leaders(target)) => {

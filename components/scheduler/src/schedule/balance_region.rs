@@ -1,9 +1,8 @@
-//! The balance-region scheduler: equal stores hold equally many regions.
+//! The balance-region scheduler: equal stores hold equally much data.
 //!
-//! Regions fill the disks of the stores. A region is split when it is full, so stores with equally many
-//! regions hold about the same amount of data. The scheduler moves a peer from the store with the most
-//! regions to the store with the fewest, if the two differ by at least two regions. A smaller difference
-//! would only change sides.
+//! The scheduler moves a peer from the fullest store to the emptiest one, if the two differ by at least twice the
+//! region. A smaller difference would only change sides. `fullness.rs` compares the stores, and `placement.rs` says
+//! which of them may take the peer.
 //!
 //! Of the peers on the full store, the scheduler prefers
 //!
@@ -15,43 +14,41 @@ use std::cmp::Reverse;
 
 use super::Context;
 use super::filter::StoreRole;
+use super::fullness::Fullness;
 use super::operator::{Kind, Operator};
-use crate::cluster::regions::{Load, PeerRole};
-use crate::cluster::stores::Store;
+use crate::cluster::regions::PeerRole;
 
-/// A store, and its load once all operators have finished.
-type Candidate = (u64, Load);
+/// Number of possible moves among which the scheduler chooses.
+const CHOICES: usize = 8;
 
 impl Context<'_> {
     /// Returns an operator that moves one peer, or `None` if the stores are balanced.
     pub fn balance_region(&mut self) -> Option<Operator> {
-        let loads = self.operators.expected_loads(self.view.cluster);
-        let candidate = |store: &Store| (store.id(), loads[&store.id()]);
-        // The peers of a store that is down are repaired, and not moved: until the new peer has caught up, the region
-        // would have two members that confirm nothing.
-        let now = self.view.now;
-        let is_source = |store: &&Store| store.is_up() && !store.is_disconnected(now);
-        let sources = self.stores(StoreRole::PeerSource).filter(is_source);
-        let mut sources: Vec<Candidate> = sources.map(candidate).collect();
-        sources.sort_by_key(|(_, load)| Reverse(load.fullness()));
-        let mut targets: Vec<Candidate> =
-            self.stores(StoreRole::PeerTarget).map(candidate).collect();
-        targets.sort_by_key(|(_, load)| load.fullness());
-        sources.into_iter().find_map(|source| self.move_from(source, &targets))
+        let mut sources = self.fullness();
+        let mut targets = sources.clone();
+        // The peers of a store that is down are repaired, and not moved.
+        sources.retain(|it| {
+            self.allows(StoreRole::PeerSource, it.store)
+                && it.store.is_up()
+                && !it.store.is_disconnected(self.view.now)
+        });
+        sources.sort_by_cached_key(|it| Reverse(it.rank()));
+        targets.retain(|it| self.allows(StoreRole::PeerTarget, it.store));
+        targets.sort_by_cached_key(Fullness::rank);
+        sources.iter().find_map(|source| self.move_from(source, &targets))
     }
 
-    fn move_from(&mut self, (source, load): Candidate, targets: &[Candidate]) -> Option<Operator> {
-        let low = targets.partition_point(|(_, target)| target.regions + 2 <= load.regions);
-        let targets = &targets[..low];
+    fn move_from(&mut self, source: &Fullness<'_>, targets: &[Fullness<'_>]) -> Option<Operator> {
+        let targets: Vec<_> = targets.iter().filter(|it| source.should_give(0, it)).collect();
         if targets.is_empty() {
             return None;
         }
-        let (cluster, operators) = (self.view.cluster, self.operators);
+        let (cluster, operators, from) = (self.view.cluster, self.operators, source.store.id());
         // The target of a merge stays where it is, or its source would follow it forever.
         let merging: Vec<u64> = operators.iter().filter_map(Operator::merge_target).collect();
         let roles = [PeerRole::Pending, PeerRole::Follower, PeerRole::Leader];
         let (region, target) = roles.into_iter().find_map(|role| {
-            let regions = cluster.regions.sample(source, role, self.rng);
+            let regions = cluster.regions.sample(from, role, self.rng);
             // The replica checker repairs the other regions first.
             let movable = regions.filter(|region| {
                 region.meta.peers.len() == cluster.replicas()
@@ -61,14 +58,17 @@ impl Context<'_> {
                     && !merging.contains(&region.id())
             });
             let moves = movable.filter_map(|region| {
-                let target = targets.iter().find(|(store, _)| region.peer_on(*store).is_none())?;
+                let placement = self.view.placement(region.stores(), Some(from));
+                let target = targets.iter().find(|it| {
+                    source.should_give(region.size_mib, it) && placement.allows(it.store)
+                })?;
                 Some((region, target))
             });
-            moves.min_by_key(|(region, (_, target))| {
-                load.region_mib.abs_diff(target.region_mib + 2 * region.size_mib)
+            moves.take(CHOICES).min_by_key(|(region, target)| {
+                source.mib.abs_diff(target.mib + 2 * region.size_mib)
             })
         })?;
-        let new = (target.0, self.ids.take()?);
-        self.view.move_peer("balance-region", region, source, new, Kind::BALANCE)
+        let new = (target.store.id(), self.ids.take()?);
+        self.view.move_peer("balance-region", region, from, new, Kind::BALANCE)
     }
 }

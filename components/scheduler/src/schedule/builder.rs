@@ -68,7 +68,12 @@ impl ClusterView<'_> {
     ) -> Option<Operator> {
         let (transfer, moves_leader) = self.transfer_before_removal(region, from, Some(to))?;
         let mut steps = vec![Step::AddPeer { store: to, peer }];
-        steps.extend(transfer);
+        if let Some(transfer) = transfer {
+            // The transfer comes first if it can, so that the removal follows the promotion at once. Between the two,
+            // half of the voters may be in one zone.
+            let needs_new_peer = transfer == Step::TransferLeader { from, to };
+            steps.insert(usize::from(needs_new_peer), transfer);
+        }
         steps.push(Step::RemovePeer { store: from });
         Some(Operator::new(desc, region, kind.union(moves_leader).union(Kind::REGION), steps))
     }
@@ -114,7 +119,7 @@ impl ClusterView<'_> {
         self.cluster.keeps_majority_without(region, store, self.now)
     }
 
-    /// Returns whether the region keeps its majority while a new peer catches up.
+    /// Returns whether the region keeps its majority if a new voter fails.
     pub fn may_add_peer(self, region: &RegionInfo) -> bool {
         self.cluster.may_add_peer(region, self.now)
     }

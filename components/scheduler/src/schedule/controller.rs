@@ -9,11 +9,11 @@
 //!   happened.
 //! - O3: a peer is removed only if a majority of the remaining peers is reliable. Otherwise the operator waits,
 //!   until its timeout.
-//! - O4: a peer is added only if the region keeps its majority until the new peer has caught up, also if all
+//! - O4: a peer is added only if the region keeps its majority without the vote of the new peer, also if all
 //!   drained stores stop. Otherwise the operator waits. The exception is a region with a peer that has been silent
 //!   for minutes on a store that works: it would wait forever.
 //! - O5: a peer is added only on a store that stays. The operator ends if an administrator removes or drains the store,
-//!   and also if the new peer has no data yet when the store is forgotten.
+//!   and also if the store is forgotten, or the [learner](super::learners) fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,7 +39,7 @@ const REPEAT_CHANGE: Duration = Duration::from_secs(5);
 /// How long the result of an operator is kept.
 const HISTORY_TTL: Duration = Duration::from_mins(10);
 
-/// Maximum number of results that are kept. The oldest one is removed first.
+/// Maximum number of results that are kept. At the limit, the older half is removed.
 const HISTORY_MAX: usize = 10_000;
 
 /// A command to the leader of a region.
@@ -191,7 +191,7 @@ impl Controller {
         operator.check(region);
         // O2: another membership change has happened, so the operator no longer fits the region. The steps of a
         // merge change `conf_ver`, too.
-        let changes = region.epoch().conf_ver.saturating_sub(operator.epoch.conf_ver);
+        let changes = operator.changes_since_start(region);
         if !operator.is_done()
             && !region.meta.is_frozen()
             && changes > operator.conf_changes(region)
@@ -233,7 +233,9 @@ impl Controller {
         };
         // O5
         if let Step::AddPeer { store, .. } = step
-            && (region.peer_on(store).is_none() && view.is_leaving(store) || view.is_removed(store))
+            && (region.peer_on(store).is_none() && view.is_leaving(store)
+                || view.is_removed(store)
+                || view.failed_learner(region).is_some())
         {
             self.end(region.id(), OperatorStatus::Cancel, view.now);
             return None;
@@ -263,12 +265,9 @@ impl Controller {
 
     fn record(&mut self, operator: Operator, status: OperatorStatus, now: Instant) {
         if self.finished.len() >= HISTORY_MAX {
-            self.finished.retain(|_, finished| now.since(finished.at) <= HISTORY_TTL);
-        }
-        if self.finished.len() >= HISTORY_MAX {
-            let oldest =
-                self.finished.iter().min_by_key(|(_, finished)| finished.at).map(|(&id, _)| id);
-            oldest.and_then(|id| self.finished.remove(&id));
+            let mut ages: Vec<_> = self.finished.iter().map(|(&id, it)| (it.at, id)).collect();
+            let middle = *ages.select_nth_unstable(HISTORY_MAX / 2).1;
+            self.finished.retain(|&id, it| (it.at, id) >= middle);
         }
         self.finished.insert(operator.region, Finished { operator, status, at: now });
     }
@@ -288,7 +287,7 @@ fn command(view: ClusterView<'_>, region: &RegionInfo, step: Step) -> Option<Com
     };
     let message = match step {
         Step::TransferLeader { to, .. } => transfer(to)?,
-        // The peer exists, and has to catch up.
+        // The learner exists. The leader promotes it when it has caught up.
         Step::AddPeer { store, .. } if region.peer_on(store).is_some() => return None,
         // O4
         Step::AddPeer { .. }
@@ -298,7 +297,7 @@ fn command(view: ClusterView<'_>, region: &RegionInfo, step: Step) -> Option<Com
             return None;
         }
         Step::AddPeer { store, peer } => {
-            change(ConfChangeType::AddNode, Peer { id: peer, store_id: store })
+            change(ConfChangeType::AddLearnerNode, Peer { id: peer, store_id: store })
         }
         // O3: a surplus peer is better than a region without a majority.
         Step::RemovePeer { store } if !view.keeps_majority_without(region, store) => return None,

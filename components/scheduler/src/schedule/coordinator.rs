@@ -13,8 +13,8 @@ use util::clock::Instant;
 
 use super::config::Config;
 use super::controller::{Command, Controller};
-use super::operator::{Kind, Operator};
-use super::{ClusterView, Context};
+use super::operator::{Kind, Operator, Priority};
+use super::{ClusterView, Context, hot};
 use crate::cluster::Cluster;
 use crate::id::Ids;
 use util::Rng;
@@ -24,6 +24,10 @@ const PATROL_REGIONS: usize = 128;
 
 /// Maximum number of leader transfers at a time for drained stores.
 const DRAIN_TRANSFERS_MAX: u64 = 16;
+
+/// Number of regions in which the balance-leader scheduler searches, except after its longest pause. While many new
+/// stores fill, most searches fail, and complete ones would hold up the heartbeats.
+const SHORT_SEARCH_REGIONS: usize = 128;
 
 /// The next pause of a balancer without an operator, in percent of the last one.
 const PAUSE_GROWTH_PERCENT: u32 = 130;
@@ -38,7 +42,7 @@ fn transfers(kind: Kind) -> bool {
 pub enum Balance {
     /// Balances the numbers of leaders.
     Leaders,
-    /// Balances the numbers of regions.
+    /// Balances the amounts of data.
     Regions,
 }
 
@@ -93,6 +97,9 @@ impl Balancer {
     /// Runs the scheduler, and sets the next pause.
     pub fn schedule(&mut self, context: &mut Context<'_>) -> Option<Operator> {
         let found = match self.balance {
+            Balance::Leaders if self.pause < context.config.max_interval.get() => {
+                context.balance_leader_within(SHORT_SEARCH_REGIONS)
+            }
             Balance::Leaders => context.balance_leader(),
             Balance::Regions => context.balance_region(),
         };
@@ -112,6 +119,7 @@ pub struct Coordinator {
     balancers: Vec<Balancer>,
     patrol_due: Instant,
     patrol_from: Bytes,
+    hot_due: Instant,
 }
 
 /// What the coordinator needs in a tick.
@@ -135,7 +143,7 @@ impl Coordinator {
         let all = [Balance::Regions, Balance::Leaders];
         let balancers = all.map(|balance| Balancer::new(balance, config, now));
         let patrol_from = Bytes::new();
-        Coordinator { balancers: balancers.into(), patrol_due: now, patrol_from }
+        Coordinator { balancers: balancers.into(), patrol_due: now, patrol_from, hot_due: now }
     }
 
     /// Lets the patrol and all balancers run in the next tick, whatever their old intervals were.
@@ -170,6 +178,14 @@ impl Coordinator {
             let operator = tick.context(now).drain();
             tick.start(operator, now, &mut commands);
         }
+        if now >= self.hot_due {
+            self.hot_due = now + hot::PAUSE;
+            for operator in tick.context(now).spread_hot_leaders() {
+                if tick.controller.count_if(transfers) < tick.config.leader_schedule_limit {
+                    tick.start(Some(operator), now, &mut commands);
+                }
+            }
+        }
         for balancer in &mut self.balancers {
             if now < balancer.due {
                 continue;
@@ -184,10 +200,8 @@ impl Coordinator {
     }
 
     fn patrol(&mut self, tick: &mut TickContext<'_>, now: Instant, commands: &mut Vec<Command>) {
-        let regions = tick.cluster.regions.scan(&self.patrol_from, b"");
-        let regions: Vec<_> = regions.take(PATROL_REGIONS).cloned().collect();
-        self.patrol_from = Bytes::new();
-        for region in regions {
+        let (cluster, from) = (tick.cluster, std::mem::take(&mut self.patrol_from));
+        for region in cluster.regions.scan(&from, b"").take(PATROL_REGIONS) {
             let limit = tick.config.replica_schedule_limit;
             if limit > 0 && tick.controller.count(Kind::REPLICA) >= limit {
                 // Too many repairs are in progress. The next patrol continues here.
@@ -196,11 +210,17 @@ impl Coordinator {
             }
             self.patrol_from = region.meta.end_key.clone();
             let current = tick.controller.get(region.id());
-            if limit > 0 && current.is_none_or(|operator| operator.allows_next_peer(&region)) {
-                let operator = tick.context(now).repair(&region);
+            // O4 holds a move back while a peer is lost, so the move must not hold the repair back.
+            let is_stuck = |operator: &Operator| {
+                operator.priority == Priority::Normal
+                    && region.meta.learners.is_empty()
+                    && !cluster.may_add_peer(region, now)
+            };
+            if limit > 0 && current.is_none_or(|it| it.allows_next_peer(region) || is_stuck(it)) {
+                let operator = tick.context(now).repair(region);
                 tick.start(operator, now, commands);
             }
-            let operator = tick.context(now).merge_if_small(&region);
+            let operator = tick.context(now).merge_if_small(region);
             tick.start(operator, now, commands);
         }
     }

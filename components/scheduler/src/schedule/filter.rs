@@ -6,6 +6,8 @@
 //! | gets a leader | no | no | no | no | no | no | no | no |
 //! | loses a peer | no | | | no | | | no | |
 //! | gets a peer | no | no | no | no | no | no | no | |
+//!
+//! A store with a slow disk gets no leader. It still gets peers, or repairs would stop when all disks are slow.
 
 use std::time::Duration;
 
@@ -35,7 +37,7 @@ impl StoreRole {
             !is_dead && !is_leaving && store.has_recent_heartbeat(now) && !store.is_busy();
         match self {
             StoreRole::LeaderSource => !is_dead && !store.is_disconnected(now) && !store.is_blocked,
-            StoreRole::LeaderTarget => can_get && !store.is_blocked,
+            StoreRole::LeaderTarget => can_get && !store.is_blocked && !store.is_slow(),
             StoreRole::PeerSource => !is_dead && !store.is_busy(),
             // A store stops when its disk is full.
             StoreRole::PeerTarget => can_get && store.has_space(),
@@ -65,6 +67,8 @@ mod tests {
         assert_eq!(may(&store), [true, false, true, false]);
         store.last_heartbeat = Some(now);
         assert_eq!(may(&store), [true; 4]);
+        store.stats = Some(StoreStats { is_slow: true, ..StoreStats::default() });
+        assert_eq!(may(&store), [true, false, true, true], "a slow store gets no leader");
     }
 
     #[test]

@@ -31,12 +31,16 @@ impl Context<'_> {
     /// Returns an operator that merges a region into its left neighbour, if both are small and healthy.
     pub fn merge_if_small(&mut self, source: &RegionInfo) -> Option<Operator> {
         let ClusterView { cluster, now } = self.view;
+        if source.size >= source.split_size / 2 {
+            return None;
+        }
         let target = cluster.regions.before(&source.meta.start_key)?;
         let pause = self.config.split_merge_interval.get();
         let may_merge = |region: &RegionInfo| {
             source.size.saturating_add(target.size) < region.split_size / 2
                 && region.stable_since.is_some_and(|since| now.since(since) >= pause)
                 && region.is_healthy()
+                && self.view.heat(region) == 0
                 && self.operators.get(region.id()).is_none()
         };
         let is_allowed = may_merge(source)
@@ -60,10 +64,13 @@ impl Context<'_> {
         {
             return Err("one of the two regions is being changed; try again later");
         }
-        let surplus = source.stores().filter(|&store| target.peer_on(store).is_none());
-        let mut removals = surplus.map(|store| Step::RemovePeer { store });
+        if self.view.crowding(target) > self.view.crowding(source) {
+            return Err("replicas of its left neighbour share a zone or a host; try again later");
+        }
+        let [surplus, missing] = self.view.differences(source, target);
+        let mut removals = surplus.into_iter().map(|store| Step::RemovePeer { store });
         let mut steps = Vec::new();
-        for store in target.stores().filter(|&store| source.peer_on(store).is_none()) {
+        for store in missing {
             if !self.may_get_peer(store) {
                 return Err("a store of its left neighbour is busy or full; try again later");
             }

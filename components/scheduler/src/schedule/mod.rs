@@ -5,6 +5,7 @@
 //!         |        balance_leader ---+--> Operator --> Controller --> Command to a leader
 //!         |        balance_region ---+                 one per region      |
 //!         |        drain ------------+                                     |
+//!         |        hot --------------+                                     |
 //!         |        merge_checker ----+                                     |
 //!         |        scatter ----------+                                     |
 //!         +<------------------------- heartbeats <-------------------------+
@@ -21,8 +22,12 @@ pub mod controller;
 pub mod coordinator;
 pub mod drain;
 pub mod filter;
+mod fullness;
+mod hot;
+pub mod learners;
 pub mod merge_checker;
 pub mod operator;
+mod placement;
 pub mod replica_checker;
 pub mod scatter;
 
@@ -52,8 +57,11 @@ pub struct Context<'a> {
 impl Context<'_> {
     /// Returns the stores that may have this role.
     fn stores(&self, role: StoreRole) -> impl Iterator<Item = &Store> {
-        let (now, down_max) = (self.view.now, self.config.max_store_down_time.get());
-        self.view.cluster.stores.iter().filter(move |store| role.allows(store, now, down_max))
+        self.view.cluster.stores.iter().filter(move |store| self.allows(role, store))
+    }
+
+    fn allows(&self, role: StoreRole, store: &Store) -> bool {
+        role.allows(store, self.view.now, self.config.max_store_down_time.get())
     }
 
     /// Returns whether a store may get another peer.

@@ -10,10 +10,10 @@
 //! move the peer of region 1 from store 4 to store 1, created at conf_ver 5
 //!
 //! step             heartbeat                            response
-//! add 9 on 1       leader 2, peers 2 3 4     conf 5     add peer 9 on store 1
-//!                  leader 2, peers 2 3 4 1   conf 6     (peer 9 is pending: none)
-//!                  the same, none pending               remove the peer on store 4
-//! remove from 4    leader 2, peers 2 3 1     conf 7     (complete: none)
+//! add 9 on 1       leader 2, peers 2 3 4     conf 5     add learner 9 on store 1
+//!                  leader 2, peers 2 3 4 1   conf 6     (peer 9 is a learner: none)
+//!                  the leader has promoted 9 conf 7     remove the peer on store 4
+//! remove from 4    leader 2, peers 2 3 1     conf 8     (complete: none)
 //! ```
 
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ pub enum Step {
         /// The store of the next leader.
         to: u64,
     },
-    /// Adds a peer.
+    /// Adds a learner, and waits until it is a voter.
     AddPeer {
         /// The store of the new peer.
         store: u64,
@@ -221,6 +221,8 @@ pub struct Operator {
     pub priority: Priority,
     steps: Vec<Step>,
     current: usize,
+    /// The number of learners at `epoch`.
+    learners: u64,
     started: Option<Instant>,
 }
 
@@ -228,8 +230,9 @@ impl Operator {
     /// Creates an operator for the region in its present state.
     pub fn new(desc: &'static str, region: &RegionInfo, kind: Kind, steps: Vec<Step>) -> Self {
         let priority = if kind.intersects(Kind::ADMIN) { Priority::High } else { Priority::Normal };
+        let learners = region.meta.learners.len() as u64;
         let (epoch, region) = (region.epoch(), region.id());
-        Operator { desc, region, epoch, kind, priority, steps, current: 0, started: None }
+        Operator { desc, region, epoch, kind, priority, steps, current: 0, learners, started: None }
     }
 
     /// Returns the operator with a high priority.
@@ -287,10 +290,21 @@ impl Operator {
         self.step()
     }
 
-    /// Counts the membership changes of this operator that the region shows.
+    /// Counts all membership changes since the operator was created. If the operator adds peers, a promotion counts
+    /// from the moment at which its learner is added, because the leader may promote at any time.
+    pub fn changes_since_start(&self, region: &RegionInfo) -> u64 {
+        let changes = region.epoch().conf_ver.saturating_sub(self.epoch.conf_ver);
+        if !self.steps.iter().any(|step| matches!(step, Step::AddPeer { .. })) {
+            return changes;
+        }
+        changes.saturating_add(region.meta.learners.len() as u64).saturating_sub(self.learners)
+    }
+
+    /// Counts the membership changes of this operator that the region shows. A new peer needs two.
     pub fn conf_changes(&self, region: &RegionInfo) -> u64 {
         let so_far = &self.steps[..(self.current + 1).min(self.steps.len())];
-        so_far.iter().filter(|step| step.is_applied(region)).count() as u64
+        let applied = so_far.iter().filter(|step| step.is_applied(region));
+        applied.map(|step| 1 + u64::from(matches!(step, Step::AddPeer { .. }))).sum()
     }
 
     /// Returns whether all steps are complete.

@@ -4,19 +4,21 @@
 //!
 //! | problem | repair |
 //! |---|---|
+//! | a [learner](super::learners) has failed, or is surplus | remove the learner |
 //! | a peer or its store has been down for long | replace the peer, or remove it if there are too many |
 //! | a store leaves the cluster | the same |
-//! | too few peers | add a peer on the store with the fewest regions |
-//! | too many peers | remove an unhealthy peer, or else the one on the store with the most regions |
+//! | too few peers | add a peer on the emptiest of the stores that are farthest from the others |
+//! | too many peers | remove an unhealthy peer, or one that is close to another, or the one on the fullest store |
+//! | two peers share a zone or a host | move one of them, if a store is farther away |
 //!
 //! A new peer is added before the old one is removed. So a region with three peers has four for a while, and
 //! never two of which one is empty. But a peer on a lost store is removed first if the region needs all others: it
-//! counts as a member and confirms nothing, so a fourth peer would stop the region until it has the data.
+//! counts as a member and confirms nothing, so the region would depend on a fourth voter as well.
 
 use super::Context;
 use super::builder;
-use super::filter::StoreRole;
-use super::operator::{Kind, Operator, Step};
+use super::fullness::Fullness;
+use super::operator::{Kind, Operator};
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 
@@ -40,6 +42,10 @@ impl Context<'_> {
         if !region.stores().all(is_known) {
             return None;
         }
+        if let Some(store) = self.view.needless_learner(region) {
+            let operator = self.view.remove_peer("remove-learner", region, store, Kind::REPLICA);
+            return operator.map(Operator::with_high_priority);
+        }
         if let Some((store, problem)) = self.bad_peer(region) {
             return self.replace(region, store, problem).map(Operator::with_high_priority);
         }
@@ -48,7 +54,7 @@ impl Context<'_> {
             if !self.view.may_add_peer(region) {
                 return None;
             }
-            let store = self.target_for_new_peer(region)?;
+            let store = self.target_for_new_peer(region, None)?;
             let peer = self.ids.take()?;
             return Some(builder::add_peer("make-up-replica", region, store, peer, Kind::REPLICA));
         }
@@ -56,7 +62,7 @@ impl Context<'_> {
             let store = self.surplus_peer(region)?;
             return self.view.remove_peer("remove-extra-replica", region, store, Kind::REPLICA);
         }
-        None
+        self.separate(region)
     }
 
     fn bad_peer(&self, region: &RegionInfo) -> Option<(u64, Problem)> {
@@ -98,7 +104,7 @@ impl Context<'_> {
                     // A store that is only down may return. Its data is worth more than no replica in its place.
                     if self.view.cluster.stores.get(from).is_some_and(|store| !store.is_tombstone())
                     {
-                        self.target_for_new_peer(region)?;
+                        self.target_for_new_peer(region, Some(from))?;
                     }
                     let desc = "remove-lost-replica";
                     return self.view.remove_peer(desc, region, from, Kind::REPLICA);
@@ -109,46 +115,22 @@ impl Context<'_> {
                 Problem::Silent => {}
             }
         }
-        let to = self.target_for_new_peer(region)?;
+        let to = self.target_for_new_peer(region, Some(from))?;
         let peer = self.ids.take()?;
-        match problem {
-            Problem::Lost | Problem::Silent => {
-                let desc = "replace-down-replica";
-                self.view.move_peer(desc, region, from, (to, peer), Kind::REPLICA)
-            }
-            Problem::Offline => Some(self.replace_offline(region, from, (to, peer))),
-        }
-    }
-
-    /// Replaces a peer whose store leaves the cluster. Unlike a normal move, this first transfers the
-    /// leadership, because the store should serve as little as possible.
-    fn replace_offline(&self, region: &RegionInfo, from: u64, (to, peer): (u64, u64)) -> Operator {
-        let mut steps = vec![Step::AddPeer { store: to, peer }, Step::RemovePeer { store: from }];
-        let mut kind = Kind::REPLICA.union(Kind::REGION);
-        if region.leader_store() == Some(from) {
-            let followers = region.follower_stores();
-            // A region with a single peer has no follower. The new peer then becomes the leader once it has
-            // caught up.
-            let (position, to) = match self.view.first_healthy(followers, region) {
-                Some(follower) => (0, follower),
-                None => (1, to),
-            };
-            steps.insert(position, Step::TransferLeader { from, to });
-            kind = kind.union(Kind::LEADER);
-        }
-        Operator::new("replace-offline-replica", region, kind, steps)
-    }
-
-    /// Returns the store with the fewest regions among those that have no peer of this region.
-    fn target_for_new_peer(&self, region: &RegionInfo) -> Option<u64> {
-        let loads = self.operators.expected_loads(self.view.cluster);
-        let stores = self.stores(StoreRole::PeerTarget).map(Store::id);
-        let free = stores.filter(|&store| region.peer_on(store).is_none());
-        free.min_by_key(|store| loads[store].fullness())
+        let desc = match problem {
+            Problem::Lost | Problem::Silent => "replace-down-replica",
+            Problem::Offline => "replace-offline-replica",
+        };
+        self.view.move_peer(desc, region, from, (to, peer), Kind::REPLICA)
     }
 
     /// Returns the store whose peer the region needs least, or `None` if that store is busy.
     fn surplus_peer(&self, region: &RegionInfo) -> Option<u64> {
+        let fullness = self.fullness();
+        let rank = |id: u64| {
+            let closeness = self.view.placement(region.stores(), Some(id)).present;
+            (closeness, fullness.iter().find(|it| it.store.id() == id).map(Fullness::rank))
+        };
         let stores = region.meta.peers.iter().filter_map(|peer| {
             let store = self.view.cluster.stores.get(peer.store_id)?;
             let is_weak = !region.is_peer_healthy(peer.id) || store.is_disconnected(self.view.now);
@@ -156,7 +138,7 @@ impl Context<'_> {
         });
         // Of several equal peers the first one, which is the oldest.
         let (store, is_weak) =
-            stores.rev().max_by_key(|(store, is_weak)| (*is_weak, store.load.fullness()))?;
+            stores.rev().max_by_key(|(store, is_weak)| (*is_weak, rank(store.id())))?;
         (is_weak || !store.is_busy()).then(|| store.id())
     }
 }

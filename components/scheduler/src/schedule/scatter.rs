@@ -1,7 +1,7 @@
 //! Scatters a region: a new region has its peers on the same stores as the region from which it was split.
 //!
 //! Each peer moves to a store with fewer regions, if there is one. The leadership goes to a random one of the
-//! resulting stores. A single operator adds all new peers before it removes the old ones.
+//! resulting stores. A single operator moves one peer after the other.
 
 use super::Context;
 use super::filter::StoreRole;
@@ -26,13 +26,17 @@ impl Context<'_> {
         }
         let moves = self.moves(region);
         let mut steps = Vec::new();
-        for &(_, store) in &moves {
+        for &(from, store) in &moves {
             let peer = self.ids.take().ok_or_else(|| Error::Records("no ids are left".into()))?;
-            steps.push(Step::AddPeer { store, peer });
+            steps.extend([Step::AddPeer { store, peer }, Step::RemovePeer { store: from }]);
         }
         let goes = |store: u64| moves.iter().any(|&(from, _)| from == store);
         let stays = region.stores().filter(|&store| !goes(store));
-        let stores: Vec<u64> = stays.chain(moves.iter().map(|&(_, to)| to)).collect();
+        // The new leader must exist before the old one is removed.
+        let removal = steps.iter().position(|step| *step == Step::RemovePeer { store: leader });
+        let place = removal.unwrap_or(steps.len());
+        let added = moves.iter().take(place.div_ceil(2)).map(|&(_, to)| to);
+        let stores: Vec<u64> = stays.chain(added).collect();
         let able: Vec<u64> = self
             .stores(StoreRole::LeaderTarget)
             .map(Store::id)
@@ -40,12 +44,11 @@ impl Context<'_> {
             .collect();
         if let Some(&to) = self.rng.pick(&able) {
             if to != leader {
-                steps.push(Step::TransferLeader { from: leader, to });
+                steps.insert(place, Step::TransferLeader { from: leader, to });
             }
         } else if goes(leader) {
             return Ok(None);
         }
-        steps.extend(moves.iter().map(|&(store, _)| Step::RemovePeer { store }));
         let kind = Kind::ADMIN.union(Kind::REGION).union(Kind::LEADER);
         let operator = Operator::new("scatter-region", region, kind, steps);
         Ok((!operator.steps().is_empty()).then_some(operator))
@@ -53,14 +56,22 @@ impl Context<'_> {
 
     /// Returns the moves from the region's fullest stores to the emptiest other stores.
     fn moves(&self, region: &RegionInfo) -> Vec<(u64, u64)> {
-        let stores = &self.view.cluster.stores;
-        let mut from: Vec<&Store> = region.stores().filter_map(|id| stores.get(id)).collect();
-        from.sort_by_key(|store| (std::cmp::Reverse(store.load.regions), store.id()));
-        let is_new = |store: &&Store| region.peer_on(store.id()).is_none();
-        let mut to: Vec<&Store> = self.stores(StoreRole::PeerTarget).filter(is_new).collect();
-        to.sort_by_key(|store| (store.load.regions, store.id()));
-        let helps = |(from, to): &(&Store, &Store)| to.load.regions + 1 < from.load.regions;
-        let pairs = from.into_iter().zip(to).take_while(helps);
-        pairs.map(|(from, to)| (from.id(), to.id())).collect()
+        // New regions are empty and fill soon, so their number says more than their size.
+        let loads = self.operators.expected_loads(self.view.cluster);
+        let regions = |store: u64| loads.get(&store).map_or(0, |load| load.regions);
+        let mut stores: Vec<u64> = region.stores().collect();
+        stores.sort_by_key(|&store| (std::cmp::Reverse(regions(store)), store));
+        let mut moves = Vec::new();
+        for (position, from) in stores.clone().into_iter().enumerate() {
+            let placement = self.view.placement(stores.iter().copied(), Some(from));
+            let allowed =
+                self.stores(StoreRole::PeerTarget).filter(|store| placement.allows(store));
+            let helps = |&to: &u64| region.peer_on(to).is_none() && regions(to) + 1 < regions(from);
+            if let Some(to) = allowed.map(Store::id).filter(helps).min_by_key(|&to| regions(to)) {
+                stores[position] = to;
+                moves.push((from, to));
+            }
+        }
+        moves
     }
 }

@@ -1,16 +1,15 @@
-//! The calls of `tinykvext.SchedulerExt`, with which administrators manage the stores and the tokens, and backups
-//! hold the safe point.
+//! The calls of `tinykvext.SchedulerExt`, with which administrators manage the stores, the tokens and the holds.
 
 use std::sync::Arc;
 
 use proto::tinykvext::scheduler_ext_server::{SchedulerExt, SchedulerExtServer};
 use proto::tinykvext::{
     ChangeStoreRequest, ChangeStoreResponse, ExchangeWaitsRequest, ExchangeWaitsResponse,
-    GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest, GcStatusResponse, Hold,
-    HoldSafePointRequest, HoldSafePointResponse, ListHoldsRequest, ListHoldsResponse,
-    ListStoresRequest, ListStoresResponse, ListTokensRequest, ListTokensResponse,
-    MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse, PutTokenRequest,
-    PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, StoreChange, StoreStatus,
+    GcHeartbeatRequest, GcHeartbeatResponse, GcStatusRequest, GcStatusResponse, ListHoldsRequest,
+    ListHoldsResponse, ListStoresRequest, ListStoresResponse, ListTokensRequest,
+    ListTokensResponse, MergeRegionRequest, MergeRegionResponse, MovePeerRequest, MovePeerResponse,
+    PutTokenRequest, PutTokenResponse, ReleaseHoldRequest, ReleaseHoldResponse, StoreChange,
+    StoreStatus,
 };
 use security::{Class, Identity, Peer, Security};
 use tonic::{Request, Response};
@@ -129,21 +128,6 @@ impl SchedulerExt for Extension {
         Ok(Response::new(PutTokenResponse { header: self.state.header() }))
     }
 
-    async fn hold_safe_point(
-        &self,
-        request: Request<HoldSafePointRequest>,
-    ) -> Answer<HoldSafePointResponse> {
-        let owner = caller(&self.state.security, &request, |who| who.may(Class::Data));
-        let owner = owner.unwrap_or_else(|| "unknown".to_owned());
-        let HoldSafePointRequest { header, timestamp, seconds, name } = request.into_inner();
-        respond::check(&self.state, header.as_ref())?;
-        let task =
-            |reply| Task::HoldSafePoint(Hold { name, owner, timestamp, ends: 0 }, seconds, reply);
-        let held = record(&self.recorder, task).await;
-        let safe_point = held.map_err(|error| respond::status(&error))?;
-        Ok(Response::new(HoldSafePointResponse { header: self.state.header(), safe_point }))
-    }
-
     async fn gc_heartbeat(
         &self,
         request: Request<GcHeartbeatRequest>,
@@ -208,7 +192,7 @@ impl SchedulerExt for Extension {
 }
 
 /// Returns the name in the certificate of a request, or else the name of its token. Only a permitted one counts.
-fn caller<T>(
+pub(super) fn caller<T>(
     security: &Security,
     request: &Request<T>,
     is_permitted: impl Fn(&Identity) -> bool,

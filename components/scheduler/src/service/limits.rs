@@ -17,7 +17,9 @@ use crate::config;
 const POLICY: CallPolicy = CallPolicy { too_much, stalled, no_slot: Some(too_many_calls) };
 
 /// The calls that are streams.
-const STREAMS: [&str; 5] = [
+const STREAMS: [&str; 7] = [
+    "/pdpb.PD/Tso",
+    "/pdpb.PD/QueryRegion",
     "/schedulerpb.Scheduler/Tso",
     "/schedulerpb.Scheduler/RegionHeartbeat",
     "/etcdserverpb.Watch/Watch",

@@ -8,6 +8,7 @@ pub mod extension;
 pub mod forward;
 pub mod heartbeats;
 pub mod limits;
+pub mod pd;
 pub mod respond;
 pub mod scheduler;
 pub mod status;

@@ -30,6 +30,26 @@ impl SchedulerStatus {
     }
 }
 
+/// Updates the gauges of the cluster. They are zero on a follower, whose core is empty.
+fn measure_cluster(state: &State) {
+    let (meters, now) = (&state.meters, state.clock.now());
+    meters.leader.set(i64::from(state.membership.is_leader(now)));
+    let core = state.core();
+    let cluster = &core.cluster;
+    let members = || cluster.stores.iter().filter(|store| !store.is_tombstone());
+    let fewest = cluster.regions.fewest_replicas().unwrap_or(usize::MAX);
+    for (gauge, count) in [
+        (&meters.regions, cluster.regions.len()),
+        (&meters.stores, cluster.stores.len()),
+        (&meters.stores_down, members().filter(|store| store.is_disconnected(now)).count()),
+        (&meters.stores_full, members().filter(|store| !store.has_space()).count()),
+        (&meters.replicas_missing, cluster.replicas().saturating_sub(fewest)),
+        (&meters.operators, core.controller.iter().count()),
+    ] {
+        gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+}
+
 impl StatusSource for SchedulerStatus {
     fn status(&self) -> String {
         let state = &*self.state;
@@ -60,6 +80,7 @@ impl StatusSource for SchedulerStatus {
     }
 
     fn measure(&self) {
+        measure_cluster(&self.state);
         self.certificate.measure();
         self.meters.measure(&self.limits.limiter);
         let leases = usize::try_from(self.state.meters.leases.get()).unwrap_or(0);

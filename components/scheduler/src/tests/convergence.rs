@@ -35,6 +35,8 @@ pub(super) struct World {
     pub(super) regions: BTreeMap<u64, RegionInfo>,
     /// The second at which a pending peer will have caught up, by peer.
     lags: BTreeMap<u64, u64>,
+    /// The peers that were never promoted.
+    learners: BTreeSet<u64>,
     pub(super) alive: BTreeSet<u64>,
     /// Number of ticks of the core in a second.
     ticks: u32,
@@ -69,21 +71,38 @@ impl World {
                 region_epoch: Some(RegionEpoch { conf_ver: 3, version: 1 }),
                 peers: peers.clone(),
                 merge: None,
+                learners: Vec::new(),
             };
             let info = RegionInfo::new(meta, Some(peers[0]));
             (info.id(), RegionInfo { size_mib: SIZE_MIB, ..info })
         };
         let regions = (0..regions).map(region).collect();
         let (alive, lags) = ((1..=stores).collect(), BTreeMap::new());
-        World { core, now, second: 0, rng, regions, lags, alive, ticks: 1, commands: 0 }
+        World {
+            core,
+            now,
+            second: 0,
+            rng,
+            regions,
+            lags,
+            alive,
+            learners: BTreeSet::new(),
+            ticks: 1,
+            commands: 0,
+        }
     }
 
     fn is_peer_healthy(&self, peer: &Peer) -> bool {
+        self.has_caught_up(peer) && !self.learners.contains(&peer.id)
+    }
+
+    fn has_caught_up(&self, peer: &Peer) -> bool {
         self.alive.contains(&peer.store_id) && !self.lags.contains_key(&peer.id)
     }
 
     pub(super) fn has_majority(&self, peers: &[Peer]) -> bool {
-        peers.iter().filter(|peer| self.is_peer_healthy(peer)).count() > peers.len() / 2
+        let voters = peers.iter().filter(|peer| !self.learners.contains(&peer.id)).count();
+        peers.iter().filter(|peer| self.is_peer_healthy(peer)).count() > voters / 2
     }
 
     /// Simulates one second.
@@ -100,6 +119,7 @@ impl World {
         let ids: Vec<u64> = self.regions.keys().copied().collect();
         for id in ids {
             self.elect(id);
+            self.promote(id);
             if (second + id).is_multiple_of(5) {
                 self.report(id);
             }
@@ -114,6 +134,17 @@ impl World {
             let removed = self.core.cluster.tombstone(id, self.now).unwrap();
             self.core.cluster.stores.put(removed, self.now);
         }
+    }
+
+    /// Promotes a learner that has caught up.
+    fn promote(&mut self, id: u64) {
+        let meta = &self.regions[&id].meta;
+        let ready = meta.peers.iter().find(|it| meta.is_learner(it.id) && self.has_caught_up(it));
+        let Some(&peer) = ready.filter(|_| self.has_majority(&meta.peers)) else { return };
+        self.learners.remove(&peer.id);
+        let meta = &mut self.regions.get_mut(&id).unwrap().meta;
+        meta.learners.retain(|learner| *learner != peer.id);
+        meta.region_epoch = Some(meta.epoch().after_peer_change());
     }
 
     /// Elects a new leader if the store of the present one is down and the region has a majority.
@@ -214,14 +245,18 @@ impl World {
             let peer = change.peer.unwrap();
             changed.meta.region_epoch.as_mut().unwrap().conf_ver += 1;
             match change.change_type() {
-                ConfChangeType::AddNode => {
+                ConfChangeType::AddNode => unreachable!("only a leader adds voters"),
+                ConfChangeType::AddLearnerNode => {
                     assert!(changed.peer_on(peer.store_id).is_none(), "two peers on one store");
                     changed.meta.peers.push(peer);
+                    changed.meta.learners.push(peer.id);
+                    self.learners.insert(peer.id);
                     self.lags.insert(peer.id, self.second + self.rng.below(30));
                 }
                 ConfChangeType::RemoveNode => {
                     assert_ne!(peer, leader, "a leader must not remove itself");
                     changed.meta.peers.retain(|known| known.id != peer.id);
+                    changed.meta.learners.retain(|learner| *learner != peer.id);
                     assert!(self.has_majority(&changed.meta.peers), "a removal cost the majority");
                 }
             }

@@ -135,6 +135,7 @@ impl World {
             region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
             peers,
             merge: None,
+            learners: Vec::new(),
         };
         RegionInfo { size_mib: SIZE, ..RegionInfo::new(meta, None) }
     }
@@ -190,14 +191,14 @@ impl World {
     }
 }
 
-/// Returns the region after its leader has executed the command.
+/// Returns the region after its leader has executed the command. A new peer votes at once here.
 pub(super) fn done(region: &RegionInfo, message: &RegionHeartbeatResponse) -> RegionInfo {
     let mut region = region.clone();
     let mut epoch = region.epoch();
     if let Some(change) = &message.change_peer {
         let peer = change.peer.unwrap();
         region.meta.peers.retain(|known| known.id != peer.id);
-        if change.change_type() == proto::eraftpb::ConfChangeType::AddNode {
+        if change.change_type() == proto::eraftpb::ConfChangeType::AddLearnerNode {
             region.meta.peers.push(peer);
         }
         epoch.conf_ver += 1;
@@ -212,7 +213,7 @@ pub(super) fn done(region: &RegionInfo, message: &RegionHeartbeatResponse) -> Re
 pub(super) fn is_add_on(command: &Command, store: u64) -> bool {
     let change = command.message.change_peer.as_ref();
     change.is_some_and(|change| {
-        change.change_type() == proto::eraftpb::ConfChangeType::AddNode
+        change.change_type() == proto::eraftpb::ConfChangeType::AddLearnerNode
             && change.peer.unwrap().store_id == store
     })
 }

@@ -169,3 +169,11 @@ fn the_balancer_does_not_move_the_target_away() {
     assert_eq!(merges(&mut world), [(1, 2)]);
     assert!(world.balance_region().is_none());
 }
+
+#[test]
+fn a_hot_region_is_not_merged() {
+    let mut world = small_regions(4);
+    let stats = world.core.cluster.stores.get_mut(1).unwrap().stats.get_or_insert_default();
+    stats.hot_regions.push(proto::schedulerpb::HotRegion { region_id: 2, calls: 1000 });
+    assert_eq!(merges(&mut world), [(3, 4)]);
+}

@@ -3,10 +3,13 @@
 mod balance;
 mod convergence;
 mod fixture;
+mod learners;
 mod life;
 mod merges;
 mod operators;
+mod placement;
 mod project3c;
+mod rebuild;
 mod recorder;
 mod regions;
 mod requests;

@@ -246,12 +246,25 @@ fn a_command_is_repeated_until_the_next_heartbeat() {
         world.core.controller.resend(view)
     };
     assert!(repeat(&mut world).is_empty());
+    world.pass(Duration::from_secs(2));
+    let transfer = repeat(&mut world).remove(0);
+    assert!(is_transfer_to(&transfer, 2), "{transfer:?}");
+    let command = world.dispatch(&done(&known, &transfer.message)).unwrap();
+    assert!(is_add_on(&command, 4), "{command:?}");
     world.pass(Duration::from_secs(5));
     let commands = repeat(&mut world);
     assert!(commands.len() == 1 && is_add_on(&commands[0], 4), "{commands:?}");
-    let joined = done(&known, &commands[0].message);
-    let command = world.dispatch(&joined).unwrap();
-    assert!(is_transfer_to(&command, 2), "{command:?}");
-    world.pass(Duration::from_secs(2));
-    assert!(is_transfer_to(&repeat(&mut world)[0], 2));
+}
+
+#[test]
+fn a_repair_replaces_a_move_that_waits_for_a_lost_peer() {
+    let mut world = World::new(3);
+    for store in 1..=4 {
+        world.holds(store, 1);
+    }
+    world.put_new(1, &[1, 2, 3]);
+    world.down(3);
+    let operator = world.view().move_peer("test", &world.known(1), 2, (4, 77), Kind::BALANCE);
+    assert!(world.add(operator.unwrap()));
+    assert!(world.tick().iter().any(|command| is_remove_from(command, 3)));
 }

@@ -33,6 +33,7 @@ mod heartbeats {
                 region_epoch: Some(RegionEpoch { conf_ver: 2, version: 2 }),
                 peers: peers.clone(),
                 merge: None,
+                learners: Vec::new(),
             };
             RegionInfo::new(meta, peers.first().copied())
         };
@@ -230,6 +231,7 @@ mod heartbeats {
             region_epoch: Some(RegionEpoch { conf_ver: 1, version }),
             peers: Vec::new(),
             merge: None,
+            learners: Vec::new(),
         };
         RegionInfo::new(meta, None)
     }

@@ -119,6 +119,7 @@ fn ten() -> Vec<RegionInfo> {
             region_epoch: None,
             peers: peers.clone(),
             merge: None,
+            learners: Vec::new(),
         };
         RegionInfo::new(meta, Some(peers[0]))
     };
@@ -215,7 +216,7 @@ proptest! {
                 start_key: vec![start].into(),
                 end_key: vec![start + length].into(),
                 region_epoch: Some(RegionEpoch { conf_ver, version }),
-                peers: vec![Peer { id, store_id: id % 3 }; 1 + usize::from(start % 2)], merge: None };
+                peers: vec![Peer { id, store_id: id % 3 }; 1 + usize::from(start % 2)], merge: None, learners: Vec::new() };
             let region = RegionInfo::new(meta, None);
             let overlaps = |other: &RegionInfo| {
                 other.meta.overlaps(&region.meta.start_key, &region.meta.end_key)

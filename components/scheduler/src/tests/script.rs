@@ -358,7 +358,10 @@ fn region(id: u64, stores: &[u64], (start, end): (&str, &str)) -> RegionInfo {
     let key = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     let (start_key, end_key) = (key(start), key(end));
     let region_epoch = Some(RegionEpoch { conf_ver: 1, version: 1 });
-    RegionInfo::new(Region { id, start_key, end_key, region_epoch, peers, merge: None }, leader)
+    RegionInfo::new(
+        Region { id, start_key, end_key, region_epoch, peers, merge: None, learners: Vec::new() },
+        leader,
+    )
 }
 
 fn described(id: u64, args: &mut ArgumentConsumer<'_>) -> Result<RegionInfo, Box<dyn Error>> {
@@ -401,7 +404,10 @@ fn describe(command: &Command) -> String {
         (Some(change), _) => {
             let peer = change.peer.unwrap_or_default();
             match change.change_type() {
-                ConfChangeType::AddNode => format!("add peer {} on {}", peer.id, peer.store_id),
+                ConfChangeType::AddNode => unreachable!("only a leader adds voters"),
+                ConfChangeType::AddLearnerNode => {
+                    format!("add peer {} on {}", peer.id, peer.store_id)
+                }
                 ConfChangeType::RemoveNode => {
                     format!("remove peer {} on {}", peer.id, peer.store_id)
                 }

@@ -238,6 +238,7 @@ pub(crate) fn region(id: u64, start: &[u8], end: &[u8], stores: &[u64]) -> Regio
         region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
         peers: stores.iter().map(peer).collect(),
         merge: None,
+        learners: Vec::new(),
     }
 }
 

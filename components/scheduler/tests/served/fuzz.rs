@@ -7,6 +7,10 @@ use proto::etcdserverpb::{
     TxnRequest, request_op,
 };
 use proto::metapb::{Region, RegionEpoch};
+use proto::pdpb::{
+    AdvanceTxnSafePointRequest, QueryRegionRequest, ScatterRegionRequest,
+    UpdateServiceGcSafePointRequest,
+};
 use proto::schedulerpb::{
     AllocIdRequest, AskSplitRequest, GetRegionRequest, GetStoreRequest, StoreHeartbeatRequest,
     StoreStats,
@@ -77,7 +81,17 @@ fn seeds(fixture: &Fixture) -> Vec<(&'static str, Vec<u8>)> {
     let range = RangeRequest { key: key.clone(), limit: 3, ..RangeRequest::default() };
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     let grant = LeaseGrantRequest { ttl: 60, ..LeaseGrantRequest::default() };
+    let keys = vec![key.clone()];
+    let query = QueryRegionRequest { header, ids: vec![7], prev_keys: keys.clone(), keys };
+    let scatter = ScatterRegionRequest { header, regions_id: vec![7, 8], ..Default::default() };
+    let advance = AdvanceTxnSafePointRequest { header, target: 9 };
+    let hold =
+        UpdateServiceGcSafePointRequest { header, service_id: key.clone(), ttl: 9, safe_point: 5 };
     vec![
+        ("/pdpb.PD/QueryRegion", query.encode_to_vec()),
+        ("/pdpb.PD/ScatterRegion", scatter.encode_to_vec()),
+        ("/pdpb.PD/AdvanceTxnSafePoint", advance.encode_to_vec()),
+        ("/pdpb.PD/UpdateServiceGCSafePoint", hold.encode_to_vec()),
         ("/schedulerpb.Scheduler/AllocID", AllocIdRequest { header }.encode_to_vec()),
         (
             "/schedulerpb.Scheduler/GetStore",

@@ -12,4 +12,5 @@ mod forward;
 mod fuzz;
 mod limits;
 mod new_cluster;
+mod pd;
 mod service;

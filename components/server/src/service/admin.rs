@@ -15,16 +15,15 @@ use proto::calls::Effect;
 use proto::eraftpb::{ConfChangeType, HardState};
 use proto::kvrpcpb::Context;
 use proto::metapb::Peer;
-use proto::raft_serverpb::{PeerState, RaftApplyState};
+use proto::raft_serverpb::{Done, PeerState, RaftApplyState};
 use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{
-    BatchRequest, ChangePeerRequest, ChangePeerResponse, ComputeHashRequest, ComputeHashResponse,
-    CountRangeDeletesRequest, CountRangeDeletesResponse, DeleteRangeRequest, DeleteRangeResponse,
-    KeyChange, Progress, ProgressState, RaftStateRequest, RaftStateResponse, RawDeleteRangeRequest,
-    RegionLoad, RegionStateRequest, RegionStateResponse, Role, ScanChangesRequest,
-    ScanChangesResponse, ScanLocksRequest, ScanLocksResponse, SplitRegionRequest,
-    SplitRegionResponse, StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
-    TransferLeaderResponse,
+    BatchRaftMessage, ChangePeerRequest, ChangePeerResponse, ComputeHashRequest,
+    ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, KeyChange,
+    ListLockFreeRequest, ListLockFreeResponse, Progress, ProgressState, RaftStateRequest,
+    RaftStateResponse, RegionLoad, RegionStateRequest, RegionStateResponse, Role,
+    ScanChangesRequest, ScanChangesResponse, StoreLoadRequest, StoreLoadResponse,
+    TransferLeaderRequest, TransferLeaderResponse,
 };
 use raft::StateRole;
 use raft::progress::ProgressState as FollowerState;
@@ -34,16 +33,17 @@ use raftstore::{
 };
 use server_common::limiter::{Bounded, Permit};
 use storage::RequestContext;
-use storage::txn::{DeleteRange, ScanChanges, ScanLocks};
+use storage::txn::ScanChanges;
 use tonic::{Request, Response, Status, Streaming};
 use util::metrics::Counts;
 use util::reply::Reply;
 
-use super::batch::Responses;
 use super::limiter::bounded;
 use super::{CallResult, Service, TOO_MANY_CALLS, context};
 use crate::config::MESSAGE_BYTES_MAX;
-use crate::respond::{ErrorFields, admin_error_fields, busy, data_loss, lock_info, region_error};
+use crate::respond::{
+    CallError, ErrorResponse, Protocol, busy, data_loss, lock_info, region_error,
+};
 
 /// Maximum number of regions whose load a response has.
 const LOADS_MAX: usize = 1024;
@@ -60,11 +60,11 @@ impl Service {
     }
 
     /// Sends a command to a region, and waits for its result.
-    async fn command(
+    pub(super) async fn command(
         &self,
         context: Option<Context>,
         admin: Admin,
-    ) -> Result<Result<AdminResponse, ErrorFields>, Status> {
+    ) -> Result<AdminResponse, CallError> {
         let context = context.unwrap_or_default();
         let header = Header {
             region: RegionId::new(context.region_id),
@@ -75,13 +75,13 @@ impl Service {
         let (reply, result) = Reply::new();
         self.store()?.router.command(header, Command::Admin(admin), reply);
         let CommandResult(result) = result.await;
-        Ok(match result {
+        match result {
             Ok(CommandResponse::Admin(response)) => Ok(response),
             Ok(CommandResponse::Written | CommandResponse::Read(_)) => {
                 unreachable!("an admin command has an admin response")
             }
-            Err(error) => Err(admin_error_fields(&error)),
-        })
+            Err(error) => Err(CallError::of_admin(error)),
+        }
     }
 
     async fn change_peer(
@@ -94,31 +94,19 @@ impl Service {
             "the request names no peer".clone_into(&mut response.error);
             return Ok(Response::new(response));
         };
-        match self.command(request.context, Admin::ChangePeer { change, peer }).await? {
+        match self.command(request.context, Admin::ChangePeer { change, peer }).await {
             Ok(AdminResponse::ChangePeer(region)) => response.region = Some(region),
             Ok(_other) => unreachable!("a change of peers returns the region"),
-            Err(errors) => (response.region_error, response.error) = (errors.region, errors.text),
+            Err(error) => return self.respond(Err(error)),
         }
         Ok(Response::new(response))
     }
 
-    /// Executes the delete of a range within the limits of a scan, because it may read the whole region.
-    async fn delete_range(
-        &self,
-        permit: Option<Arc<Permit>>,
-        delete: impl Future<Output = storage::Result<()>>,
-    ) -> CallResult<DeleteRangeResponse> {
-        let mut response = DeleteRangeResponse::default();
-        let Some(permit) = permit.filter(|permit| permit.acquire_slot()) else {
-            response.region_error = Some(busy(TOO_MANY_CALLS));
-            return Ok(Response::new(response));
-        };
-        let _scans = permit.begin_scan().await;
-        if let Err(error) = delete.await {
-            let errors = self.error_fields(&error)?;
-            (response.region_error, response.error) = (errors.region, errors.text);
-        }
-        Ok(Response::new(response))
+    /// Returns the response of a call, or the one that reports its error.
+    fn respond<R: ErrorResponse>(&self, result: Result<R, CallError>) -> CallResult<R> {
+        result
+            .or_else(|error| self.report(Protocol::Course, Effect::Idempotent, error))
+            .map(Response::new)
     }
 
     async fn peer_status(&self, region: RegionId) -> Result<Option<PeerStatus>, Status> {
@@ -179,34 +167,6 @@ fn raft_state(status: PeerStatus) -> RaftStateResponse {
 
 #[tonic::async_trait]
 impl TinyKvExt for Service {
-    type BatchStream = Responses;
-
-    async fn batch(&self, request: Request<Streaming<BatchRequest>>) -> CallResult<Responses> {
-        self.responses(request).map(Response::new)
-    }
-
-    async fn kv_delete_range(
-        &self,
-        mut request: Request<DeleteRangeRequest>,
-    ) -> CallResult<DeleteRangeResponse> {
-        let (permit, request) = (request.extensions_mut().remove(), request.into_inner());
-        let range = DeleteRange {
-            start: request.start_key,
-            end: request.end_key,
-            version: request.version,
-        };
-        self.delete_range(permit, self.kv.delete_range(&context(request.context), range)).await
-    }
-
-    async fn raw_delete_range(
-        &self,
-        mut request: Request<RawDeleteRangeRequest>,
-    ) -> CallResult<DeleteRangeResponse> {
-        let (permit, request) = (request.extensions_mut().remove(), request.into_inner());
-        let (context, start, end) = (context(request.context), request.start_key, request.end_key);
-        self.delete_range(permit, self.kv.raw_delete_range(&context, &request.cf, start, end)).await
-    }
-
     async fn count_range_deletes(
         &self,
         request: Request<CountRangeDeletesRequest>,
@@ -215,59 +175,9 @@ impl TinyKvExt for Service {
         let mut response = CountRangeDeletesResponse::default();
         match reader.and_then(|reader| reader.range_deletes()) {
             Ok(count) => response.range_deletes = count,
-            Err(error) => {
-                let errors = self.error_fields(&error)?;
-                (response.region_error, response.error) = (errors.region, errors.text);
-            }
+            Err(error) => return self.respond(Err(error.into())),
         }
         Ok(Response::new(response))
-    }
-
-    async fn split_region(
-        &self,
-        request: Request<SplitRegionRequest>,
-    ) -> CallResult<SplitRegionResponse> {
-        let request = request.into_inner();
-        let response = |errors: ErrorFields, regions| {
-            let (region_error, error) = (errors.region, errors.text);
-            Ok(Response::new(SplitRegionResponse { region_error, error, regions }))
-        };
-        let store = self.store()?;
-        let region = RegionId::new(request.context.as_ref().map_or(0, |it| it.region_id));
-        let Some(view) = store.router.view(region) else {
-            let error = RegionError::NotFound { region: region.get() };
-            return response(admin_error_fields(&error), Vec::new());
-        };
-        // The leader checks the key again. This check avoids that a useless request takes ids from the scheduler.
-        if !view.region.contains_inside(&request.split_key) {
-            let error = RegionError::key_not_in_region(&request.split_key, &view.region);
-            return response(admin_error_fields(&error), Vec::new());
-        }
-        let key = match self.kv.choose_border(&context(request.context), &request.split_key).await {
-            Ok(key) if key == view.region.start_key => {
-                let text =
-                    "the key is among the versions of the region's first key; choose a later key"
-                        .to_owned();
-                return response(ErrorFields { text, ..ErrorFields::default() }, Vec::new());
-            }
-            Ok(key) => key,
-            Err(error) => return response(self.error_fields(&error)?, Vec::new()),
-        };
-        let scheduler = Arc::clone(&store.scheduler);
-        let ids = tokio::task::spawn_blocking(move || scheduler.ask_split(&view.region)).await;
-        let (new_region, new_peers) = match ids.map_err(|error| error.to_string()) {
-            Ok(Ok(ids)) => ids,
-            Ok(Err(raftstore::SchedulerError(error))) | Err(error) => {
-                let text = format!("the scheduler gives no ids for the new region: {error}");
-                return response(ErrorFields { text, ..ErrorFields::default() }, Vec::new());
-            }
-        };
-        let admin = Admin::Split { key, new_region, new_peers };
-        match self.command(request.context, admin).await? {
-            Ok(AdminResponse::Split(regions)) => response(ErrorFields::default(), regions),
-            Ok(_other) => unreachable!("a split returns the regions"),
-            Err(errors) => response(errors, Vec::new()),
-        }
     }
 
     async fn transfer_leader(
@@ -276,18 +186,16 @@ impl TinyKvExt for Service {
     ) -> CallResult<TransferLeaderResponse> {
         let request = request.into_inner();
         let admin = Admin::TransferLeader { to: request.peer.unwrap_or_default() };
-        let mut response = TransferLeaderResponse::default();
-        if let Err(errors) = self.command(request.context, admin).await? {
-            (response.region_error, response.error) = (errors.region, errors.text);
-        }
-        Ok(Response::new(response))
+        self.respond(
+            self.command(request.context, admin).await.map(|_| TransferLeaderResponse::default()),
+        )
     }
 
     async fn add_peer(
         &self,
         request: Request<ChangePeerRequest>,
     ) -> CallResult<ChangePeerResponse> {
-        self.change_peer(ConfChangeType::AddNode, request.into_inner()).await
+        self.change_peer(ConfChangeType::AddLearnerNode, request.into_inner()).await
     }
 
     async fn remove_peer(
@@ -302,10 +210,10 @@ impl TinyKvExt for Service {
         request: Request<ComputeHashRequest>,
     ) -> CallResult<ComputeHashResponse> {
         let mut response = ComputeHashResponse::default();
-        match self.command(request.into_inner().context, Admin::ComputeHash).await? {
+        match self.command(request.into_inner().context, Admin::ComputeHash).await {
             Ok(AdminResponse::ComputeHash { index }) => response.index = index,
             Ok(_other) => unreachable!("a hash returns its index"),
-            Err(errors) => (response.region_error, response.error) = (errors.region, errors.text),
+            Err(error) => return self.respond(Err(error)),
         }
         Ok(Response::new(response))
     }
@@ -361,6 +269,19 @@ impl TinyKvExt for Service {
         Ok(Response::new(RaftStateResponse { region_error, ..RaftStateResponse::default() }))
     }
 
+    async fn batch_raft(&self, request: Request<Streaming<BatchRaftMessage>>) -> CallResult<Done> {
+        self.store()?.raft(request, |batch| batch.msgs, &self.disk).await.map(Response::new)
+    }
+
+    async fn list_lock_free(
+        &self,
+        request: Request<ListLockFreeRequest>,
+    ) -> CallResult<ListLockFreeResponse> {
+        let (router, start) = (self.store()?.router.clone(), request.into_inner().start_id);
+        let page = tokio::task::spawn_blocking(move || storage::list_lock_free(&router, start));
+        Ok(Response::new(page.await.unwrap_or_default()))
+    }
+
     async fn store_load(&self, _: Request<StoreLoadRequest>) -> CallResult<StoreLoadResponse> {
         let (mut reads, mut writes) = (Counts::default(), Counts::default());
         for (effect, latency) in self.meters.all() {
@@ -379,33 +300,6 @@ impl TinyKvExt for Service {
         let regions = region_loads(hottest);
         let regions_left_out = (count - regions.len()) as u64;
         Ok(Response::new(StoreLoadResponse { reads, writes, regions, regions_left_out }))
-    }
-
-    async fn scan_locks(
-        &self,
-        mut request: Request<ScanLocksRequest>,
-    ) -> CallResult<ScanLocksResponse> {
-        let permit = request.extensions_mut().remove::<Arc<Permit>>();
-        let budget = |bytes| permit.as_ref().is_none_or(|permit| permit.acquire_bytes(bytes));
-        let request = request.into_inner();
-        let context = context(request.context);
-        let scan = ScanLocks {
-            start: request.start_key,
-            max_ts: request.max_version,
-            limit: request.limit as usize,
-        };
-        let mut response = ScanLocksResponse::default();
-        match self.kv.scan_locks(RequestContext::new(&context, &budget), scan).await {
-            Ok(found) => {
-                response.locks = found.locks.iter().map(lock_info).collect();
-                response.next_key = found.next.unwrap_or_default();
-            }
-            Err(error) => {
-                let errors = self.error_fields(&error)?;
-                (response.region_error, response.error) = (errors.region, errors.text);
-            }
-        }
-        Ok(Response::new(response))
     }
 
     async fn scan_changes(
@@ -435,10 +329,7 @@ impl TinyKvExt for Service {
                 response.changes = found.changes.into_iter().map(change).collect();
                 response.next_key = found.next.unwrap_or_default();
             }
-            Err(error) => {
-                let errors = self.error_fields(&error)?;
-                (response.region_error, response.error) = (errors.region, errors.text);
-            }
+            Err(error) => return self.respond(Err(error.into())),
         }
         Ok(Response::new(response))
     }

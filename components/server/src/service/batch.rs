@@ -1,4 +1,4 @@
-//! The stream `Batch`: many requests in each message.
+//! The stream `BatchCommands`: many requests in each message.
 //!
 //! A unary call costs more than the small read or write in it. So a message contains all requests that the client
 //! had at that moment, and a response message contains all responses that are ready:
@@ -30,16 +30,16 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use prost::Message as _;
-use proto::tinykvext::batched_request::Request as AnyRequest;
-use proto::tinykvext::batched_response::Response as AnyResponse;
-use proto::tinykvext::{BatchRequest, BatchResponse, BatchedRequest, BatchedResponse};
+use proto::tikvpb::batched_request::Request as AnyRequest;
+use proto::tikvpb::batched_response::Response as AnyResponse;
+use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchedRequest, BatchedResponse};
 use server_common::limiter::{PART_BYTES, Permit};
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
@@ -49,14 +49,15 @@ use tonic::{Request, Status, Streaming};
 
 use super::{Call, Service, TOO_MANY_CALLS};
 use crate::respond::{
-    deadline_exceeded, failure, too_many_requests, too_many_streams, unknown_call,
+    Protocol, deadline_exceeded, failure, too_many_requests, too_many_streams, unknown_call,
+    unmatched_ids,
 };
 
 /// Maximum number of requests in a message.
 const REQUESTS_MAX: usize = 1024;
 
 /// The stream reads no message while so many requests are in progress or have a response that was not sent. A connection
-/// may have as many unary calls.
+/// may have as many unary calls. Fewer requests may wait for locks, so the commit that they wait for is still read.
 const IN_PROGRESS_MAX: usize = 1024;
 
 /// Maximum number of responses in a message.
@@ -69,16 +70,19 @@ const RESPONSES_BYTES: usize = 256 << 10;
 /// would delay the others for seconds.
 const TURN_REQUESTS: usize = 128;
 
-type InProgress = Pin<Box<dyn Future<Output = (BatchedResponse, Permit)> + Send>>;
+/// The id of a request, and its response.
+type Answer = (u64, AnyResponse);
+
+type InProgress = Pin<Box<dyn Future<Output = (Answer, Permit)> + Send>>;
 
 /// A message to the client, and the permits of its responses.
-type Message = (BatchResponse, Vec<Permit>);
+type Message = (BatchCommandsResponse, Vec<Permit>);
 
 impl Service {
     /// Returns the responses to a stream of requests.
     pub(super) fn responses(
         &self,
-        mut request: Request<Streaming<BatchRequest>>,
+        mut request: Request<Streaming<BatchCommandsRequest>>,
     ) -> Result<Responses, Status> {
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let exchange = Exchange {
@@ -102,7 +106,7 @@ impl Service {
 pub struct Responses(mpsc::Receiver<Result<Message, Status>>);
 
 impl Stream for Responses {
-    type Item = Result<BatchResponse, Status>;
+    type Item = Result<BatchCommandsResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         // The transport encodes the message at once. From then on, its bytes count instead of the permits.
@@ -114,12 +118,12 @@ impl Stream for Responses {
 /// The requests of a stream, from their arrival until the transport takes their responses.
 struct Exchange {
     service: Arc<Service>,
-    requests: Streaming<BatchRequest>,
+    requests: Streaming<BatchCommandsRequest>,
     /// The permit for messages that the stream has received and not decoded.
     reading: Arc<Permit>,
     in_progress: FuturesUnordered<InProgress>,
     /// The responses that wait for the next message. Refused requests have no permit.
-    ready: VecDeque<(BatchedResponse, Option<Permit>)>,
+    ready: VecDeque<(Answer, Option<Permit>)>,
     /// Completes when the node stops; `None` afterwards.
     closing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Whether the next message says that the node stops.
@@ -191,8 +195,12 @@ impl Exchange {
             if requests > REQUESTS_MAX {
                 return Poll::Ready(Err(too_many_requests(requests, REQUESTS_MAX)));
             }
+            if requests != batch.request_ids.len() {
+                return Poll::Ready(Err(unmatched_ids(requests, batch.request_ids.len())));
+            }
             is_turn_over = requests >= TURN_REQUESTS;
-            let refused = batch.requests.into_iter().filter_map(|request| self.start(request));
+            let requests = batch.request_ids.into_iter().zip(batch.requests);
+            let refused = requests.filter_map(|(id, request)| self.start(id, request));
             let refused: Vec<_> = refused.map(|response| (response, None)).collect();
             self.ready.extend(refused);
         }
@@ -211,12 +219,11 @@ impl Exchange {
     }
 
     /// Starts a request, or returns the response that refuses it.
-    fn start(&self, request: BatchedRequest) -> Option<BatchedResponse> {
-        let lists = request.request.as_ref().map_or(0, list_length);
+    fn start(&self, id: u64, request: BatchedRequest) -> Option<Answer> {
+        let lists = request.request.as_ref().map_or(0, |it| list_length(it) + known_locks(it));
         let bytes = request.encoded_len() + lists * PART_BYTES;
-        let BatchedRequest { id, timeout_ms, request } = request;
-        let refused = |response| Some(BatchedResponse { id, response: Some(response) });
-        let Some(request) = request else {
+        let refused = |response| Some((id, response));
+        let Some(request) = request.request else {
             return refused(AnyResponse::Failure(failure(&unknown_call())));
         };
         let Some(permit) = self.reading.acquire_call() else {
@@ -225,8 +232,7 @@ impl Exchange {
         if !permit.acquire_bytes(bytes) {
             return refused(busy(&request, "too many bytes of requests are under way"));
         }
-        let limit = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms.into()));
-        let call = BatchedCall { service: Arc::clone(&self.service), permit, limit, id };
+        let call = BatchedCall { service: Arc::clone(&self.service), permit, id };
         self.in_progress.push(call.start(request));
         None
     }
@@ -234,15 +240,16 @@ impl Exchange {
     /// Returns the next message. It has at least one response, or says that the node stops.
     fn next_message(&mut self) -> Message {
         let is_closing = std::mem::take(&mut self.is_closing);
-        let (mut message, mut permits) = (BatchResponse::default(), Vec::new());
+        let (mut message, mut permits) = (BatchCommandsResponse::default(), Vec::new());
         message.is_closing = is_closing;
         let mut bytes = 0;
         while message.responses.len() < RESPONSES_MAX
             && bytes < RESPONSES_BYTES
-            && let Some((response, permit)) = self.ready.pop_front()
+            && let Some(((id, response), permit)) = self.ready.pop_front()
         {
             bytes += permit.as_ref().map_or(0, Permit::bytes);
-            message.responses.push(response);
+            message.request_ids.push(id);
+            message.responses.push(BatchedResponse { response: Some(response) });
             permits.extend(permit);
         }
         (message, permits)
@@ -263,7 +270,17 @@ fn list_length(request: &AnyRequest) -> usize {
         AnyRequest::Commit(request) => request.keys.len(),
         AnyRequest::BatchRollback(request) => request.keys.len(),
         AnyRequest::Coprocessor(request) => request.ranges.len(),
+        AnyRequest::BatchGet(request) => request.keys.len(),
+        AnyRequest::RawBatchGet(request) => request.keys.len(),
+        AnyRequest::RawBatchPut(request) => request.pairs.len().max(request.ttls.len()),
+        AnyRequest::RawBatchDelete(request) => request.keys.len(),
+        AnyRequest::RawBatchScan(request) => request.ranges.len(),
         AnyRequest::Get(_)
+        | AnyRequest::Cleanup(_)
+        | AnyRequest::ScanLock(_)
+        | AnyRequest::DeleteRange(_)
+        | AnyRequest::RawDeleteRange(_)
+        | AnyRequest::RawCompareAndSwap(_)
         | AnyRequest::Scan(_)
         | AnyRequest::CheckTxnStatus(_)
         | AnyRequest::TxnHeartBeat(_)
@@ -278,8 +295,6 @@ fn list_length(request: &AnyRequest) -> usize {
 struct BatchedCall {
     service: Arc<Service>,
     permit: Permit,
-    /// How long the client waits.
-    limit: Option<Duration>,
     id: u64,
 }
 
@@ -288,32 +303,36 @@ impl BatchedCall {
         self,
         call: C,
         into_any: fn(C::Response) -> AnyResponse,
-    ) -> (BatchedResponse, Permit) {
-        let BatchedCall { service, permit, limit, id } = self;
-        let executing = service.execute(call, &permit);
-        let result = match limit {
-            None => executing.await,
-            Some(limit) => {
-                timeout(limit, executing).await.unwrap_or_else(|_| Err(deadline_exceeded(limit)))
+    ) -> (Answer, Permit) {
+        let BatchedCall { service, permit, id } = self;
+        let limit = call.context().map_or(0, |context| context.max_execution_duration_ms);
+        let limit = Duration::from_millis(limit);
+        let result = {
+            // Pinned here, so that the state of the call is in this future only once.
+            let executing = pin!(service.execute(Protocol::Tikv, call, &permit));
+            if limit.is_zero() {
+                executing.await
+            } else {
+                timeout(limit, executing).await.unwrap_or_else(|_| {
+                    service.report(Protocol::Tikv, C::EFFECT, deadline_exceeded(limit).into())
+                })
             }
         };
         let response =
             result.map_or_else(|status| AnyResponse::Failure(failure(&status)), into_any);
-        (BatchedResponse { id, response: Some(response) }, permit)
+        ((id, response), permit)
     }
 }
 
 macro_rules! dispatch {
-    ($($service:ident {
-        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
-    })+) => {
+    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
         impl BatchedCall {
             /// Returns the execution of a request; the first poll starts it.
             fn start(self, request: AnyRequest) -> InProgress {
                 match request {
-                    $($(AnyRequest::$batched(request) => {
+                    $(AnyRequest::$batched(request) => {
                         Box::pin(self.execute(*request, AnyResponse::$batched))
-                    })+)+
+                    })+
                 }
             }
         }
@@ -326,20 +345,29 @@ macro_rules! dispatch {
                     return busy(&request, TOO_MANY_CALLS);
                 };
                 let result = match request {
-                    $($(AnyRequest::$batched(request) => {
-                        Box::pin((*request).handle(self, &permit)).await.map(AnyResponse::$batched)
-                    })+)+
+                    $(AnyRequest::$batched(request) => {
+                        let handling = self.handle(Protocol::Tikv, *request, &permit);
+                        Box::pin(handling).await.map(AnyResponse::$batched)
+                    })+
                 };
                 result.unwrap_or_else(|status| AnyResponse::Failure(failure(&status)))
             }
         }
 
+        /// Returns how many transactions the context of a request lists.
+        fn known_locks(request: &AnyRequest) -> usize {
+            let context = match request {
+                $(AnyRequest::$batched(request) => request.context.as_ref(),)+
+            };
+            context.map_or(0, |it| it.resolved_locks.len() + it.committed_locks.len())
+        }
+
         /// Returns a response with the region error *busy*.
         fn busy(request: &AnyRequest, reason: &'static str) -> AnyResponse {
             match request {
-                $($(AnyRequest::$batched(_) => {
+                $(AnyRequest::$batched(_) => {
                     AnyResponse::$batched(<$request as Call>::busy(reason))
-                })+)+
+                })+
             }
         }
     };

@@ -15,11 +15,10 @@ use proto::coprocessor::{Request, Response};
 use server_common::limiter::Permit;
 use storage::RegionError;
 use tokio::sync::Semaphore;
-use tonic::Status;
 use util::clock::{Clock, SystemClock};
 
 use super::{Service, context};
-use crate::respond::{coprocessor_error, coprocessor_response, thread_panicked};
+use crate::respond::{CallError, coprocessor_response, thread_panicked};
 
 /// Maximum number of plans that wait.
 const WAITING_MAX: usize = 256;
@@ -56,22 +55,16 @@ impl Service {
         &self,
         mut request: Request,
         permit: &Permit,
-    ) -> Result<Response, Status> {
+    ) -> Result<Response, CallError> {
         let context = context(request.context.take());
         let _plans = permit.begin_plan().await;
         let Ok(waiting) = self.plan_slots.waiting.try_acquire() else {
-            return coprocessor_error(&RegionError::Busy("too many plans wait").into());
+            return Err(RegionError::Busy("too many plans wait").into());
         };
         let running = Arc::clone(&self.plan_slots.running).acquire_owned().await;
         let running = running.expect("the semaphore is never closed");
         drop(waiting);
-        let reader = match self.kv.reader(&context, request.start_ts).await {
-            Ok(reader) => reader,
-            Err(error) => {
-                self.log_error(&error);
-                return coprocessor_error(&error);
-            }
-        };
+        let reader = self.kv.reader(&context, request.start_ts).await?;
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let _guard = CancelOnDrop(Arc::clone(&is_cancelled));
         let deadline = SystemClock.now() + RUNNING_MAX;
@@ -93,9 +86,6 @@ impl Service {
         });
         let (answered, memory) = plan.await.map_err(|panicked| thread_panicked(&panicked))?;
         permit.take_over(&memory);
-        answered.map(coprocessor_response).or_else(|error| {
-            self.log_error(&error);
-            coprocessor_error(&error)
-        })
+        Ok(coprocessor_response(answered?))
     }
 }

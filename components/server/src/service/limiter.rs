@@ -35,12 +35,14 @@ const STATUS_POLICY: CallPolicy = CallPolicy { no_slot: Some(too_many_calls), ..
 /// acquires the slot. It refuses a call without a permit.
 pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
     Bounded::new(service, move |path, share| match path {
-        "/tinykvpb.TinyKv/Raft" | "/tinykvpb.TinyKv/Snapshot" => {
+        "/tinykvpb.TinyKv/Raft"
+        | "/tinykvext.TinyKvExt/BatchRaft"
+        | "/tinykvpb.TinyKv/Snapshot" => {
             let permit = limiter.acquire_store_stream(share);
             let refused = || Admission::Refused(too_many_streams());
             permit.map_or_else(refused, |permit| Admission::Stream(permit, POLICY))
         }
-        "/tinykvext.TinyKvExt/Batch" => {
+        "/tikvpb.Tikv/BatchCommands" => {
             let permit = limiter.acquire_stream(share);
             permit.map_or(Admission::Busy, |permit| Admission::Stream(permit, POLICY))
         }

@@ -4,7 +4,9 @@
 //! | module | calls |
 //! |---|---|
 //! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the table in [`proto::calls`] |
+//! | `unsupported` | the requests of TiKV's clients that no handler gets |
 //! | `batch` | the same calls, many in each message of one stream |
+//! | `read_pool` | the same calls, after they have missed the cache |
 //! | `store` | Raft messages and snapshots from other stores |
 //! | `admin` | administration |
 //!
@@ -13,12 +15,17 @@
 mod admin;
 mod batch;
 mod coprocessor;
+mod delete_range;
 mod limiter;
 mod raw;
+mod read_pool;
+mod split;
 mod store;
 mod tikv;
 mod txn;
+mod unsupported;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use prost::Message;
@@ -26,11 +33,12 @@ use proto::RegionId;
 use proto::calls::Effect;
 use proto::kvrpcpb::{self, Context, KvPair};
 use proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
+use proto::tikvpb;
 use proto::tikvpb::tikv_server::{Tikv, TikvServer};
 use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
 use server_common::Failure;
 use server_common::limiter::{Bounded, Limiter, Permit};
-use slog::{Discard, Logger, error, o};
+use slog::{Discard, Logger, error, o, warn};
 use storage::RegionError;
 use tonic::{Request, Response, Status, Streaming};
 use util::clock::{Clock, SystemClock};
@@ -39,11 +47,14 @@ use util::shutdown::Stop;
 
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::disk::{AlmostFull, Disk};
-use crate::respond::{ErrorFields, busy, error_fields, standalone};
+use crate::respond::{CallError, ErrorResponse, Protocol, busy, standalone};
 
+use self::batch::Responses;
 use self::coprocessor::Slots;
 pub use self::limiter::bounded;
+use self::read_pool::{ReadPool, from_cache};
 pub use self::store::StoreHandle;
+use self::unsupported::Features;
 
 /// What all handlers share.
 #[derive(Clone)]
@@ -51,6 +62,7 @@ pub struct Service {
     kv: Arc<storage::Kv>,
     failure: Arc<Failure>,
     plan_slots: Slots,
+    read_pool: ReadPool,
     /// The store of a cluster; `None` on a standalone node.
     store: Option<StoreHandle>,
     disk: Arc<Disk>,
@@ -75,7 +87,8 @@ impl Service {
         let help = "Latency of calls, without refused ones";
         let meters = CallMeters::new(&metrics.latency_by("call", help, "call"));
         let disk = Arc::default();
-        Service { kv, failure, plan_slots: Slots::new(), store, disk, meters, limiter, log }
+        let (plan_slots, read_pool) = (Slots::new(), ReadPool::new());
+        Service { kv, failure, plan_slots, read_pool, store, disk, meters, limiter, log }
     }
 
     /// Returns a service without a node, for simulations and tests. They call [`answer`](Self::answer).
@@ -139,20 +152,63 @@ impl Service {
         }
     }
 
-    /// Logs an error, and returns the fields of the response that report it.
-    fn error_fields(&self, error: &storage::Error) -> Result<ErrorFields, Status> {
-        self.log_error(error);
-        error_fields(error)
+    /// Logs an error, and returns the response that reports it.
+    fn report<R: ErrorResponse>(
+        &self,
+        protocol: Protocol,
+        effect: Effect,
+        mut error: CallError,
+    ) -> Result<R, Status> {
+        if let CallError::Storage(error) = &error {
+            self.log_error(error);
+        }
+        if protocol == Protocol::Tikv && effect == Effect::NonIdempotent {
+            error = error.without_repetition();
+        }
+        error.into_response(protocol)
+    }
+
+    /// Refuses a request for a missing feature. Not every client shows the reason, so the log has it as well.
+    fn refuse<R: ErrorResponse>(&self, why: &'static str) -> Result<R, Status> {
+        warn!(self.log, "a client needs a missing feature"; "error" => why);
+        CallError::Refused(why.to_owned()).into_response(Protocol::Tikv)
+    }
+
+    /// Runs the handler of a call that the store supports.
+    async fn handle<C: Call>(
+        &self,
+        protocol: Protocol,
+        call: C,
+        permit: &Permit,
+    ) -> Result<C::Response, Status> {
+        let in_context = call.context().and_then(unsupported::in_context);
+        if let Some(why) = call.unsupported(protocol).or(in_context) {
+            return self.refuse(why);
+        }
+        let request_bytes = permit.bytes();
+        let cached = from_cache(pin!(call.clone().handle(self, permit))).await;
+        let result = if let Some(result) = cached {
+            result
+        } else {
+            permit.release(permit.bytes().saturating_sub(request_bytes));
+            Box::pin(self.handle_in_pool(call, permit)).await
+        };
+        result.or_else(|error| self.report(protocol, C::EFFECT, error))
     }
 
     /// Executes a call that has a permit, and measures its latency.
-    async fn execute<C: Call>(&self, call: C, permit: &Permit) -> Result<C::Response, Status> {
+    async fn execute<C: Call>(
+        &self,
+        protocol: Protocol,
+        call: C,
+        permit: &Permit,
+    ) -> Result<C::Response, Status> {
         const TOO_MANY_BYTES: &str = "too many bytes of answers wait for clients";
         if C::EFFECT == Effect::Read && !permit.has_room() {
             return Ok(C::busy(TOO_MANY_BYTES));
         }
         let start = SystemClock.now();
-        let response = call.handle(self, permit).await?;
+        let response = self.handle(protocol, call, permit).await?;
         C::latency(&self.meters).observe(SystemClock.now().since(start));
         // A write is done already, so its response must not say that the region is busy.
         if C::EFFECT != Effect::Read || permit.acquire_bytes(response.encoded_len()) {
@@ -162,12 +218,16 @@ impl Service {
     }
 
     /// Executes a unary call if the limit allows it.
-    async fn unary<C: Call>(&self, mut request: Request<C>) -> CallResult<C::Response> {
+    async fn unary<C: Call>(
+        &self,
+        protocol: Protocol,
+        mut request: Request<C>,
+    ) -> CallResult<C::Response> {
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let Some(permit) = permit.filter(|permit| permit.acquire_slot()) else {
             return Ok(Response::new(C::busy(TOO_MANY_CALLS)));
         };
-        self.execute(request.into_inner(), &permit).await.map(Response::new)
+        self.execute(protocol, request.into_inner(), &permit).await.map(Response::new)
     }
 }
 
@@ -175,22 +235,26 @@ impl Service {
 const TOO_MANY_CALLS: &str = "too many calls are under way";
 
 /// A request of the table of calls. It has the same handler as a unary call and in a batch.
-trait Call: Send + 'static {
-    type Response: Message;
+trait Call: Features + Clone + Send + 'static {
+    type Response: Message + ErrorResponse + 'static;
     const EFFECT: Effect;
 
     /// Returns the metric for the latency of this call.
     fn latency(meters: &CallMeters) -> &Latency;
 
     /// Returns a response with the region error *busy*.
-    fn busy(reason: &'static str) -> Self::Response;
+    fn busy(reason: &'static str) -> Self::Response {
+        Self::Response::with_region_error(busy(reason))
+    }
+
+    fn context(&self) -> Option<&Context>;
 
     /// Runs the handler.
     fn handle(
         self,
         service: &Service,
         permit: &Permit,
-    ) -> impl Future<Output = Result<Self::Response, Status>> + Send;
+    ) -> impl Future<Output = Result<Self::Response, CallError>> + Send;
 }
 
 /// Implements [`Call`] for a request, with its handler and the name of its metric.
@@ -204,60 +268,101 @@ macro_rules! call {
                 &meters.$meter
             }
 
-            fn busy(reason: &'static str) -> $response {
-                $response { region_error: Some(busy(reason)), ..Default::default() }
+            fn context(&self) -> Option<&Context> {
+                self.context.as_ref()
             }
 
-            async fn handle(self, service: &Service, permit: &Permit) -> Result<$response, Status> {
-                Service::$handler(service, self, permit).await
+            fn handle(
+                self,
+                service: &Service,
+                permit: &Permit,
+            ) -> impl Future<Output = Result<$response, CallError>> + Send {
+                Service::$handler(service, self, permit)
             }
         }
     };
 }
 
 macro_rules! calls {
-    ($($service:ident {
-        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
-    })+) => {
+    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
         /// The latency of each call.
         #[derive(Clone)]
         struct CallMeters {
-            $($($method: Latency,)+)+
+            $($method: Latency,)+
+            split_region: Latency,
         }
 
         impl CallMeters {
             fn new(latencies: &Labelled<Latency>) -> Self {
-                CallMeters { $($($method: latencies.of(stringify!($method)),)+)+ }
+                let split_region = latencies.of("split_region");
+                CallMeters { $($method: latencies.of(stringify!($method)),)+ split_region }
             }
 
-            /// Returns the effect and the latency of each call.
+            /// Returns the effect and the latency of each call, except for the scans of locks: the garbage
+            /// collection makes them also in an idle cluster.
             fn all(&self) -> impl Iterator<Item = (Effect, &Latency)> {
-                [$($((Effect::$effect, &self.$method),)+)+].into_iter()
+                let all = [$((Effect::$effect, &self.$method),)+].into_iter();
+                all.filter(|(_, latency)| !std::ptr::eq(*latency, &raw const self.kv_scan_lock))
             }
         }
 
-        $($(call!($method as $method, $effect: $request => $response);)+)+
+        $(call!($method as $method, $effect: $request => $response);)+
     };
 }
 
 proto::for_each_call!(calls);
 
-// The course has other forms of three calls of the table.
+// The course has other forms of four calls of the table.
 call!(course_prewrite as kv_prewrite, Idempotent:
     kvrpcpb::PrewriteRequest => kvrpcpb::PrewriteResponse);
 call!(course_commit as kv_commit, Commit: kvrpcpb::CommitRequest => kvrpcpb::CommitResponse);
 call!(course_check_txn_status as kv_check_txn_status, Idempotent:
     kvrpcpb::CheckTxnStatusRequest => kvrpcpb::CheckTxnStatusResponse);
+call!(course_raw_scan as raw_scan, Read: kvrpcpb::RawScanRequest => kvrpcpb::RawScanResponse);
+
+// A batch cannot contain these calls.
+call!(split_region as split_region, Idempotent:
+    tikvpb::SplitRegionRequest => tikvpb::SplitRegionResponse);
+call!(unsafe_destroy_range as kv_delete_range, Idempotent:
+    tikvpb::UnsafeDestroyRangeRequest => tikvpb::UnsafeDestroyRangeResponse);
 
 macro_rules! serve_tikv {
-    (kv $kv:tt tikv {
-        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
-    }) => {
+    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
         #[tonic::async_trait]
         impl Tikv for Service {
+            type BatchCommandsStream = Responses;
+
             $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
-                self.unary(request).await
+                self.unary(Protocol::Tikv, request).await
             })+
+
+            async fn batch_commands(
+                &self,
+                request: Request<Streaming<tikvpb::BatchCommandsRequest>>,
+            ) -> CallResult<Responses> {
+                self.responses(request).map(Response::new)
+            }
+
+            async fn split_region(
+                &self,
+                request: Request<tikvpb::SplitRegionRequest>,
+            ) -> CallResult<tikvpb::SplitRegionResponse> {
+                self.unary(Protocol::Tikv, request).await
+            }
+
+            async fn unsafe_destroy_range(
+                &self,
+                request: Request<tikvpb::UnsafeDestroyRangeRequest>,
+            ) -> CallResult<tikvpb::UnsafeDestroyRangeResponse> {
+                self.unary(Protocol::Tikv, request).await
+            }
+
+            async fn raw_get_key_ttl(
+                &self,
+                _: Request<tikvpb::RawGetKeyTtlRequest>,
+            ) -> CallResult<tikvpb::RawGetKeyTtlResponse> {
+                self.refuse(unsupported::TTL).map(Response::new)
+            }
         }
     };
 }
@@ -269,11 +374,11 @@ macro_rules! serve_course {
         #[tonic::async_trait]
         impl TinyKv for Service {
             $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
-                self.unary(request).await
+                self.unary(Protocol::Course, request).await
             })+
 
             async fn raft(&self, request: Request<Streaming<RaftMessage>>) -> CallResult<Done> {
-                self.store()?.raft(request, &self.disk).await.map(Response::new)
+                self.store()?.raft(request, std::iter::once, &self.disk).await.map(Response::new)
             }
 
             async fn snapshot(

@@ -47,6 +47,8 @@ pub struct StoreHandle {
     pub kv: Arc<dyn Engine>,
     /// Allocates the ids for new regions.
     pub scheduler: Arc<dyn SchedulerClient>,
+    /// Reaches the regions of all stores.
+    pub(crate) client: tinykv_client::Client,
     /// Whether the store is stopping. It closes all streams then.
     pub is_closing: watch::Receiver<bool>,
     /// The metrics.
@@ -69,10 +71,11 @@ impl StoreHandle {
         Err(wrong_cluster(self.cluster))
     }
 
-    /// Receives Raft messages until the stream ends.
-    pub(super) async fn raft(
+    /// Receives Raft messages until the stream ends. `unpack` returns those of one message of the stream.
+    pub(super) async fn raft<T, I: IntoIterator<Item = RaftMessage>>(
         &self,
-        mut request: Request<Streaming<RaftMessage>>,
+        mut request: Request<Streaming<T>>,
+        unpack: fn(T) -> I,
         disk: &Disk,
     ) -> Result<Done, Status> {
         self.check_cluster(&request)?;
@@ -89,15 +92,17 @@ impl StoreHandle {
             if self.cut_off.is_on() {
                 continue;
             }
-            disk.on_message(&message);
-            let bytes = message.encoded_len();
-            if waiting.as_mut().is_some_and(|all| !all.add(bytes, self.router.waiting())) {
-                // Raft sends the message again.
-                self.meters.messages_dropped.inc();
-                continue;
+            for message in unpack(message) {
+                disk.on_message(&message);
+                let bytes = message.encoded_len();
+                if waiting.as_mut().is_some_and(|all| !all.add(bytes, self.router.waiting())) {
+                    // Raft sends the message again.
+                    self.meters.messages_dropped.inc();
+                    continue;
+                }
+                self.meters.messages_received.inc();
+                self.router.raft_message(Box::new(message));
             }
-            self.meters.messages_received.inc();
-            self.router.raft_message(Box::new(message));
         }
     }
 

@@ -2,51 +2,44 @@
 
 use std::time::Duration;
 
-use proto::kvrpcpb::{Action, CommitResponse, KeyError};
+use proto::calls::Effect;
+use proto::kvrpcpb::{Action, CommitResponse};
 use proto::tikvpb::{
-    self, Assertion, CheckTxnStatusRequest, CheckTxnStatusResponse, CommitRequest, LockResult, Op,
+    self, Assertion, BatchGetRequest, BatchGetResponse, CheckTxnStatusRequest,
+    CheckTxnStatusResponse, CleanupRequest, CleanupResponse, CommitRequest, LockResult, Op,
     PessimisticAction, PessimisticLockKeyResult, PessimisticLockRequest, PessimisticLockResponse,
     PessimisticRollbackRequest, PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse,
-    TxnHeartBeatRequest, TxnHeartBeatResponse, WakeUpMode,
+    ScanLockRequest, ScanLockResponse, TxnHeartBeatRequest, TxnHeartBeatResponse, WakeUpMode,
 };
 use server_common::limiter::Permit;
 use storage::txn::{
-    AcquireLocks, Acquired, CheckStatus, CheckTxnStatus, Commit, FullStatus, Heartbeat, Locking,
-    Mutation, Prewrite, PrewriteOptions, Prewritten, ReleaseLocks, StrictCommit, TxnStatus,
+    AcquireLocks, Acquired, BatchGet, CheckStatus, CheckTxnStatus, Commit, FullStatus, Heartbeat,
+    Locking, Mutation, Prewrite, PrewriteOptions, Prewritten, ReleaseLocks, ScanLocks,
+    StrictCommit, TxnStatus,
 };
-use storage::{Error, RequestContext};
-use tonic::Status;
+use storage::{Error, KeyError, RequestContext};
 
-use super::{Service, context};
-use crate::respond::{abort, for_tikv, key_error, lock_info, pessimistic_lock_info};
+use super::txn::{known_locks, pair};
+use super::{Service, check_pairs, context};
+use crate::respond::{CallError, Protocol, for_tikv, key_error, lock_info, pessimistic_lock_info};
 
 /// How long a request without a `wait_timeout` waits for a lock.
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 
-/// The fields `region_error` and `errors` of a response.
-type Errors = (Option<Box<proto::errorpb::Error>>, Vec<KeyError>);
-
 impl Service {
     pub(super) async fn kv_prewrite(
         &self,
-        request: PrewriteRequest,
+        mut request: PrewriteRequest,
         permit: &Permit,
-    ) -> Result<PrewriteResponse, Status> {
-        let (context, try_one_pc) = (context(request.context), request.try_one_pc);
-        let mut response = PrewriteResponse::default();
-        if request.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert))
-            && let Err(error) = self.check_space(&context)
-        {
-            response.errors = vec![abort(&error.to_string())];
-            return Ok(response);
+    ) -> Result<PrewriteResponse, CallError> {
+        let (context, try_one_pc) = (context(request.context.take()), request.try_one_pc);
+        if request.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert)) {
+            self.check_space(&context)?;
         }
         let budget = |bytes| permit.acquire_bytes(bytes);
-        let context = RequestContext::new(&context, &budget);
-        let result = match prewrite(request) {
-            Ok((prewrite, options)) => self.kv.prewrite(context, prewrite, options).await,
-            Err(error) => Err(error),
-        };
-        match result {
+        let (prewrite, options) = prewrite(request)?;
+        let mut response = PrewriteResponse::default();
+        match self.kv.prewrite(RequestContext::new(&context, &budget), prewrite, options).await {
             Ok(Prewritten::Committed { commit_ts }) if try_one_pc => {
                 response.one_pc_commit_ts = commit_ts;
             }
@@ -55,7 +48,8 @@ impl Service {
             Ok(Prewritten::Refused(errors)) => {
                 response.errors = errors.iter().map(key_error).map(for_tikv).collect();
             }
-            Err(error) => (response.region_error, response.errors) = self.errors(&error)?,
+            Err(error) if try_one_pc => return Err(CallError::of_commit(error)),
+            Err(error) => return Err(error.into()),
         }
         Ok(response)
     }
@@ -64,28 +58,27 @@ impl Service {
         &self,
         request: CommitRequest,
         _: &Permit,
-    ) -> Result<CommitResponse, Status> {
+    ) -> Result<CommitResponse, CallError> {
         let context = context(request.context);
-        let mut response = CommitResponse::default();
         let commit = StrictCommit(Commit {
             keys: request.keys,
             start_ts: request.start_version,
             commit_ts: request.commit_version,
         });
-        if let Err(error) = self.kv.run(&context, commit).await {
-            let (region, mut keys) = self.errors(&error)?;
-            (response.region_error, response.error) = (region, keys.pop().map(Box::new));
-        }
-        Ok(response)
+        self.kv.run(&context, commit).await.map_err(CallError::of_commit)?;
+        Ok(CommitResponse::default())
     }
 
     pub(super) async fn kv_check_txn_status(
         &self,
         request: CheckTxnStatusRequest,
         _: &Permit,
-    ) -> Result<CheckTxnStatusResponse, Status> {
+    ) -> Result<CheckTxnStatusResponse, CallError> {
         let context = context(request.context);
         let mut response = CheckTxnStatusResponse::default();
+        // TiKV's Rust client takes an open outcome for a rollback, and then removes all locks of the transaction.
+        // So it must get a real rollback. Only this client names its own transaction and sets no time limit.
+        let needs_outcome = request.caller_start_ts != 0 && context.max_execution_duration_ms == 0;
         let check = CheckTxnStatus {
             check: CheckStatus {
                 primary: request.primary_key,
@@ -93,24 +86,20 @@ impl Service {
                 current_ts: request.current_ts,
             },
             rollback_if_not_exist: request.rollback_if_not_exist,
-            resolving_pessimistic_lock: request.resolving_pessimistic_lock,
+            resolving_pessimistic_lock: request.resolving_pessimistic_lock && !needs_outcome,
         };
-        match self.kv.run(&context, check).await {
-            Ok(FullStatus::Locked(locked)) => response.lock_info = Some(lock_info(&locked)),
-            Ok(FullStatus::Held(held)) => response.lock_info = Some(pessimistic_lock_info(&held)),
-            Ok(FullStatus::Released) => response.set_action(Action::TtlExpirePessimisticRollback),
-            Ok(FullStatus::Missing) => response.set_action(Action::LockNotExistDoNothing),
-            Ok(FullStatus::Decided(status)) => match status {
+        match self.kv.run(&context, check).await? {
+            FullStatus::Locked(locked) => response.lock_info = Some(lock_info(&locked)),
+            FullStatus::Held(held) => response.lock_info = Some(pessimistic_lock_info(&held)),
+            FullStatus::Released => response.set_action(Action::TtlExpirePessimisticRollback),
+            FullStatus::Missing => response.set_action(Action::LockNotExistDoNothing),
+            FullStatus::Decided(status) => match status {
                 TxnStatus::Alive { ttl } => response.lock_ttl = ttl,
                 TxnStatus::Committed { commit_ts } => response.commit_version = commit_ts,
                 TxnStatus::RolledBack => {}
                 TxnStatus::Expired => response.set_action(Action::TtlExpireRollback),
                 TxnStatus::NeverSeen => response.set_action(Action::LockNotExistRollback),
             },
-            Err(error) => {
-                let errors = self.error_fields(&error)?;
-                (response.region_error, response.error) = (errors.region, errors.key);
-            }
         }
         if let Some(lock) = &response.lock_info {
             // Zero would mean that the transaction has ended.
@@ -121,10 +110,10 @@ impl Service {
 
     pub(super) async fn kv_pessimistic_lock(
         &self,
-        request: PessimisticLockRequest,
+        mut request: PessimisticLockRequest,
         permit: &Permit,
-    ) -> Result<PessimisticLockResponse, Status> {
-        let context = context(request.context);
+    ) -> Result<PessimisticLockResponse, CallError> {
+        let context = context(request.context.take());
         let mut response = PessimisticLockResponse::default();
         let is_forced = request.wake_up_mode() == WakeUpMode::ForceLock;
         let wait = match request.wait_timeout {
@@ -147,7 +136,9 @@ impl Service {
                     response.values = values.collect();
                 }
             }
-            Err(error) => (response.region_error, response.errors) = self.errors(&error)?,
+            Err(error) => {
+                response = self.report(Protocol::Tikv, Effect::Idempotent, error.into())?;
+            }
         }
         if is_forced && !response.errors.is_empty() {
             let r#type = LockResult::Failed.into();
@@ -160,46 +151,79 @@ impl Service {
         &self,
         request: PessimisticRollbackRequest,
         _: &Permit,
-    ) -> Result<PessimisticRollbackResponse, Status> {
+    ) -> Result<PessimisticRollbackResponse, CallError> {
         let context = context(request.context);
-        let mut response = PessimisticRollbackResponse::default();
         let release = ReleaseLocks {
             keys: request.keys,
             start_ts: request.start_version,
             for_update_ts: request.for_update_ts,
         };
-        if let Err(error) = self.kv.release_locks(&context, release).await {
-            (response.region_error, response.errors) = self.errors(&error)?;
-        }
-        Ok(response)
+        self.kv.release_locks(&context, release).await?;
+        Ok(PessimisticRollbackResponse::default())
     }
 
     pub(super) async fn kv_txn_heart_beat(
         &self,
         request: TxnHeartBeatRequest,
         _: &Permit,
-    ) -> Result<TxnHeartBeatResponse, Status> {
+    ) -> Result<TxnHeartBeatResponse, CallError> {
         let context = context(request.context);
-        let mut response = TxnHeartBeatResponse::default();
         let heartbeat = Heartbeat {
             primary: request.primary_lock,
             start_ts: request.start_version,
             ttl: request.advise_lock_ttl,
         };
-        match self.kv.run(&context, heartbeat).await {
-            Ok(ttl) => response.lock_ttl = ttl,
-            Err(error) => {
-                let errors = self.error_fields(&error)?;
-                (response.region_error, response.error) = (errors.region, errors.key);
-            }
-        }
-        Ok(response)
+        let lock_ttl = self.kv.run(&context, heartbeat).await?;
+        Ok(TxnHeartBeatResponse { lock_ttl, ..TxnHeartBeatResponse::default() })
     }
 
-    /// Logs an error, and returns it in the form that TiKV's clients expect.
-    fn errors(&self, error: &Error) -> Result<Errors, Status> {
-        let errors = self.error_fields(error)?;
-        Ok((errors.region, errors.key.into_iter().map(|error| for_tikv(*error)).collect()))
+    pub(super) async fn kv_batch_get(
+        &self,
+        request: BatchGetRequest,
+        permit: &Permit,
+    ) -> Result<BatchGetResponse, CallError> {
+        let mut context = context(request.context);
+        let known = known_locks(&mut context);
+        let get = BatchGet { keys: request.keys, version: request.version, known };
+        let budget = |bytes| permit.acquire_bytes(bytes);
+        let _scans = permit.begin_scan().await;
+        let rows = self.kv.read(RequestContext::new(&context, &budget), get).await?;
+        check_pairs(permit, rows.len())?;
+        Ok(BatchGetResponse { region_error: None, pairs: rows.into_iter().map(pair).collect() })
+    }
+
+    pub(super) async fn kv_cleanup(
+        &self,
+        request: CleanupRequest,
+        _: &Permit,
+    ) -> Result<CleanupResponse, CallError> {
+        let check = CheckTxnStatus::cleanup(request.key, request.start_version, request.current_ts);
+        let commit_version = match self.kv.run(&context(request.context), check).await? {
+            FullStatus::Locked(locked) => return Err(Error::from(KeyError::Locked(locked)).into()),
+            FullStatus::Held(held) => return Err(Error::from(KeyError::Held(held)).into()),
+            FullStatus::Decided(TxnStatus::Committed { commit_ts }) => commit_ts,
+            FullStatus::Decided(_) | FullStatus::Released | FullStatus::Missing => 0,
+        };
+        Ok(CleanupResponse { commit_version, ..CleanupResponse::default() })
+    }
+
+    pub(super) async fn kv_scan_lock(
+        &self,
+        request: ScanLockRequest,
+        permit: &Permit,
+    ) -> Result<ScanLockResponse, CallError> {
+        let context = context(request.context);
+        let scan = ScanLocks {
+            start: request.start_key,
+            end: request.end_key,
+            max_ts: request.max_version,
+            limit: request.limit as usize,
+        };
+        let budget = |bytes| permit.acquire_bytes(bytes);
+        let _scans = permit.begin_scan().await;
+        let found = self.kv.scan_locks(RequestContext::new(&context, &budget), scan).await?;
+        let locks = found.locks.iter().map(lock_info).collect();
+        Ok(ScanLockResponse { locks, ..ScanLockResponse::default() })
     }
 }
 
@@ -208,14 +232,6 @@ fn invalid<T>(reason: impl Into<String>) -> storage::Result<T> {
 }
 
 fn prewrite(request: PrewriteRequest) -> storage::Result<(Prewrite, PrewriteOptions)> {
-    // A client that sets `max_commit_ts` continues with two phases if the store declines. TiKV's
-    // Rust client does not: it would report a commit that has not happened.
-    if request.use_async_commit && request.max_commit_ts == 0 && !request.try_one_pc {
-        return invalid("async commit is not supported; switch it off in the client");
-    }
-    if request.assertion_level != 0 {
-        return invalid("assertions are not supported; set the assertion level to Off");
-    }
     let options = PrewriteOptions {
         try_one_pc: request.try_one_pc,
         min_commit_ts: request.min_commit_ts,

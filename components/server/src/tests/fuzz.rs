@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use super::tikv;
+use super::{raw, tikv};
 use crate::service::Service as Calls;
 use bytes::{BufMut, Bytes, BytesMut};
 use engine::{Engine, Layout, Memory};
@@ -20,7 +20,7 @@ use proto::kvrpcpb::{
     PrewriteRequest, RawDeleteRequest, RawGetRequest, RawPutRequest, RawScanRequest,
     ResolveLockRequest, ScanRequest,
 };
-use proto::{coprocessor, raft_serverpb};
+use proto::{coprocessor, raft_serverpb, tikvpb};
 use server_common::Failure;
 use server_common::limiter::Limiter;
 use slog::{Discard, Logger, o};
@@ -48,20 +48,37 @@ fn framed(message: &[u8]) -> Vec<u8> {
 fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let key = Bytes::from_static(b"key");
     let value = Bytes::from_static(b"value");
-    let context = Some(kvrpcpb::Context { region_id: 1, ..kvrpcpb::Context::default() });
+    let context = || {
+        Some(kvrpcpb::Context {
+            region_id: 1,
+            resolved_locks: vec![10],
+            committed_locks: vec![30],
+            ..kvrpcpb::Context::default()
+        })
+    };
     let put = Mutation { op: 0, key: key.clone(), value: value.clone() };
     let prewrite = PrewriteRequest {
-        context,
+        context: context(),
         mutations: vec![put.clone(), Mutation { key: Bytes::from_static(b"k2"), ..put }],
         primary_lock: key.clone(),
         start_version: 10,
         lock_ttl: 3000,
     };
-    let scan = ScanRequest { context, start_key: key.clone(), limit: 10, version: 30 };
+    let scan = ScanRequest {
+        context: context(),
+        start_key: key.clone(),
+        limit: 10,
+        version: 30,
+        ..Default::default()
+    };
     let keys = vec![key.clone()];
-    let commit =
-        CommitRequest { start_version: 10, keys: keys.clone(), commit_version: 20, context };
-    let get = GetRequest { context, key: key.clone(), version: 30 };
+    let commit = CommitRequest {
+        start_version: 10,
+        keys: keys.clone(),
+        commit_version: 20,
+        context: context(),
+    };
+    let get = GetRequest { context: context(), key: key.clone(), version: 30 };
     let status = CheckTxnStatusRequest {
         primary_key: key.clone(),
         lock_ts: 10,
@@ -72,8 +89,8 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
         BatchRollbackRequest { start_version: 10, keys, ..BatchRollbackRequest::default() };
     let resolve = ResolveLockRequest { start_version: 10, ..ResolveLockRequest::default() };
     let cf = || "default".to_owned();
-    let raw = RawPutRequest { context, key: key.clone(), value, cf: cf() };
-    let raw_get = RawGetRequest { context, key: key.clone(), cf: cf() };
+    let raw = RawPutRequest { context: context(), key: key.clone(), value, cf: cf(), ttl: 0 };
+    let raw_get = RawGetRequest { context: context(), key: key.clone(), cf: cf() };
     let raw_delete = RawDeleteRequest { key: key.clone(), ..RawDeleteRequest::default() };
     let raw_scan = RawScanRequest { start_key: key, limit: 3, ..RawScanRequest::default() };
     let plan = coprocessor::Request { tp: 103, start_ts: 9, ..coprocessor::Request::default() };
@@ -99,7 +116,31 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 fn tikv_seeds() -> Vec<(&'static str, Vec<u8>)> {
     let mut one_phase = tikv::put("other", 40);
     (one_phase.try_one_pc, one_phase.max_commit_ts) = (true, 50);
+    let scan = ScanRequest { limit: 9, version: 30, reverse: true, ..Default::default() };
+    let cleanup =
+        tikvpb::CleanupRequest { key: "key".into(), start_version: 10, ..Default::default() };
+    let get = tikvpb::BatchGetRequest { context: None, keys: vec!["key".into(); 2], version: 30 };
+    let locks = tikvpb::ScanLockRequest { max_version: 40, limit: 2, ..Default::default() };
+    let delete = tikvpb::DeleteRangeRequest { version: 25, ..Default::default() };
+    // Several requests have their keys in the same fields.
+    let keys = || [field(2, b"key"), field(2, b"a")].concat();
+    let range = || [field(2, b"a"), field(3, b"c")].concat();
     vec![
+        ("KvScan", scan.encode_to_vec()),
+        ("KvCleanup", cleanup.encode_to_vec()),
+        ("KvBatchGet", get.encode_to_vec()),
+        ("KvScanLock", locks.encode_to_vec()),
+        ("KvDeleteRange", [range(), delete.encode_to_vec()].concat()),
+        ("UnsafeDestroyRange", range()),
+        ("SplitRegion", range()),
+        ("RawDeleteRange", range()),
+        ("RawBatchGet", keys()),
+        ("RawBatchDelete", keys()),
+        ("RawGetKeyTTL", keys()),
+        ("RawBatchPut", raw::put(&["a", "key"]).encode_to_vec()),
+        ("RawScan", raw::scan("z", "a", true).encode_to_vec()),
+        ("RawBatchScan", raw::batch_scan().encode_to_vec()),
+        ("RawCompareAndSwap", raw::swap(Some("v"), "w").encode_to_vec()),
         ("KvPrewrite", one_phase.encode_to_vec()),
         ("KvPrewrite", tikv::locked_put("key", 30, 30).encode_to_vec()),
         ("KvCheckTxnStatus", tikv::status("key", 30).encode_to_vec()),
@@ -173,7 +214,7 @@ async fn any_bytes_for_any_call_are_answered() {
     let (course_seeds, tikv_seeds, mut rng) = (seeds(), tikv_seeds(), Rng::new(7));
     let mut served = 0;
     for _ in 0..cases(CASES) {
-        let is_tikv = rng.chance(1, 3);
+        let is_tikv = rng.chance(1, 2);
         let seeds = if is_tikv { &tikv_seeds } else { &course_seeds };
         let (own, message) = rng.pick(seeds).unwrap();
         let name = if rng.chance(1, 8) { rng.pick(seeds).unwrap().0 } else { own };
@@ -198,21 +239,31 @@ async fn any_bytes_for_any_call_are_answered() {
 /// Returns a request as a field of `BatchedRequest`.
 fn member(name: &str, request: &[u8]) -> Option<Vec<u8>> {
     let members = [
-        ("RawGet", 3),
-        ("RawPut", 4),
-        ("RawDelete", 5),
-        ("RawScan", 6),
-        ("KvGet", 7),
-        ("KvScan", 8),
-        ("KvPrewrite", 9),
-        ("KvCommit", 10),
-        ("KvCheckTxnStatus", 11),
-        ("KvBatchRollback", 12),
-        ("KvResolveLock", 13),
-        ("Coprocessor", 14),
-        ("KvPessimisticLock", 15),
-        ("KVPessimisticRollback", 16),
-        ("KvTxnHeartBeat", 17),
+        ("KvGet", 1),
+        ("KvScan", 2),
+        ("KvPrewrite", 3),
+        ("KvCommit", 4),
+        ("KvCleanup", 6),
+        ("KvBatchGet", 7),
+        ("KvBatchRollback", 8),
+        ("KvScanLock", 9),
+        ("KvResolveLock", 10),
+        ("KvDeleteRange", 12),
+        ("RawGet", 13),
+        ("RawBatchGet", 14),
+        ("RawPut", 15),
+        ("RawBatchPut", 16),
+        ("RawDelete", 17),
+        ("RawBatchDelete", 18),
+        ("RawScan", 19),
+        ("RawDeleteRange", 20),
+        ("RawBatchScan", 21),
+        ("Coprocessor", 22),
+        ("KvPessimisticLock", 23),
+        ("KVPessimisticRollback", 24),
+        ("KvCheckTxnStatus", 25),
+        ("KvTxnHeartBeat", 26),
+        ("RawCompareAndSwap", 1001),
     ];
     let (_, number) = members.iter().find(|(member, _)| *member == name)?;
     Some(field(*number, request))
@@ -230,7 +281,7 @@ fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
 #[tokio::test]
 async fn any_bytes_for_a_stream_of_batches_are_answered() {
     let node = Node::new();
-    let mut calls = node.calls.clone().into_ext_server();
+    let mut calls = node.calls.clone().into_tikv_server();
     let (seeds, mut rng) = ([seeds(), tikv_seeds()].concat(), Rng::new(11));
     let members: Vec<_> = seeds.iter().filter_map(|(name, seed)| member(name, seed)).collect();
     let mut served = 0;
@@ -240,8 +291,8 @@ async fn any_bytes_for_a_stream_of_batches_are_answered() {
             let mut batch = Vec::new();
             for id in 0..rng.below(4) {
                 // The id, and a request that may be damaged.
-                let mut request = vec![1 << 3, u8::try_from(id).expect("it is small")];
-                request.extend(rng.pick(&members).unwrap());
+                batch.extend([2 << 3, u8::try_from(id).expect("it is small")]);
+                let mut request = rng.pick(&members).unwrap().clone();
                 if rng.chance(1, 4) {
                     damage(&mut request, &mut rng);
                 }
@@ -256,7 +307,7 @@ async fn any_bytes_for_a_stream_of_batches_are_answered() {
         if rng.chance(1, 16) {
             damage(&mut frames, &mut rng);
         }
-        let response = calls.call(post("/tinykvext.TinyKvExt/Batch", frames)).await;
+        let response = calls.call(post("/tikvpb.Tikv/BatchCommands", frames)).await;
         served += u64::from(status(response.expect("a stream is answered")).await == 0);
         node.check(&format!("stream {number}"));
     }

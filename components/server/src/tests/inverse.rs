@@ -1,11 +1,9 @@
 //! Checks that the client understands every error of the server: its table is the inverse of `respond.rs`.
 
-use crate::respond::{
-    deadline_exceeded, error_fields, failure, key_error, region_error, region_error_only,
-    unknown_call,
-};
+use super::reported;
+use crate::respond::{deadline_exceeded, failure, key_error, region_error, unknown_call};
 use bytes::Bytes;
-use proto::kvrpcpb::LockInfo;
+use proto::kvrpcpb::{CheckTxnStatusResponse, GetResponse, LockInfo};
 use proto::metapb::{Peer, Region};
 use storage::mvcc::{Lock, WriteKind};
 use storage::{Abort, Error, KeyError, Locked, RegionError, Retryable};
@@ -90,11 +88,10 @@ fn every_key_error_has_its_failure() {
         assert_eq!(KeyFailure::from_key_error(key_error(&said)), heard, "{said}");
     }
     let invalid = Error::Invalid("the key is empty".to_owned());
-    let refused = error_fields(&invalid).expect("it has a field").key.expect("this one");
-    assert_eq!(
-        KeyFailure::from_key_error(*refused),
-        KeyFailure::Final(Cause::Refused(invalid.to_string()))
-    );
+    let text = invalid.to_string();
+    let refused =
+        reported::<GetResponse>(invalid).expect("it has a field").error.expect("this one");
+    assert_eq!(KeyFailure::from_key_error(*refused), KeyFailure::Final(Cause::Refused(text)));
 }
 
 #[test]
@@ -102,8 +99,9 @@ fn internal_errors_leave_the_outcome_unknown() {
     let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
     let poisoned = Error::Engine(engine::Error::Poisoned { reason: "disk".to_owned() });
     for error in [corrupt, poisoned] {
-        let failure = Failure::from_status(&error_fields(&error).expect_err("it has no field"));
-        assert_eq!(failure.outcome(), Outcome::Unknown, "{error}");
+        let failure =
+            Failure::from_status(&reported::<GetResponse>(error).expect_err("it has no field"));
+        assert_eq!(failure.outcome(), Outcome::Unknown, "{failure:?}");
     }
 }
 
@@ -112,10 +110,13 @@ fn internal_errors_leave_the_outcome_unknown() {
 fn a_status_in_a_batch_has_the_same_failure() {
     let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
     let said = [
-        error_fields(&corrupt).expect_err("it has no field"),
-        error_fields(&Error::Engine(engine::Error::Poisoned { reason: "disk".to_owned() }))
+        reported::<GetResponse>(corrupt).expect_err("it has no field"),
+        reported::<GetResponse>(Error::Engine(engine::Error::Poisoned {
+            reason: "disk".to_owned(),
+        }))
+        .expect_err("it has no field"),
+        reported::<CheckTxnStatusResponse>(Error::Invalid("no".to_owned()))
             .expect_err("it has no field"),
-        region_error_only(&Error::Invalid("no".to_owned())).expect_err("it has no field"),
         unknown_call(),
         deadline_exceeded(std::time::Duration::from_secs(1)),
     ];

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{Layout, Memory};
-use proto::kvrpcpb::{Action, GetRequest, LockType, ResolveLockRequest, TxnInfo};
+use proto::kvrpcpb::{
+    Action, Context, GetRequest, KvPair, LockType, ResolveLockRequest, ScanRequest, TxnInfo,
+};
 use proto::tikvpb::{
-    Assertion, CheckTxnStatusRequest, CommitRequest, ForUpdateTsConstraint, LockResult, Mutation,
-    Op, PessimisticAction, PessimisticLockRequest, PessimisticRollbackRequest, PrewriteRequest,
-    TxnHeartBeatRequest, WakeUpMode,
+    Assertion, BatchGetRequest, CheckTxnStatusRequest, CleanupRequest, CommitRequest,
+    ForUpdateTsConstraint, LockResult, Mutation, Op, PessimisticAction, PessimisticLockRequest,
+    PessimisticRollbackRequest, PrewriteRequest, ScanLockRequest, TxnHeartBeatRequest, WakeUpMode,
 };
 use storage::{Kv, Limits, Pending, Standalone, Timestamps};
 use tinykv_client::Rpc;
@@ -18,7 +20,7 @@ use crate::service::Service;
 /// The timestamp of every one-phase commit.
 const COMMIT: u64 = 50;
 
-struct Fixed;
+pub(super) struct Fixed;
 
 impl Timestamps for Fixed {
     fn next(&self) -> Pending<'_, u64> {
@@ -226,4 +228,67 @@ async fn one_request_resolves_some_keys_or_several_transactions() {
     assert_eq!(node.ask(ResolveLockRequest { txn_infos, ..Default::default() }).await.error, None);
     assert_eq!(node.get("b").await.unwrap(), "v");
     assert_eq!(node.get("c").await.unwrap(), "");
+}
+
+#[tokio::test]
+async fn reads_follow_the_outcomes_that_the_client_knows() {
+    let node = Node::new().await;
+    for (key, start) in [("a", 60), ("b", 61), ("c", 62)] {
+        assert_eq!(node.ask(put(key, start)).await.errors, []);
+    }
+    let context = || {
+        Some(Context { resolved_locks: vec![60], committed_locks: vec![61], ..Context::default() })
+    };
+    let row = |key: &'static str, value: &'static str| KvPair {
+        error: None,
+        key: key.into(),
+        value: value.into(),
+    };
+    assert_eq!(
+        node.ask(GetRequest { context: context(), key: "b".into(), version: 99 }).await.value,
+        "v"
+    );
+    let keys = vec!["a".into(), "b".into(), "c".into()];
+    let pairs = node.ask(BatchGetRequest { context: context(), keys, version: 99 }).await.pairs;
+    assert!(pairs.len() == 2 && pairs[0] == row("b", "v") && pairs[1].error.is_some(), "{pairs:?}");
+    let scan = ScanRequest {
+        context: context(),
+        start_key: "c".into(),
+        end_key: "a".into(),
+        limit: 9,
+        version: 99,
+        key_only: true,
+        reverse: true,
+        sample_step: 0,
+    };
+    assert_eq!(node.ask(scan).await.pairs, [row("b", "")]);
+    let scan = ScanLockRequest { max_version: 99, end_key: "c".into(), ..Default::default() };
+    assert_eq!(node.ask(scan).await.locks.len(), 2);
+}
+
+#[tokio::test]
+async fn a_cleanup_reports_a_commit_or_a_living_lock_and_removes_an_expired_one() {
+    let node = Node::new().await;
+    let cleanup = |key: &'static str, start_version, current_ts| {
+        node.ask(CleanupRequest { context: None, key: key.into(), start_version, current_ts })
+    };
+    assert_eq!(cleanup("old", 1, 99).await.commit_version, COMMIT);
+    assert_eq!(node.ask(put("a", 60)).await.errors, []);
+    assert!(cleanup("a", 60, 99).await.error.unwrap().locked.is_some());
+    assert_eq!(cleanup("a", 60, 1 << 40).await.error, None);
+    assert_eq!(node.get("a").await, Some(Bytes::new()));
+}
+
+#[tokio::test]
+async fn the_rust_client_gets_a_real_rollback_of_an_expired_pessimistic_lock() {
+    let node = Node::new().await;
+    assert_eq!(node.ask(lock(&["a"], 60)).await.errors, []);
+    let check = CheckTxnStatusRequest {
+        caller_start_ts: 70,
+        current_ts: 1 << 40,
+        resolving_pessimistic_lock: true,
+        ..status("a", 60)
+    };
+    assert_eq!(node.ask(check).await.action(), Action::TtlExpireRollback);
+    assert_ne!(node.ask(locked_put("a", 60, 60)).await.errors, []);
 }

@@ -1,34 +1,27 @@
 //! The stream of Raft messages to one store: a bounded queue, and a task that connects and sends.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use prost::Message as _;
 use proto::raft_serverpb::RaftMessage;
-use proto::tinykvpb::tiny_kv_client::TinyKvClient;
+use proto::tinykvext::BatchRaftMessage;
+use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::{RegionId, StoreId};
 use raftstore::Unsent;
 use slog::{debug, info};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::sync::mpsc::channel;
 use tokio::task::AbortHandle;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
+use super::queue::Queue;
 use super::{CLUSTER_KEY, Shared, TransportError};
 use crate::config::MESSAGE_BYTES_MAX;
 
-/// Maximum number of messages in the queue. Further messages are dropped.
-const QUEUE_MESSAGES: usize = 8192;
-
-/// Maximum number of bytes in the queue. Further messages are dropped.
-const QUEUE_BYTES: usize = 64 << 20;
-
-/// Maximum number of messages between the queue and the transport. The queue counts its bytes, and this buffer does
-/// not.
-const STREAM_MESSAGES: usize = 256;
+/// Maximum number of batches between the queue and the transport. The queue counts its bytes, and this buffer does not.
+const STREAM_BATCHES: usize = 4;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -40,37 +33,23 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The queue. The task ends when the queue is dropped.
 pub(super) struct Connection {
-    queue: Sender<RaftMessage>,
-    queued_bytes: Arc<AtomicUsize>,
+    queue: Arc<Queue>,
     task: AbortHandle,
 }
 
 impl Connection {
     pub(super) fn start(runtime: &Handle, shared: Arc<Shared>, store: StoreId) -> Self {
-        let (queue, messages) = channel(QUEUE_MESSAGES);
-        let queued_bytes = Arc::default();
-        let task = Task { shared, store, queue: messages, queued_bytes: Arc::clone(&queued_bytes) };
-        let task = runtime.spawn(task.run()).abort_handle();
-        Connection { queue, queued_bytes, task }
+        let queue = Arc::<Queue>::default();
+        let task = Task { shared, store, queue: Arc::clone(&queue) };
+        Connection { queue, task: runtime.spawn(task.run()).abort_handle() }
     }
 
     pub(super) fn send(&self, message: RaftMessage) -> Result<(), Unsent> {
-        let bytes = message.encoded_len();
-        if bytes > MESSAGE_BYTES_MAX {
-            // The receiver would end the stream, which also has the messages of other regions.
-            return Err(Unsent { why: "the message is larger than a store takes" });
-        }
-        let before = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let sent = if before + bytes > QUEUE_BYTES {
-            Err(Unsent { why: "too many bytes wait for the store" })
-        } else {
-            let refused = |_| Unsent { why: "too many messages wait for the store" };
-            self.queue.try_send(message).map_err(refused)
-        };
-        if sent.is_err() {
-            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        }
-        sent
+        self.queue.push(message)
+    }
+
+    pub(super) fn flush(&self) {
+        self.queue.flush();
     }
 }
 
@@ -84,12 +63,11 @@ impl Drop for Connection {
 struct Task {
     shared: Arc<Shared>,
     store: StoreId,
-    queue: Receiver<RaftMessage>,
-    queued_bytes: Arc<AtomicUsize>,
+    queue: Arc<Queue>,
 }
 
 impl Task {
-    async fn run(mut self) {
+    async fn run(self) {
         let mut backoff = BACKOFF;
         loop {
             match self.connect().await {
@@ -113,35 +91,34 @@ impl Task {
         }
     }
 
-    async fn connect(&self) -> Result<TinyKvClient, TransportError> {
+    async fn connect(&self) -> Result<TinyKvExtClient, TransportError> {
         let address = self.shared.resolver.resolve(self.store).await?;
         let channel = self.shared.connect(&address).await?;
-        Ok(TinyKvClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX))
+        Ok(TinyKvExtClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Sends messages until the stream ends.
-    async fn stream(&mut self, mut client: TinyKvClient) -> Result<(), Status> {
-        let (sender, messages) = channel(STREAM_MESSAGES);
+    async fn stream(&self, mut client: TinyKvExtClient) -> Result<(), Status> {
+        let (sender, messages) = channel(STREAM_BATCHES);
         let request = with_cluster(ReceiverStream::new(messages), self.shared.cluster);
-        let mut call = std::pin::pin!(client.raft(request));
+        let mut call = std::pin::pin!(client.batch_raft(request));
         loop {
             // A message leaves the queue only when the stream has room for it.
-            let next = async { Some((sender.reserve().await.ok()?, self.queue.recv().await?)) };
+            let next =
+                async { Some((sender.reserve().await.ok()?, self.queue.next_batch().await)) };
             tokio::select! {
                 ended = &mut call => return ended.map(drop),
                 next = next => {
-                    let Some((permit, message)) = next else { return Ok(()) };
-                    self.queued_bytes.fetch_sub(message.encoded_len(), Ordering::Relaxed);
-                    permit.send(message);
+                    let Some((permit, msgs)) = next else { return Ok(()) };
+                    permit.send(BatchRaftMessage { msgs });
                 }
             }
         }
     }
 
     /// Drops the messages for a store that cannot be reached, and tells their regions.
-    fn drop_queued(&mut self) {
-        while let Ok(message) = self.queue.try_recv() {
-            self.queued_bytes.fetch_sub(message.encoded_len(), Ordering::Relaxed);
+    fn drop_queued(&self) {
+        for message in self.queue.take_all() {
             self.shared.meters.messages_dropped.inc();
             let region = RegionId::new(message.region_id);
             if let Some(router) = self.shared.router() {
@@ -179,6 +156,7 @@ mod tests {
     use std::sync::Mutex;
 
     use bytes::Bytes;
+    use prost::Message as _;
     use proto::eraftpb;
     use raftstore::snapshot::{Limits, SnapManager};
     use slog::{Discard, Logger, o};
@@ -187,6 +165,7 @@ mod tests {
 
     use super::*;
     use crate::meters::StreamMeters;
+    use crate::transport::queue::{QUEUE_BYTES, QUEUE_MESSAGES};
     use crate::transport::rate_limiter::RateLimiter;
     use crate::transport::{AddressFuture, Resolver};
 
@@ -249,7 +228,24 @@ mod tests {
         let count = accepted(&large, 1 << 20);
         assert_eq!(count, QUEUE_BYTES / message(1 << 20).encoded_len());
         assert_eq!(accepted(&large, 1 << 20), 0, "refused messages are not counted");
-        assert!(large.queued_bytes.load(Ordering::Relaxed) <= QUEUE_BYTES);
+        assert_eq!(large.queue.take_all().count(), count);
+        assert_eq!(accepted(&large, 1 << 20), count);
+    }
+
+    #[test]
+    fn the_messages_of_a_turn_leave_together_and_a_large_one_alone() {
+        use futures_util::FutureExt as _;
+
+        let queue = Queue::default();
+        let mut first = Box::pin(queue.next_batch());
+        for bytes in [10, 10, 10, 1 << 20, 10, 10] {
+            assert_eq!((&mut first).now_or_never(), None, "the turn has not ended");
+            queue.push(message(bytes)).unwrap();
+        }
+        queue.flush();
+        let others = std::iter::from_fn(|| queue.next_batch().now_or_never());
+        let batches = first.now_or_never().into_iter().chain(others);
+        assert_eq!(batches.map(|batch| batch.len()).collect::<Vec<_>>(), [3, 1, 2]);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Sends Raft messages and snapshots to other stores over gRPC.
 //!
 //! One stream to each store carries the messages of all regions. The raft thread only puts messages into a
-//! queue. A task for each store connects, and sends them. Messages are dropped if the queue is full or the
+//! queue. A task for each store connects, and sends those of a turn as one batch.
+//! Messages are dropped if the queue is full or the
 //! store is unreachable: Raft sends them again. So a slow store costs a bounded amount of memory, and delays
 //! no other store.
 //!
@@ -13,6 +14,7 @@
 
 mod connection;
 mod cut_off;
+mod queue;
 mod rate_limiter;
 mod record;
 mod snapshot;
@@ -194,5 +196,9 @@ impl Transport for GrpcTransport {
         let meters = &self.shared.meters;
         if sent.is_ok() { &meters.messages_sent } else { &meters.messages_dropped }.inc();
         sent
+    }
+
+    fn flush(&self) {
+        self.connections.lock().expect(UNPOISONED).values().for_each(Connection::flush);
     }
 }

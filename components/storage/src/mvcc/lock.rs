@@ -95,9 +95,9 @@ impl Lock {
     }
 
     /// Returns whether other clients may roll the transaction back at `now`, which is the case from
-    /// the end of the time to live on.
+    /// the end of the time to live on. The last timestamp forces a rollback, so no lock outlives it.
     pub fn is_expired_at(&self, now: u64) -> bool {
-        physical_ms(self.ts).saturating_add(self.ttl) <= physical_ms(now)
+        now == u64::MAX || physical_ms(self.ts).saturating_add(self.ttl) <= physical_ms(now)
     }
 }
 
@@ -155,6 +155,7 @@ mod tests {
         assert!(!lock.is_expired_at(at(1050) - 1));
         assert!(lock.is_expired_at(at(1050)));
         let eternal = Lock { ttl: u64::MAX, ..lock };
-        assert!(!eternal.is_expired_at(u64::MAX), "no overflow");
+        assert!(!eternal.is_expired_at(u64::MAX - 1), "no overflow");
+        assert!(eternal.is_expired_at(u64::MAX), "a forced rollback ends any lock");
     }
 }

@@ -20,7 +20,8 @@ const ROWS: u8 = 60;
 fn ask(builder: &Builder, context: RequestContext<'_>, limit: u8) -> [Result<usize>; 4] {
     let (start, direction) = (Bytes::new(), Direction::Forward);
     let scan = Scan { start: start.clone(), limit: limit.into(), version: 10, direction };
-    let locks = ScanLocks { start: start.clone(), max_ts: 100, limit: limit.into() };
+    let locks =
+        ScanLocks { start: start.clone(), end: Bytes::new(), max_ts: 100, limit: limit.into() };
     let mutations = (0..limit).map(|key| delete(&[b'l', key])).collect();
     let prewrite = Prewrite { mutations, primary: Bytes::from_static(b"p"), start_ts: 60, ttl: 0 };
     [

@@ -138,7 +138,7 @@ fn changes_are_atomic(subject: &Subject) {
     let mut batch = put(Cf::Lock, &[("a", "locked")]);
     batch.delete(Cf::Default, "a");
     batch.put(Cf::Default, "b", "");
-    let region = subject.region;
+    let region = subject.region.clone();
     let mut pending = subject.storage.write(&region, Changes::blind(batch));
     // At any time, readers see either all changes or none.
     for _ in 0..3 {

@@ -387,7 +387,7 @@ fn old_locks_are_returned_in_pages() {
     let mut start = Bytes::new();
     let mut page_sizes = Vec::new();
     loop {
-        let scan = ScanLocks { start, max_ts: 20, limit: 3 };
+        let scan = ScanLocks { start, end: Bytes::new(), max_ts: 20, limit: 3 };
         let found = wait(builder.kv.scan_locks(&Context::default(), scan)).unwrap();
         assert!(found.locks.iter().all(|locked| locked.lock.ts == 10));
         page_sizes.push(found.locks.len());
@@ -395,6 +395,35 @@ fn old_locks_are_returned_in_pages() {
         start = next;
     }
     assert_eq!(page_sizes, [3, 2]);
+}
+
+#[test]
+fn a_page_of_locks_is_short_only_at_the_end_of_its_range() {
+    let mut rows: Vec<Row> = (0..SEARCH_PAGE_LOCKS)
+        .map(|n| lock(format!("b{n}").as_bytes(), b"p", Put, 30, 0))
+        .collect();
+    rows.extend([b"a", b"c", b"d"].map(|key| lock(key, b"p", Put, 10, 0)));
+    let builder = Builder::with(&rows);
+    for (end, limit, count) in [("", 2, 2), ("", 0, 3), ("d", 9, 2)] {
+        let scan = ScanLocks { start: Bytes::new(), end: end.into(), max_ts: 20, limit };
+        let found = wait(builder.kv.scan_locks(&Context::default(), scan)).unwrap();
+        assert_eq!(found.locks.len(), count, "{end} {limit}");
+    }
+}
+
+#[test]
+fn many_transactions_are_resolved_in_one_write() {
+    let builder = Builder::with(
+        &[(b"a", 10), (b"b", 11), (b"c", 12)].map(|(key, ts)| lock(key, b"p", Put, ts, 0)),
+    );
+    let resolve = ResolveLock::of_txns([(10, Some(20)), (12, None)]);
+    wait(builder.kv.resolve_lock(&Context::default(), resolve)).unwrap();
+    builder.check(&[
+        write(b"a", 20, Put, 10),
+        lock(b"b", b"p", Put, 11, 0),
+        write(b"c", 12, Rollback, 12),
+    ]);
+    assert_eq!((builder.lens(), builder.storage.writes()), ((0, 1, 2), 1));
 }
 
 #[test]

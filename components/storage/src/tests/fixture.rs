@@ -71,7 +71,8 @@ impl Recorder {
             let (Op::Put { cf, key, .. }
             | Op::Delete { cf, key }
             | Op::DeleteRange { cf, start: key, .. }) = op;
-            if let Some(latches) = &changes.latches {
+            // A raw write has the latch of the key as it is.
+            if let Some(latches) = changes.latches.as_ref().filter(|held| !held.covers(key)) {
                 let user_key = match cf {
                     Cf::Default | Cf::Write => decode_user_key(key).unwrap(),
                     Cf::Lock | Cf::Raw | Cf::Local => key.to_vec(),

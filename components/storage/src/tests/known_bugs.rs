@@ -13,8 +13,9 @@ use super::fixture::{Recorder, keys, put, wait};
 use crate::mvcc::{Direction, TS_MAX};
 use crate::storage::Pending;
 use crate::txn::{
-    AcquireLocks, CheckStatus, CheckTxnStatus, Command, Commit, FullStatus, Get, Locking, Mutation,
-    Prewrite, PrewriteOptions, Prewritten, Query, ReleaseLocks, Rollback, Scan, StrictCommit,
+    AcquireLocks, BatchGet, CheckStatus, CheckTxnStatus, Command, Commit, FullScan, FullStatus,
+    Get, KnownLocks, Locking, Mutation, Prewrite, PrewriteOptions, Prewritten, Query, ReleaseLocks,
+    Rollback, Scan, StrictCommit,
 };
 use crate::yield_now::YieldNow;
 use crate::{KeyError, Kv, Limits, Result, Timestamps};
@@ -128,6 +129,22 @@ fn a_reverse_scan_waits_for_a_commit_below_its_start() {
     for start in ["c", ""] {
         let scan =
             Scan { start: start.into(), limit: 9, version: 101, direction: Direction::Reverse };
+        assert_eq!(read_during_commit(scan).len(), 1);
+    }
+}
+
+#[test]
+fn batch_gets_and_scans_with_an_end_wait_for_a_commit() {
+    let (keys, version) = (vec!["a".into(), "b".into()], 101);
+    assert_eq!(
+        read_during_commit(BatchGet { keys, version, known: KnownLocks::default() }).len(),
+        1
+    );
+    for (start, end, direction) in [("b", "c", Direction::Forward), ("c", "b", Direction::Reverse)]
+    {
+        let scan = Scan { start: start.into(), limit: 9, version, direction };
+        let scan =
+            FullScan { scan, end: end.into(), keys_only: true, known: KnownLocks::default() };
         assert_eq!(read_during_commit(scan).len(), 1);
     }
 }

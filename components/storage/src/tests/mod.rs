@@ -20,6 +20,7 @@ mod project1;
 mod project4a;
 mod project4b;
 mod project4c;
+mod raw;
 mod region;
 mod replicated;
 mod script;

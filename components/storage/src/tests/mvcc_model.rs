@@ -19,7 +19,9 @@ use crate::mvcc::{
     split_key,
 };
 use crate::storage::{Reader, Storage};
-use crate::txn::ScanChanges;
+use crate::txn::{
+    BatchGet, FullGet, FullScan, Get, KnownLocks, Mutation, Prewrite, Scan, ScanChanges,
+};
 
 /// Keys with common prefixes, with zero bytes, and with lengths around the groups of eight bytes.
 const KEYS: [&[u8]; 7] =
@@ -194,6 +196,71 @@ impl Model {
     }
 }
 
+/// Prewrites a transaction for each key, and returns what a reader knows about them, and the rows that it must find.
+fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (KnownLocks, Vec<Row>) {
+    let (mut known, mut rows) = (KnownLocks::default(), Vec::new());
+    for ((start_ts, key), &(change, outcome)) in (model.end..).zip(KEYS).zip(cases) {
+        let (key, old) = (Bytes::from_static(key), model.value(key, start_ts));
+        // A delete, a short value or a long value.
+        let new = (change > 0).then(|| Bytes::from(vec![7; 200 * usize::from(change)]));
+        let mutation = match new.clone() {
+            Some(value) => Mutation::Put(key.clone(), value),
+            None => Mutation::Delete(key.clone()),
+        };
+        if outcome > 0 {
+            let (mutations, primary) = (vec![mutation], Bytes::from("p"));
+            assert_eq!(builder.run(Prewrite { mutations, primary, start_ts, ttl: 0 }).unwrap(), []);
+        }
+        known.resolved.extend((outcome == 1).then_some(start_ts));
+        known.committed.extend((outcome == 2).then_some(start_ts));
+        if outcome == 3 {
+            let lock = MvccReader::new(&*reader(builder)).lock(&key).unwrap().unwrap();
+            rows.push(Row::Locked(crate::Locked { key, lock }));
+        } else {
+            let visible = if outcome == 2 { new } else { old };
+            rows.extend(visible.map(|value| Row::Value { key, value }));
+        }
+    }
+    (known, rows)
+}
+
+/// Compares the reads of TiKV's protocol with `all` rows, which are in the order of [`KEYS`].
+fn check_full_reads(builder: &Builder, known: &KnownLocks, mut all: Vec<Row>, limit: u32) {
+    let (context, version) = (Context::default(), 1000);
+    let batch =
+        BatchGet { keys: KEYS.map(Bytes::from_static).into(), version, known: known.clone() };
+    assert_eq!(wait(builder.kv.read(&context, batch)).unwrap(), all);
+    for row in &all {
+        let get = FullGet { get: Get { key: row.key().clone(), version }, known: known.clone() };
+        let found = wait(builder.kv.read(&context, get));
+        match row {
+            Row::Value { value, .. } => assert_eq!(found.unwrap().unwrap(), *value),
+            Row::Locked(_) => assert!(found.is_err()),
+        }
+    }
+    all.sort_by_key(|row| row.key().clone());
+    for keys_only in [false, true] {
+        for row in &mut all {
+            if keys_only && let Row::Value { value, .. } = row {
+                value.clear();
+            }
+        }
+        for (lower, upper) in ranges() {
+            let mut expected = all.clone();
+            expected.retain(|row| *row.key() >= lower && (upper.is_empty() || *row.key() < upper));
+            for (start, end, direction) in
+                [(lower, upper, Direction::Forward), (upper, lower, Direction::Reverse)]
+            {
+                let scan = Scan { start: start.into(), limit, version, direction };
+                let scan = FullScan { scan, end: end.into(), keys_only, known: known.clone() };
+                let found = wait(builder.kv.read(&context, scan)).unwrap();
+                assert_eq!(found, expected[..expected.len().min(limit as usize)]);
+                expected.reverse();
+            }
+        }
+    }
+}
+
 fn ranges() -> [(&'static [u8], &'static [u8]); 6] {
     [(b"", b""), (b"a", b""), (b"", b"aaaaaaaa"), (b"a", b"a\0"), (b"a\0", b"b"), (b"b", b"a")]
 }
@@ -220,6 +287,19 @@ proptest! {
         for since in [0, model.end / 2, model.end] {
             model.check_changes(&builder, since);
         }
+    }
+
+    #[test]
+    fn reads_through_known_locks_find_what_the_model_finds(
+        steps in steps(),
+        cases in proptest::collection::vec((0_u8..3, 0_u8..4), KEYS.len()),
+        limit in 0_u32..8,
+    ) {
+        let model = Model::new(&steps, &[]);
+        let mut builder = Builder::with(&model.records);
+        builder.kv = crate::Kv::new(Arc::clone(&builder.storage) as _, crate::Limits::default());
+        let (known, rows) = prewrite_known(&model, &builder, &cases);
+        check_full_reads(&builder, &known, rows, limit);
     }
 
     #[test]

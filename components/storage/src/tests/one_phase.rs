@@ -160,7 +160,7 @@ fn every_reader_waits_for_a_commit_whose_client_has_left() {
     wait(get(&builder, "j", 25)).unwrap();
     wait(scan("l", Direction::Forward)).unwrap();
     wait(scan("k", Direction::Reverse)).unwrap();
-    wait(kv.reader(&Context { region_id: 7, ..region }, 25)).unwrap();
+    wait(kv.reader(&Context { region_id: 7, ..Context::default() }, 25)).unwrap();
     assert_eq!(mark::hits("a read waits for a one-phase commit"), 7);
 
     wait(world.inner().write(&region, changes)).unwrap();

@@ -57,7 +57,7 @@ fn release(store: &Builder, start_ts: u64, for_update_ts: u64) {
 /// Returns the number of pessimistic locks of the transaction 10.
 fn held(store: &Builder) -> usize {
     let reader = wait(store.kv.storage().snapshot(&Context::default())).unwrap();
-    store.kv.locks.keys_of(&*reader, 10).len()
+    store.kv.locks.keys_of(&*reader, |ts| ts == 10).len()
 }
 
 /// Returns a store in which the transaction 10 has locked the key after a commit at 21.
@@ -260,4 +260,23 @@ fn a_strict_commit_succeeds_only_for_a_committed_transaction() {
     }
     wait(store.kv.raise_safe_point(40)).unwrap();
     assert!(matches!(store.refused(strict(numbered(1), 30)), KeyError::Abort(_)));
+}
+
+#[test]
+fn a_cleanup_spares_a_living_transaction_only_with_a_timestamp() {
+    let store = locked();
+    let cleanup = |start_ts, now| store.run(CheckTxnStatus::cleanup(K, start_ts, now)).unwrap();
+    assert_eq!(cleanup(20, 0), FullStatus::Decided(TxnStatus::Committed { commit_ts: 21 }));
+    assert!(matches!(cleanup(10, 30), FullStatus::Held(_)));
+    assert_eq!(cleanup(10, 0), FullStatus::Decided(TxnStatus::Expired));
+    assert_eq!(cleanup(10, 30), FullStatus::Decided(TxnStatus::RolledBack));
+}
+
+#[test]
+fn the_release_of_a_range_keeps_the_locks_outside() {
+    let store = locked();
+    for (start, end, left) in [("", "k", 1), ("l", "", 1), ("k", "", 0)] {
+        store.kv.release_range(start.as_bytes(), end.as_bytes()).unwrap();
+        assert_eq!(held(&store), left);
+    }
 }

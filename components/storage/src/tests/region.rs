@@ -49,7 +49,7 @@ impl Wrapper for RegionStorage {
 
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()> {
         let reader = self.reader();
-        let is_raw = changes.latches.is_none();
+        let is_raw = matches!(changes.batch.ops(), [Op::Put { cf: Cf::Raw, .. }]);
         let expected = if is_raw { Stamp::NONE } else { reader.stamp() };
         assert_eq!(changes.stamp, expected, "a write has the stamp of its snapshot");
         let encode = |cf: Cf, key: &Bytes| {
@@ -165,6 +165,25 @@ fn a_transaction_over_two_regions_is_resolved_in_each_by_itself() {
 }
 
 #[test]
+fn a_raw_range_that_exceeds_its_region_is_cut_at_the_border() {
+    let (left, right) = regions();
+    let (region, parts) = (Context::default(), [(left, "b"), (right, "y")]);
+    for (kv, key) in &parts {
+        wait(kv.raw_put(&region, "", (*key).into(), Bytes::new())).unwrap();
+    }
+    for (kv, key) in parts {
+        for reverse in [false, true] {
+            let ranges = vec![("a".into(), "z".into()), ("c".into(), "d".into())];
+            let scan = crate::RawScan { ranges, limit: 9, reverse, key_only: false };
+            let found = wait(kv.raw_batch_scan(&region, "", scan)).unwrap();
+            assert_eq!(found, [(Bytes::from(key), Bytes::new())]);
+        }
+        let outside = wait(kv.raw_batch_get(&region, "", keys(&[b"b", b"y"])));
+        assert!(matches!(outside, Err(Error::Region(_))), "{outside:?}");
+    }
+}
+
+#[test]
 fn raw_calls_on_regions_have_only_the_default_column_family() {
     let (kv, _) = regions();
     let region = Context::default();
@@ -212,7 +231,10 @@ fn a_pessimistic_lock_belongs_to_its_region_and_its_term() {
         PessimisticLock { primary, start_ts: 10, ttl: 1, for_update_ts: 10 },
         0,
     );
-    assert_eq!((table.keys_of(&*left, 10).len(), table.keys_of(&*right, 10).len()), (1, 0));
+    assert_eq!(
+        (table.keys_of(&*left, |ts| ts == 10).len(), table.keys_of(&*right, |ts| ts == 10).len()),
+        (1, 0)
+    );
     assert!(table.get(&*left, b"a").is_some());
     assert_eq!(table.get(&*other_term, b"a"), None);
 }

@@ -91,6 +91,7 @@ impl Stepped {
     pub(super) fn turn(&mut self) {
         loop {
             self.raft.turn(self.clock.now()).unwrap();
+            self.raft.write_log().unwrap();
             let batches = self.apply.run_all() + self.region.run_all() + self.scheduler.run_all();
             if batches == 0 && !self.raft.has_arrivals() {
                 return;
@@ -150,17 +151,16 @@ pub(super) fn context(storage: &Replicated) -> Context {
         region_id: REGION.get(),
         region_epoch: Some(view.region.epoch()),
         peer: Some(view.peer),
-        term: 0,
+        ..Context::default()
     }
 }
 
 /// Returns a storage for the tests of the contract.
 pub(super) fn subject() -> Subject {
-    let (stepped, storage, _) = store();
-    let stepped = Mutex::new(stepped);
-    let region = context(&storage);
-    let turn = Box::new(move || stepped.lock().unwrap().turn());
-    Subject { storage: Box::new(storage), turn, region }
+    let (subject, _) = waiting();
+    // The region sleeps. This read renews its lease, so that later reads do not run the store.
+    drop(subject.wait(subject.storage.snapshot(&subject.region)).unwrap());
+    subject
 }
 
 fn put(cf: Cf, key: &'static [u8], value: &'static [u8]) -> WriteBatch {
@@ -219,13 +219,13 @@ fn a_lock_lies_under_the_encoded_key_and_is_shown_under_its_own() {
 #[test]
 fn an_unknown_region_and_an_old_epoch_have_their_own_errors() {
     let (subject, _) = waiting();
-    let elsewhere = Context { region_id: 77, ..subject.region };
+    let elsewhere = Context { region_id: 77, ..subject.region.clone() };
     let Err(Error::Region(error)) = subject.wait(subject.storage.snapshot(&elsewhere)) else {
         panic!("there is no region 77")
     };
     assert_eq!(*error, RegionError::NotFound { region: 77 });
 
-    let mut old = subject.region;
+    let mut old = subject.region.clone();
     old.region_epoch = Some(proto::metapb::RegionEpoch { conf_ver: 1, version: 9 });
     let Err(Error::Region(error)) = subject.wait(subject.storage.snapshot(&old)) else {
         panic!("it is not of that epoch")

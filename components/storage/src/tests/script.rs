@@ -271,7 +271,8 @@ impl Script {
         let ts = timestamp(args.next_pos().ok_or("up to when?")?)?;
         match verb {
             "locks" => {
-                let scan = ScanLocks { start: Bytes::new(), max_ts: ts, limit: 100 };
+                let scan =
+                    ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts: ts, limit: 100 };
                 let found = wait(self.kv.scan_locks(&region, scan))?;
                 let rows = found.locks.into_iter().map(|locked| row_text(&Row::Locked(locked)));
                 Ok(rows.collect())

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{CheckStatus, Command, Outcome, TxnStatus, View};
 use crate::error::{Held, KeyError, Locked, Result};
 use crate::limits::Limits;
-use crate::mvcc::{MvccReader, encode_user_key};
+use crate::mvcc::{MvccReader, TS_MAX, encode_user_key};
 
 /// Checks the status of a transaction at its primary key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +61,13 @@ impl Command for CheckTxnStatus {
 }
 
 impl CheckTxnStatus {
+    /// Creates the check of older clients, `KvCleanup`. Without a `current_ts`, it also rolls back a living transaction.
+    pub fn cleanup(primary: Bytes, lock_ts: u64, current_ts: u64) -> Self {
+        let current_ts = if current_ts == 0 { TS_MAX } else { current_ts };
+        let check = CheckStatus { primary, lock_ts, current_ts };
+        CheckTxnStatus { check, rollback_if_not_exist: true, resolving_pessimistic_lock: false }
+    }
+
     /// Returns the status, unless the transaction has ended or must be rolled back.
     fn undecided(&self, view: &View<'_>) -> Result<Option<FullStatus>> {
         let CheckStatus { primary: key, lock_ts: start_ts, current_ts } = self.check.clone();

@@ -23,6 +23,7 @@
 //! Latches are only in memory, and are not part of the data. They do not protect against other
 //! stores; the stamp of a write does that.
 
+mod blind;
 mod published;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,6 +35,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use engine::KeyRange;
 
+use self::blind::BlindWrites;
 pub use self::published::Keys;
 use self::published::Published;
 use crate::error::{RegionError, Result};
@@ -59,6 +61,8 @@ struct Queues {
     ranges: BTreeMap<u64, (Bytes, Bytes)>,
     /// The commands for which readers wait.
     published: BTreeMap<u64, Published>,
+    /// The raw writes under way that hold no latch.
+    blind: BTreeMap<Bytes, BlindWrites>,
     last: u64,
     /// The number of waiting commands.
     waiting: usize,
@@ -91,7 +95,7 @@ impl Latches {
         }
         let command = queues.enter(keys);
         drop(queues);
-        Ok(Acquire(Some(LatchGuard { latches: Arc::clone(self), command })))
+        Ok(Acquire(Some(LatchGuard { latches: Arc::clone(self), command, blind: None })))
     }
 
     /// Waits for the commands with keys in a range. Later ones are refused as busy. Ranges may overlap each other.
@@ -101,7 +105,7 @@ impl Latches {
         let command = queues.enter(keys);
         queues.ranges.insert(command, (start.clone(), end.clone()));
         drop(queues);
-        Acquire(Some(LatchGuard { latches: Arc::clone(self), command }))
+        Acquire(Some(LatchGuard { latches: Arc::clone(self), command, blind: None }))
     }
 
     /// Returns the latches of `keys` if no other command holds or needs any of them.
@@ -116,7 +120,7 @@ impl Latches {
         }
         let command = queues.enter(keys);
         drop(queues);
-        Some(LatchGuard { latches: Arc::clone(self), command })
+        Some(LatchGuard { latches: Arc::clone(self), command, blind: None })
     }
 
     /// Returns the number of commands that hold latches or wait for them.
@@ -215,11 +219,16 @@ impl Future for Acquire {
 pub struct LatchGuard {
     latches: Arc<Latches>,
     command: u64,
+    /// The key of a blind write, which is no command.
+    blind: Option<Bytes>,
 }
 
 impl LatchGuard {
     /// Returns whether the command holds the latch of `key`.
     pub fn covers(&self, key: &[u8]) -> bool {
+        if let Some(own) = &self.blind {
+            return own == key;
+        }
         let queues = self.latches.lock();
         let range = queues.ranges.get(&self.command);
         queues.commands[&self.command].keys.contains(key)
@@ -243,6 +252,9 @@ impl LatchGuard {
 
 impl Drop for LatchGuard {
     fn drop(&mut self) {
+        if let Some(key) = self.blind.take() {
+            return self.latches.end_blind_write(key);
+        }
         let wakers = self.latches.lock().leave(self.command);
         wakers.into_iter().for_each(Waker::wake);
     }

@@ -39,13 +39,14 @@
 //! single write, regardless of its number of keys.
 //! Beyond the course, [`one_phase`] does both in one write; it waits for a timestamp.
 //!
-//! The course does not need [`pessimistic`], [`heartbeat`], [`check_txn_status`] and [`strict_commit`]. They belong to
-//! TiKV's protocol.
+//! The course does not need [`pessimistic`], [`heartbeat`], [`check_txn_status`], [`strict_commit`] and [`full_reads`].
+//! They belong to TiKV's protocol.
 
 pub mod check_status;
 pub mod check_txn_status;
 pub mod commit;
 pub mod delete_range;
+pub mod full_reads;
 pub mod gc;
 pub mod get;
 pub mod heartbeat;
@@ -67,6 +68,7 @@ pub use check_status::{CheckStatus, TxnStatus};
 pub use check_txn_status::{CheckTxnStatus, FullStatus};
 pub use commit::Commit;
 pub use delete_range::DeleteRange;
+pub use full_reads::{BatchGet, FullGet, FullScan, KnownLocks};
 pub use get::Get;
 pub use heartbeat::Heartbeat;
 pub use latches::{Acquire, Keys, LatchGuard, Latches};

@@ -4,15 +4,18 @@
 //! index by transaction, so the command scans it. The scan and the writes are split into pages, and
 //! other requests can run between two pages.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
-use engine::{Cf, KeyRange};
+use engine::{Cf, KeyRange, WriteBatch};
 
 use super::commit::{check_timestamps, commit_lock};
 use super::rollback::rollback_lock;
 use super::{Command, Outcome, Paged, View};
 use crate::error::Result;
 use crate::limits::Limits;
-use crate::mvcc::{Lock, MvccTxn};
+use crate::mvcc::{Lock, MvccReader, MvccTxn};
 
 /// The maximum number of locks that are resolved in one write.
 pub const RESOLVE_PAGE_KEYS: usize = 256;
@@ -24,15 +27,15 @@ pub const SEARCH_PAGE_LOCKS: usize = 4096;
 /// long.
 const FOUND_BYTES_MAX: usize = 1 << 20;
 
-/// Resolves the locks of one transaction.
+/// The commit timestamps of transactions by their start timestamps; `None` after a rollback.
+type Outcomes = Arc<BTreeMap<u64, Option<u64>>>;
+
+/// Resolves the locks of transactions that have ended.
 ///
 /// The locks are independent: if a page fails, the pages before it remain executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolveLock {
-    /// The start timestamp of the transaction.
-    pub start_ts: u64,
-    /// The commit timestamp, or `None` if the transaction was rolled back.
-    pub commit_ts: Option<u64>,
+    outcomes: Outcomes,
     /// The key at which the scan continues, or `None` at the end.
     next: Option<Bytes>,
     /// The remaining keys that need no scan: those that the client has named, or those with pessimistic locks.
@@ -42,7 +45,13 @@ pub struct ResolveLock {
 impl ResolveLock {
     /// Commits all locks of a transaction, or rolls them back without a commit timestamp.
     pub fn new(start_ts: u64, commit_ts: Option<u64>) -> Self {
-        ResolveLock { start_ts, commit_ts, next: Some(Bytes::new()), keys: Vec::new() }
+        Self::of_txns([(start_ts, commit_ts)])
+    }
+
+    /// Does the same for many transactions, with one scan.
+    pub fn of_txns(txns: impl IntoIterator<Item = (u64, Option<u64>)>) -> Self {
+        let outcomes = Arc::new(txns.into_iter().collect());
+        ResolveLock { outcomes, next: Some(Bytes::new()), keys: Vec::new() }
     }
 
     /// Resolves only these keys, unless there are none.
@@ -57,22 +66,25 @@ impl Paged for ResolveLock {
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.keys.iter().try_for_each(|key| limits.check_key(key))?;
-        self.commit_ts.map_or(Ok(()), |commit_ts| check_timestamps(self.start_ts, commit_ts))
+        self.outcomes.iter().try_for_each(|(&start_ts, commit_ts)| {
+            commit_ts.map_or(Ok(()), |commit_ts| check_timestamps(start_ts, commit_ts))
+        })
     }
 
     fn find(&mut self, view: &View<'_>) -> Result<ResolvePage> {
-        let (start_ts, commit_ts) = (self.start_ts, self.commit_ts);
+        let outcomes = Arc::clone(&self.outcomes);
         let Some(start) = self.next.take() else {
             let keys = self.keys.split_off(self.keys.len().saturating_sub(RESOLVE_PAGE_KEYS));
-            return Ok(ResolvePage { keys, start_ts, commit_ts });
+            return Ok(ResolvePage { keys, outcomes });
         };
-        let found = find_locks(view, &start, RESOLVE_PAGE_KEYS, |lock| lock.ts == start_ts)?;
+        let has_ended = |lock: &Lock| outcomes.contains_key(&lock.ts);
+        let found = find_locks(view, KeyRange::new(&start, b""), RESOLVE_PAGE_KEYS, has_ended)?;
         self.next = found.next;
         if self.next.is_none() {
-            self.keys = view.locks.keys_of(view.reader, start_ts);
+            self.keys = view.locks.keys_of(view.reader, |ts| outcomes.contains_key(&ts));
         }
         let keys = found.locks.into_iter().map(|(key, _)| key).collect();
-        Ok(ResolvePage { keys, start_ts, commit_ts })
+        Ok(ResolvePage { keys, outcomes })
     }
 
     fn done(&mut self, _answer: ()) {}
@@ -86,8 +98,7 @@ impl Paged for ResolveLock {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvePage {
     keys: Vec<Bytes>,
-    start_ts: u64,
-    commit_ts: Option<u64>,
+    outcomes: Outcomes,
 }
 
 impl Command for ResolvePage {
@@ -101,25 +112,27 @@ impl Command for ResolvePage {
         self.keys.clone()
     }
 
-    fn unlocks(&self, _answer: &()) -> Option<u64> {
-        Some(self.start_ts)
-    }
-
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
-        let mut txn = MvccTxn::new(view.reader, self.start_ts);
+        let (reader, mut writes) = (MvccReader::new(view.reader), WriteBatch::new());
         for key in &self.keys {
+            let held = view.locks.get(view.reader, key);
+            if held.is_some_and(|lock| self.outcomes.contains_key(&lock.start_ts)) {
+                view.locks.remove(key);
+            }
             // Another request may have resolved the lock after it was found.
-            let lock = txn.get_lock(key)?.filter(|lock| lock.ts == self.start_ts);
+            let lock = reader.lock(key)?.filter(|lock| self.outcomes.contains_key(&lock.ts));
             let Some(lock) = lock else {
                 util::mark!("a lock was resolved after the search");
                 continue;
             };
-            match self.commit_ts {
+            let mut txn = MvccTxn::new(view.reader, lock.ts);
+            match self.outcomes[&lock.ts] {
                 Some(commit_ts) => commit_lock(&mut txn, key, &lock, commit_ts)?,
                 None => rollback_lock(&mut txn, key, &lock)?,
             }
+            writes.append(txn.into_writes());
         }
-        Ok(Outcome { writes: txn.into_writes(), answer: () })
+        Ok(Outcome { writes, answer: () })
     }
 }
 
@@ -131,14 +144,14 @@ pub(super) struct FoundLocks {
     pub(super) next: Option<Bytes>,
 }
 
-/// Searches for at most `limit` locks, starting at `start`. It reads a limited number of locks.
+/// Searches for at most `limit` locks in a range. It reads a limited number of locks.
 pub(super) fn find_locks(
     view: &View<'_>,
-    start: &[u8],
+    range: KeyRange<'_>,
     limit: usize,
     wanted: impl Fn(&Lock) -> bool,
 ) -> Result<FoundLocks> {
-    let mut cursor = view.reader.cursor(Cf::Lock, KeyRange::from(start))?;
+    let mut cursor = view.reader.cursor(Cf::Lock, range)?;
     let (mut locks, mut bytes) = (Vec::new(), 0);
     let mut is_valid = cursor.seek_to_first()?;
     for _ in 0..SEARCH_PAGE_LOCKS {

@@ -1,8 +1,9 @@
 //! Reads a range of keys at a timestamp.
 
 use bytes::Bytes;
+use proto::region::is_before_end;
 
-use super::{Keys, Query, View};
+use super::{Keys, KnownLocks, Query, View};
 use crate::error::Result;
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{Direction, Row, Scanner, Step, encode_user_key};
@@ -35,45 +36,58 @@ impl Query for Scan {
     }
 
     fn reads(&self) -> (Keys<'_>, u64) {
-        match self.direction {
-            Direction::Forward => (Keys::Range(&self.start, b""), self.version),
-            Direction::Reverse => (Keys::Range(b"", &self.start), self.version),
-        }
+        let (lower, upper) = self.bounds(b"");
+        (Keys::Range(lower, upper), self.version)
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Vec<Row>> {
+        self.rows(view, b"", false, &KnownLocks::default()).await
+    }
+}
+
+impl Scan {
+    /// Returns the lower and the upper bound of a scan that stops at `end`.
+    pub(super) fn bounds<'a>(&'a self, end: &'a [u8]) -> (&'a [u8], &'a [u8]) {
+        match self.direction {
+            Direction::Forward => (self.start.as_ref(), end),
+            Direction::Reverse => (end, self.start.as_ref()),
+        }
+    }
+
+    /// Collects the rows. Only [`FullScan`](super::FullScan) uses the options.
+    pub(super) async fn rows(
+        &self,
+        view: &View<'_>,
+        end: &[u8],
+        keys_only: bool,
+        known: &KnownLocks,
+    ) -> Result<Vec<Row>> {
         let mut rows = Vec::new();
-        if self.limit == 0 {
+        let (lower, upper) = self.bounds(end);
+        if self.limit == 0 || !is_before_end(lower, upper) {
             return Ok(rows);
         }
-        let (start, end) = match self.direction {
-            Direction::Forward => {
-                view.reader.check(&encode_user_key(&self.start))?;
-                (self.start.as_ref(), &b""[..])
-            }
-            Direction::Reverse => (&b""[..], self.start.as_ref()),
-        };
+        if self.direction == Direction::Forward {
+            view.reader.check(&encode_user_key(lower))?;
+        }
         let mut size = ResponseSize::new(&view.limits, view.budget);
-        let scanner = Scanner::new(view.reader, start, end, self.version, self.direction)?;
-        let mut scanner = scanner.expect_rows(self.limit as usize);
+        let scanner = Scanner::new(view.reader, lower, upper, self.version, self.direction)?;
+        let mut scanner = scanner.expect_rows(self.limit as usize).keys_only(keys_only);
         loop {
             let row = match scanner.step()? {
-                Step::Row(row) => row,
-                Step::Pause => {
-                    YieldNow::default().await;
-                    continue;
-                }
+                Step::Row(Row::Locked(locked)) => known.row(view, locked, self.version)?,
+                Step::Row(row) => Some(row),
+                Step::Pause => None,
                 Step::End => break,
             };
-            match &row {
-                Row::Value { key, value } => size.add(key, value)?,
-                Row::Locked(locked) => {
-                    size.add(&locked.key, &locked.lock.primary)?;
-                    if let Some(value) = &locked.lock.short_value {
-                        size.add(b"", value)?;
-                    }
-                }
+            let Some(mut row) = row else {
+                YieldNow::default().await;
+                continue;
+            };
+            if keys_only && let Row::Value { value, .. } = &mut row {
+                *value = Bytes::new(); // a known lock brings its value
             }
+            size.add_row(&row)?;
             rows.push(row);
             if rows.len() as u64 == u64::from(self.limit) {
                 break;

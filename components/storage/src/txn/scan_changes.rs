@@ -86,7 +86,7 @@ impl Query for ScanChanges {
         view.reader.check(&first)?;
         // An old lock may belong to a transaction that is committed already.
         let is_blocking = |lock: &crate::mvcc::Lock| lock.blocks_read_at(self.until);
-        let locked = find_locks(view, &self.start, LOCKS_MAX, is_blocking)?;
+        let locked = find_locks(view, KeyRange::new(&self.start, b""), LOCKS_MAX, is_blocking)?;
         if !locked.locks.is_empty() {
             let locks = locked.locks.into_iter().map(|(key, lock)| Locked { key, lock }).collect();
             return Ok(ChangesFound { locks, ..ChangesFound::default() });

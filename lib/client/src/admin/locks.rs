@@ -1,28 +1,49 @@
 //! The calls with which the scheduler resolves old locks before it advances the safe point. All keys are user keys.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{LockInfo, ResolveLockRequest};
 use proto::metapb::Region;
-use proto::tikvpb::{CheckTxnStatusRequest, CheckTxnStatusResponse};
-use proto::tinykvext::ScanLocksRequest;
+use proto::tikvpb::{CheckTxnStatusRequest, CheckTxnStatusResponse, ScanLockRequest};
+use proto::tinykvext::{ListLockFreeRequest, LockFreeReplica};
 use tokio::time::timeout;
 
 use super::Admin;
 use crate::error::{Cause, Error, Result};
 use crate::failure::check_key_error;
-use crate::request::check_error;
+use crate::request::after;
 use crate::rpc::Rpc;
 use crate::txn::{encode, first_key};
 
 /// Maximum number of locks in a response.
 const PAGE: u32 = 256;
 
+/// How long a store may take for a page of its replicas.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The name of these calls in errors.
 const OPERATION: &str = "resolve old locks";
 
 impl Admin {
+    /// Returns the replicas of a store that have applied their whole log and have no lock, ordered by region id. The
+    /// list ends early if the store does not answer.
+    pub async fn list_lock_free(&self, store: u64) -> Vec<LockFreeReplica> {
+        let (mut replicas, mut start_id) = (Vec::new(), 0);
+        loop {
+            let ask = self.requests.environment.call_store(store, move |mut stub| async move {
+                stub.ext.list_lock_free(ListLockFreeRequest { start_id }).await
+            });
+            let Ok(Ok(page)) = timeout(LIST_TIMEOUT, ask).await else { return replicas };
+            replicas.extend(page.replicas);
+            if page.next_id <= start_id {
+                return replicas;
+            }
+            start_id = page.next_id;
+        }
+    }
+
     /// Returns a page of the locks of transactions that started at or before `max_version`, and the start of the next
     /// page, which is empty after the last region.
     pub async fn scan_locks(
@@ -30,12 +51,16 @@ impl Admin {
         start: Bytes,
         max_version: u64,
     ) -> Result<(Vec<LockInfo>, Bytes)> {
-        let request =
-            ScanLocksRequest { context: None, start_key: start.clone(), max_version, limit: PAGE };
+        let request = ScanLockRequest {
+            start_key: start.clone(),
+            max_version,
+            limit: PAGE,
+            ..ScanLockRequest::default()
+        };
         let (page, region) = self.send_to(start, request).await?;
-        check_error(page.error).map_err(|cause| Error::unsent(OPERATION, cause))?;
-        let next =
-            if page.next_key.is_empty() { first_key(&region.end_key) } else { page.next_key };
+        check_key_error(page.error).map_err(|cause| Error::unsent(OPERATION, cause))?;
+        let last = page.locks.last().filter(|_| page.locks.len() >= PAGE as usize);
+        let next = last.map_or_else(|| first_key(&region.end_key), |lock| after(&lock.key));
         Ok((page.locks, next))
     }
 

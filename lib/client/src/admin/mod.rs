@@ -16,10 +16,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Peer, Region, StoreState};
+use proto::tikvpb::SplitRegionRequest;
 use proto::tinykvext::{
     ChangePeerRequest, ComputeHashRequest, CountRangeDeletesRequest, RaftStateRequest,
-    RaftStateResponse, RegionStateRequest, RegionStateResponse, SplitRegionRequest,
-    StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
+    RaftStateResponse, RegionStateRequest, RegionStateResponse, StoreLoadRequest,
+    StoreLoadResponse, TransferLeaderRequest,
 };
 
 use crate::backoff::Reason;
@@ -58,9 +59,15 @@ impl Admin {
                 let id = route.region.id;
                 return Err(Cause::Invalid(format!("region {id} begins at this key already")));
             }
-            let request = SplitRegionRequest { context: None, split_key: key.clone() };
+            let request = SplitRegionRequest {
+                split_keys: vec![key.clone()],
+                is_raw_kv: true,
+                ..SplitRegionRequest::default()
+            };
             let (response, _) = self.requests.send(operation, &key, &request).await?;
-            check_error(response.error)?;
+            if response.regions.len() < 2 {
+                return Err(Cause::Invalid("a region begins at this key already".to_owned()));
+            }
             Ok(response.regions)
         };
         self.requests.run("split", split).await
@@ -89,8 +96,8 @@ impl Admin {
         self.requests.run("move the leader", transfer).await
     }
 
-    /// Adds a peer, which needs a new id, to a region. Returns the changed region. The store must be up, because the
-    /// region may need the new peer for its majority at once.
+    /// Adds a peer, which needs a new id, to a region. Returns the changed region. The store must be up. The peer is a
+    /// learner until it has the data.
     pub async fn add_peer(&self, region: &Region, peer: Peer) -> Result<Region> {
         let id = peer.store_id;
         let store = self.requests.environment.scheduler.store(id).await?;
@@ -104,7 +111,7 @@ impl Admin {
             let why = format!("store {id} {obstacle}; choose a store that is up");
             return Err(Error::unsent("add the peer", Cause::Invalid(why)));
         }
-        self.change_peer("add the peer", ConfChangeType::AddNode, region, peer).await
+        self.change_peer("add the peer", ConfChangeType::AddLearnerNode, region, peer).await
     }
 
     /// Removes a peer from a region. A leader transfers its leadership first. Returns the changed region.

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
+use proto::pdpb::pd_client::PdClient;
+use proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
 use proto::schedulerpb::ResponseHeader;
 use proto::tinykvext::{
     GcHeartbeatRequest, GcHeartbeatResponse, GcStats, GcStatusRequest, GcStatusResponse, Hold,
-    HoldSafePointRequest, HoldSafePointResponse, ListHoldsRequest, ListHoldsResponse,
-    ReleaseHoldRequest, ReleaseHoldResponse,
+    ListHoldsRequest, ListHoldsResponse, ReleaseHoldRequest, ReleaseHoldResponse,
 };
 
 use super::{HasHeader, SchedulerClient};
 use crate::error::Result;
 use crate::timestamp::Timestamp;
 
-impl HasHeader for HoldSafePointResponse {
+impl HasHeader for UpdateServiceGcSafePointResponse {
     fn header(&self) -> Option<&ResponseHeader> {
         self.header.as_ref()
     }
@@ -88,16 +89,15 @@ impl SchedulerClient {
         at: Timestamp,
         period: Duration,
     ) -> Result<Timestamp> {
-        let held = self.call_leader("hold the safe point", |mut leader| async move {
-            let (timestamp, seconds) = (at.get(), period.as_secs());
-            let request = HoldSafePointRequest {
+        let held = self.call_leader("hold the safe point", |leader| async move {
+            let request = UpdateServiceGcSafePointRequest {
                 header: leader.header,
-                timestamp,
-                seconds,
-                name: name.to_owned(),
+                service_id: name.to_owned().into(),
+                ttl: i64::try_from(period.as_secs()).unwrap_or(i64::MAX),
+                safe_point: at.get(),
             };
-            leader.extension.hold_safe_point(request).await
+            PdClient::new(leader.channel).update_service_gc_safe_point(request).await
         });
-        Ok(Timestamp::new(held.await?.safe_point))
+        Ok(Timestamp::new(held.await?.min_safe_point))
     }
 }

@@ -32,7 +32,7 @@ pub(crate) struct Leader {
     pub(crate) stub: Stub,
     /// What calls of the second service go through.
     pub(crate) extension: SchedulerExtClient,
-    /// The connection of both, for calls that are forwarded as bytes.
+    /// The connection of both, for calls of `pdpb.PD` and those that are forwarded as bytes.
     pub(crate) channel: Connection,
     /// The header of all requests.
     pub(crate) header: Option<RequestHeader>,

@@ -31,7 +31,7 @@
 //!
 //! # Left out
 //!
-//! Async commit, locks on ranges, and requests that read or lock several keys at once.
+//! Async commit, locks on ranges, and requests that lock several keys at once.
 
 mod buffer;
 mod changes;
@@ -46,7 +46,7 @@ mod resolve;
 mod snapshot;
 mod transact;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -60,11 +60,13 @@ pub use self::commit::Committed;
 pub use self::lease::LEASE_PREFIX;
 use self::lease::Lease;
 use self::pessimistic::Locks;
+pub use self::phase::batch_len;
 pub use self::snapshot::Snapshot;
+pub(crate) use self::snapshot::is_refused;
 use crate::environment::{Environment, Network};
 use crate::error::{Cause, Error, Result};
 use crate::into_bytes::{IntoBytes, prefix_end};
-use crate::paged_scan::Page;
+use crate::paged_scan::{Direction, Page};
 use crate::request::{Requests, after, check_key, check_value};
 use crate::timestamp::Timestamp;
 
@@ -145,6 +147,23 @@ impl<E: Environment> Transaction<E> {
         }
     }
 
+    /// Returns the values of those keys that exist, as [`get`](Self::get) does, with fewer requests.
+    pub async fn batch_get(
+        &self,
+        keys: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> Result<BTreeMap<Bytes, Bytes>> {
+        let (own, others): (Vec<Bytes>, Vec<Bytes>) = keys
+            .into_iter()
+            .map(IntoBytes::into_bytes)
+            .partition(|key| self.buffer.get(key).is_some() || self.locks.held.contains_key(key));
+        let mut found = self.snapshot.batch_get(others.clone()).await?;
+        self.note_reads(&others);
+        for key in own {
+            found.extend(self.get(key.clone()).await?.map(|value| (key, value)));
+        }
+        Ok(found)
+    }
+
     /// Returns the first `limit` pairs from `start` to `end`, exclusive, with the transaction's own writes.
     /// An empty `end` stands for the end of the key space.
     pub async fn scan(
@@ -153,12 +172,26 @@ impl<E: Environment> Transaction<E> {
         end: impl IntoBytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.scan_in(Direction::Forward, start, end, limit).await
+    }
+
+    /// Does what [`scan`](Self::scan) does, in either direction.
+    pub async fn scan_in(
+        &self,
+        direction: Direction,
+        start: impl IntoBytes,
+        end: impl IntoBytes,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
         let (start, end) = (start.into_bytes(), end.into_bytes());
         // Each buffered write may hide one pair of the snapshot, so the client reads as many more. Buffered
         // writes after the last pair of the snapshot then never appear too early.
         let enough = limit.saturating_add(self.buffer.count(&start, &end));
-        let read = self.snapshot.scan(start.clone(), end.clone(), enough).await?;
+        let read = self.snapshot.scan_in(direction, start.clone(), end.clone(), enough).await?;
         let mut pairs = self.buffer.overlay(read, &start, &end);
+        if direction == Direction::Reverse {
+            pairs.reverse();
+        }
         pairs.truncate(limit);
         self.note_reads(pairs.iter().map(|(key, _)| key));
         Ok(pairs)
@@ -171,17 +204,40 @@ impl<E: Environment> Transaction<E> {
         end: impl IntoBytes,
         limit: u32,
     ) -> Result<Page> {
-        let (mut start, end) = (start.into_bytes(), end.into_bytes());
+        self.scan_page_in(Direction::Forward, start, end, limit).await
+    }
+
+    /// Does what [`scan_page`](Self::scan_page) does, in either direction.
+    pub async fn scan_page_in(
+        &self,
+        direction: Direction,
+        start: impl IntoBytes,
+        end: impl IntoBytes,
+        limit: u32,
+    ) -> Result<Page> {
+        let (mut start, mut end) = (start.into_bytes(), end.into_bytes());
+        let is_reverse = direction == Direction::Reverse;
         loop {
-            let read = self.snapshot.scan_page(start.clone(), end.clone(), limit).await?;
+            let read =
+                self.snapshot.scan_page_in(direction, start.clone(), end.clone(), limit).await?;
             let mut next = read.next;
-            let mut pairs = self.buffer.overlay(read.pairs, &start, next.as_ref().unwrap_or(&end));
+            let (from, to) = match &next {
+                Some(next) if is_reverse => (next, &end),
+                Some(next) => (&start, next),
+                None => (&start, &end),
+            };
+            let mut pairs = self.buffer.overlay(read.pairs, from, to);
+            if is_reverse {
+                pairs.reverse();
+            }
             if pairs.len() > limit as usize {
                 pairs.truncate(limit as usize);
-                next = pairs.last().map(|(key, _)| after(key));
+                next =
+                    pairs.last().map(|(key, _)| if is_reverse { key.clone() } else { after(key) });
             }
             self.note_reads(pairs.iter().map(|(key, _)| key));
             match next {
+                Some(next) if pairs.is_empty() && is_reverse => end = next,
                 Some(next) if pairs.is_empty() => start = next,
                 next => return Ok(Page { pairs, next }),
             }

@@ -51,6 +51,18 @@ const KEY_BYTES: usize = 64;
 /// Maximum number of concurrent requests of a phase.
 const CONCURRENCY: usize = 16;
 
+/// Returns how many of the first pairs fit into one request; at least one, if there is any. A transaction that writes so
+/// many sorted pairs into one region commits in one phase.
+pub fn batch_len(pairs: &[(Bytes, Bytes)]) -> usize {
+    let Some((primary, _)) = pairs.first() else { return 0 };
+    let mut bytes = 0;
+    let fitting = pairs.iter().take_while(|(key, value)| {
+        bytes += key.len() + value.len() + primary.len() + KEY_BYTES;
+        bytes <= BATCH_BYTES
+    });
+    fitting.count().max(1)
+}
+
 /// The request of a phase.
 pub(super) trait Phase: Send + Sync + 'static {
     /// The data of a key.

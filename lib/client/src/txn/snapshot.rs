@@ -8,13 +8,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::kvrpcpb::{GetRequest, KvPair, ScanRequest};
+use proto::region::{ends_within, is_before_end};
 
 use super::{encode, first_key};
 use crate::environment::{Environment, Network};
 use crate::error::{Cause, Result};
 use crate::failure::KeyFailure;
 use crate::into_bytes::{IntoBytes, prefix_end};
-use crate::paged_scan::{Page, PagedScan};
+use crate::paged_scan::{Direction, Page, PagedScan};
+use crate::region_cache::Route;
 use crate::request::{Operation, Requests, check_key};
 use crate::timestamp::Timestamp;
 
@@ -23,7 +25,7 @@ const PAGE: u32 = 256;
 
 /// The data at a timestamp.
 pub struct Snapshot<E = Network> {
-    pub(super) requests: Arc<Requests<E>>,
+    pub(crate) requests: Arc<Requests<E>>,
     pub(super) version: Timestamp,
 }
 
@@ -79,9 +81,21 @@ impl<E: Environment> Snapshot<E> {
         end: impl IntoBytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
+        self.scan_in(Direction::Forward, start, end, limit).await
+    }
+
+    /// Does what [`scan`](Self::scan) does, in either direction.
+    pub async fn scan_in(
+        &self,
+        direction: Direction,
+        start: impl IntoBytes,
+        end: impl IntoBytes,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
         let range = (start.into_bytes(), end.into_bytes());
         let scan = async |operation: &mut Operation| {
-            let (mut scan, mut pairs) = (PagedScan::new(range.clone(), PAGE), Vec::new());
+            let (mut scan, mut pairs) =
+                (PagedScan::new(direction, range.clone(), PAGE), Vec::new());
             while let Some(page) = scan.page_size(limit.saturating_sub(pairs.len())) {
                 pairs.extend(self.read_page(operation, &mut scan, page).await?);
             }
@@ -99,9 +113,21 @@ impl<E: Environment> Snapshot<E> {
         end: impl IntoBytes,
         limit: u32,
     ) -> Result<Page> {
+        self.scan_page_in(Direction::Forward, start, end, limit).await
+    }
+
+    /// Does what [`scan_page`](Self::scan_page) does, in either direction.
+    pub async fn scan_page_in(
+        &self,
+        direction: Direction,
+        start: impl IntoBytes,
+        end: impl IntoBytes,
+        limit: u32,
+    ) -> Result<Page> {
         let range = (start.into_bytes(), end.into_bytes());
         let read = async |operation: &mut Operation| {
-            let (mut scan, mut pairs) = (PagedScan::new(range.clone(), limit), Vec::new());
+            let (mut scan, mut pairs) =
+                (PagedScan::new(direction, range.clone(), limit), Vec::new());
             while pairs.is_empty()
                 && let Some(page) = scan.page_size(usize::MAX)
             {
@@ -112,25 +138,52 @@ impl<E: Environment> Snapshot<E> {
         self.requests.run("scan", read).await
     }
 
-    /// Reads the next page of a scan. It is empty if the region has no such keys, or if the store refused the size.
+    /// Reads the next page of a scan. It is empty if the region has no such keys, or if the attempt has failed.
     async fn read_page(
         &self,
         operation: &mut Operation,
         scan: &mut PagedScan,
         page: u32,
     ) -> Result<Vec<(Bytes, Bytes)>, Cause> {
-        let (start_key, version) = (scan.start.clone(), self.version.get());
-        let request = ScanRequest { start_key, limit: page, version, ..ScanRequest::default() };
-        let region_key = encode(&scan.start);
-        let (response, region) = self.requests.send(operation, &region_key, &request).await?;
-        let mut pairs = Vec::new();
+        let route = self.locate_page(operation, scan).await?;
+        let ((mut start_key, end_key), reverse) = (scan.request_keys(), scan.is_reverse);
+        if reverse && !ends_within(&encode(&start_key), &route.region.end_key) {
+            // No key names a raw border. The empty one stands for the end of the region.
+            start_key.clear();
+        }
+        let version = self.version.get();
+        let request =
+            ScanRequest { start_key, end_key, reverse, limit: page, version, ..Default::default() };
+        let Some(response) = self.requests.try_read(operation, &route, &request).await? else {
+            return Ok(Vec::new());
+        };
         if is_refused(&response.pairs) && scan.shrink(page) {
-            return Ok(pairs);
+            return Ok(Vec::new());
         }
         let is_full = response.pairs.len() >= page as usize;
-        let last = self.take(operation, response.pairs, scan, &mut pairs).await?;
-        scan.advance(last.as_ref(), is_full, &first_key(&region.end_key));
-        Ok(pairs)
+        let exit = first_key(scan.exit(&route.region));
+        scan.advance(response.pairs.last().map(key_of), is_full, &exit);
+        self.values_of(operation, response.pairs).await
+    }
+
+    /// Returns the region of the next page.
+    async fn locate_page(
+        &self,
+        operation: &mut Operation,
+        scan: &PagedScan,
+    ) -> Result<Route, Cause> {
+        if !scan.is_reverse {
+            return self.requests.locate(operation, &encode(&scan.start)).await;
+        }
+        let mut end = if scan.end.is_empty() { Bytes::new() } else { encode(&scan.end) };
+        loop {
+            let route = self.requests.locate_before(operation, &end).await?;
+            // A region with a raw border may start before the end of the range, and have no key before it.
+            if is_before_end(&first_key(&route.region.start_key), &scan.end) {
+                return Ok(route);
+            }
+            end = route.region.start_key.clone();
+        }
     }
 
     /// Returns the first `limit` pairs whose keys start with `prefix`.
@@ -144,53 +197,35 @@ impl<E: Environment> Snapshot<E> {
         self.scan(start, end, limit).await
     }
 
-    /// Adds the pairs of a page that are in the range. Returns the last key that it has looked at.
-    async fn take(
+    /// Returns the keys and values of a response. A separate read of a locked key also resolves its lock.
+    pub(crate) async fn values_of(
         &self,
         operation: &mut Operation,
         page: Vec<KvPair>,
-        scan: &PagedScan,
-        pairs: &mut Vec<(Bytes, Bytes)>,
-    ) -> Result<Option<Bytes>, Cause> {
-        let mut last = None;
+    ) -> Result<Vec<(Bytes, Bytes)>, Cause> {
+        let mut pairs = Vec::with_capacity(page.len());
         for pair in page {
-            let row = match pair.error.map(|error| KeyFailure::from_key_error(*error)) {
-                None => Row::Value(pair.key, pair.value),
-                Some(KeyFailure::Locked(lock)) => Row::Locked(lock.key),
-                Some(KeyFailure::Final(cause)) => return Err(cause),
-            };
-            last = Some(row.key().clone());
-            if !scan.contains(row.key()) {
-                break;
-            }
-            // A separate read of a locked key also resolves its lock.
-            let pair = match row {
-                Row::Value(key, value) => Some((key, value)),
-                Row::Locked(key) => {
-                    self.try_get(operation, key.clone()).await?.map(|value| (key, value))
+            match pair.error.map(|error| KeyFailure::from_key_error(*error)) {
+                None => pairs.push((pair.key, pair.value)),
+                Some(KeyFailure::Locked(lock)) => {
+                    let value = self.try_get(operation, lock.key.clone()).await?;
+                    pairs.extend(value.map(|value| (lock.key, value)));
                 }
-            };
-            pairs.extend(pair);
+                Some(KeyFailure::Final(cause)) => return Err(cause),
+            }
         }
-        Ok(last)
+        Ok(pairs)
     }
 }
 
 /// Returns whether the store refused the page. The response has no other field for this error than its pairs.
-fn is_refused(page: &[KvPair]) -> bool {
+pub(crate) fn is_refused(page: &[KvPair]) -> bool {
     let refusal = |pair: &KvPair| pair.error.as_ref().is_some_and(|error| !error.abort.is_empty());
     page.first().is_some_and(refusal)
 }
 
-enum Row {
-    Value(Bytes, Bytes),
-    Locked(Bytes),
-}
-
-impl Row {
-    fn key(&self) -> &Bytes {
-        match self {
-            Row::Value(key, _) | Row::Locked(key) => key,
-        }
-    }
+/// Returns the key of a pair, which may be locked.
+fn key_of(pair: &KvPair) -> &Bytes {
+    let lock = pair.error.as_ref().and_then(|error| error.locked.as_ref());
+    lock.map_or(&pair.key, |lock| &lock.key)
 }

@@ -3,7 +3,8 @@
 //! - [`scheduler`]: the scheduler client with a real scheduler ([`real`]), behind a proxy that can interrupt
 //!   the network ([`gate`]).
 //! - [`table`]: every row of the table of failures.
-//! - [`raw`], [`txn`], [`one_phase`], [`locks`], [`transact`], [`contention`]: the guarantees of the interfaces.
+//! - [`raw`], [`txn`], [`reads`], [`one_phase`], [`locks`], [`transact`], [`contention`]: the guarantees of the
+//!   interfaces.
 //! - [`batch`]: the stream of batches. The other tests use it as well, because it is the default.
 //! - [`bank`]: many concurrent transactions with random failures.
 //!
@@ -23,6 +24,7 @@ mod contention;
 mod locks;
 mod one_phase;
 mod raw;
+mod reads;
 mod scheduler;
 mod table;
 mod transact;

@@ -6,15 +6,20 @@ use bytes::Bytes;
 use proto::kvrpcpb::{
     BatchRollbackRequest, BatchRollbackResponse, CommitResponse, GetRequest, GetResponse, KeyError,
     KvPair, LockInfo, LockType, RawDeleteRequest, RawDeleteResponse, RawGetRequest, RawGetResponse,
-    RawPutRequest, RawPutResponse, RawScanRequest, RawScanResponse, ResolveLockRequest,
-    ResolveLockResponse, ScanRequest, ScanResponse, TxnNotFound, WriteConflict,
+    RawPutRequest, RawPutResponse, ResolveLockRequest, ResolveLockResponse, ScanRequest,
+    ScanResponse, TxnNotFound, WriteConflict,
 };
+use proto::region::is_before_end;
 use proto::tikvpb::{
-    CheckTxnStatusRequest, CheckTxnStatusResponse, CommitRequest, Mutation, Op, PessimisticAction,
-    PessimisticLockKeyResult, PessimisticLockRequest, PessimisticLockResponse,
-    PessimisticRollbackRequest, PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse,
+    BatchGetRequest, BatchGetResponse, CheckTxnStatusRequest, CheckTxnStatusResponse,
+    CommitRequest, Mutation, Op, PessimisticAction, PessimisticLockKeyResult,
+    PessimisticLockRequest, PessimisticLockResponse, PessimisticRollbackRequest,
+    PessimisticRollbackResponse, PrewriteRequest, PrewriteResponse, RawBatchGetRequest,
+    RawBatchGetResponse, RawCasRequest, RawCasResponse, RawScanRequest, RawScanResponse,
     TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
+
+use crate::services::encode;
 
 /// The number of bits of a timestamp's logical part.
 const LOGICAL_BITS: u32 = 18;
@@ -32,6 +37,8 @@ pub(crate) struct Model {
     /// Gets before this timestamp are refused.
     pub(crate) safe_point: u64,
     pub(crate) declines_one_phase: bool,
+    /// The error of each compare-and-swap, which is executed all the same.
+    pub(crate) swap_error: String,
     /// The range of the region that serves the current request, encoded.
     pub(crate) region: (Bytes, Bytes),
     /// The limit on the size of a response, if there is one.
@@ -132,6 +139,20 @@ fn locked(key: &Bytes, lock: &Lock) -> KeyError {
     KeyError { locked: Some(info), ..KeyError::default() }
 }
 
+/// Returns the keys that a scan visits, in its order.
+fn scanned<'a>(
+    keys: impl DoubleEndedIterator<Item = &'a Bytes>,
+    start: &Bytes,
+    end: &Bytes,
+    reverse: bool,
+) -> Vec<&'a Bytes> {
+    if reverse {
+        keys.rev().filter(|key| *key >= end && is_before_end(key, start)).collect()
+    } else {
+        keys.filter(|key| *key >= start && is_before_end(key, end)).collect()
+    }
+}
+
 impl Model {
     pub(crate) fn kv_get(&self, request: &GetRequest) -> GetResponse {
         let mut response = GetResponse::default();
@@ -153,22 +174,24 @@ impl Model {
         response
     }
 
+    fn pair(&self, key: &Bytes, version: u64) -> Option<KvPair> {
+        let got = self.kv_get(&GetRequest { context: None, key: key.clone(), version });
+        (!got.not_found).then(|| KvPair { error: got.error, key: key.clone(), value: got.value })
+    }
+
+    pub(crate) fn kv_batch_get(&self, request: &BatchGetRequest) -> BatchGetResponse {
+        let pairs = request.keys.iter().filter_map(|key| self.pair(key, request.version));
+        BatchGetResponse { pairs: self.bounded(pairs), ..BatchGetResponse::default() }
+    }
+
     pub(crate) fn kv_scan(&self, request: &ScanRequest) -> ScanResponse {
-        let rows = self.rows.range(request.start_key.clone()..);
-        let pair = |(key, row): (&Bytes, &Row)| {
-            if let Some(lock) = row.blocks(request.version) {
-                let error = Some(Box::new(locked(key, lock)));
-                return Some(KvPair { error, key: key.clone(), value: Bytes::new() });
-            }
-            let value = row.read(request.version)?;
-            Some(KvPair { error: None, key: key.clone(), value })
-        };
-        let mut pairs: Vec<_> = rows.filter_map(pair).take(request.limit as usize).collect();
-        if self.is_too_large(&pairs) {
-            let error = KeyError { abort: "too large".to_owned(), ..KeyError::default() };
-            pairs = vec![KvPair { error: Some(error.into()), ..KvPair::default() }];
+        let keys = self.rows.keys().filter(|key| self.is_in_region(&encode(key)));
+        let keys = scanned(keys, &request.start_key, &request.end_key, request.reverse);
+        let pairs = keys.into_iter().filter_map(|key| self.pair(key, request.version));
+        ScanResponse {
+            pairs: self.bounded(pairs.take(request.limit as usize)),
+            ..Default::default()
         }
-        ScanResponse { region_error: None, pairs }
     }
 
     pub(crate) fn kv_prewrite(&mut self, request: &PrewriteRequest) -> PrewriteResponse {
@@ -363,8 +386,8 @@ impl Model {
         let commit = Some(request.commit_version).filter(|&at| at > 0);
         let (start, end) = self.region.clone();
         for (key, row) in &mut self.rows {
-            let key = crate::services::encode(key);
-            let is_inside = start <= key && proto::region::is_before_end(&key, &end);
+            let key = encode(key);
+            let is_inside = start <= key && is_before_end(&key, &end);
             if is_inside
                 && row.lock.as_ref().is_some_and(|lock| lock.start == request.start_version)
             {
@@ -390,23 +413,55 @@ impl Model {
         RawDeleteResponse::default()
     }
 
-    pub(crate) fn raw_scan(&self, request: &RawScanRequest) -> RawScanResponse {
-        let rows = self.raw.range(request.start_key.clone()..).take(request.limit as usize);
-        let pair = |(key, value): (&Bytes, &Bytes)| KvPair {
-            error: None,
-            key: key.clone(),
-            value: value.clone(),
-        };
-        let kvs: Vec<_> = rows.map(pair).collect();
-        if self.is_too_large(&kvs) {
-            return RawScanResponse { error: "too large".to_owned(), ..RawScanResponse::default() };
+    pub(crate) fn raw_compare_and_swap(&mut self, request: &RawCasRequest) -> RawCasResponse {
+        let found = self.raw.get(&request.key).cloned();
+        let succeed =
+            found == (!request.previous_not_exist).then(|| request.previous_value.clone());
+        if succeed {
+            self.raw.insert(request.key.clone(), request.value.clone());
         }
-        RawScanResponse { kvs, ..RawScanResponse::default() }
+        RawCasResponse {
+            region_error: None,
+            error: self.swap_error.clone(),
+            succeed,
+            previous_not_exist: found.is_none(),
+            previous_value: found.unwrap_or_default(),
+        }
     }
 
-    fn is_too_large(&self, pairs: &[KvPair]) -> bool {
-        let bytes = pairs.iter().map(|pair| pair.key.len() + pair.value.len() + ROW_BYTES).sum();
-        self.answer_bytes.is_some_and(|most: usize| most < bytes)
+    fn raw_pair(&self, key: &Bytes) -> Option<KvPair> {
+        Some(KvPair { error: None, key: key.clone(), value: self.raw.get(key)?.clone() })
+    }
+
+    pub(crate) fn raw_batch_get(&self, request: &RawBatchGetRequest) -> RawBatchGetResponse {
+        let pairs = self.bounded(request.keys.iter().filter_map(|key| self.raw_pair(key)));
+        RawBatchGetResponse { pairs, ..RawBatchGetResponse::default() }
+    }
+
+    pub(crate) fn raw_scan(&self, request: &RawScanRequest) -> RawScanResponse {
+        let keys = self.raw.keys().filter(|key| self.is_in_region(key));
+        let keys = scanned(keys, &request.start_key, &request.end_key, request.reverse);
+        let pairs = keys.into_iter().filter_map(|key| self.raw_pair(key));
+        RawScanResponse {
+            kvs: self.bounded(pairs.take(request.limit as usize)),
+            ..Default::default()
+        }
+    }
+
+    fn is_in_region(&self, key: &Bytes) -> bool {
+        self.region.0 <= *key && is_before_end(key, &self.region.1)
+    }
+
+    /// Returns the pairs of a response, or one with an error if they are too large.
+    fn bounded(&self, pairs: impl Iterator<Item = KvPair>) -> Vec<KvPair> {
+        let pairs: Vec<_> = pairs.collect();
+        let bytes: usize =
+            pairs.iter().map(|pair| pair.key.len() + pair.value.len() + ROW_BYTES).sum();
+        if self.answer_bytes.is_none_or(|most| bytes <= most) {
+            return pairs;
+        }
+        let error = KeyError { abort: "too large".to_owned(), ..KeyError::default() };
+        vec![KvPair { error: Some(error.into()), ..KvPair::default() }]
     }
 
     /// Returns the start timestamp of the last transaction that ended at a key.

@@ -1,9 +1,10 @@
 //! The guarantees of raw calls.
 
 use bytes::Bytes;
+use tinykv_client::Swap;
 use tinykv_client::error::Cause;
 
-use crate::world::World;
+use crate::world::{Fault, World};
 
 #[tokio::test]
 async fn puts_and_deletes_take_effect() {
@@ -82,6 +83,7 @@ async fn invalid_requests_are_not_sent() {
         raw.put("", "v").await,
         raw.put(vec![b'k'; 8193], "v").await,
         raw.put("k", vec![0; (6 << 20) + 1]).await,
+        raw.compare_and_swap("k", Some(vec![0; 5 << 20].into()), vec![0; 5 << 20]).await.map(drop),
         raw.delete("").await,
         raw.get("").await.map(drop),
     ];
@@ -90,4 +92,22 @@ async fn invalid_requests_are_not_sent() {
         assert!(!error.is_retryable() && !error.is_undetermined());
     }
     assert!(world.state().calls.is_empty());
+}
+
+#[tokio::test]
+async fn a_swap_reports_what_it_found_and_is_never_repeated() {
+    let world = World::start(1).await;
+    let raw = world.client().await.raw();
+    let swap = |old: Option<&'static str>, new: &'static str| {
+        raw.compare_and_swap("k", old.map(Bytes::from), new)
+    };
+    assert_eq!(swap(Some(""), "1").await.unwrap(), Swap::Found(None));
+    assert_eq!(swap(None, "").await.unwrap(), Swap::Done);
+    assert_eq!(swap(None, "1").await.unwrap(), Swap::Found(Some(Bytes::new())));
+    world.fault("raw_compare_and_swap", Fault::LoseAnswer);
+    assert!(swap(Some(""), "1").await.unwrap_err().is_undetermined());
+    world.state().model.swap_error = format!("{}: the leader has changed", proto::OUTCOME_UNKNOWN);
+    assert!(swap(Some("1"), "2").await.unwrap_err().is_undetermined());
+    assert_eq!(world.count("raw_compare_and_swap"), 5);
+    assert_eq!(raw.get("k").await.unwrap(), Some("2".into()));
 }

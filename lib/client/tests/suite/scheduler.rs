@@ -25,6 +25,7 @@ fn region(id: u64, start: &'static str, end: &'static str) -> Region {
         region_epoch: Some(RegionEpoch { conf_ver: 1, version: 1 }),
         peers: vec![Peer { id: id * 10, store_id: 1 }],
         merge: None,
+        learners: Vec::new(),
     }
 }
 

@@ -7,25 +7,20 @@ use proto::kvrpcpb::{self, KvPair};
 use proto::schedulerpb::scheduler_server::{Scheduler, SchedulerServer};
 use proto::schedulerpb::{self as pd, Member, ResponseHeader};
 use proto::tikvpb::tikv_server::Tikv;
-use proto::tinykvpb::tiny_kv_server::{TinyKv, TinyKvServer};
-use proto::{coprocessor, raft_serverpb, tikvpb};
+use proto::{coprocessor, tikvpb};
 use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::streams::{self, Messages};
 use crate::world::{Arrival, World};
 
 type Answer<T> = Result<Response<T>, Status>;
 
+#[derive(Clone)]
 pub(crate) struct StoreService {
     pub(crate) world: World,
     pub(crate) id: u64,
-}
-
-impl StoreService {
-    pub(crate) fn into_server(self) -> TinyKvServer<Self> {
-        TinyKvServer::new(self)
-    }
 }
 
 /// Returns a key in the encoding in which regions order transactional keys.
@@ -39,29 +34,16 @@ fn encode_all<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Vec<Bytes> {
     keys.into_iter().map(|key| encode(key)).collect()
 }
 
-/// A response that may contain pairs after the end of the region.
-trait Cut {
-    fn cut(&mut self, _end: &Bytes) {}
+/// A response of the model.
+trait Modelled {
+    /// Returns the raw pairs. The store reports an error among them as a status.
+    fn raw_pairs(&self) -> &[KvPair] {
+        &[]
+    }
 
     /// Returns whether the store waits for a better response.
     fn waits(&self) -> bool {
         false
-    }
-}
-
-fn cut(pairs: &mut Vec<KvPair>, is_inside: impl Fn(&Bytes) -> bool) {
-    pairs.retain(|pair| is_inside(&pair.key));
-}
-
-impl Cut for kvrpcpb::ScanResponse {
-    fn cut(&mut self, end: &Bytes) {
-        cut(&mut self.pairs, |key| proto::region::is_before_end(&encode(key), end));
-    }
-}
-
-impl Cut for kvrpcpb::RawScanResponse {
-    fn cut(&mut self, end: &Bytes) {
-        cut(&mut self.kvs, |key| proto::region::is_before_end(key, end));
     }
 }
 
@@ -71,6 +53,16 @@ macro_rules! arms {
         $($absent:ident($input:ty) -> $output:ty;)*) => {
         #[tonic::async_trait]
         impl $service for StoreService {
+            type BatchCommandsStream = Messages;
+
+            async fn batch_commands(
+                &self,
+                request: Request<Streaming<tikvpb::BatchCommandsRequest>>,
+            ) -> Answer<Messages> {
+                let opened = streams::open(self, request.into_inner());
+                opened.map(Response::new).ok_or_else(|| Status::unimplemented("not here"))
+            }
+
             $(async fn $name(&self, request: Request<$request>) -> Answer<$response> {
                 let $it = request.into_inner();
                 let keys: Vec<Bytes> = $keys;
@@ -93,7 +85,9 @@ macro_rules! arms {
                             }
                             tokio::time::sleep(Duration::from_millis(2)).await;
                         }
-                        response.cut(&region.1);
+                        if response.raw_pairs().iter().any(|pair| pair.error.is_some()) {
+                            return Err(Status::invalid_argument("too large"));
+                        }
                         if loses_answer {
                             return Err(Status::unavailable("the answer was lost"));
                         }
@@ -110,28 +104,20 @@ macro_rules! arms {
 }
 
 arms! {
-    TinyKv {
+    Tikv {
         kv_get(kvrpcpb::GetRequest) -> kvrpcpb::GetResponse: |it| vec![encode(&it.key)];
-        kv_scan(kvrpcpb::ScanRequest) -> kvrpcpb::ScanResponse: |it| vec![encode(&it.start_key)];
+        kv_scan(kvrpcpb::ScanRequest) -> kvrpcpb::ScanResponse:
+            |it| if it.reverse { Vec::new() } else { vec![encode(&it.start_key)] };
+        kv_batch_get(tikvpb::BatchGetRequest) -> tikvpb::BatchGetResponse: |it| encode_all(&it.keys);
         raw_get(kvrpcpb::RawGetRequest) -> kvrpcpb::RawGetResponse: |it| vec![it.key.clone()];
         raw_put(kvrpcpb::RawPutRequest) -> kvrpcpb::RawPutResponse: |it| vec![it.key.clone()];
         raw_delete(kvrpcpb::RawDeleteRequest) -> kvrpcpb::RawDeleteResponse:
             |it| vec![it.key.clone()];
-        raw_scan(kvrpcpb::RawScanRequest) -> kvrpcpb::RawScanResponse:
-            |it| vec![it.start_key.clone()];
-    }
-    kv_prewrite(kvrpcpb::PrewriteRequest) -> kvrpcpb::PrewriteResponse;
-    kv_commit(kvrpcpb::CommitRequest) -> kvrpcpb::CommitResponse;
-    kv_check_txn_status(kvrpcpb::CheckTxnStatusRequest) -> kvrpcpb::CheckTxnStatusResponse;
-    kv_batch_rollback(kvrpcpb::BatchRollbackRequest) -> kvrpcpb::BatchRollbackResponse;
-    kv_resolve_lock(kvrpcpb::ResolveLockRequest) -> kvrpcpb::ResolveLockResponse;
-    raft(Streaming<raft_serverpb::RaftMessage>) -> raft_serverpb::Done;
-    snapshot(Streaming<raft_serverpb::SnapshotChunk>) -> raft_serverpb::Done;
-    coprocessor(coprocessor::Request) -> coprocessor::Response;
-}
-
-arms! {
-    Tikv {
+        raw_scan(tikvpb::RawScanRequest) -> tikvpb::RawScanResponse:
+            |it| if it.reverse { Vec::new() } else { vec![it.start_key.clone()] };
+        raw_batch_get(tikvpb::RawBatchGetRequest) -> tikvpb::RawBatchGetResponse: |it| it.keys.clone();
+        raw_compare_and_swap(tikvpb::RawCasRequest) -> tikvpb::RawCasResponse:
+            |it| vec![it.key.clone()];
         kv_prewrite(tikvpb::PrewriteRequest) -> tikvpb::PrewriteResponse:
             |it| encode_all(it.mutations.iter().map(|mutation| &mutation.key));
         kv_commit(tikvpb::CommitRequest) -> kvrpcpb::CommitResponse: |it| encode_all(&it.keys);
@@ -148,25 +134,51 @@ arms! {
         kv_txn_heart_beat(tikvpb::TxnHeartBeatRequest) -> tikvpb::TxnHeartBeatResponse:
             |it| vec![encode(&it.primary_lock)];
     }
+    kv_cleanup(tikvpb::CleanupRequest) -> tikvpb::CleanupResponse;
+    kv_scan_lock(tikvpb::ScanLockRequest) -> tikvpb::ScanLockResponse;
+    kv_delete_range(tikvpb::DeleteRangeRequest) -> tikvpb::DeleteRangeResponse;
+    raw_batch_put(tikvpb::RawBatchPutRequest) -> tikvpb::RawBatchPutResponse;
+    raw_batch_delete(tikvpb::RawBatchDeleteRequest) -> tikvpb::RawBatchDeleteResponse;
+    raw_delete_range(tikvpb::RawDeleteRangeRequest) -> tikvpb::RawDeleteRangeResponse;
+    raw_batch_scan(tikvpb::RawBatchScanRequest) -> tikvpb::RawBatchScanResponse;
+    unsafe_destroy_range(tikvpb::UnsafeDestroyRangeRequest) -> tikvpb::UnsafeDestroyRangeResponse;
+    split_region(tikvpb::SplitRegionRequest) -> tikvpb::SplitRegionResponse;
+    raw_get_key_ttl(tikvpb::RawGetKeyTtlRequest) -> tikvpb::RawGetKeyTtlResponse;
+    coprocessor(coprocessor::Request) -> coprocessor::Response;
 }
 
-impl Cut for tikvpb::PessimisticLockResponse {
+impl Modelled for tikvpb::RawScanResponse {
+    fn raw_pairs(&self) -> &[KvPair] {
+        &self.kvs
+    }
+}
+
+impl Modelled for tikvpb::RawBatchGetResponse {
+    fn raw_pairs(&self) -> &[KvPair] {
+        &self.pairs
+    }
+}
+
+impl Modelled for tikvpb::PessimisticLockResponse {
     fn waits(&self) -> bool {
         self.errors.iter().any(|error| error.locked.is_some())
     }
 }
 
-impl Cut for tikvpb::PessimisticRollbackResponse {}
-impl Cut for tikvpb::TxnHeartBeatResponse {}
-impl Cut for kvrpcpb::GetResponse {}
-impl Cut for tikvpb::PrewriteResponse {}
-impl Cut for kvrpcpb::CommitResponse {}
-impl Cut for tikvpb::CheckTxnStatusResponse {}
-impl Cut for kvrpcpb::BatchRollbackResponse {}
-impl Cut for kvrpcpb::ResolveLockResponse {}
-impl Cut for kvrpcpb::RawGetResponse {}
-impl Cut for kvrpcpb::RawPutResponse {}
-impl Cut for kvrpcpb::RawDeleteResponse {}
+impl Modelled for tikvpb::PessimisticRollbackResponse {}
+impl Modelled for tikvpb::TxnHeartBeatResponse {}
+impl Modelled for kvrpcpb::ScanResponse {}
+impl Modelled for tikvpb::BatchGetResponse {}
+impl Modelled for tikvpb::RawCasResponse {}
+impl Modelled for kvrpcpb::GetResponse {}
+impl Modelled for tikvpb::PrewriteResponse {}
+impl Modelled for kvrpcpb::CommitResponse {}
+impl Modelled for tikvpb::CheckTxnStatusResponse {}
+impl Modelled for kvrpcpb::BatchRollbackResponse {}
+impl Modelled for kvrpcpb::ResolveLockResponse {}
+impl Modelled for kvrpcpb::RawGetResponse {}
+impl Modelled for kvrpcpb::RawPutResponse {}
+impl Modelled for kvrpcpb::RawDeleteResponse {}
 
 pub(crate) struct SchedulerService {
     pub(crate) world: World,

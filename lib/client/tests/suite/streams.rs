@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use proto::tinykvext as ext;
-use proto::tinykvext::batched_request::Request as AnyRequest;
-use proto::tinykvext::batched_response::Response as AnyResponse;
-use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
-use proto::tinykvext::{BatchRequest, BatchResponse, BatchedRequest, BatchedResponse};
+use proto::tikvpb::batched_request::Request as AnyRequest;
+use proto::tikvpb::batched_response::Response as AnyResponse;
+use proto::tikvpb::tikv_server::Tikv;
+use proto::tikvpb::{
+    BatchCommandsRequest, BatchCommandsResponse, BatchedRequest, BatchedResponse, Failure,
+};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::task::JoinSet;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use crate::services::StoreService;
 
@@ -27,35 +28,18 @@ pub(crate) enum Ending {
     Nonsense,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
-type Message = Result<BatchResponse, Status>;
+type Message = Result<BatchCommandsResponse, Status>;
 
-pub(crate) struct StreamService(pub(crate) Arc<StoreService>);
-
-impl StreamService {
-    pub(crate) fn into_server(self) -> TinyKvExtServer<Self> {
-        TinyKvExtServer::new(self)
-    }
-}
-
-mod kv {
-    pub(super) use proto::tinykvpb::tiny_kv_server::TinyKv as Calls;
-}
-
-mod tikv {
-    pub(super) use proto::tikvpb::tikv_server::Tikv as Calls;
-}
+pub(crate) type Messages = ReceiverStream<Message>;
 
 macro_rules! serve {
-    ($($service:ident {
-        $($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+
-    })+) => {
+    ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
         async fn call(service: &StoreService, request: AnyRequest) -> Result<AnyResponse, Status> {
             match request {
-                $($(AnyRequest::$batched(request) => {
-                    let response = $service::Calls::$method(service, Request::new(*request)).await?;
+                $(AnyRequest::$batched(request) => {
+                    let response = Tikv::$method(service, Request::new(*request)).await?;
                     Ok(AnyResponse::$batched(response.into_inner()))
-                })+)+
+                })+
             }
         }
     };
@@ -64,23 +48,30 @@ macro_rules! serve {
 proto::for_each_call!(serve);
 
 /// Serves a request, and sends the response in its own message.
-async fn serve(service: Arc<StoreService>, request: BatchedRequest, sender: Sender<Message>) {
-    let BatchedRequest { id, request, .. } = request;
+async fn serve(
+    service: Arc<StoreService>,
+    id: u64,
+    request: BatchedRequest,
+    sender: Sender<Message>,
+) {
+    let BatchedRequest { request } = request;
     let result = call(&service, request.expect("the client sends no empty request")).await;
-    let failure = |status: Status| ext::Failure {
+    let failure = |status: Status| Failure {
         code: u32::try_from(i32::from(status.code())).expect("a code"),
         message: status.message().to_owned(),
     };
     let response = Some(result.unwrap_or_else(|status| AnyResponse::Failure(failure(status))));
-    let responses = vec![BatchedResponse { id, response }];
+    let responses = vec![BatchedResponse { response }];
     // The client may be gone.
-    let _ = sender.send(Ok(BatchResponse { responses, is_closing: false })).await;
+    let _ = sender
+        .send(Ok(BatchCommandsResponse { responses, request_ids: vec![id], is_closing: false }))
+        .await;
 }
 
 /// Serves a stream.
 async fn talk(
     service: Arc<StoreService>,
-    mut requests: Streaming<BatchRequest>,
+    mut requests: Streaming<BatchCommandsRequest>,
     answers: Sender<Message>,
 ) {
     let mut endings = service.world.endings();
@@ -90,8 +81,8 @@ async fn talk(
             message = requests.message() => {
                 let Ok(Some(batch)) = message else { break };
                 service.world.state().calls.push(("message", service.id));
-                for request in batch.requests {
-                    running.spawn(serve(Arc::clone(&service), request, answers.clone()));
+                for (id, request) in batch.request_ids.into_iter().zip(batch.requests) {
+                    running.spawn(serve(Arc::clone(&service), id, request, answers.clone()));
                 }
             }
             ending = endings.recv() => {
@@ -104,9 +95,12 @@ async fn talk(
                         let _ = answers.send(Err(Status::invalid_argument("no batch"))).await;
                         return;
                     }
-                    Ending::Closing => BatchResponse { is_closing: true, ..Default::default() },
-                    Ending::Nonsense => BatchResponse {
-                        responses: vec![BatchedResponse { id: u64::MAX, response: None }],
+                    Ending::Closing => {
+                        BatchCommandsResponse { is_closing: true, ..Default::default() }
+                    }
+                    Ending::Nonsense => BatchCommandsResponse {
+                        responses: vec![BatchedResponse { response: None }],
+                        request_ids: vec![u64::MAX],
                         is_closing: false,
                     },
                 };
@@ -117,48 +111,16 @@ async fn talk(
     while running.join_next().await.is_some() {}
 }
 
-/// Implements calls that the tests do not use.
-macro_rules! absent {
-    ($($name:ident($request:ident) -> $response:ident;)+) => {
-        #[tonic::async_trait]
-        impl TinyKvExt for StreamService {
-            type BatchStream = ReceiverStream<Message>;
-
-            async fn batch(
-                &self,
-                request: Request<Streaming<BatchRequest>>,
-            ) -> Answer<Self::BatchStream> {
-                {
-                    let mut state = self.0.world.state();
-                    state.calls.push(("batch", self.0.id));
-                    if state.has_no_streams {
-                        return Err(Status::unimplemented("not here"));
-                    }
-                }
-                let (answers, receiver) = mpsc::channel(64);
-                tokio::spawn(talk(Arc::clone(&self.0), request.into_inner(), answers));
-                Ok(Response::new(ReceiverStream::new(receiver)))
-            }
-
-            $(async fn $name(&self, _: Request<ext::$request>) -> Answer<ext::$response> {
-                Err(Status::unimplemented("not here"))
-            })+
-        }
-    };
-}
-
-absent! {
-    kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse;
-    raw_delete_range(RawDeleteRangeRequest) -> DeleteRangeResponse;
-    count_range_deletes(CountRangeDeletesRequest) -> CountRangeDeletesResponse;
-    split_region(SplitRegionRequest) -> SplitRegionResponse;
-    transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse;
-    add_peer(ChangePeerRequest) -> ChangePeerResponse;
-    remove_peer(ChangePeerRequest) -> ChangePeerResponse;
-    compute_hash(ComputeHashRequest) -> ComputeHashResponse;
-    region_state(RegionStateRequest) -> RegionStateResponse;
-    raft_state(RaftStateRequest) -> RaftStateResponse;
-    store_load(StoreLoadRequest) -> StoreLoadResponse;
-    scan_locks(ScanLocksRequest) -> ScanLocksResponse;
-    scan_changes(ScanChangesRequest) -> ScanChangesResponse;
+/// Starts a stream, if the stores support it.
+pub(crate) fn open(
+    service: &StoreService,
+    requests: Streaming<BatchCommandsRequest>,
+) -> Option<Messages> {
+    service.world.state().calls.push(("batch", service.id));
+    if service.world.state().has_no_streams {
+        return None;
+    }
+    let (answers, receiver) = mpsc::channel(64);
+    tokio::spawn(talk(Arc::new(service.clone()), requests, answers));
+    Some(ReceiverStream::new(receiver))
 }

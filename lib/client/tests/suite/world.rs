@@ -89,12 +89,9 @@ impl World {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
             let address = listener.local_addr().expect("it is bound").to_string();
             world.state().stores.push(Store { id, address, ..Store::default() });
-            let service = || crate::services::StoreService { world: world.clone(), id };
-            let streams = crate::streams::StreamService(Arc::new(service()));
+            let service = crate::services::StoreService { world: world.clone(), id };
             let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-            let server = Server::builder().add_service(service().into_server());
-            let server = server.add_service(TikvServer::new(service()));
-            let server = server.add_service(streams.into_server());
+            let server = Server::builder().add_service(TikvServer::new(service));
             tokio::spawn(server.serve_with_incoming(incoming));
         }
         let service = crate::services::SchedulerService { world: world.clone() };

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::cluster::{Cluster, Region, Store, StoreState};
 use super::words::{any, count, plural, stores};
+use super::zones;
 
 /// A disk with less free space than one part in this many needs an administrator.
 const DISK_PARTS: u64 = 20;
@@ -64,7 +65,7 @@ pub(super) fn assess(cluster: &Cluster) -> Assessment {
             [_] => format!("{} is being emptied; let it run until then.", stores(&leaving)),
             _ => format!("{} are being emptied; let them run until then.", stores(&leaving)),
         };
-        assessment(Level::Healthy, "Healthy.", text, advice)
+        zones::assess(cluster, assessment(Level::Healthy, "Healthy.", text, advice))
     });
     if !cluster.is_complete && !cluster.regions.is_empty() {
         let known = cluster.regions.len();
@@ -182,7 +183,8 @@ fn full_disks(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
 
 fn few_replicas(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
     let wanted = cluster.replicas;
-    let is_growing = |region: &&Region| region.stores.len() < wanted || !region.useless.is_empty();
+    let is_growing =
+        |region: &&Region| region.voters().count() < wanted || !region.useless.is_empty();
     let few = cluster.regions.iter().filter(is_growing).count();
     let text = outlook(spare(cluster, absent));
     let missing = wanted.saturating_sub(cluster.stores.len());

@@ -27,6 +27,9 @@ pub(super) struct Cluster {
 pub(super) struct Store {
     pub(super) id: u64,
     pub(super) address: String,
+    /// Empty if the store has no such label.
+    #[serde(skip)]
+    pub(super) zone: String,
     pub(super) state: StoreState,
     /// Whether an administrator keeps leaders away from the store.
     #[serde(skip)]
@@ -75,6 +78,9 @@ pub(super) struct Region {
     /// The ids of the replicas, in the order of `stores`.
     #[serde(skip)]
     pub(super) peers: Vec<u64>,
+    /// Those of the stores whose replica does not vote yet.
+    #[serde(skip)]
+    pub(super) learners: Vec<u64>,
     /// Those of the stores whose replica is of no use: it does not have all data yet, or the store was removed.
     #[serde(skip)]
     pub(super) useless: Vec<u64>,
@@ -134,6 +140,11 @@ impl StoreState {
 }
 
 impl Region {
+    /// Returns the stores whose replicas vote.
+    pub(super) fn voters(&self) -> impl Iterator<Item = &u64> {
+        self.stores.iter().filter(|store| !self.learners.contains(store))
+    }
+
     /// Returns whether nobody has said who leads.
     pub(super) fn is_unknown(&self) -> bool {
         self.leader.is_none() && !self.is_electing
@@ -142,9 +153,9 @@ impl Region {
     /// Returns how many more stores may fail before the region has no majority. A negative number means that it has
     /// none now.
     pub(super) fn spare(&self, absent: &[u64]) -> isize {
-        let all = self.stores.len().cast_signed();
+        let all = self.voters().count().cast_signed();
         let is_useful = |store: &&u64| !absent.contains(store) && !self.useless.contains(store);
-        let responding = self.stores.iter().filter(is_useful).count();
+        let responding = self.voters().filter(is_useful).count();
         responding.cast_signed() - (all / 2 + 1)
     }
 }

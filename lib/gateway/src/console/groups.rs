@@ -241,6 +241,7 @@ fn change_of_role((old, new): &Pair<'_>) -> Option<String> {
         (_, Some(Role::Leader)) => format!("became leader in term {term}"),
         (_, Some(Role::OldLeader)) => format!("does not know yet that term {term} has ended"),
         (_, Some(Role::Candidate)) => "asks for votes".to_owned(),
+        (_, Some(Role::Learner)) => "gets the data, and does not vote yet".to_owned(),
         (_, Some(Role::Follower)) => format!("follows in term {term}"),
     };
     Some(format!("Store {} {what}.", new.store))

@@ -36,8 +36,8 @@ enum Kind {
 /// Translates a message of a store.
 pub(super) fn message(from: u64, sent: &SentMessage) -> Message {
     use MessageType::{
-        MsgAppend, MsgAppendResponse, MsgBeat, MsgHeartbeat, MsgHeartbeatResponse, MsgHup,
-        MsgPropose, MsgReadIndex, MsgReadIndexResponse, MsgRequestPreVote,
+        MsgAppend, MsgAppendResponse, MsgBeat, MsgCommit, MsgHeartbeat, MsgHeartbeatResponse,
+        MsgHup, MsgPropose, MsgReadIndex, MsgReadIndexResponse, MsgRequestPreVote,
         MsgRequestPreVoteResponse, MsgRequestVote, MsgRequestVoteResponse, MsgSnapshot,
         MsgTimeoutNow, MsgTransferLeader,
     };
@@ -47,6 +47,7 @@ pub(super) fn message(from: u64, sent: &SentMessage) -> Message {
             (Kind::Entries, entries(index + 1, index + sent.entries))
         }
         (MsgAppend, _) => (Kind::Heartbeat, format!("committed up to entry {commit}")),
+        (MsgCommit, _) => (Kind::Heartbeat, format!("committed up to entry {index}")),
         (MsgSnapshot, _) => (Kind::Entries, "a snapshot".to_owned()),
         (MsgHeartbeat, _) => (Kind::Heartbeat, format!("heartbeat in term {term}")),
         (MsgHeartbeatResponse, _) => (Kind::Accepted, "heard the heartbeat".to_owned()),

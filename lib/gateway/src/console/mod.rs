@@ -32,6 +32,7 @@ mod peers;
 mod recorder;
 mod view;
 mod words;
+mod zones;
 
 use std::io;
 use std::sync::Arc;

@@ -263,8 +263,8 @@ async fn describe(client: &Client, scan: &mut Option<Scan>) -> Option<Cluster> {
         };
         // The free space changes all the time, and a page needs no more digits than this.
         let available = available - available % (capacity / 1000).max(1);
-        let metapb::Store { id, address, is_drained, .. } = store;
-        Store { id, address, state, is_drained, capacity, available, leaders: 0, replicas: 0 }
+        let metapb::Store { id, address, zone, is_drained, .. } = store;
+        Store { id, address, zone, state, is_drained, capacity, available, ..Store::default() }
     });
     let by_id: BTreeMap<u64, Store> = stores.map(|store| (store.id, store)).collect();
     let is_useless = |region: &Region, store: &u64| {
@@ -345,6 +345,7 @@ fn is_removed(status: &StoreStatus) -> bool {
 
 fn region(found: RegionAndLeader) -> Region {
     let RegionAndLeader { region, leader } = found;
+    let learners = region.peers.iter().filter(|peer| region.is_learner(peer.id));
     Region {
         id: region.id,
         start: boundary(&region.start_key),
@@ -353,6 +354,7 @@ fn region(found: RegionAndLeader) -> Region {
         peers: region.peers.iter().map(|peer| peer.id).collect(),
         leader: leader.map(|leader| leader.store_id),
         is_electing: false,
+        learners: learners.map(|peer| peer.store_id).collect(),
         useless: Vec::new(),
     }
 }
@@ -371,7 +373,7 @@ fn parts(cluster: &Cluster) -> Parts {
     parts.put("assessment", &assess(cluster));
     parts.put("replicas", &cluster.replicas);
     parts.put("complete", &cluster.is_complete);
-    let replicas = cluster.regions.iter().map(|region| region.stores.len());
+    let replicas = cluster.regions.iter().map(|region| region.voters().count());
     let (fewest, most) = (replicas.clone().min(), replicas.max());
     parts.put("regions", &(cluster.regions.len(), fewest, most));
     for store in &cluster.stores {

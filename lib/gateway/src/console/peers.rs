@@ -49,6 +49,8 @@ pub(super) enum Role {
     OldLeader,
     /// The peer follows a leader.
     Follower,
+    /// The peer follows a leader, and does not vote yet.
+    Learner,
     /// The peer asks for votes.
     Candidate,
 }
@@ -94,6 +96,7 @@ fn describe(region: &Region, states: &[Option<RaftStateResponse>]) -> Vec<Peer> 
                 Role::OldLeader
             }
             State::Leader => Role::Leader,
+            State::Follower if region.learners.contains(store) => Role::Learner,
             State::Follower => Role::Follower,
             State::PreCandidate | State::Candidate => Role::Candidate,
         };

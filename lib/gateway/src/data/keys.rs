@@ -1,12 +1,14 @@
 //! Reads, writes and deletes a single key.
 //!
 //! The key is the rest of the path, or the parameter `key`. A transactional write is a transaction that also checks the
-//! condition of the request, so no other write comes between the check and the write.
+//! condition of the request, so no other write comes between the check and the write. A raw write with a
+//! condition is a compare-and-swap.
 
 use axum::body::{Body, Bytes};
 use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Response};
+use tinykv_client::{Raw, Swap};
 
 use super::Api;
 use super::condition::{Condition, condition_failed, etag, is_known};
@@ -16,6 +18,9 @@ use crate::problem::Problem;
 
 /// The largest value that stores accept.
 pub(crate) const VALUE_BYTES_MAX: usize = 6 << 20;
+
+/// How often a raw write tries to swap a value that changes, but still meets the condition.
+const SWAPS_MAX: usize = 16;
 
 /// The media type of values.
 pub(crate) const OCTETS: &str = "application/octet-stream";
@@ -103,9 +108,9 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
         }
     };
     let value = call.hold(value.ok_or_else(missing)?)?;
-    let Some(at) = at else { return Ok(([(CONTENT_TYPE, OCTETS)], value).into_response()) };
     let tag = etag(&value);
-    let tags = [(ETAG, tag.clone()), (AT, at.to_string())];
+    let at = at.map(|at| (AT, at.to_string()));
+    let tags = AppendHeaders(at.into_iter().chain([(ETAG, tag.clone())]));
     if is_known(&headers, &tag) {
         return Ok((StatusCode::NOT_MODIFIED, tags).into_response());
     }
@@ -122,17 +127,13 @@ pub(crate) async fn put(
     let Target { kind, key, parameters } = Target::read(&uri)?;
     let key = written(key, parameters)?;
     let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
+    let condition = Condition::of_write(&headers)?;
     match kind {
-        Keys::Raw => {
-            check_unconditional(&headers)?;
-            api.client.raw().put(key, value).await?;
-            Ok(StatusCode::NO_CONTENT.into_response())
-        }
-        Keys::Transactional => {
-            write(&api, &key, Some(&value), &Condition::of_write(&headers)?).await?;
-            Ok((StatusCode::NO_CONTENT, [(ETAG, etag(&value))]).into_response())
-        }
+        Keys::Raw if condition == Condition::None => api.client.raw().put(key, &value).await?,
+        Keys::Raw => swap(&api.client.raw(), &key, &value, &condition).await?,
+        Keys::Transactional => write(&api, &key, Some(&value), &condition).await?,
     }
+    Ok((StatusCode::NO_CONTENT, [(ETAG, etag(&value))]).into_response())
 }
 
 /// Deletes a key, which need not exist.
@@ -172,12 +173,28 @@ async fn write(
     if api.client.transact(transaction).await? { Ok(()) } else { Err(condition_failed()) }
 }
 
-/// Refuses the conditions that a raw write cannot check.
+/// Writes a raw key, if the condition holds.
+async fn swap(raw: &Raw, key: &Bytes, value: &Bytes, condition: &Condition) -> Result<(), Problem> {
+    let mut found = if *condition == Condition::Absent { None } else { raw.get(key).await? };
+    for _ in 0..SWAPS_MAX {
+        if !condition.holds(found.as_deref()) {
+            return Err(condition_failed());
+        }
+        match raw.compare_and_swap(key, found, value).await? {
+            Swap::Done => return Ok(()),
+            Swap::Found(other) => found = other,
+        }
+    }
+    let detail = "other clients keep changing the key; send the request again";
+    Err(Problem::new(StatusCode::CONFLICT, "conflict", detail))
+}
+
+/// Refuses the conditions that a raw delete cannot check.
 fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
     if !headers.contains_key(IF_MATCH) && !headers.contains_key(IF_NONE_MATCH) {
         return Ok(());
     }
     let detail =
-        "raw writes have no conditions; leave out If-Match and If-None-Match, or use /v1/keys";
+        "raw deletes have no conditions; leave out If-Match and If-None-Match, or use /v1/keys";
     Err(Problem::invalid(detail))
 }

@@ -1,13 +1,16 @@
 //! Lists keys and values, page by page.
 //!
 //! A page ends at its limit of pairs or of bytes, and contains a cursor for the next one. The cursor contains the rest
-//! of the range, and the timestamp: all pages of transactional keys show the same state.
+//! of the range, and the timestamp: all pages of transactional keys show the same state. A list of named
+//! keys is a batch get, and has one page.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::Bytes;
 use axum::response::Response;
 use codec::text::encode_base64;
 use serde::Serialize;
-use tinykv_client::{Raw, Snapshot, Timestamp, Transaction, prefix_end};
+use tinykv_client::{Direction, Raw, Snapshot, Timestamp, Transaction, prefix_end};
 use utoipa::ToSchema;
 
 use super::call::Call;
@@ -31,6 +34,9 @@ const FIRST_STEP: usize = 2;
 /// How many pairs the gateway reads at once at most. After small values, large ones may follow.
 const STEP_MAX: usize = 128;
 
+/// How many named keys the gateway reads at once. Each may have the largest value.
+const KEYS_STEP: usize = 16;
+
 /// The keys that are not read yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rest {
@@ -39,23 +45,27 @@ struct Rest {
     start: Bytes,
     /// Exclusive. Empty stands for the end of the key space.
     end: Bytes,
+    direction: Direction,
 }
 
 impl Rest {
     fn to_cursor(&self) -> String {
         let at = self.at.get().to_be_bytes();
         let length = u32::try_from(self.start.len()).expect("keys are short").to_be_bytes();
-        encode_base64(&[&at[..], &length, &self.start, &self.end].concat())
+        let reverse = [u8::from(self.direction == Direction::Reverse)];
+        encode_base64(&[&at[..], &reverse, &length, &self.start, &self.end].concat())
     }
 
     fn from_cursor(cursor: &[u8]) -> Result<Self, Problem> {
         let bytes = text::decode("cursor", cursor)?;
         let read = || {
             let (at, rest) = bytes.split_first_chunk()?;
+            let (reverse, rest) = rest.split_first()?;
+            let direction = *[Direction::Forward, Direction::Reverse].get(usize::from(*reverse))?;
             let (length, keys) = rest.split_first_chunk()?;
             let (start, end) = keys.split_at_checked(u32::from_be_bytes(*length) as usize)?;
             let at = Timestamp::new(u64::from_be_bytes(*at));
-            Some(Rest { at, start: bytes.slice_ref(start), end: bytes.slice_ref(end) })
+            Some(Rest { at, start: bytes.slice_ref(start), end: bytes.slice_ref(end), direction })
         };
         read()
             .ok_or_else(|| Problem::invalid("the cursor is damaged; use `next` of a page as it is"))
@@ -80,6 +90,30 @@ pub(crate) enum Origin<'a> {
     Transaction(&'a Transaction),
 }
 
+impl<'a> Origin<'a> {
+    /// Returns the timestamp of a snapshot. No other parameter may remain.
+    async fn timestamp(
+        &self,
+        api: &Api,
+        mut parameters: Parameters,
+    ) -> Result<Option<Timestamp>, Problem> {
+        if !matches!(self, Origin::Snapshot) {
+            return parameters.finish().map(|()| None);
+        }
+        let at = parameters.take_number("at")?;
+        parameters.finish()?;
+        api.timestamp(at).await.map(Some)
+    }
+
+    fn source(self, api: &Api, at: Timestamp) -> Source<'a> {
+        match self {
+            Origin::Raw => Source::Raw(api.client.raw()),
+            Origin::Snapshot => Source::Snapshot(api.client.snapshot(at)),
+            Origin::Transaction(txn) => Source::Transaction(txn),
+        }
+    }
+}
+
 /// Returns a page of keys and values.
 pub(crate) async fn get(
     api: &Api,
@@ -87,6 +121,19 @@ pub(crate) async fn get(
     origin: Origin<'_>,
     mut parameters: Parameters,
 ) -> Result<Response, Problem> {
+    let mut keys = BTreeSet::new();
+    while let Some(key) = parameters.take_key("keys")? {
+        keys.insert(key);
+        if keys.len() > LIMIT_MAX {
+            return Err(Problem::invalid(format!("a list names at most {LIMIT_MAX} keys")));
+        }
+    }
+    if !keys.is_empty() {
+        let at = origin.timestamp(api, parameters).await?;
+        let keys: Vec<Bytes> = keys.into_iter().collect();
+        let pairs = read_keys(call, &origin.source(api, at.unwrap_or_default()), &keys).await?;
+        return json(call, &Page { at: at.map(|at| at.to_string()), pairs, next: None });
+    }
     let limit = parameters.take_number("limit")?.map_or(Ok(LIMIT), usize::try_from);
     let limit = limit.ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
     let limit = limit
@@ -108,17 +155,16 @@ pub(crate) async fn get(
         let mut take = |name| parameters.take_key(name).map(Option::unwrap_or_default);
         let (prefix, start, end) = (take("prefix")?, take("start")?, take("end")?);
         let end = first_end(end, prefix_end(&prefix));
-        let at = if has_timestamp { parameters.take_number("at")? } else { None };
-        parameters.finish()?;
-        let at = if has_timestamp { api.timestamp(at).await? } else { Timestamp::default() };
-        Rest { at, start: start.max(prefix), end }
+        let direction = match parameters.take_text("reverse").as_deref() {
+            None | Some(b"false") => Direction::Forward,
+            Some(b"true") => Direction::Reverse,
+            Some(_) => return Err(Problem::invalid("reverse must be true or false")),
+        };
+        let at = origin.timestamp(api, parameters).await?.unwrap_or_default();
+        Rest { at, start: start.max(prefix), end, direction }
     };
     let at = has_timestamp.then(|| rest.at.to_string());
-    let source = match origin {
-        Origin::Raw => Source::Raw(api.client.raw()),
-        Origin::Snapshot => Source::Snapshot(api.client.snapshot(rest.at)),
-        Origin::Transaction(txn) => Source::Transaction(txn),
-    };
+    let source = origin.source(api, rest.at);
     let (pairs, next) = read(call, &source, rest, limit).await?;
     json(call, &Page { at, pairs, next: next.map(|rest| rest.to_cursor()) })
 }
@@ -147,12 +193,39 @@ enum Source<'a> {
 
 impl Source<'_> {
     async fn page(&self, rest: &Rest, limit: u32) -> tinykv_client::Result<tinykv_client::Page> {
+        let Rest { start, end, direction, .. } = rest;
         match self {
-            Source::Raw(raw) => raw.scan_page(&rest.start, &rest.end, limit).await,
-            Source::Snapshot(snapshot) => snapshot.scan_page(&rest.start, &rest.end, limit).await,
-            Source::Transaction(txn) => txn.scan_page(&rest.start, &rest.end, limit).await,
+            Source::Raw(raw) => raw.scan_page_in(*direction, start, end, limit).await,
+            Source::Snapshot(snapshot) => {
+                snapshot.scan_page_in(*direction, start, end, limit).await
+            }
+            Source::Transaction(txn) => txn.scan_page_in(*direction, start, end, limit).await,
         }
     }
+
+    async fn batch_get(&self, keys: Vec<Bytes>) -> tinykv_client::Result<BTreeMap<Bytes, Bytes>> {
+        match self {
+            Source::Raw(raw) => raw.batch_get(keys).await,
+            Source::Snapshot(snapshot) => snapshot.batch_get(keys).await,
+            Source::Transaction(txn) => txn.batch_get(keys).await,
+        }
+    }
+}
+
+/// Reads those of the keys that exist.
+async fn read_keys(call: &Call, source: &Source<'_>, keys: &[Bytes]) -> Result<Vec<Pair>, Problem> {
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
+    for step in keys.chunks(KEYS_STEP) {
+        for (key, value) in source.batch_get(step.to_vec()).await? {
+            bytes += value.len();
+            if bytes > PAGE_BYTES {
+                return Err(Problem::too_large("the response", PAGE_BYTES));
+            }
+            call.count(key.len() + value.len())?;
+            pairs.push(Pair { key, value: Some(value) });
+        }
+    }
+    Ok(pairs)
 }
 
 /// Reads a page, and returns what remains.
@@ -173,7 +246,10 @@ async fn read(
         let found = page.pairs.into_iter();
         pairs.extend(found.map(|(key, value)| Pair { key, value: Some(value) }));
         let Some(next) = page.next else { return Ok((pairs, None)) };
-        rest.start = next;
+        match rest.direction {
+            Direction::Forward => rest.start = next,
+            Direction::Reverse => rest.end = next,
+        }
         // As many as fit, if the next values are as large as these.
         let fitting = PAGE_BYTES.saturating_sub(bytes) / (bytes / pairs.len().max(1)).max(1);
         step = (4 * step).min(STEP_MAX).min(fitting.max(1));
@@ -189,7 +265,12 @@ mod tests {
     fn a_cursor_contains_the_rest_of_the_range() {
         let key = Bytes::from_static;
         for (start, end) in [(&b"a\0"[..], &b"b"[..]), (b"", b""), (b"\xff", b"")] {
-            let rest = Rest { at: Timestamp::new(7), start: key(start), end: key(end) };
+            let rest = Rest {
+                at: Timestamp::new(7),
+                start: key(start),
+                end: key(end),
+                direction: Direction::Reverse,
+            };
             assert_eq!(Rest::from_cursor(rest.to_cursor().as_bytes()), Ok(rest));
         }
         for cursor in ["", "a", "AAAAAAAAAAAAAAAJYQ==", "?"] {

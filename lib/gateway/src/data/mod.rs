@@ -121,16 +121,16 @@ fn transactional_routes() -> Vec<Route> {
 
 /// Returns the routes of raw keys.
 fn raw_routes() -> Vec<Route> {
-    use Input::{Key, Range};
+    use Input::{Condition, Key, Known, Range};
     let list = "List raw keys with their values, or read the key of the parameter `key`";
     let (put, delete) = ("Write a raw key", "Delete a raw key, which need not exist");
     let (all, one) = ("/v1/raw", "/v1/raw/{*key}");
     vec![
-        route(all, keys::get, Doc::list("listRawKeys", list, &[Key, Range])),
-        route(all, keys::put, Doc::put("putRawKeyOfQuery", put, &[Key])),
+        route(all, keys::get, Doc::list("listRawKeys", list, &[Key, Range, Known])),
+        route(all, keys::put, Doc::put("putRawKeyOfQuery", put, &[Key, Condition])),
         route(all, keys::delete, Doc::delete("deleteRawKeyOfQuery", delete, &[Key])),
-        route(one, keys::get, Doc::get("getRawKey", "Read a raw key", &[])),
-        route(one, keys::put, Doc::put("putRawKey", put, &[])),
+        route(one, keys::get, Doc::get("getRawKey", "Read a raw key", &[Known])),
+        route(one, keys::put, Doc::put("putRawKey", put, &[Condition])),
         route(one, keys::delete, Doc::delete("deleteRawKey", delete, &[])),
     ]
 }

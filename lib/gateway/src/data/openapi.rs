@@ -208,7 +208,7 @@ fn operation(path: &str, doc: &Doc) -> Operation {
         };
         success = success
             .header("ETag", header("The tag of the value, for If-Match and If-None-Match."))
-            .header("TinyKV-At", header("The timestamp of the read, for `at`."));
+            .header("TinyKV-At", header("The timestamp of a transactional read, for `at`."));
         let same = "The value has a tag of If-None-Match.";
         operation = operation.response("304", ResponseBuilder::new().description(same));
     }
@@ -246,11 +246,17 @@ impl Input {
                 let limit = ObjectBuilder::new().schema_type(SchemaType::new(Type::Integer));
                 let limit = limit.minimum(Some(1)).maximum(Some(1000)).default(Some(100.into()));
                 let about = "Maximum number of keys in a page. Large values make a page shorter.";
+                let flag = ObjectBuilder::new().schema_type(SchemaType::new(Type::Boolean));
+                let keys = Vec::<String>::schema();
+                let named =
+                    "Exactly these keys, at most 1000; or keys_base64. Only `at` may be with it.";
                 vec![
                     query("prefix", "Only keys that begin so; or prefix_base64."),
                     query("start", "The first key; or start_base64."),
                     query("end", "The key before which the list ends; or end_base64."),
                     parameter(ParameterIn::Query, "limit", about, limit),
+                    parameter(ParameterIn::Query, "reverse", "The last key comes first.", flag),
+                    parameter(ParameterIn::Query, "keys", named, keys),
                     query("cursor", "`next` of the previous page. Only `limit` may be with it."),
                 ]
             }

@@ -196,11 +196,11 @@ async fn a_role_permits_only_its_calls() {
     let store = fixture.server_security(&fixture.store());
     assert_eq!(call(&store, &url, "/tinykvpb.TinyKv/Raft").await, Ok("localhost".to_owned()));
     let admin = fixture.client_security(&fixture.client(Role::Admin));
-    call(&admin, &url, "/tinykvext.TinyKvExt/SplitRegion").await.unwrap_err();
+    call(&admin, &url, "/tikvpb.Tikv/SplitRegion").await.unwrap_err();
     let entries = fixture.capture.take();
     let audited = entries.iter().find(|entry| entry.message == "administrative call").unwrap();
     assert_eq!(audited.values["identity"], "ada");
-    assert_eq!(audited.values["name"], "/tinykvext.TinyKvExt/SplitRegion");
+    assert_eq!(audited.values["name"], "/tikvpb.Tikv/SplitRegion");
 }
 
 /// Accepts every server, as a careless client does.

@@ -174,10 +174,10 @@ mod tests {
     fn no_list_of_a_request_is_hidden() {
         let mutations = field(2, &[]).repeat(1000);
         let after_group = [&[0x7b, 0x7c][..], &mutations].concat();
-        let over_the_end = [&[0x0a, 1][..], &field(9, &mutations)].concat();
+        let over_the_end = [&[0x0a, 1][..], &field(3, &mutations)].concat();
         for (path, request) in [
             ("/tinykvpb.TinyKv/KvPrewrite", after_group),
-            ("/tinykvext.TinyKvExt/Batch", over_the_end),
+            ("/tikvpb.Tikv/BatchCommands", over_the_end),
             ("/schedulerpb.Scheduler/ScatterRegion", field(3, &field(5, &[]).repeat(1000))),
             ("/etcdserverpb.Watch/Watch", field(1, &[0x28, 0].repeat(1000))),
             ("/etcdserverpb.Watch/Watch", field(1, &field(5, &vec![0; 1000 * NUMBERS_PER_PART]))),

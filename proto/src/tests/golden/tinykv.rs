@@ -13,9 +13,9 @@ use crate::raft_cmdpb::{
 use crate::raft_serverpb::{
     RaftApplyState, RaftMessage, RaftSnapshotData, RaftTruncatedState, SnapshotCfFile, SnapshotMeta,
 };
-use crate::tinykvext::{
-    BatchRequest, BatchResponse, BatchedRequest, BatchedResponse, Failure, batched_request,
-    batched_response,
+use crate::tikvpb::{
+    BatchCommandsRequest, BatchCommandsResponse, BatchedRequest, BatchedResponse, Failure,
+    batched_request, batched_response,
 };
 use crate::{coprocessor, eraftpb, errorpb, kvrpcpb, raft_cmdpb, schedulerpb};
 
@@ -128,6 +128,7 @@ fn kvrpcpb_requests() {
         region_epoch: Some(RegionEpoch::FIRST),
         peer: Some(peer()),
         term: 6,
+        ..kvrpcpb::Context::default()
     };
     let put = kvrpcpb::Mutation { op: 0, key: "k".into(), value: "v".into() };
     let delete =
@@ -267,6 +268,8 @@ fn raft_serverpb_message_and_states() {
             region_epoch: Some(RegionEpoch::FIRST),
             is_tombstone: true,
             is_ready_to_merge: false,
+            sleep_index: 0,
+            signal: 0,
             start_key: Bytes::new(),
             end_key: "z".into(),
             ..RaftMessage::default()
@@ -326,20 +329,22 @@ fn schedulerpb_answers() {
 }
 
 #[test]
-fn tinykvext_batches() {
+fn tikvpb_batches() {
     let put = kvrpcpb::RawPutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
     let put = batched_request::Request::RawPut(put.into());
     let get = batched_request::Request::Get(Box::default());
     is_written_as(
-        BatchRequest {
+        BatchCommandsRequest {
             requests: vec![
-                BatchedRequest { id: 1, timeout_ms: 0, request: Some(put) },
-                BatchedRequest { id: 2, timeout_ms: 9, request: Some(get) },
+                BatchedRequest { request: Some(put) },
+                BatchedRequest { request: Some(get) },
             ],
+            request_ids: vec![1, 2],
         },
         &[
-            b"\x0a\x0a\x08\x01\x22\x06\x12\x01k\x1a\x01v", // requests: id, raw_put: key, value
-            b"\x0a\x06\x08\x02\x10\x09\x3a\x00",           // requests: id, timeout_ms, an empty get
+            b"\x0a\x08\x7a\x06\x12\x01k\x1a\x01v", // requests: raw_put: key, value
+            b"\x0a\x02\x0a\x00",                   // requests: an empty get
+            b"\x12\x02\x01\x02",                   // request_ids
         ],
     );
     // The responses of a batch may come in any order.
@@ -348,17 +353,19 @@ fn tinykvext_batches() {
     let failed = Failure { code: 14, message: "x".into() };
     let failed = batched_response::Response::Failure(failed);
     is_written_as(
-        BatchResponse {
+        BatchCommandsResponse {
             responses: vec![
-                BatchedResponse { id: 2, response: Some(found) },
-                BatchedResponse { id: 1, response: Some(failed) },
+                BatchedResponse { response: Some(found) },
+                BatchedResponse { response: Some(failed) },
             ],
+            request_ids: vec![2, 1],
             is_closing: true,
         },
         &[
-            b"\x0a\x06\x08\x02\x3a\x02\x20\x01", // responses: id, get: not_found
-            b"\x0a\x09\x08\x01\x12\x05\x08\x0e\x12\x01x", // responses: id, failure: code, message
-            b"\x10\x01",                         // is_closing
+            b"\x0a\x04\x0a\x02\x20\x01",              // responses: get: not_found
+            b"\x0a\x08\xc2\x3e\x05\x08\x0e\x12\x01x", // responses: failure: code, message
+            b"\x12\x02\x02\x01",                      // request_ids
+            b"\xc0\x3e\x01",                          // is_closing
         ],
     );
 }

@@ -51,33 +51,35 @@ fn the_document_and_the_compiled_words_are_the_same() {
 #[test]
 fn the_check_sees_every_package_whole() {
     let document = table::facts(DOCUMENT).expect("docs/wire.md should be readable");
-    assert_eq!(count(&document, "package", ""), 14);
+    assert_eq!(count(&document, "package", ""), 15);
     for (package, enums, messages) in [
         ("metapb.", 2, 6),
         ("eraftpb.", 3, 7),
         ("errorpb.", 0, 7),
         ("kvrpcpb.", 3, 33),
-        ("tikvpb.", 5, 14),
+        ("tikvpb.", 5, 48),
         ("coprocessor.", 0, 3),
         ("raft_cmdpb.", 3, 25),
-        ("raft_serverpb.", 2, 12),
-        ("schedulerpb.", 2, 54),
+        ("raft_serverpb.", 3, 12),
+        ("schedulerpb.", 2, 55),
+        ("pdpb.", 0, 13),
         ("tinykvpb.", 0, 0),
         ("tipb.", 8, 43),
         ("etcdserverpb.", 5, 43),
         ("mvccpb.", 1, 2),
-        ("tinykvext.", 3, 65),
+        ("tinykvext.", 3, 57),
     ] {
         assert_eq!(count(&document, "enum", package), enums, "enums of {package}");
         assert_eq!(count(&document, "message", package), messages, "messages of {package}");
     }
     for (service, calls) in [
+        ("/pdpb.PD/", 16),
         ("/schedulerpb.Scheduler/", 21),
         ("/tinykvpb.TinyKv/", 14),
-        ("/tikvpb.Tikv/", 8),
+        ("/tikvpb.Tikv/", 29),
         ("/etcdserverpb.", 17),
-        ("/tinykvext.TinyKvExt/", 14),
-        ("/tinykvext.SchedulerExt/", 12),
+        ("/tinykvext.TinyKvExt/", 11),
+        ("/tinykvext.SchedulerExt/", 11),
         ("/tinykvext.Settings/", 2),
     ] {
         assert_eq!(count(&document, "call", service), calls, "calls of {service}");
@@ -119,8 +121,8 @@ const MISTAKES: [(&str, &str, &str); 16] = [
          the .proto files have `1 required int32`",
     ),
     (
-        "leader=2 metapb.Peer",
-        "leader=2 metapb.Store",
+        "region_id=1 uint64; leader=2 metapb.Peer",
+        "region_id=1 uint64; leader=2 metapb.Store",
         "field errorpb.NotLeader.leader: docs/wire.md has `2 metapb.Store`, \
              the .proto files have `2 metapb.Peer`",
     ),

@@ -50,6 +50,7 @@ counts! {
     refusals, 5, "region errors";
     lost, 5, "lost responses";
     safe_points, 5, "safe points";
+    skipped, 5, "regions that a round has skipped";
     collected, 5, "records collected";
     range_deletes, 1, "range deletes";
     too_old, 5, "requests below the safe point";

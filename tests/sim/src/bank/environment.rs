@@ -40,6 +40,7 @@ const CALM: u64 = 30;
 struct StoreLife {
     life: u64,
     kv: Option<Arc<Kv>>,
+    router: Option<Router>,
     service: Option<Rc<Service>>,
     paused_until: Duration,
 }
@@ -202,6 +203,7 @@ impl Environment {
                 continue;
             }
             known.life = life;
+            known.router = machine.running.as_ref().map(|it| it.router.clone());
             known.kv =
                 machine.running.as_ref().map(|it| self.start_store(*store, life, &it.router));
             known.service = known.kv.clone().map(Service::detached).map(Rc::new);
@@ -296,6 +298,11 @@ impl Environment {
     pub(super) fn kv_of(&self, store: u64) -> (Option<Arc<Kv>>, u64) {
         let lives = self.lives.borrow();
         lives.get(&store).map_or((None, 0), |of| (of.kv.clone(), of.life))
+    }
+
+    /// Returns the routers of the running stores.
+    pub(super) fn routers(&self) -> Vec<Router> {
+        self.lives.borrow().values().filter_map(|of| of.router.clone()).collect()
     }
 
     /// Returns the handlers of a running store, and the number of its current start.

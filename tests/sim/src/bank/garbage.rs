@@ -16,7 +16,8 @@ use proto::kvrpcpb::{Context, LockInfo};
 use proto::tinykvext::Hold;
 use raftstore::Router;
 use scheduler::cluster::holds::Holds;
-use scheduler::gc::{Round, Step};
+use scheduler::gc::{LockFree, Round, Step};
+use storage::mvcc::encode_user_key;
 use storage::txn::{CheckStatus, DeleteRange, ResolveLock, ScanLocks, TxnStatus};
 use storage::{Collector, Kv, Locked};
 use util::clock::Instant;
@@ -102,11 +103,26 @@ impl Environment {
     /// `None` if the scheduler has lost its leadership.
     async fn resolve_locks(self: &Rc<Self>, target: u64) -> Option<u64> {
         let mut round = Round::new(target, self.next_ts());
+        let mut lock_free = LockFree::default();
+        for router in self.routers().iter().filter(|_| self.chance(7, 8)) {
+            lock_free.0.insert(router.store().get(), storage::list_lock_free(router, 0).replicas);
+        }
         while self.is_healed.get() || !self.chance(1, 100) {
             match round.step() {
                 Step::Publish(resolved) => return Some(resolved),
                 Step::ScanLocks { start, max_version } => {
-                    let scan = ScanLocks { start: start.clone(), max_ts: max_version, limit: 3 };
+                    let region = self.scheduler.region_by_key(&encode_user_key(&start));
+                    if let Some(next) = region.and_then(|region| lock_free.skip(&region)) {
+                        self.update_counts(|counts| counts.skipped += 1);
+                        round.scanned(Vec::new(), next);
+                        continue;
+                    }
+                    let scan = ScanLocks {
+                        start: start.clone(),
+                        end: Bytes::new(),
+                        max_ts: max_version,
+                        limit: 3,
+                    };
                     let call = self.ask(start, scan, |kv, context, scan| async move {
                         kv.scan_locks(&context, scan).await
                     });

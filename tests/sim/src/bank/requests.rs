@@ -195,7 +195,7 @@ impl Environment {
             region_id: region.id,
             region_epoch: Some(region.epoch()),
             peer: Some(peer),
-            term: 0,
+            ..Context::default()
         };
         Some(Target { store: peer.store_id, region, context })
     }

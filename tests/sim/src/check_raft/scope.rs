@@ -87,7 +87,9 @@ pub struct Limits {
 /// A membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Adds this node.
+    /// Adds this node as a learner.
+    AddLearner(NodeId),
+    /// Adds or promotes this node.
     Add(NodeId),
     /// Removes this node.
     Remove(NodeId),
@@ -111,7 +113,7 @@ const ELECTIONS: Scope = Scope {
 };
 
 /// All scopes, in the order in which they are searched.
-pub const SCOPES: [Scope; 9] = [
+pub const SCOPES: [Scope; 10] = [
     ELECTIONS,
     Scope {
         name: "old-entries",
@@ -144,6 +146,15 @@ pub const SCOPES: [Scope; 9] = [
         start: Start::Joined,
         terms: 1,
         changes: &[Change::Add(4), Change::Remove(3)],
+        ..ELECTIONS
+    },
+    Scope {
+        name: "learners",
+        about: "a learner is promoted, another node leaves, and a node campaigns",
+        machines: 4,
+        start: Start::Joined,
+        terms: 1,
+        changes: &[Change::AddLearner(4), Change::Add(4), Change::Remove(3)],
         ..ELECTIONS
     },
     Scope {
@@ -208,6 +219,7 @@ impl Scope {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Change::AddLearner(id) => write!(f, "add learner {id}"),
             Change::Add(id) => write!(f, "add {id}"),
             Change::Remove(id) => write!(f, "remove {id}"),
         }
@@ -217,6 +229,7 @@ impl fmt::Display for Change {
 impl Change {
     pub(crate) fn to_record(self) -> ConfChange {
         let (change_type, node_id) = match self {
+            Change::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
             Change::Add(id) => (ConfChangeType::AddNode, id),
             Change::Remove(id) => (ConfChangeType::RemoveNode, id),
         };

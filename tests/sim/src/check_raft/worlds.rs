@@ -265,6 +265,9 @@ impl Worlds {
 /// receiver answers with its term.
 fn is_over(message: &Message, term: Term) -> bool {
     let is_question = message.body.is_from_leader()
-        || matches!(message.body, Body::RequestVote { .. } | Body::RequestPreVote { .. });
+        || matches!(
+            message.body,
+            Body::RequestVote { .. } | Body::RequestPreVote { .. } | Body::Commit { .. }
+        );
     message.term < term && !is_question && !message.body.has_no_term()
 }

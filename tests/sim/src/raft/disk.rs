@@ -61,7 +61,7 @@ impl Disk {
     /// Sets the state with which the machine starts.
     pub(crate) fn start(&mut self, state: &State) {
         self.offer = *state;
-        self.log.set_conf_state(ConfState { nodes: state.members.to_vec() });
+        self.log.set_conf_state(state.conf_state());
     }
 
     /// Compacts the log up to `index`.

@@ -178,7 +178,7 @@ impl World {
             })?;
             if is_first {
                 self.counts.changes += 1;
-                self.start_new_members(state.members)?;
+                self.start_new_members(state.group())?;
             }
         }
         Ok(())

@@ -13,7 +13,7 @@ use super::world::World;
 const MEMBERS_MAX: usize = 7;
 
 impl World {
-    /// Asks a leader to add or remove a member.
+    /// Asks a leader to add, promote or remove a node.
     pub(crate) fn change_members(&mut self) -> Verdict {
         self.stop_removed_members();
         let Some(place) = self.some_machine(Machine::leads) else { return self.deliver() };
@@ -22,9 +22,13 @@ impl World {
         let members = self.machines[place].state.members;
         let fresh = self.machines.iter().find(|machine| machine.phase == Phase::Absent);
         let fresh = fresh.map(|machine| machine.id).filter(|_| members.len() < MEMBERS_MAX);
-        let (change_type, node_id) = match fresh {
-            Some(fresh) if self.rng.chance(1, 2) => (ConfChangeType::AddNode, fresh),
-            Some(_) | None => {
+        let learner = self.machines[place].state.learners.iter().next();
+        let (change_type, node_id) = match (learner, fresh) {
+            (Some(learner), _) if self.rng.chance(1, 2) => (ConfChangeType::AddNode, learner),
+            (Some(learner), _) if self.rng.chance(1, 4) => (ConfChangeType::RemoveNode, learner),
+            (_, Some(fresh)) if self.rng.chance(1, 3) => (ConfChangeType::AddLearnerNode, fresh),
+            (_, Some(fresh)) if self.rng.chance(1, 3) => (ConfChangeType::AddNode, fresh),
+            _ => {
                 let ids = members.to_vec();
                 let gone = *self.rng.pick(&ids).unwrap_or(&id);
                 // A group of two removes no member. The member that is to be removed could become
@@ -56,10 +60,10 @@ impl World {
     /// Stops the machines of removed members, but only when every member has applied the removal
     /// durably. Before that, their votes may still be needed.
     pub(crate) fn stop_removed_members(&mut self) {
-        let members = self.checks.applied.newest().members;
+        let members = self.checks.applied.newest().group();
         let knows = |id: NodeId| {
             let machine = &self.machines[slot(id)];
-            machine.phase != Phase::Absent && machine.saved.members == members
+            machine.phase != Phase::Absent && machine.saved.group() == members
         };
         if !members.iter().all(knows) {
             return;

@@ -130,7 +130,7 @@ impl World {
     }
 
     fn members(&self) -> impl Iterator<Item = &Machine> {
-        let members = self.checks.applied.newest().members;
+        let members = self.checks.applied.newest().group();
         self.machines.iter().filter(move |machine| members.contains(machine.id))
     }
 

@@ -30,12 +30,9 @@ impl Members {
         self.iter().collect()
     }
 
-    /// Returns the members after `change`.
-    pub(crate) fn after(self, change: &ConfChange) -> Self {
-        match change.change_type() {
-            ConfChangeType::AddNode => Members(self.0 | 1 << change.node_id),
-            ConfChangeType::RemoveNode => Members(self.0 & !(1 << change.node_id)),
-        }
+    /// Returns the set with or without a machine.
+    fn with(self, id: NodeId, is_in: bool) -> Self {
+        Members((self.0 & !(1 << id)) | (u32::from(is_in) << id))
     }
 }
 
@@ -57,6 +54,7 @@ pub(crate) struct State {
     pub(crate) register: u64,
     /// The members of the group.
     pub(crate) members: Members,
+    pub(crate) learners: Members,
 }
 
 impl State {
@@ -65,16 +63,29 @@ impl State {
         self.index = entry.index;
         self.hash = chain(self.hash, entry);
         match change {
-            Some(change) => self.members = self.members.after(change),
+            Some(change) => {
+                let (id, kind) = (change.node_id, change.change_type());
+                self.members = self.members.with(id, kind == ConfChangeType::AddNode);
+                self.learners = self.learners.with(id, kind == ConfChangeType::AddLearnerNode);
+            }
             None => self.register = name(&entry.data).unwrap_or(self.register),
         }
+    }
+
+    /// Returns the members and the learners.
+    pub(crate) fn group(self) -> Members {
+        Members(self.members.0 | self.learners.0)
+    }
+
+    pub(crate) fn conf_state(self) -> ConfState {
+        ConfState { nodes: self.members.to_vec(), learners: self.learners.to_vec() }
     }
 
     /// Returns a snapshot of this state. `term` is the term of the last applied entry.
     pub(crate) fn to_snapshot(self, term: Term) -> Snapshot {
         let mut data = self.hash.to_be_bytes().to_vec();
         data.extend_from_slice(&self.register.to_be_bytes());
-        Snapshot::new(term, self.index, ConfState::new(self.members.iter()), data)
+        Snapshot::new(term, self.index, self.conf_state(), data)
     }
 
     pub(crate) fn of_snapshot(snapshot: &Snapshot) -> Self {
@@ -85,6 +96,7 @@ impl State {
             hash: name(&snapshot.data).unwrap_or_default(),
             register: name(snapshot.data.get(8..).unwrap_or_default()).unwrap_or_default(),
             members: Members::of(members.into_iter().flat_map(|state| state.nodes.iter().copied())),
+            learners: Members::of(members.into_iter().flat_map(|it| it.learners.iter().copied())),
         }
     }
 }

@@ -64,6 +64,10 @@ counts! {
     merges_missed: "merges missed",
     /// Changes of the peers of regions.
     changes: "membership changes",
+    /// Replicas that have applied their own promotion.
+    promotions: "learners promoted",
+    /// Crashes of a store that has received a part of a snapshot.
+    crashed_receivers: "crashes while a snapshot arrives",
     /// New records of regions on a disk.
     peers_created: "peers created",
     /// Peers that have left a tombstone.
@@ -102,6 +106,7 @@ impl Counts {
         let wanted = |name: &str| {
             let seeds = match name {
                 "snapshots damaged on disk" | "silent peers removed" | "merges missed" => 50,
+                "crashes while a snapshot arrives" | "learners promoted" => 20,
                 "snapshots damaged" | "merges" | "sources rolled back" => 5,
                 _ => 2,
             };

@@ -6,12 +6,12 @@ use std::time::Duration;
 use proto::RegionId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::worker::raft::RaftWorker;
-use raftstore::{Admin, Command, CommandResult, Header, SnapshotAccepted};
+use raftstore::{Admin, Command, CommandResult, Header, LogWrite, SnapshotAccepted};
 use util::reply::Reply;
 use util::worker::Inline;
 
 use super::check::{STORES, Verdict, shown};
-use super::halt::StepFaults;
+use super::halt::{StepFaults, WorkerSlot};
 use super::network::ends;
 use super::settings::{draw, random_duration};
 use super::slow::Progress;
@@ -39,6 +39,8 @@ impl Worker {
 pub(super) enum Event {
     /// A worker of a store performs its next step.
     Work { store: u64, life: u64, worker: Worker },
+    /// A write of the log reaches the disk.
+    Sync { store: u64, life: u64 },
     /// A tick of a store is due.
     Tick { store: u64, life: u64 },
     /// A message arrives.
@@ -56,6 +58,7 @@ impl Event {
     fn store(&self) -> Option<u64> {
         match self {
             Event::Work { store, .. }
+            | Event::Sync { store, .. }
             | Event::Tick { store, .. }
             | Event::Command { store, .. } => Some(*store),
             Event::Message(message) | Event::SnapshotFiles { message, .. } => Some(ends(message).1),
@@ -86,7 +89,10 @@ impl World {
                 self.work(store, worker)
             }
             Event::Tick { store, life } if self.is_same_life(store, life) => self.tick(store),
-            Event::Work { .. } | Event::Tick { .. } => Ok(EventOutcome::Nothing),
+            Event::Sync { store, life } if self.is_same_life(store, life) => self.sync(store),
+            Event::Work { .. } | Event::Sync { .. } | Event::Tick { .. } => {
+                Ok(EventOutcome::Nothing)
+            }
             Event::Message(message) => Ok(self.arrive(message)),
             Event::SnapshotFiles { message, life } => self.receive_files(message, life),
             Event::Command { store, header, admin } => {
@@ -149,6 +155,29 @@ impl World {
         // The caller has already checked the changes on the disks that are reported now.
         let happened = if progress == Progress::Report { EventOutcome::Nothing } else { happened };
         self.after(store, result, happened)
+    }
+
+    /// Begins the next write of a store's log, if there is one. The store continues meanwhile.
+    fn plan_sync(&mut self, store: u64) {
+        let machine = self.machine(store);
+        let (life, slowness, halts) = (machine.life, machine.slowness[3], machine.halts[0]);
+        let Some(running) = &mut machine.running else { return };
+        let WorkerSlot::Idle(raft) = &mut running.raft else { return };
+        let Some(write) = raft.take_write() else { return };
+        running.write = Some(write);
+        let delay = if halts > 0 && self.rng.chance(halts, 1000) {
+            random_duration(&mut self.rng, self.settings.halt)
+        } else {
+            draw(&mut self.rng, &self.settings.turn) * slowness
+        };
+        let delay = delay.min(self.settings.config.tick.get() * 200);
+        self.push(self.now + delay, Event::Sync { store, life });
+    }
+
+    fn sync(&mut self, store: u64) -> Verdict<EventOutcome> {
+        let write = self.machine(store).running.as_mut().and_then(|running| running.write.take());
+        self.trace.event(store, || format!("store {store}: log synced"));
+        self.after(store, write.map_or(Ok(()), LogWrite::execute), EventOutcome::Nothing)
     }
 
     /// Returns the faults for the next step of a worker.
@@ -234,6 +263,7 @@ impl World {
             self.send(&message);
         }
         self.send_commands();
+        self.plan_sync(store);
         let machine = &self.machines[&store];
         let (life, slowness) = (machine.life, machine.slowness);
         let Some(running) = &machine.running else { return };
@@ -343,6 +373,12 @@ impl World {
             return Ok(EventOutcome::Nothing);
         };
         shown::check(&message, &data)?;
+        if self.crashes_receivers
+            && self.rng.chance(1, 20)
+            && self.crash_receiver((from, to), key, &data)
+        {
+            return Ok(EventOutcome::Crashed(to));
+        }
         let is_cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let managers = self.running(from).zip(self.running(to));
         let managers = managers.filter(|_| !is_cut && self.is_same_life(from, life));
@@ -387,6 +423,7 @@ fn describe(message: &RaftMessage) -> String {
     let (from, to) = ends(message);
     let region = message.region_id;
     let inner = match &message.message {
+        None if message.signal != 0 => message.signal().as_str_name().to_owned(),
         None => "you are gone".to_owned(),
         Some(inner) => raft::Message::try_from(inner.clone())
             .map_or_else(|error| format!("{error:?}"), |inner| inner.to_string()),

@@ -168,7 +168,10 @@ impl Simulation {
         let change = if grows {
             let id = self.world.scheduler().next_id();
             let store = hard.rng.pick(&free).copied();
-            store.map(|store_id| (ConfChangeType::AddNode, Peer { id, store_id }))
+            self.world.scheduler().expect_learners();
+            let kinds = [ConfChangeType::AddNode, ConfChangeType::AddLearnerNode];
+            let kind = kinds[usize::from(hard.rng.chance(1, 2))];
+            store.map(|store_id| (kind, Peer { id, store_id }))
         } else if self.damaged_regions.contains(&id.get()) {
             // A region must not need a lost replica for its majority, until the replica is
             // replaced.

@@ -48,7 +48,7 @@ impl Simulation {
         self.checks.lists.verify(&self.workload.finally)
     }
 
-    fn wait_until(
+    pub(super) fn wait_until(
         &mut self,
         what: &str,
         mut unfinished: impl FnMut(&mut Self) -> Verdict<Option<String>>,
@@ -111,6 +111,9 @@ impl Simulation {
     /// Returns what a region lacks: all its peers must exist, know the same region and follow the
     /// same leader.
     fn missing_of(&self, region: &Region) -> Option<String> {
+        if !region.learners.is_empty() {
+            return Some(format!("a learner of {region:?} is not promoted"));
+        }
         if region.merge.is_some() {
             return Some(format!("the merge of {region:?} has not ended"));
         }
@@ -159,7 +162,7 @@ impl Simulation {
     }
 
     /// Returns a difference between replicas, or a log that is too long.
-    fn unequal(&mut self) -> Verdict<Option<String>> {
+    pub(super) fn unequal(&mut self) -> Verdict<Option<String>> {
         if let Some(missing) = self.unfinished()? {
             return Ok(Some(missing));
         }

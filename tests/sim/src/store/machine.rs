@@ -11,7 +11,7 @@ use raftstore::worker::apply::ApplyWorker;
 use raftstore::worker::raft::{RaftWorker, Workers};
 use raftstore::worker::region::RegionWorker;
 use raftstore::worker::scheduler::SchedulerWorker;
-use raftstore::{Result, Router, SchedulerClient, Setup, StoreParts};
+use raftstore::{LogWrite, Result, Router, SchedulerClient, Setup, StoreParts};
 use slog::Logger;
 use util::Rng;
 use util::clock::{Clock as _, Instant, ManualClock};
@@ -42,8 +42,8 @@ pub(crate) struct Machine {
     pub(crate) running: Option<Running>,
     /// All events of the store wait until this time.
     pub(crate) paused_until: Duration,
-    /// The factor by which each worker is slower: raft thread, apply worker, region worker.
-    pub(crate) slowness: [u32; 3],
+    /// The factor by which each worker is slower: raft thread, apply worker, region worker, writes of the log.
+    pub(crate) slowness: [u32; 4],
     /// The probability that a worker stops in a step, in thousandths.
     pub(crate) halts: [u64; 4],
     /// The worker whose reads fail, and the number of successful reads before each failure.
@@ -53,6 +53,8 @@ pub(crate) struct Machine {
 /// A running store.
 pub(crate) struct Running {
     pub(crate) raft: WorkerSlot<RaftWorker>,
+    /// The write of the log that has not reached the disk. A crash loses it.
+    pub(crate) write: Option<LogWrite>,
     pub(crate) apply: Slow<ApplyWorker>,
     pub(crate) region: Slow<RegionWorker>,
     pub(crate) scheduler: Slow<SchedulerWorker>,
@@ -94,7 +96,7 @@ impl Machine {
             life: 0,
             running: None,
             paused_until: Duration::ZERO,
-            slowness: [1; 3],
+            slowness: [1; 4],
             read_fault: None,
             halts,
         }
@@ -177,6 +179,7 @@ impl Machine {
         let tick = config.tick.get();
         self.running = Some(Running {
             raft: WorkerSlot::Idle(raft),
+            write: None,
             apply,
             region,
             scheduler,

@@ -48,6 +48,7 @@ mod real_scheduler;
 pub mod scheduler;
 pub(crate) mod settings;
 pub(crate) mod simulation;
+mod sleep;
 mod slow;
 mod snapshot_files;
 mod trial;
@@ -114,7 +115,8 @@ fn play(kind: Kind, seed: u64, lines: usize) -> Result<(Run, SchedulerCounts), B
     let judged = outcome::catch_panic(&check::STORES, || {
         simulation.disturbed()?;
         simulation.check_majorities()?;
-        simulation.recover()
+        simulation.recover()?;
+        simulation.check_sleep()
     });
     let scheduler_counts = simulation
         .real_scheduler

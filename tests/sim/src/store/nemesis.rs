@@ -86,7 +86,7 @@ impl Simulation {
                 self.world.pause(store, length);
             }
             Fault::Slow => {
-                let (store, which) = (self.some_store(), self.rng.below(3));
+                let (store, which) = (self.some_store(), self.rng.below(4));
                 let factor = *self.rng.pick(&[1, 1, 10, 100]).expect("not empty");
                 self.world.slow_down(store, which, factor);
             }
@@ -271,8 +271,9 @@ impl Simulation {
             }
             let mut files = self.world.received_files(store);
             files.retain(|(region, _)| {
-                let members = newest.get(region).map_or(0, |region| region.peers.len());
-                members >= 4 && !self.damaged_regions.contains(region)
+                let voters = newest.get(region).into_iter().flat_map(proto::metapb::Region::voters);
+                voters.filter(|peer| peer.store_id != store).count() >= 3
+                    && !self.damaged_regions.contains(region)
             });
             let Some((region, file)) = self.rng.pick(&files) else { continue };
             let place = self.rng.next_u64();

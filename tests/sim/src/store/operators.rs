@@ -54,7 +54,12 @@ impl Simulation {
         if is_here || region.peers.len() >= PEERS_MAX {
             return None;
         }
-        Some(Operator::AddPeer(Peer { id: self.world.scheduler().next_id(), store_id }))
+        let peer = Peer { id: self.world.scheduler().next_id(), store_id };
+        if self.rng.chance(1, 2) {
+            return Some(Operator::AddPeer(peer));
+        }
+        self.world.scheduler().expect_learners();
+        Some(Operator::AddLearner(peer))
     }
 
     fn remove_peer(&mut self, region: &Region) -> Option<Operator> {

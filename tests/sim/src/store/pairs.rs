@@ -25,9 +25,9 @@ const INTERRUPTIONS: [&str; 4] = ["a crash", "a disk failure", "an orderly stop"
 /// The activities of a store. The first ones are workers that are stopped after some writes of one
 /// step.
 const STATES: [&str; 21] = [
-    "the raft thread is stopped before its write",
-    "the raft thread is stopped after its write",
-    "the raft thread is stopped after its second write",
+    "the raft thread is stopped",
+    "a write of the log is in progress",
+    "a write of the log is not reported to the peers yet",
     "the apply worker is stopped before its write",
     "the apply worker is stopped after its write",
     "the apply worker is stopped after its second write",
@@ -50,7 +50,7 @@ const STATES: [&str; 21] = [
 
 /// The first activity of each worker in the list, and the maximum number of writes that are
 /// distinguished.
-const STEPS: [(usize, usize); 3] = [(0, 2), (3, 2), (6, 4)];
+const STEPS: [(usize, usize); 3] = [(0, 0), (3, 2), (6, 4)];
 
 /// The number of times that each pair has occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,6 +92,8 @@ fn states(running: &Running) -> [bool; STATES.len()] {
             states[first + written.min(most)] = true;
         }
     }
+    states[1] = running.write.is_some();
+    states[2] = running.write.is_none() && raft.idle().is_some_and(RaftWorker::is_writing);
     let mut others = vec![scheduler.is_halted(), apply.has_reports(), region.has_reports()];
     let files: Vec<Stage> = snapshots.list().into_iter().map(|(_, stage)| stage).collect();
     let has = |wanted: &[Stage]| files.iter().any(|stage| wanted.contains(stage));

@@ -135,6 +135,7 @@ fn config(rng: &mut Rng, millis: u64) -> Config {
         tick: period(1),
         heartbeat_ticks: small(rng.range(1..1 + u64::from(election_ticks - 1) / 2)),
         election_ticks,
+        sleep_after: period(pick(&mut rng.fork("sleep"), &[0, 1, 1, 1, 3, 20])),
         log_gc_period: period(pick(rng, &[5, 10, 20])),
         log_gc_count: pick(rng, &[5, 10, 20, 50, 100_000]),
         log_gc_total: ByteSize::new(pick(&mut rng.fork("logs"), &[entry, 1 << 30])),
@@ -157,6 +158,7 @@ fn config(rng: &mut Rng, millis: u64) -> Config {
             &[entry, 1 << 20, 1 << 27],
         )),
         lease_reads: rng.chance(7, 8),
+        defer_commit: rng.fork("commits").chance(3, 4),
         ..Config::default()
     };
     assert_eq!(config.validate(), Vec::<String>::new(), "{config:?}");

@@ -205,6 +205,7 @@ impl RealScheduler {
                     pending_peers,
                     approximate_size,
                     split_size: heartbeat.split_size,
+                    is_asleep: heartbeat.is_asleep,
                     ..RegionHeartbeatRequest::default()
                 };
                 // The scheduler refuses an outdated report.
@@ -295,7 +296,10 @@ impl Simulation {
     fn send(&mut self, real_scheduler: &mut RealScheduler, command: &Command) -> Verdict {
         let Some((header, admin)) = admin(&command.message) else { return Ok(()) };
         let kind = match &admin {
-            Admin::ChangePeer { change: ConfChangeType::AddNode, .. } => 0,
+            Admin::ChangePeer { change: ConfChangeType::AddLearnerNode, .. } => {
+                self.world.scheduler().expect_learners();
+                0
+            }
             Admin::ChangePeer { change: ConfChangeType::RemoveNode, peer } => {
                 self.check_removal(real_scheduler, header.region.get(), peer)?;
                 2
@@ -303,6 +307,7 @@ impl Simulation {
             Admin::TransferLeader { .. } => 1,
             Admin::PrepareMerge { .. } => 3,
             Admin::ContinueMerge(_)
+            | Admin::ChangePeer { change: ConfChangeType::AddNode, .. }
             | Admin::Split { .. }
             | Admin::CompactLog { .. }
             | Admin::ComputeHash => {
@@ -407,9 +412,10 @@ impl Simulation {
             |peer: &&Peer| peer.store_id != store && !real_scheduler.lost.contains(&peer.store_id);
         for region in self.newest()?.values() {
             let mut left = 0;
-            for peer in region.peers.iter().filter(stays) {
+            for peer in region.voters().filter(stays) {
                 left += usize::from(self.has_data(region.id, peer)?);
             }
+            // The promotion of a learner may already be in the log.
             if left <= region.peers.len() / 2 {
                 return Ok(false);
             }

@@ -38,7 +38,7 @@ pub struct Settings {
     /// The percentage of snapshots that are damaged, incomplete or lost during the transfer.
     pub damage: u64,
 
-    /// The time for an iteration of the raft thread, including its sync.
+    /// The time for an iteration of the raft thread, and again for a write of the log.
     pub turn: Range<Duration>,
     /// The delay of a tick.
     pub tick_delay: Range<Duration>,

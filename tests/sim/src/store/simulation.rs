@@ -150,6 +150,7 @@ impl Simulation {
 
     /// Performs one event, and the checks that it requires.
     pub(crate) fn step(&mut self) -> Verdict {
+        self.world.crashes_receivers = !self.is_healed && !self.is_calm;
         let happened = self.world.step()?;
         self.deliver_reports()?;
         self.workload.collect(&mut self.world, &mut self.checks)?;

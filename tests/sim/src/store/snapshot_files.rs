@@ -8,6 +8,8 @@ use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use raftstore::snapshot::{Error, Incoming, Outgoing, Result, SnapKey, SnapManager};
 use util::Rng;
 
+use super::world::World;
+
 /// The size of a chunk. It is so small that even a small snapshot has several chunks.
 const CHUNK_BYTES: usize = 64;
 
@@ -114,4 +116,37 @@ pub(crate) fn transfer_files(
         }
     }
     incoming.finish()
+}
+
+impl World {
+    /// Transfers a part of the files, and crashes the receiver. Returns whether the transfer could begin.
+    pub(super) fn crash_receiver(
+        &mut self,
+        (from, to): (u64, u64),
+        key: SnapKey,
+        data: &RaftSnapshotData,
+    ) -> bool {
+        let count = index(self.rng.next_u64(), 8);
+        let Some((source, target)) = self.running(from).zip(self.running(to)) else { return false };
+        let Ok(chunks) = Outgoing::open(&source.snapshots, key, data, CHUNK_BYTES) else {
+            return false;
+        };
+        let Ok(Some(mut incoming)) = Incoming::open(&target.snapshots, key, data) else {
+            return false;
+        };
+        if chunks.take(count).try_for_each(|chunk| incoming.push(&chunk?)).is_err() {
+            return false;
+        }
+        let folder = target.snapshots.dir().to_owned();
+        self.counts.crashed_receivers += 1;
+        self.crash(to);
+        // The receiver deletes its files when it is dropped. After a crash they are still there.
+        let read = |path: PathBuf| Some((fs::read(&path).ok()?, path));
+        let left: Vec<_> = files(&folder).into_iter().filter_map(read).collect();
+        drop(incoming);
+        for (bytes, path) in left {
+            fs::write(path, bytes).expect("the folder of a store is writable");
+        }
+        true
+    }
 }

@@ -158,7 +158,7 @@ impl Simulation {
         }
     }
 
-    fn pass(&mut self, time: Duration) -> Verdict {
+    pub(super) fn pass(&mut self, time: Duration) -> Verdict {
         let end = self.world.now() + time;
         while self.world.now() < end {
             self.step()?;
@@ -205,8 +205,8 @@ impl Simulation {
             }
         }
         let is_majority = |of: &Region| {
-            let here = of.peers.iter().filter(|peer| well.iter().any(|(other, _)| other == *peer));
-            here.count() > of.peers.len() / 2
+            let here = of.voters().filter(|peer| well.iter().any(|(other, _)| other == *peer));
+            here.count() > of.voters().count() / 2
         };
         Ok(is_majority(region) && well.iter().all(|(_, known)| is_majority(known)))
     }
@@ -225,7 +225,7 @@ impl Simulation {
     }
 
     /// Returns the longest election timeout of all stores.
-    fn slowest_election(&self) -> Duration {
+    pub(super) fn slowest_election(&self) -> Duration {
         let settings = self.world.settings();
         let of = |store| {
             let config = settings.of(store).config;

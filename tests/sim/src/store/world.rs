@@ -77,6 +77,8 @@ pub struct World {
     pub(crate) trace: Trace,
     pub(super) log_lines: LogLines,
     pub(crate) counts: Counts,
+    /// Whether a store may crash while it receives a snapshot.
+    pub(super) crashes_receivers: bool,
 }
 
 impl World {
@@ -103,6 +105,7 @@ impl World {
             trace: Trace::new(lines),
             log_lines: LogLines::default(),
             counts: Counts::default(),
+            crashes_receivers: false,
         }
     }
 
@@ -337,9 +340,9 @@ impl World {
     }
 
     /// Makes a worker slower by a factor: 0 is the raft thread, 1 the apply worker, 2 the region
-    /// worker.
+    /// worker, 3 the writes of the log.
     pub fn slow_down(&mut self, store: u64, worker: u64, factor: u32) {
-        let worker = usize::try_from(worker).expect("there are three");
+        let worker = usize::try_from(worker).expect("there are four");
         self.machine(store).slowness[worker] = factor;
     }
 
@@ -387,7 +390,7 @@ impl World {
             machine.repair_disks();
             machine.outbox.set_broken(false);
             machine.paused_until = Duration::ZERO;
-            machine.slowness = [1; 3];
+            machine.slowness = [1; 4];
             machine.halts = [0; 4];
         }
     }

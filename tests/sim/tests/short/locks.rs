@@ -44,7 +44,7 @@ fn region_of(world: &mut World, user_key: &[u8]) -> (Region, Kv, Context) {
         region_id: region.id,
         region_epoch: Some(region.epoch()),
         peer: Some(leader),
-        term: 0,
+        ..Context::default()
     };
     (region, Kv::new(Arc::new(storage), Limits::default()), context)
 }
@@ -52,7 +52,7 @@ fn region_of(world: &mut World, user_key: &[u8]) -> (Region, Kv, Context) {
 /// Returns the keys of the locks in the region of a user key.
 fn locks_around(world: &mut World, user_key: &[u8]) -> Vec<Bytes> {
     let (_, kv, context) = region_of(world, user_key);
-    let scan = ScanLocks { start: Bytes::new(), max_ts: TS_MAX, limit: 10 };
+    let scan = ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts: TS_MAX, limit: 10 };
     let found = wait(world, kv.scan_locks(&context, scan)).unwrap();
     found.locks.into_iter().map(|locked| locked.key).collect()
 }

@@ -2,5 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 
+mod growth;
 mod locks;
 mod seeds;

@@ -83,6 +83,12 @@ impl Cluster {
         })
     }
 
+    /// Returns the addresses of the status pages of all servers.
+    pub fn status_addresses(&self) -> Vec<&str> {
+        let servers = std::iter::once(&self.scheduler).chain(&self.stores);
+        servers.map(|server| server.status_address.as_str()).collect()
+    }
+
     /// Replaces the variables for all programs that are started from now on.
     pub fn set_environment(&mut self, environment: Vec<(&'static str, PathBuf)>) {
         self.settings.environment = environment;

@@ -13,19 +13,23 @@ use proto::etcdserverpb::{RangeRequest, StatusRequest};
 use tempfile::TempDir;
 use tonic::transport::Endpoint;
 
-/// Returns the path of `etcd` or `etcdctl`. On Debian, the first call downloads them into the target directory. Other
-/// systems must have them on the `PATH`.
+/// Returns the path of `etcd` or `etcdctl`.
 pub fn program(name: &str) -> PathBuf {
+    debian_program(name, "etcd", &["etcd-server", "etcd-client"])
+}
+
+/// Returns the path of a program that comes with the program `main`. On Debian, the first call downloads their packages
+/// into the target directory. Other systems must have the program on the `PATH`.
+pub fn debian_program(name: &str, main: &str, packages: &[&str]) -> PathBuf {
     let own = std::env::current_exe().unwrap();
     let folder = own.ancestors().nth(3).expect("a test is in TARGET/PROFILE/deps").join("debian");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../scripts/debian-programs");
-    let packages = ["etcd-server", "etcd-client"];
-    let download = Command::new(script).arg(&folder).arg("etcd").args(packages).output().unwrap();
+    let download = Command::new(script).arg(&folder).arg(main).args(packages).output().unwrap();
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = [folder.join("usr/bin")].into_iter().chain(std::env::split_paths(&path));
     folders.map(|folder| folder.join(name)).find(|program| program.exists()).unwrap_or_else(|| {
         let reason = String::from_utf8_lossy(&download.stdout);
-        panic!("{reason}This test needs {name}. Install etcd, and put {name} on the PATH.")
+        panic!("{reason}This test needs {name}. Install {main}, and put {name} on the PATH.")
     })
 }
 

@@ -53,6 +53,9 @@ pub(crate) enum TrialError {
     /// An operation failed, or its response was wrong.
     #[error(transparent)]
     Operation(#[from] Failure),
+    /// The operating system reported an error.
+    #[error(transparent)]
+    System(#[from] std::io::Error),
     /// Some of the trials failed.
     #[error("failed trials: {0}")]
     Failed(usize),

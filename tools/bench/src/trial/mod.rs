@@ -5,16 +5,15 @@
 //! | [`memory`] | a million puts | memory of each store |
 //! | [`syncs`] | puts of many clients | synced writes to the disk for each put |
 //! | [`snapshot`] | puts, while a store gets its first replica of a large region | puts/s during the snapshot and before it |
-//! | [`leader_kill`] | puts, while the leader's store is killed, ten times | longest time without a response |
-//! | [`regions`] | puts into eight regions with leaders on all stores, in turn with puts into one region | puts/s |
 //! | [`half_load`] | puts at half of the maximum rate, compared with etcd | p99 latency |
 //! | [`read_index`] | gets that a majority confirms, in turn with gets under a lease | gets/s |
 //! | [`endurance`] | puts for ten minutes | puts/s and memory in each minute |
 //! | [`aging`] | a queue, and overwrites | first key, disk, regions, memory, p99, and the cost of garbage collection |
+//! | [`growth`] | many regions, leader crashes, a slow disk, a memory ceiling, a restore, the loss of a zone | cores, puts/s, downtime |
 //! | [`transactions`] | transactions in turn with raw puts; many processes on two keys | throughput, latency and fairness |
 //!
 //! Each trial starts its own clusters with the programs in this program's directory, and deletes their data. The
-//! clusters have the default settings, unless the trial needs others. One setting always differs: stores report to the
+//! clusters have the default settings, unless the trial needs others. In most trials, stores report to the
 //! scheduler every second, so that new regions get their replicas within seconds. A missed target is a line of the
 //! report and not an error, because the reason may be the machine.
 
@@ -24,11 +23,10 @@ mod contest;
 mod context;
 mod counters;
 mod endurance;
+mod growth;
 mod half_load;
-mod leader_kill;
 mod memory;
 mod read_index;
-mod regions;
 mod report;
 mod snapshot;
 mod syncs;
@@ -79,13 +77,12 @@ async fn run_one(trial: Trial, context: &Context<'_>) -> Result<Report> {
         Trial::Memory => memory::run(context).await,
         Trial::Syncs => syncs::run(context).await,
         Trial::Snapshot => snapshot::run(context).await,
-        Trial::LeaderKill => leader_kill::run(context).await,
-        Trial::Regions => regions::run(context).await,
         Trial::HalfLoad => half_load::run(context).await,
         Trial::ReadIndex => read_index::run(context).await,
         Trial::Endurance => endurance::run(context).await,
         Trial::Aging => Box::pin(aging::run(context)).await,
         Trial::Transactions => Box::pin(transactions::run(context)).await,
+        Trial::Growth => Box::pin(growth::run(context)).await,
         Trial::All => unreachable!("`selected` replaces it"),
     }
 }

@@ -53,6 +53,7 @@ mod restore;
 #[cfg(feature = "s3")]
 pub mod s3;
 mod save;
+mod scatter;
 pub mod series;
 mod target;
 #[cfg(test)]

@@ -2,26 +2,28 @@
 //!
 //! All files are verified first, so a damaged backup leaves the cluster as it is.
 //!
-//! Several tasks each restore one file at a time: they read it, verify it, and write its blocks. Each block is a
-//! transaction. The files of an incremental backup follow when all files of the backup before are written.
+//! Several tasks each restore one file at a time: they read it, verify it, and write it into a region of its own. Each
+//! batch is a transaction that commits in one phase, so stores write committed records and no locks. The files of an
+//! incremental backup follow when all files of the backup before are written.
 
 use std::collections::BTreeSet;
 
-use tinykv_client::Client;
+use tinykv_client::{Client, batch_len};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::chain::{self, Link, Restored};
 use crate::location::Location;
 use crate::mark::{self, Mark};
 use crate::save::finished;
+use crate::scatter::{scatter, split};
 use crate::target::Target;
 use crate::{Damaged, DataFile, Error, Kind, Progress, Report, Result, folder};
 
 /// The number of files that are restored at the same time. Each of them is in memory.
 const WRITERS: usize = 4;
 
-/// The number of blocks of a file that are written at the same time.
-const BLOCKS: usize = 4;
+/// The number of batches of a file that are written at the same time.
+const BATCHES: usize = 8;
 
 /// After how many files there is a line about the progress.
 const PROGRESS_EVERY: usize = 16;
@@ -95,14 +97,24 @@ impl Files {
         progress: Progress<'_>,
     ) -> Result<()> {
         let files = link.files_for(newest).into_iter().enumerate();
-        let mut files = files.skip(self.restored.saturating_sub(first));
+        let mut files = files.skip(self.restored.saturating_sub(first)).peekable();
+        let is_empty = first == 0 && !self.options.into_existing;
         let (mut running, mut missing) = (JoinSet::new(), Vec::new());
         loop {
             while running.len() < WRITERS
                 && let Some((index, file)) = files.next()
             {
                 let (target, location) = (self.target.clone(), link.location.clone());
-                running.spawn(async move { (index, restore_file(target, location, file).await) });
+                let region = match files.peek() {
+                    Some((_, next)) if is_empty => split(&target.client, &file, next).await,
+                    Some(_) | None => None,
+                };
+                running.spawn(async move {
+                    if let Some(region) = region {
+                        scatter(&target.client, region).await;
+                    }
+                    (index, restore_file(target, location, file).await)
+                });
             }
             let Some(done) = running.join_next().await else { break };
             match finished(done) {
@@ -143,18 +155,19 @@ async fn restore_file(target: Target, location: Location, file: DataFile) -> Res
     let is_deleted = file.is_deleted;
     let kind = if file.is_raw { Kind::Raw } else { Kind::Transactional };
     let read = spawn_blocking(move || folder::read(&location, &file));
-    let blocks = finished(read.await)?;
-    let (mut blocks, mut running) = (blocks.into_iter(), JoinSet::new());
+    let pairs: Vec<_> = finished(read.await)?.into_iter().flatten().collect();
+    let (mut pairs, mut running) = (pairs.into_iter(), JoinSet::new());
     loop {
-        while running.len() < BLOCKS
-            && let Some(block) = blocks.next()
+        while running.len() < BATCHES
+            && let count @ 1.. = batch_len(pairs.as_slice())
         {
+            let batch: Vec<_> = pairs.by_ref().take(count).collect();
             let target = target.clone();
             running.spawn(async move {
                 if is_deleted {
-                    target.delete(&block).await
+                    target.delete(&batch).await
                 } else {
-                    target.write(kind, block).await
+                    target.write(kind, batch).await
                 }
             });
         }

@@ -1,17 +1,10 @@
 //! Writes pairs into a cluster.
 
-use std::sync::Arc;
-
 use tinykv_client::Client;
-use tokio::task::JoinSet;
 
 use crate::data_file::Pair;
 use crate::mark::{self, Mark};
-use crate::save::finished;
 use crate::{Kind, Result};
-
-/// The number of raw keys that are written at the same time.
-const LANES: usize = 32;
 
 /// How often a write is repeated whose outcome is unknown, or that other writes have disturbed.
 const ATTEMPTS: usize = 10;
@@ -29,7 +22,7 @@ impl Target {
     pub(crate) async fn write(&self, kind: Kind, pairs: Vec<Pair>) -> Result<()> {
         match kind {
             Kind::Transactional => self.write_transaction(&pairs, false).await,
-            Kind::Raw => self.write_raw(pairs).await,
+            Kind::Raw => self.write_raw(&pairs).await,
         }
     }
 
@@ -64,29 +57,17 @@ impl Target {
         }
     }
 
-    async fn write_raw(&self, pairs: Vec<Pair>) -> Result<()> {
+    async fn write_raw(&self, pairs: &[Pair]) -> Result<()> {
         let raw = self.client.raw();
         if let Some(mark) = &self.mark {
             mark.check(self.client.begin().await?.get(mark::KEY).await?.as_ref())?;
         }
-        let (pairs, mut running) = (Arc::new(pairs), JoinSet::new());
-        for lane in 0..LANES.min(pairs.len()) {
-            let (raw, pairs) = (raw.clone(), Arc::clone(&pairs));
-            running.spawn(async move {
-                for (key, value) in pairs.iter().skip(lane).step_by(LANES) {
-                    let mut attempts = 1;
-                    while let Err(error) = raw.put(key.clone(), value.clone()).await {
-                        if attempts == ATTEMPTS || !may_repeat(&error) {
-                            return Err(error);
-                        }
-                        attempts += 1;
-                    }
-                }
-                Ok(())
-            });
-        }
-        while let Some(written) = running.join_next().await {
-            finished(written)?;
+        let mut attempts = 1;
+        while let Err(error) = raw.batch_put(pairs).await {
+            if attempts == ATTEMPTS || !may_repeat(&error) {
+                return Err(error.into());
+            }
+            attempts += 1;
         }
         Ok(())
     }

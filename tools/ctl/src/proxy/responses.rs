@@ -53,7 +53,7 @@ pub(crate) type Rewriter = fn(&[u8], &Endpoints) -> io::Result<Vec<u8>>;
 /// Returns the rewriter for the answers to a call. Returns `None` if they contain no addresses.
 pub(crate) fn rewriter(path: &str) -> Option<Rewriter> {
     let rewriter: Rewriter = match path {
-        "/schedulerpb.Scheduler/GetMembers" => |answer, endpoints| {
+        "/schedulerpb.Scheduler/GetMembers" | "/pdpb.PD/GetMembers" => |answer, endpoints| {
             change(answer, |GetMembersResponse { members, leader, etcd_leader, .. }| {
                 for member in members.iter_mut().chain(leader).chain(etcd_leader) {
                     member.client_urls = endpoints.urls();
@@ -69,10 +69,10 @@ pub(crate) fn rewriter(path: &str) -> Option<Rewriter> {
                 Ok(())
             })
         },
-        "/schedulerpb.Scheduler/GetStore" => |answer, endpoints| {
+        "/schedulerpb.Scheduler/GetStore" | "/pdpb.PD/GetStore" => |answer, endpoints| {
             change(answer, |GetStoreResponse { store, .. }| endpoints.replace(store))
         },
-        "/schedulerpb.Scheduler/GetAllStores" => |answer, endpoints| {
+        "/schedulerpb.Scheduler/GetAllStores" | "/pdpb.PD/GetAllStores" => |answer, endpoints| {
             change(answer, |GetAllStoresResponse { stores, .. }| endpoints.replace(stores))
         },
         "/tinykvext.SchedulerExt/ListStores" => |answer, endpoints| {
@@ -174,7 +174,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(found, 5);
+        assert_eq!(found, 8);
     }
 
     fn endpoints() -> Endpoints {

@@ -6,15 +6,18 @@
 mod node;
 
 use bytes::Bytes;
-use proto::kvrpcpb::{GetRequest, RawGetRequest, RawPutRequest, RawScanRequest};
-use proto::tikvpb::{Mutation, Op, PrewriteRequest};
-use proto::tinykvext::batched_request::Request as AnyRequest;
-use proto::tinykvext::batched_response::Response as AnyResponse;
-use proto::tinykvext::{BatchedRequest, BatchedResponse};
+use proto::kvrpcpb::{Context, GetRequest, RawGetRequest, RawPutRequest};
+use proto::tikvpb::batched_request::Request as AnyRequest;
+use proto::tikvpb::batched_response::Response as AnyResponse;
+use proto::tikvpb::{
+    BatchCommandsRequest, BatchedRequest, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
+    RawScanRequest,
+};
 use server_common::limiter::Limiter;
 use tonic::Code;
 
-use self::node::{Node, nonsense};
+use self::node::{Answer, Node, answers_of, nonsense};
+use super::tikv::lock;
 
 /// Limits that no test reaches unless it sets its own.
 const CALLS: usize = 4096;
@@ -38,17 +41,17 @@ fn prewrite() -> AnyRequest {
     AnyRequest::Prewrite(Box::new(PrewriteRequest { mutations, primary_lock, ..times }))
 }
 
-fn request(id: u64, request: AnyRequest) -> BatchedRequest {
-    BatchedRequest { id, timeout_ms: 0, request: Some(request) }
+fn request(id: u64, request: AnyRequest) -> (u64, BatchedRequest) {
+    (id, BatchedRequest { request: Some(request) })
 }
 
 /// Returns the ids of responses in the order of their arrival.
-fn ids(answers: &[BatchedResponse]) -> Vec<u64> {
+fn ids(answers: &[Answer]) -> Vec<u64> {
     answers.iter().map(|answer| answer.id).collect()
 }
 
 /// Returns the result of a write, or the message of its region error.
-fn written(answer: &BatchedResponse) -> Result<(), String> {
+fn written(answer: &Answer) -> Result<(), String> {
     match &answer.response {
         Some(AnyResponse::RawPut(put)) if put.error.is_empty() => match &put.region_error {
             None => Ok(()),
@@ -58,7 +61,7 @@ fn written(answer: &BatchedResponse) -> Result<(), String> {
     }
 }
 
-fn code(answer: &BatchedResponse) -> Code {
+fn code(answer: &Answer) -> Code {
     match &answer.response {
         Some(AnyResponse::Failure(failure)) => {
             Code::from(i32::try_from(failure.code).expect("a code"))
@@ -78,10 +81,11 @@ async fn responses_are_sent_as_soon_as_they_are_ready() {
     assert_eq!(ids(&stream.answers(1).await), [4]);
     node.open();
     let message = stream.message().await.expect("it is open").expect("more is to come");
-    let mut together = ids(&message.responses);
+    let answers = answers_of(message);
+    let mut together = ids(&answers);
     together.sort_unstable();
     assert_eq!(together, [1, 3], "one message has both");
-    assert!(message.responses.iter().all(|answer| written(answer) == Ok(())));
+    assert!(answers.iter().all(|answer| written(answer) == Ok(())));
 
     stream.send(vec![request(1, get("a"))]).await;
     stream.end();
@@ -109,7 +113,7 @@ async fn a_failed_request_gets_a_response_and_the_others_succeed() {
 
     let key = Bytes::from_static(b"a");
     let ill = AnyRequest::Get(Box::new(GetRequest { key, version: 9, ..GetRequest::default() }));
-    let nothing = BatchedRequest { id: 3, timeout_ms: 0, request: None };
+    let nothing = (3, BatchedRequest { request: None });
     stream
         .send(vec![request(2, ill), nothing, request(4, put("", 1)), request(5, put("b", 1))])
         .await;
@@ -126,10 +130,18 @@ async fn a_failed_request_gets_a_response_and_the_others_succeed() {
 async fn a_request_ends_when_its_timeout_expires() {
     let node = Node::start(Limiter::new(CALLS, BYTES)).await;
     let mut stream = node.stream().await;
-    let hasty = BatchedRequest { timeout_ms: 20, ..request(1, put("a", 1)) };
-    stream.send(vec![hasty, request(2, put("b", 1))]).await;
+    let context = Some(Context { max_execution_duration_ms: 20, ..Context::default() });
+    let hasty = PrewriteRequest { context: context.clone(), ..super::tikv::put("a", 1) };
+    stream
+        .send(vec![request(1, AnyRequest::Prewrite(hasty.into())), request(2, put("b", 1))])
+        .await;
     let late = stream.answers(1).await;
     assert_eq!((ids(&late), code(&late[0])), (vec![1], Code::DeadlineExceeded));
+    let hasty = RawPutRequest { context, key: "c".into(), ..RawPutRequest::default() };
+    stream.send(vec![request(3, AnyRequest::RawPut(hasty.into()))]).await;
+    let late = stream.answers(1).await;
+    let Some(AnyResponse::RawPut(unknown)) = &late[0].response else { panic!("{late:?}") };
+    assert!(unknown.error.starts_with(proto::OUTCOME_UNKNOWN), "a status would be repeated");
     node.open();
     assert_eq!(ids(&stream.answers(1).await), [2]);
 }
@@ -231,6 +243,10 @@ async fn an_invalid_message_ends_only_its_stream() {
     assert_eq!(status.code(), Code::InvalidArgument, "{status}");
     assert!(status.message().contains("the limit is 1024"), "{status}");
 
+    let mut unmatched = node.stream().await;
+    unmatched.send_message(BatchCommandsRequest { requests: vec![], request_ids: vec![1] }).await;
+    assert_eq!(unmatched.message().await.unwrap_err().code(), Code::InvalidArgument);
+
     let status = nonsense(&node.address).await;
     assert_eq!(status.code(), Code::Internal, "{status}");
 
@@ -300,4 +316,27 @@ async fn a_client_that_does_not_read_keeps_no_latches() {
     node.until("the response waits", || node.limiter.bytes() > LARGE / 4).await;
     stream.send(vec![request(2, prewrite())]).await;
     assert_eq!(ids(&stream.answers(1).await), [2]);
+}
+
+#[tokio::test]
+async fn requests_that_wait_for_locks_leave_room_in_their_stream() {
+    const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+    let node = Node::start(Limiter::new(CALLS, BYTES)).await;
+    node.open();
+    let mut stream = node.stream().await;
+    let locking = |keys: &[&'static str], ts| {
+        let patient =
+            PessimisticLockRequest { wait_timeout: 60_000, lock_ttl: 60_000, ..lock(keys, ts) };
+        request(ts, AnyRequest::PessimisticLock(patient.into()))
+    };
+    stream.send(vec![locking(&KEYS, 1)]).await;
+    assert_eq!(ids(&stream.answers(1).await), [1]);
+    let waiters = (2..1026).zip(KEYS.into_iter().cycle());
+    stream.send(waiters.map(|(ts, key)| locking(&[key], ts)).collect()).await;
+    stream.send(vec![request(0, get("x"))]).await;
+    let answered = async { while ids(&stream.answers(1).await) != [0] {} };
+    tokio::time::timeout(std::time::Duration::from_secs(30), answered)
+        .await
+        .expect("the get is read");
+    assert!(node.limiter.calls() > 500, "the others still wait");
 }

@@ -7,10 +7,11 @@ use crate::service::Service;
 use bytes::Bytes;
 use engine::{Engine, Layout, Memory};
 use proto::kvrpcpb::{Context, RawGetRequest, RawGetResponse};
-use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
-use proto::tinykvext::{
-    BatchRequest, BatchResponse, BatchedRequest, BatchedResponse, RegionStateRequest,
+use proto::tikvpb::tikv_client::TikvClient;
+use proto::tikvpb::{
+    BatchCommandsRequest, BatchCommandsResponse, BatchedRequest, batched_response,
 };
+use proto::tinykvext::RegionStateRequest;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use security::Security;
 use server_common::Failure;
@@ -67,7 +68,7 @@ impl Node {
         let service = Service::new(kv, failure, None, Arc::clone(&limiter), &metrics, log.clone());
         let server = transport()
             .add_service(service.clone().into_server())
-            .add_service(service.into_ext_server());
+            .add_service(service.into_tikv_server());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
         let address = listener.local_addr().expect("it is bound").to_string();
         let incoming = Incoming::new(listener, Security::default().acceptor(log), &limiter);
@@ -90,8 +91,8 @@ impl Node {
     pub(crate) async fn try_stream(&self) -> Result<Client, Status> {
         let channel = self.channel.clone();
         let (sender, receiver) = mpsc::channel(16);
-        let mut stub = TinyKvExtClient::new(channel);
-        let answers = stub.batch(ReceiverStream::new(receiver)).await?.into_inner();
+        let mut stub = TikvClient::new(channel);
+        let answers = stub.batch_commands(ReceiverStream::new(receiver)).await?.into_inner();
         Ok(Client { sender: Some(sender), answers, ahead: Vec::new() })
     }
 
@@ -129,18 +130,36 @@ async fn connect(address: &str) -> Channel {
     endpoint.connect().await.expect("the node serves")
 }
 
+/// A response with the id of its request.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) id: u64,
+    pub(crate) response: Option<batched_response::Response>,
+}
+
+pub(crate) fn answers_of(message: BatchCommandsResponse) -> Vec<Answer> {
+    assert_eq!(message.request_ids.len(), message.responses.len());
+    let pairs = message.request_ids.into_iter().zip(message.responses);
+    pairs.map(|(id, it)| Answer { id, response: it.response }).collect()
+}
+
 /// The client's side of a stream.
 pub(crate) struct Client {
-    sender: Option<mpsc::Sender<BatchRequest>>,
-    answers: Streaming<BatchResponse>,
+    sender: Option<mpsc::Sender<BatchCommandsRequest>>,
+    answers: Streaming<BatchCommandsResponse>,
     /// Responses that the test has not read yet.
-    ahead: Vec<BatchedResponse>,
+    ahead: Vec<Answer>,
 }
 
 impl Client {
-    pub(crate) async fn send(&mut self, requests: Vec<BatchedRequest>) {
+    pub(crate) async fn send(&mut self, requests: Vec<(u64, BatchedRequest)>) {
+        let (request_ids, requests) = requests.into_iter().unzip();
+        self.send_message(BatchCommandsRequest { requests, request_ids }).await;
+    }
+
+    pub(crate) async fn send_message(&mut self, message: BatchCommandsRequest) {
         let sender = self.sender.as_ref().expect("it was not ended");
-        sender.send(BatchRequest { requests }).await.expect("the stream is open");
+        sender.send(message).await.expect("the stream is open");
     }
 
     /// Ends the client's side of the stream.
@@ -148,15 +167,15 @@ impl Client {
         self.sender = None;
     }
 
-    pub(crate) async fn message(&mut self) -> Result<Option<BatchResponse>, Status> {
+    pub(crate) async fn message(&mut self) -> Result<Option<BatchCommandsResponse>, Status> {
         self.answers.message().await
     }
 
     /// Returns the next `count` responses.
-    pub(crate) async fn answers(&mut self, count: usize) -> Vec<BatchedResponse> {
+    pub(crate) async fn answers(&mut self, count: usize) -> Vec<Answer> {
         while self.ahead.len() < count {
             let message = self.message().await.expect("it is open").expect("more is to come");
-            self.ahead.extend(message.responses);
+            self.ahead.extend(answers_of(message));
         }
         self.ahead.drain(..count).collect()
     }
@@ -170,8 +189,8 @@ pub(crate) async fn nonsense(address: &str) -> Status {
     let message = RegionStateRequest { region_id: 1 };
     let (sender, receiver) = mpsc::channel(1);
     sender.send(message).await.expect("there is room");
-    let codec = tonic_prost::ProstCodec::<RegionStateRequest, BatchResponse>::new();
-    let path = PathAndQuery::from_static("/tinykvext.TinyKvExt/Batch");
+    let codec = tonic_prost::ProstCodec::<RegionStateRequest, BatchCommandsResponse>::new();
+    let path = PathAndQuery::from_static("/tikvpb.Tikv/BatchCommands");
     let request = Request::new(ReceiverStream::new(receiver));
     let opened = grpc.streaming(request, path, codec).await;
     let ended = match opened {

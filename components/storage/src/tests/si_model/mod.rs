@@ -24,7 +24,7 @@
 mod client;
 mod modes;
 mod rules;
-mod slow;
+pub(super) mod slow;
 mod world;
 
 use std::pin::Pin;
@@ -53,7 +53,7 @@ const ATTEMPTS_MAX: usize = 12;
 /// Resolves the locks of transactions that started at or before `max_ts`, even if they have not
 /// expired.
 async fn settle_all(world: &World, max_ts: u64) {
-    let scan = ScanLocks { start: Bytes::new(), max_ts, limit: 2 };
+    let scan = ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts, limit: 2 };
     for _ in 0..ATTEMPTS_MAX {
         let found = world.ask(async |kv| kv.scan_locks(&Context::default(), scan.clone()).await);
         let Some(Ok(found)) = found.await else { return };

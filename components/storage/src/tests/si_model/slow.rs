@@ -180,9 +180,9 @@ impl Wrapper for Leader {
     }
 }
 
-pub(super) struct Stamped {
-    pub(super) reader: Arc<dyn Reader>,
-    pub(super) stamp: Stamp,
+pub(crate) struct Stamped {
+    pub(crate) reader: Arc<dyn Reader>,
+    pub(crate) stamp: Stamp,
 }
 
 impl Reader for Stamped {

@@ -8,6 +8,8 @@ use std::ops::Bound;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
+
 use super::Latches;
 
 /// The user keys that a request may read.
@@ -15,6 +17,8 @@ use super::Latches;
 pub enum Keys<'a> {
     /// A single key.
     One(&'a [u8]),
+    /// Several keys.
+    Many(&'a [Bytes]),
     /// The keys from a start up to an end, without the end. An empty end means no end.
     Range(&'a [u8], &'a [u8]),
 }
@@ -47,10 +51,14 @@ impl Latches {
         let mut queues = self.lock();
         let matters = |commit: &Published| commit.region == region && commit.start_ts <= version;
         let mut commands = Vec::new();
+        let commit_of = |key: &[u8]| {
+            let holder = queues.by_key.get(key)?[0];
+            matters(queues.published.get(&holder)?).then_some(holder)
+        };
         match keys {
-            Keys::One(key) => {
-                let holder = queues.by_key.get(key)?[0];
-                commands.extend(matters(queues.published.get(&holder)?).then_some(holder));
+            Keys::One(key) => commands.extend(commit_of(key)),
+            Keys::Many(keys) => {
+                commands.extend(keys.iter().map(Bytes::as_ref).filter_map(commit_of));
             }
             Keys::Range(start, end) => {
                 let from_start = (Bound::Included(start), Bound::Unbounded);

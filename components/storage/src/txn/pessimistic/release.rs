@@ -40,13 +40,21 @@ impl Command for ReleaseLocks {
 }
 
 impl Kv {
+    /// Releases the pessimistic locks of all transactions in a range. A lock may be lost at any time, so this needs no latches.
+    pub fn release_range(&self, start: &[u8], end: &[u8]) -> Result<()> {
+        self.limits().check_start(start)?;
+        self.limits().check_start(end)?;
+        self.locks.remove_range(start, end);
+        Ok(())
+    }
+
     /// Releases any number of pessimistic locks; without keys, all that the transaction has in the region.
     pub async fn release_locks(&self, context: &Context, mut release: ReleaseLocks) -> Result<()> {
         release.check(self.limits())?;
         self.waits.cancel(release.start_ts);
         if release.keys.is_empty() {
             let reader = self.storage().snapshot(context).await?;
-            release.keys = self.locks.keys_of(&*reader, release.start_ts);
+            release.keys = self.locks.keys_of(&*reader, |ts| ts == release.start_ts);
         }
         for keys in release.keys.chunks(KEYS_PER_TURN) {
             self.perform(context.into(), &ReleaseLocks { keys: keys.to_vec(), ..release }).await?;

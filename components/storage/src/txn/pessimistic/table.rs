@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
+use proto::region::is_before_end;
 
 use crate::mvcc::{encode_user_key, physical_ms};
 use crate::storage::Reader;
@@ -30,7 +31,7 @@ pub struct PessimisticLock {
 
 impl PessimisticLock {
     pub(crate) fn is_expired_at(&self, now: u64) -> bool {
-        physical_ms(self.start_ts).saturating_add(self.ttl) <= physical_ms(now)
+        now == u64::MAX || physical_ms(self.start_ts).saturating_add(self.ttl) <= physical_ms(now)
     }
 }
 
@@ -77,10 +78,10 @@ impl LockTable {
         self.entries().by_key.get(key).filter(|entry| entry.term == reader.stamp().term).cloned()
     }
 
-    /// Returns the keys that a transaction has locked in the region of `reader`.
-    pub(crate) fn keys_of(&self, reader: &dyn Reader, start_ts: u64) -> Vec<Bytes> {
+    /// Returns the keys that some transactions have locked in the region of `reader`. `wanted` gets start timestamps.
+    pub(crate) fn keys_of(&self, reader: &dyn Reader, wanted: impl Fn(u64) -> bool) -> Vec<Bytes> {
         let entries = self.entries();
-        let own = entries.by_key.iter().filter(|(_, entry)| entry.lock.start_ts == start_ts);
+        let own = entries.by_key.iter().filter(|(_, entry)| wanted(entry.lock.start_ts));
         let keys = own.map(|(key, _)| key.clone());
         keys.filter(|key| reader.check(&encode_user_key(key)).is_ok()).collect()
     }
@@ -119,6 +120,10 @@ impl LockTable {
         self.entries().remove(key);
     }
 
+    pub(super) fn remove_range(&self, start: &[u8], end: &[u8]) {
+        self.entries().retain(|key, _| key < start || !is_before_end(key, end));
+    }
+
     /// Removes the locks that a transaction has taken on `keys` up to `for_update_ts`.
     pub(crate) fn release(
         &self,
@@ -155,7 +160,11 @@ impl Entries {
     /// Leaves the table at most half full.
     fn drop_older(&mut self) {
         let oldest = self.added - TABLE_BYTES_MAX as u64 / 2;
-        self.by_key.retain(|_, entry| entry.position >= oldest);
+        self.retain(|_, entry| entry.position >= oldest);
+    }
+
+    fn retain(&mut self, stays: impl Fn(&[u8], &Entry) -> bool) {
+        self.by_key.retain(|key, entry| stays(key, entry));
         self.bytes = self.by_key.iter().map(|(key, entry)| size(key, &entry.lock)).sum();
     }
 }

@@ -33,7 +33,7 @@ impl Majority {
         (now, patience): (Duration, Duration),
         has_data: impl Fn(&Peer) -> Verdict<bool>,
     ) -> Verdict {
-        let left: Vec<&Peer> = region.peers.iter().filter(|peer| peer.id != gone.id).collect();
+        let left: Vec<&Peer> = region.voters().filter(|peer| peer.id != gone.id).collect();
         let mut well = Vec::new();
         for peer in &left {
             let is_up = self.seen.get(&peer.store_id).is_some_and(|seen| *seen + patience >= now);
@@ -41,7 +41,7 @@ impl Majority {
                 well.push(peer.id);
             }
         }
-        PROPERTY.require(well.len() > left.len() / 2, || {
+        PROPERTY.require(region.is_learner(gone.id) || well.len() > left.len() / 2, || {
             format!(
                 "without {gone:?}, only the peers {well:?} of {left:?} work in region {}",
                 region.id

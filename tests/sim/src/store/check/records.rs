@@ -103,6 +103,13 @@ impl Records {
             })?;
         }
         for (region, state) in states {
+            let is_learner = |state: &RegionLocalState| {
+                let region = state.region.as_ref().filter(|_| !is_tombstone(state))?;
+                Some(region.is_learner(region.peer_on_store(StoreId::new(store))?.id))
+            };
+            let before = self.seen.get(&(store, region)).and_then(is_learner);
+            counts.promotions +=
+                u64::from(before == Some(true) && is_learner(&state) == Some(false));
             self.seen.insert((store, region), state);
         }
         Ok(())

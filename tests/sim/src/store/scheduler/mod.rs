@@ -113,6 +113,11 @@ impl Scripted {
         self.state().reports = Some(Vec::new());
     }
 
+    /// From now on accepts the epochs that promotions lead to.
+    pub(super) fn expect_learners(&self) {
+        self.state().regions.has_learners = true;
+    }
+
     /// From now on accepts the epochs that merges lead to.
     pub(super) fn expect_merges(&self) {
         self.state().regions.has_merges = true;
@@ -316,6 +321,7 @@ mod tests {
             pending_peers: Vec::new(),
             approximate_size: 0,
             split_size: 0,
+            is_asleep: false,
         };
         drop(scheduler.region_heartbeat(heartbeat));
     }

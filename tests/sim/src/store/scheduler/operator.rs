@@ -12,6 +12,8 @@ use raftstore::Admin;
 pub enum Operator {
     /// Adds this peer, and waits until it has caught up.
     AddPeer(Peer),
+    /// Adds this peer as a learner. The leader does the rest.
+    AddLearner(Peer),
     /// Removes this peer.
     RemovePeer(Peer),
     /// Transfers the leadership to this peer.
@@ -24,6 +26,7 @@ impl Operator {
         let has = |wanted: &Peer| region.peers.iter().any(|peer| peer.id == wanted.id);
         match self {
             Operator::AddPeer(peer) => has(peer) && !pending.iter().any(|other| other == peer),
+            Operator::AddLearner(peer) => has(peer),
             Operator::RemovePeer(peer) => !has(peer),
             Operator::TransferLeader(peer) => leader.id == peer.id,
         }
@@ -35,6 +38,9 @@ impl Operator {
             Operator::AddPeer(peer) if region.peers.iter().any(|other| other.id == peer.id) => None,
             Operator::AddPeer(peer) => {
                 Some(Admin::ChangePeer { change: ConfChangeType::AddNode, peer })
+            }
+            Operator::AddLearner(peer) => {
+                Some(Admin::ChangePeer { change: ConfChangeType::AddLearnerNode, peer })
             }
             Operator::RemovePeer(peer) => {
                 Some(Admin::ChangePeer { change: ConfChangeType::RemoveNode, peer })
@@ -48,6 +54,7 @@ impl fmt::Display for Operator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (what, peer) = match self {
             Operator::AddPeer(peer) => ("add", peer),
+            Operator::AddLearner(peer) => ("add as a learner", peer),
             Operator::RemovePeer(peer) => ("remove", peer),
             Operator::TransferLeader(peer) => ("let lead", peer),
         };

@@ -25,6 +25,8 @@ pub(super) struct Regions {
     starts: BTreeMap<u64, Bytes>,
     /// Whether regions may merge. A merge raises `conf_ver` without a change of the peers.
     pub(super) has_merges: bool,
+    /// Whether there may be learners. A promotion does the same.
+    pub(super) has_learners: bool,
 }
 
 impl Regions {
@@ -93,7 +95,9 @@ impl Regions {
         let came = region.peers.iter().filter(|peer| lacks(known, peer)).count() as u64;
         let went = known.peers.iter().filter(|peer| lacks(region, peer)).count() as u64;
         let changed = came + went;
-        if changed > steps || !(self.has_merges || (steps - changed).is_multiple_of(2)) {
+        if changed > steps
+            || !(self.has_merges || self.has_learners || (steps - changed).is_multiple_of(2))
+        {
             let what =
                 format!("{changed} peers changed in {steps} steps: {known:?} became {region:?}");
             return Err(InvalidReport::Contradiction(what));

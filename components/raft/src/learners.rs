@@ -1,0 +1,99 @@
+//! Learners: nodes that receive the log, and count in no majority (thesis, section 4.2.1).
+//!
+//! ```text
+//!   not in the group ── AddLearnerNode ──► learner ── AddNode ──► member
+//! ```
+//!
+//! A learner is a follower that is not among the *members*. So the code that counts votes, copies
+//! and heartbeat responses never sees it, and it does not campaign. The driver decides when to
+//! promote it. A member never becomes a learner again.
+//!
+//! A learner may be promoted without knowing it. Therefore it answers requests for votes, and
+//! respects leases, like any follower. That is not enough if it has the longest log:
+//!
+//! ```text
+//!   1 has failed     promote 4 │ x
+//!   2 and 3          promote 4          have applied it, and need three votes of four
+//!   4                promote 4 │ x      refuses them, and takes itself for a learner
+//! ```
+//!
+//! So a learner that is asked for a vote asks the candidate what is committed ([`Body::Commit`]).
+
+use proto::eraftpb::{ConfChange, ConfChangeType};
+use util_core::mark;
+
+use crate::core::Core;
+use crate::error::Result;
+use crate::leader::Leader;
+use crate::message::{Body, Message, Position};
+use crate::progress::Progress;
+use crate::raft::{Raft, Role};
+use crate::storage::Storage;
+
+impl<S: Storage> Core<S> {
+    /// Updates the learners after a membership change.
+    fn change_learners(&mut self, change: &ConfChange) {
+        let id = change.node_id;
+        self.learners.retain(|learner| *learner != id);
+        if change.change_type() == ConfChangeType::AddLearnerNode && !self.members.contains(&id) {
+            self.learners.push(id);
+        }
+    }
+
+    /// Returns whether a leader counts its own copy of an entry only when the copy is on disk. The
+    /// only member of a group could otherwise tell a learner of a commit that a crash undoes.
+    pub(crate) fn counts_after_write(&self) -> bool {
+        self.config.async_persist || !self.learners.is_empty()
+    }
+}
+
+impl Leader {
+    /// Returns the progress of the members and of the learners.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Progress> {
+        self.progress.iter().chain(&self.learners)
+    }
+
+    /// The same, for changes.
+    pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut Progress> {
+        self.progress.iter_mut().chain(&mut self.learners)
+    }
+}
+
+impl<S: Storage> Raft<S> {
+    /// Applies the part of a membership change that concerns a learner. The members change next.
+    pub(crate) fn change_learners(&mut self, change: &ConfChange) {
+        self.core.change_learners(change);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let id = change.node_id;
+        let known = leader.learners.extract_if(.., |learner| learner.id == id).next();
+        if self.core.learners.contains(&id) {
+            let next_index = self.core.log.last_index() + 1;
+            leader.learners.push(known.unwrap_or_else(|| Progress::new(id, next_index)));
+        } else if change.change_type() == ConfChangeType::AddNode {
+            leader.progress.extend(known);
+        }
+    }
+
+    /// Lets a learner find out from a candidate that it was promoted.
+    pub(crate) fn exchange_commit(&mut self, message: &Message) -> Result<()> {
+        let is_learner = self.core.learners.contains(&self.core.id);
+        let index = self.core.log.committed;
+        let must_send = if let Body::Commit { position } = message.body {
+            // Logs with a common position are equal up to it.
+            if is_learner && position.index > index && self.core.log.matches(position)? {
+                mark!("a learner gets the commit index from a candidate");
+                self.core.log.commit_to(position.index);
+            }
+            position.index < index
+        } else {
+            is_learner
+                && index < self.core.log.last_index()
+                && matches!(message.body, Body::RequestVote { .. } | Body::RequestPreVote { .. })
+        };
+        if must_send {
+            let position = Position { term: self.core.log.term(index)?, index };
+            self.core.send(message.from, Body::Commit { position });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,87 @@
+//! Which other stores this store hears. Sleeping regions rely on this instead of their own heartbeats.
+//!
+//! Every message of a store counts, so only quiet stores get pings. A store answers a ping at once, so the
+//! stores need not have the same settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::config::Config;
+
+/// The failure detector of a store. Its time is the number of ticks since the start.
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    now: u64,
+    /// The time of the last message from each watched store.
+    heard_at: BTreeMap<u64, u64>,
+    /// The stores that have fallen silent, or have returned.
+    changed: BTreeSet<u64>,
+    ping_ticks: u64,
+    timeout_ticks: u64,
+}
+
+impl Liveness {
+    pub(crate) fn new(config: &Config) -> Self {
+        Liveness {
+            now: 0,
+            heard_at: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            ping_ticks: config.heartbeat_ticks.into(),
+            timeout_ticks: config.election_ticks.into(),
+        }
+    }
+
+    pub(crate) fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// Watches a store. A new one counts as live for an election timeout.
+    pub(crate) fn watch(&mut self, store: u64) {
+        self.heard_at.entry(store).or_insert(self.now);
+    }
+
+    /// Stops watching all other stores.
+    pub(crate) fn watch_only(&mut self, stores: &BTreeSet<u64>) {
+        self.heard_at.retain(|store, _| stores.contains(store));
+    }
+
+    /// Records a message from a store.
+    pub(crate) fn heard(&mut self, store: u64) {
+        let Some(heard_at) = self.heard_at.get_mut(&store) else { return };
+        if self.now - std::mem::replace(heard_at, self.now) >= self.timeout_ticks {
+            util::mark!("a silent store returns");
+            self.changed.insert(store);
+        }
+    }
+
+    /// Returns the ticks since the last message from a store, or zero if the store is not watched.
+    pub(crate) fn silent_ticks(&self, store: u64) -> u64 {
+        self.heard_at.get(&store).map_or(0, |heard_at| self.now - heard_at)
+    }
+
+    /// Whether a store has sent a message within the last election timeout.
+    pub(crate) fn is_live(&self, store: u64) -> bool {
+        self.silent_ticks(store) < self.timeout_ticks
+    }
+
+    /// Counts a tick, and returns the stores that need a ping.
+    pub(crate) fn tick(&mut self) -> Vec<u64> {
+        self.now += 1;
+        let mut quiet = Vec::new();
+        for (store, heard_at) in &self.heard_at {
+            let silent_ticks = self.now - heard_at;
+            if silent_ticks == self.timeout_ticks {
+                util::mark!("a store falls silent");
+                self.changed.insert(*store);
+            }
+            if silent_ticks.is_multiple_of(self.ping_ticks) {
+                quiet.push(*store);
+            }
+        }
+        quiet
+    }
+
+    /// Returns the stores that have fallen silent or have returned since the last call.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.changed)
+    }
+}

@@ -1,0 +1,215 @@
+//! When a peer may sleep. A sleeping peer gets no ticks, and handles everything else as usual, so Raft does not
+//! know of sleep. `docs/sleep.md` explains the protocol, and its invariants H1 to H3.
+//!
+//! ```text
+//!   leader    no commands ── heartbeat, sleep_index 7 ──┐        ┌──► all have agreed: sleeps
+//!   follower                       has applied entry 7 ─┴─ response, sleep_index 7; sleeps
+//! ```
+
+use std::collections::BTreeSet;
+
+use proto::eraftpb::{Message, MessageType};
+use proto::metapb::Peer as PeerRecord;
+use proto::raft_serverpb::{RaftMessage, Signal};
+use raft::{Body, FollowerStatus, Role};
+
+use super::propose::is_responsive;
+use super::{Peer, at, wants_vote};
+use crate::context::{Context, Outgoing};
+use crate::error::Result;
+
+/// What a peer needs to decide about its sleep. Times are ticks of the store.
+#[derive(Debug, Default)]
+pub(crate) struct Sleep {
+    is_asleep: bool,
+    /// The last index of the log at which this leader offers to sleep, or this follower has agreed.
+    index: Option<u64>,
+    /// The followers that have agreed.
+    agreed: BTreeSet<u64>,
+    /// The time of the last command.
+    used_at: u64,
+    /// The time of the last tick or message. The peer has missed all later ticks.
+    active_at: u64,
+    /// The time of the last message from a leader, or of the last attempt to wake one.
+    contact_at: u64,
+}
+
+impl Sleep {
+    pub(super) fn new(now: u64) -> Self {
+        Sleep { used_at: now, active_at: now, contact_at: now, ..Sleep::default() }
+    }
+
+    /// Returns the `sleep_index` for the envelope of a message.
+    pub(super) fn index_for(&self, body: &Body) -> u64 {
+        let is_heartbeat = matches!(body, Body::Heartbeat { .. } | Body::HeartbeatResponse { .. });
+        self.index.filter(|_| is_heartbeat).unwrap_or(0)
+    }
+}
+
+impl Peer {
+    pub(crate) fn is_asleep(&self) -> bool {
+        self.sleep.is_asleep
+    }
+
+    /// Returns the number of ticks that the peer has missed.
+    pub(crate) fn slept_ticks(&self, context: &Context) -> u64 {
+        context.liveness.now().saturating_sub(self.sleep.active_at)
+    }
+
+    /// Ends the agreement to sleep. The caller marks the peer as changed.
+    pub(crate) fn wake(&mut self) {
+        self.sleep.index = None;
+        self.sleep.agreed.clear();
+    }
+
+    /// Wakes the peer for a command. A leader then stays awake for `sleep-after`.
+    pub(crate) fn stay_awake(&mut self, context: &Context) {
+        self.wake();
+        self.sleep.used_at = context.liveness.now();
+    }
+
+    /// Returns the last index of the log, if the peer has no work in progress. A learner waits for its promotion.
+    pub(crate) fn idle_index(&self, context: &Context) -> Option<u64> {
+        let log = self.node.raft().log();
+        let is_idle = context.ticks.sleep_after.is_some()
+            && self.stage.is_active()
+            && log.applied().min(log.stabled()) == log.last_index()
+            && self.waiting() == 0
+            && self.region().merge.is_none()
+            && self.region().learners.is_empty()
+            && !self.storage().has_snapshot();
+        is_idle.then(|| log.last_index())
+    }
+
+    /// H2: whether the peer needs no ticks.
+    pub(crate) fn may_sleep(&self, context: &Context) -> bool {
+        if self.sleep.index.is_none() || self.sleep.index != self.idle_index(context) {
+            return false;
+        }
+        let is_live = |peer: PeerRecord| context.liveness.is_live(peer.store_id);
+        if !self.is_leader() {
+            return self.leader().is_some_and(is_live);
+        }
+        let is_present = |id: u64| self.find(id).is_some_and(is_live);
+        let needs_nothing = |follower: &FollowerStatus| {
+            if is_present(follower.id) {
+                self.sleep.agreed.contains(&follower.id)
+            } else {
+                // Otherwise the leader would later take this follower for a good transferee.
+                !is_responsive(context, follower)
+            }
+        };
+        let voters = self.node.raft().members();
+        let has_quorum = voters.iter().filter(|id| is_present(**id)).count() > voters.len() / 2;
+        has_quorum && self.node.status().followers.iter().all(needs_nothing)
+    }
+
+    /// Records that the peer gets no more ticks.
+    pub(crate) fn fall_asleep(&mut self, context: &Context, out: &mut Outgoing) {
+        if !std::mem::replace(&mut self.sleep.is_asleep, true) {
+            util::mark!("a peer falls asleep");
+            self.node.limit_cache(0);
+            self.report(context, out);
+        }
+    }
+
+    /// Counts a tick of a peer that may not sleep.
+    pub(crate) fn tick_awake(&mut self, context: &Context, out: &mut Outgoing) -> Result<()> {
+        let now = context.liveness.now();
+        self.make_up_ticks(context, None)?;
+        (self.sleep.is_asleep, self.sleep.active_at) = (false, now + 1);
+        self.tick(context, out)?;
+        let Some(sleep_after) = context.ticks.sleep_after else { return Ok(()) };
+        if !self.is_leader() {
+            self.wake_leader(context, out);
+            return Ok(());
+        }
+        let index = self.idle_index(context).filter(|_| now - self.sleep.used_at >= sleep_after);
+        if index != self.sleep.index {
+            self.wake();
+            self.sleep.index = index;
+        }
+        // A follower on a silent store must agree again when the store returns.
+        for peer in &self.node.storage().region().peers {
+            if !context.liveness.is_live(peer.store_id) {
+                self.sleep.agreed.remove(&peer.id);
+            }
+        }
+        Ok(())
+    }
+
+    /// H3: asks for heartbeats if they are overdue. A campaign would wake the leader too, but it could also
+    /// replace the leader.
+    fn wake_leader(&mut self, context: &Context, out: &mut Outgoing) {
+        let now = context.liveness.now();
+        let is_overdue = now - self.sleep.contact_at > u64::from(context.config.heartbeat_ticks);
+        let is_follower = matches!(self.node.raft().role(), Role::Follower(_));
+        if !is_overdue || !is_follower || !self.stage.takes_messages() {
+            return;
+        }
+        self.sleep.contact_at = now;
+        let (region, leader) = (self.region(), self.leader());
+        let others = region.peers.iter().filter(|peer| **peer != self.own);
+        for to in others.filter(|peer| leader.is_none_or(|leader| leader == **peer)) {
+            out.messages.push(RaftMessage {
+                region_id: region.id,
+                from_peer: Some(self.own),
+                to_peer: Some(*to),
+                region_epoch: region.region_epoch,
+                signal: Signal::WakeUp.into(),
+                ..RaftMessage::default()
+            });
+        }
+    }
+
+    /// Handles the signal of a peer that hears no leader.
+    pub(crate) fn on_wake_up(&mut self, context: &Context, from: u64) -> Result<()> {
+        self.make_up_ticks(context, Some(from))?;
+        self.wake();
+        Ok(())
+    }
+
+    /// Makes or ends the agreement to sleep, before Raft handles a message.
+    pub(crate) fn negotiate_sleep(
+        &mut self,
+        context: &Context,
+        message: &Message,
+        sleep_index: u64,
+    ) -> Result<()> {
+        self.make_up_ticks(context, wants_vote(message).then_some(message.from))?;
+        if matches!(message.msg_type(), MessageType::MsgHeartbeat | MessageType::MsgAppend) {
+            self.sleep.contact_at = context.liveness.now();
+        }
+        let agrees = sleep_index != 0
+            && message.term == self.term()
+            && self.idle_index(context) == Some(sleep_index);
+        if agrees && message.msg_type() == MessageType::MsgHeartbeat {
+            self.sleep.index = Some(sleep_index);
+        } else if !self.is_leader() || message.term > self.term() {
+            self.wake();
+        } else if agrees && self.region().peers.iter().any(|peer| peer.id == message.from) {
+            self.sleep.agreed.insert(message.from);
+        } else {
+            self.sleep.agreed.remove(&message.from);
+        }
+        Ok(())
+    }
+
+    /// Gives a follower the ticks that it has missed since its leader was last known to be alive, so that sleep
+    /// does not delay an election. `leaderless` is a peer that has just shown that it does not lead.
+    fn make_up_ticks(&mut self, context: &Context, leaderless: Option<u64>) -> Result<()> {
+        // H1: these ticks have really passed since the last promise to a leader.
+        let missed = self.slept_ticks(context).min(context.config.election_ticks.into());
+        self.sleep.active_at = context.liveness.now();
+        if missed == 0 || self.is_leader() || !self.stage.takes_messages() {
+            return Ok(());
+        }
+        let leader = self.leader().filter(|leader| Some(leader.id) != leaderless);
+        let silent = leader.map_or(missed, |leader| context.liveness.silent_ticks(leader.store_id));
+        for _ in 0..missed.min(silent) {
+            util::mark!("a follower makes up a tick after its sleep");
+            self.node.tick().map_err(at(self.region_id()))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,124 @@
+//! The threads that drive the [`RaftWorker`].
+//!
+//! The raft thread writes the log itself. A thread for the writes would add two wake-ups on each store to every command.
+//! But the raft thread lets go of the worker while it writes, and if the write takes long, a second thread runs the loop:
+//!
+//! ```text
+//!   raft      turn  write  turn  write ─────────────────────────┐      write  turn
+//!   standby                            turn  tick  turn  turn   └► turn
+//! ```
+//!
+//! So ticks, heartbeats, reads and leader transfers continue while the disk hangs.
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use crossbeam_channel::Select;
+use util::busy::Activity;
+use util::clock::Clock;
+use util::ticker::Ticker;
+use util::worker::{Alarm, Runner, Thread, Worker};
+
+use crate::error::Result;
+use crate::worker::raft::RaftWorker;
+
+/// Maximum time for which a write stops the loop. The standby thread polls, so that a fast write need not wake it.
+const STANDBY_PERIOD: Duration = Duration::from_millis(25);
+
+struct RaftLoop {
+    worker: RaftWorker,
+    clock: Arc<dyn Clock>,
+    ticker: Ticker,
+    /// Why the store stops. Neither thread runs another turn then.
+    failure: Option<String>,
+}
+
+impl RaftLoop {
+    fn advance(&mut self) {
+        self.failure = self.step().err().map(|error| error.to_string());
+    }
+
+    fn step(&mut self) -> Result<()> {
+        let mut now = self.clock.now();
+        if self.ticker.is_due(now) {
+            self.worker.tick(now)?;
+            now = self.clock.now();
+        }
+        let activity = if self.worker.is_writing() { Activity::Syncing } else { Activity::Waiting };
+        self.worker.meters.begin(activity, now);
+        wait(&self.worker, self.ticker.until_due(now));
+        let now = self.clock.now();
+        self.worker.meters.begin(Activity::Working, now);
+        self.worker.turn(now)
+    }
+}
+
+/// Starts the raft thread, and the standby thread, which ends after it.
+pub(crate) fn spawn(
+    worker: RaftWorker,
+    clock: Arc<dyn Clock>,
+    tick: Duration,
+    alarm: &Alarm,
+) -> Result<(Thread, Worker)> {
+    let ticker = Ticker::new(tick, clock.now());
+    let shared = Arc::new(Mutex::new(RaftLoop { worker, clock, ticker, failure: None }));
+    let standby = Standby(Arc::downgrade(&shared));
+    let (alive, standby) =
+        Worker::spawn_ticking("raft-standby", 1, STANDBY_PERIOD, alarm, standby)?;
+    let raft = Thread::spawn("raft", alarm, move || {
+        // If the store can no longer persist its state, the process must end.
+        run(&shared).unwrap_or_else(|error| panic!("the store stops: {error}"));
+        drop(alive);
+    })?;
+    Ok((raft, standby))
+}
+
+fn run(shared: &Mutex<RaftLoop>) -> std::result::Result<(), String> {
+    loop {
+        let mut state = shared.lock().expect("the standby thread has not panicked");
+        if let Some(error) = &state.failure {
+            return Err(error.clone());
+        }
+        if let Some(write) = state.worker.take_write() {
+            drop(state);
+            write.execute().map_err(|error| error.to_string())?;
+        } else if state.worker.is_stopping() {
+            return Ok(());
+        } else {
+            state.advance();
+        }
+    }
+}
+
+struct Standby(Weak<Mutex<RaftLoop>>);
+
+impl Runner for Standby {
+    type Task = ();
+
+    fn run(&mut self, (): ()) {}
+
+    fn tick(&mut self) {
+        let Some(shared) = self.0.upgrade() else { return };
+        let Ok(mut state) = shared.try_lock() else { return };
+        while state.worker.is_writing() && state.failure.is_none() {
+            state.advance();
+        }
+    }
+}
+
+/// Time after which the raft thread offers a task again that did not fit into a worker's queue.
+const RETRY: Duration = Duration::from_millis(1);
+
+/// Waits until there is something to do, or a tick is due.
+fn wait(worker: &RaftWorker, until_tick: Duration) {
+    if worker.has_arrivals() || worker.has_write() {
+        return;
+    }
+    let timeout = if worker.has_work() { until_tick.min(RETRY) } else { until_tick };
+    let (inbox, completions) = worker.queues();
+    let mut select = Select::new();
+    select.recv(inbox.receiver());
+    select.recv(completions.receiver());
+    // The next turn finds out which of the two happened.
+    let _ = select.ready_timeout(timeout);
+}

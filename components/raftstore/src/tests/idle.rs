@@ -1,0 +1,83 @@
+//! What regions with few requests, or none, cost.
+
+use std::collections::BTreeSet;
+
+use util::units::Period;
+
+use super::cluster::{Cluster, FIRST, quiet, short_logs};
+use crate::config::Config;
+use crate::message::Admin;
+
+fn deferring() -> Cluster {
+    let mut cluster = Cluster::new(3, &[1, 2, 3], Config { defer_commit: true, ..quiet() });
+    cluster.lead(FIRST, 1);
+    cluster.converge(FIRST);
+    cluster
+}
+
+#[test]
+fn followers_learn_the_commit_of_a_write_later_and_that_of_a_split_at_once() {
+    let mut cluster = deferring();
+    for key in ["a", "b"] {
+        cluster.net.sent();
+        cluster.put(key, "1");
+        assert_eq!(cluster.net.sent().len(), 4, "two appends, and their responses");
+    }
+    cluster.tick(2);
+    assert_eq!(cluster.applied(2, FIRST), cluster.applied(1, FIRST));
+    cluster.put("c", "1");
+    let split = Admin::Split { key: "m".into(), new_region: 2.into(), new_peers: vec![21, 22, 23] };
+    drop(cluster.admin(1, FIRST, split));
+    assert_eq!(cluster.region(2, FIRST).end_key, "m");
+}
+
+#[test]
+fn a_peer_is_settled_only_if_it_has_applied_what_it_has_acknowledged() {
+    let mut cluster = deferring();
+    let router = cluster.process(2).unwrap().router.clone();
+    let is_settled = || router.read_settled(&router.view(FIRST).unwrap()).is_some();
+    assert!(is_settled());
+    let old = router.view(FIRST).unwrap();
+    cluster.put("a", "1");
+    assert!(!is_settled());
+    cluster.tick(2);
+    assert!(is_settled());
+    assert!(router.read_settled(&old).is_none());
+}
+
+#[test]
+fn sleeping_leaders_report_in_turn_and_all_at_once_after_a_loss() {
+    let (sleep_after, region_heartbeat_period) = (Period::secs(1), Period::millis(100));
+    let mut cluster =
+        Cluster::new(1, &[1], Config { sleep_after, region_heartbeat_period, ..quiet() });
+    cluster.put("a", "1");
+    for id in (2..=40).rev() {
+        cluster.split(FIRST, &format!("{id:02}"), id);
+    }
+    cluster.tick(40);
+    let router = cluster.process(1).unwrap().router.clone();
+    let mut heard = |ticks| {
+        cluster.scheduler.heartbeats();
+        cluster.tick(ticks);
+        let reports = cluster.scheduler.heartbeats();
+        assert!(reports.iter().all(|report| report.is_asleep));
+        reports.iter().map(|report| report.region.id).collect::<BTreeSet<_>>().len()
+    };
+    assert_eq!([1, 3].map(&mut heard), [16, 40]);
+    router.report_again();
+    assert_eq!([1, 1, 1].map(heard), [40, 40, 16]);
+}
+
+#[test]
+fn a_log_is_compacted_although_its_region_fell_asleep_first() {
+    let (sleep_after, log_gc_period) = (Period::secs(1), Period::secs(10));
+    let mut cluster =
+        Cluster::new(3, &[1, 2, 3], Config { sleep_after, log_gc_period, ..short_logs() });
+    cluster.lead(FIRST, 1);
+    for key in ["a", "b", "c", "d"] {
+        cluster.put(key, "1");
+    }
+    let last = cluster.status(1, FIRST).unwrap().last_index;
+    cluster.tick(150);
+    assert!(cluster.process(2).unwrap().raft.peers[&FIRST].storage().truncated().index >= last);
+}

@@ -1,0 +1,189 @@
+//! Rebuilds lost records from the inventories of the stopped stores.
+//!
+//! | record | source |
+//! |---|---|
+//! | stores, number of replicas | the newest copy that a store has; lost stores become tombstones |
+//! | timestamps, ids | far beyond the known ones and the clock, because the stores have not seen all of them |
+//! | safe point | the highest one under which a store has deleted versions |
+//! | holds | one at the safe point, in place of the unknown ones |
+//!
+//! Regions return with their heartbeats, and the stores finish splits and merges by themselves.
+//!
+//! # What is left out
+//!
+//! The key space of etcd's API, and tokens: a copy could bring back a token that was revoked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message as _;
+use proto::metapb::{Region, Store, StoreState};
+use proto::tinykvext::{Hold, Inventory, RecordsCopy};
+use slog::info;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::cluster::holds::Holds;
+use crate::cluster::region::RegionInfo;
+use crate::cluster::regions::Regions;
+use crate::config::{Config, without_scheme};
+use crate::error::{Error, NodeError, Result};
+use crate::node::{Environment, create_records};
+use crate::records::Record;
+use crate::tso::{LOGICAL_BITS, ms};
+
+/// How far timestamps and ids leap.
+const TIME_LEAP: Duration = Duration::from_hours(1);
+const ID_LEAP: u64 = 1_000_000_000;
+
+/// How long the safe point stays, so that the next daily backup can be incremental.
+const HOLD_TIME: Duration = Duration::from_hours(25);
+
+/// After this time without a connection, an old scheduler counts as stopped.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Writes new records from the files that the settings name.
+pub async fn run(config: &Config, environment: &Environment) -> std::result::Result<(), NodeError> {
+    let files = config.rebuild.iter().map(|file| read(file));
+    let inventories = files.collect::<Result<Vec<_>>>()?;
+    let parse =
+        |id: &String| id.parse().map_err(|_| Error::invalid(format!("{id} is no id of a store")));
+    let lost = config.lost.iter().map(parse).collect::<Result<Vec<u64>>>()?;
+    check_schedulers_are_stopped(&inventories).await?;
+    let (cluster_id, records) = plan(&inventories, &lost, environment.clock.wall())?;
+    if ![0, cluster_id].contains(&config.cluster_id) {
+        let text =
+            format!("the stores belong to cluster {cluster_id}; check the setting cluster-id");
+        return Err(Error::invalid(text).into());
+    }
+    if !create_records(&Config { cluster_id, ..config.clone() }, environment, &records).await? {
+        let text = "the cluster has records or a leading scheduler; start without --rebuild, \
+                    or stop all schedulers and move their data away";
+        return Err(Error::invalid(text).into());
+    }
+    info!(environment.logger, "records rebuilt; start the schedulers, and then the stores";
+        "cluster" => cluster_id);
+    Ok(())
+}
+
+fn read(file: &Path) -> Result<Inventory> {
+    let name = file.display();
+    let bytes = std::fs::read(file)
+        .map_err(|error| Error::invalid(format!("cannot read {name}: {error}")))?;
+    let inventory = Inventory::decode(&bytes[..]).ok().filter(|found| found.ident.is_some());
+    inventory.ok_or_else(|| {
+        Error::invalid(format!("{name} is not a complete file of `tinykv-ctl inventory`"))
+    })
+}
+
+/// Two schedulers with different records would issue timestamps in no order.
+async fn check_schedulers_are_stopped(inventories: &[Inventory]) -> Result<()> {
+    let copies = inventories.iter().filter_map(|it| it.records.as_ref());
+    let addresses: BTreeSet<&String> = copies.flat_map(|copy| &copy.schedulers).collect();
+    for address in addresses {
+        let connecting = TcpStream::connect(without_scheme(address).unwrap_or(address));
+        if matches!(timeout(PROBE_TIMEOUT, connecting).await, Ok(Ok(_))) {
+            return Err(Error::invalid(format!("a scheduler still runs at {address}; stop it")));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the cluster id and the records. The last record is that of the cluster, without which no store joins.
+pub(crate) fn plan(
+    inventories: &[Inventory],
+    lost: &[u64],
+    wall: Duration,
+) -> Result<(u64, Vec<Record>)> {
+    let copies = inventories.iter().filter_map(|it| it.records.as_ref());
+    let newest = copies.max_by_key(|copy| copy.timestamp);
+    let Some((copy, cluster)) = newest.and_then(|copy| Some((copy, copy.cluster?))) else {
+        return Err(Error::invalid("none of these stores has ever served; name all stores"));
+    };
+    let mut present = BTreeSet::new();
+    for ident in inventories.iter().filter_map(|it| it.ident) {
+        let id = ident.store_id;
+        if ident.cluster_id != cluster.id {
+            return Err(Error::invalid("the inventories belong to different clusters"));
+        }
+        if !present.insert(id) || lost.contains(&id) {
+            return Err(Error::invalid(format!("store {id} is named twice")));
+        }
+    }
+    let replicas: Vec<&Region> = inventories.iter().flat_map(|it| &it.regions).collect();
+    let stores = stores(copy, &replicas, &present, lost)?;
+    // A region has a lower id than its peers, unless `recover` has taken the id from a range of its own.
+    let peers = replicas.iter().flat_map(|region| &region.peers).map(|peer| peer.id);
+    let last_id = peers.chain(stores.keys().chain(&present).copied()).fold(0, u64::max);
+    if !lost.is_empty() {
+        check_majorities(replicas, &present)?;
+    }
+    let safe_point = inventories.iter().map(|it| it.safe_point).fold(0, u64::max);
+    let commits = inventories.iter().map(|it| it.last_commit);
+    let last_ms = commits.fold(copy.timestamp.max(safe_point), u64::max) >> LOGICAL_BITS;
+    let (name, owner) = ("rebuild".to_owned(), "the scheduler".to_owned());
+    let hold = Hold { name, owner, timestamp: safe_point, ends: 0 };
+    let others = [
+        Record::Timestamp(last_ms.max(ms(wall)) + ms(TIME_LEAP)),
+        // The clock covers the ids of an earlier rebuild that no replica has applied.
+        Record::Ids(last_id.max(ms(wall)).saturating_add(ID_LEAP)),
+        Record::SafePoint(safe_point),
+        Record::Holds(Holds::default().with(hold, HOLD_TIME.as_secs(), wall.as_secs())?),
+        Record::Cluster(cluster),
+    ];
+    Ok((cluster.id, stores.into_values().map(Record::Store).chain(others).collect()))
+}
+
+/// Returns the records of the stores, if each store is either present, or removed or lost.
+fn stores(
+    copy: &RecordsCopy,
+    replicas: &[&Region],
+    present: &BTreeSet<u64>,
+    lost: &[u64],
+) -> Result<BTreeMap<u64, Store>> {
+    let mut stores: BTreeMap<u64, Store> =
+        copy.stores.iter().map(|store| (store.id, store.clone())).collect();
+    // A store may have joined after the copy. If it is present, it registers again at its start.
+    let members = replicas.iter().flat_map(|region| &region.peers).map(|peer| peer.store_id);
+    for id in members.filter(|id| !present.contains(id)) {
+        stores.entry(id).or_insert_with(|| Store { id, ..Store::default() });
+    }
+    for id in lost {
+        let store = stores.get_mut(id).ok_or(Error::StoreNotFound(*id))?;
+        (store.state, store.is_drained) = (StoreState::Tombstone.into(), false);
+    }
+    for (id, store) in &stores {
+        let problem = match (store.state() == StoreState::Tombstone, present.contains(id)) {
+            (true, true) => "was removed from the cluster; leave its inventory out",
+            (false, false) => {
+                "is missing; add its inventory, or name it with --lost if it is gone for good"
+            }
+            (true, false) | (false, true) => continue,
+        };
+        return Err(Error::invalid(format!("store {id} ({}) {problem}", store.address)));
+    }
+    Ok(stores)
+}
+
+/// Checks that no key needs a lost store, because such a store can never come back.
+fn check_majorities(mut replicas: Vec<&Region>, present: &BTreeSet<u64>) -> Result<()> {
+    // Each replica replaces the older ones that it overlaps.
+    replicas.sort_by_key(|region| (region.epoch().version, region.epoch().conf_ver));
+    let mut regions = Regions::default();
+    for region in replicas {
+        regions.put(Arc::new(RegionInfo::new(region.clone(), None)));
+    }
+    let has_majority = |region: &Region| {
+        let left = region.voters().filter(|peer| present.contains(&peer.store_id));
+        left.count() > region.voters().count() / 2
+    };
+    if regions.covers_all_keys() && regions.iter().all(|region| has_majority(&region.meta)) {
+        return Ok(());
+    }
+    Err(Error::invalid(
+        "some regions have no majority without the lost stores; run `tinykv-ctl recover` first, \
+         and then make new inventories",
+    ))
+}

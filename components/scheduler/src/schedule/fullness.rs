@@ -1,0 +1,79 @@
+//! How full each store is: its bytes in relation to the size of its disk, and its free space.
+//!
+//! The free space counts only when little is left. It follows a move only after a compaction, so a scheduler that
+//! evened it out would move too many peers, and then move them back.
+
+use std::cmp::Reverse;
+
+use super::Context;
+use crate::cluster::stores::Store;
+
+/// What a region weighs beside its data. Empty regions cost memory too, and often fill soon.
+const REGION_MIB: u64 = 16;
+
+/// A store with less free space gets peers only from stores that have no more, or for a repair that has no choice.
+const AMPLE_PERCENT: u64 = 20;
+
+/// A store with less free space gives peers to stores with ample space, however few it has.
+const SHORT_PERCENT: u64 = 10;
+
+/// Two stores are balanced if each is within one part in this many of their mean. Sizes change all the time.
+const TOLERANCE_PARTS: u64 = 200;
+
+/// A store, once all operators have finished.
+#[derive(Clone, Copy)]
+pub(super) struct Fullness<'a> {
+    pub(super) store: &'a Store,
+    /// The size of its regions.
+    pub(super) mib: u64,
+    weight: u64,
+    disk_gib: u64,
+    /// At most [`AMPLE_PERCENT`].
+    free_percent: u64,
+}
+
+impl Fullness<'_> {
+    /// Returns a value that is greater for a fuller store.
+    pub(super) fn rank(&self) -> (Reverse<u64>, u64) {
+        (Reverse(self.free_percent), self.level(self.weight))
+    }
+
+    /// Returns whether the move of a region of this size evens the stores out, so that it would not be moved back.
+    pub(super) fn should_give(&self, mib: u64, target: &Self) -> bool {
+        if self.free_percent < SHORT_PERCENT && target.free_percent == AMPLE_PERCENT {
+            return true;
+        }
+        let moved = (mib + REGION_MIB).max(self.weight.min(target.weight) / TOLERANCE_PARTS);
+        target.free_percent >= self.free_percent
+            && self.level(self.weight.saturating_sub(moved)) >= target.level(target.weight + moved)
+    }
+
+    fn level(&self, weight: u64) -> u64 {
+        weight.saturating_mul(1 << 24) / self.disk_gib
+    }
+}
+
+impl<'a> Context<'a> {
+    /// Returns the fullness of all stores, in the order of their ids.
+    pub(super) fn fullness(&self) -> Vec<Fullness<'a>> {
+        let cluster = self.view.cluster;
+        let disk = |store: &Store| {
+            let stats = store.stats.as_ref().filter(|stats| stats.capacity > 0)?;
+            Some((stats.capacity, stats.available.saturating_mul(100) / stats.capacity))
+        };
+        // A store that has not reported its disk yet must not look full.
+        let largest = cluster.stores.iter().filter_map(disk).max().unwrap_or_default().0;
+        let loads = self.operators.expected_loads(cluster).into_values();
+        let all = cluster.stores.iter().zip(loads).map(|(store, load)| {
+            let (capacity, free_percent) = disk(store).unwrap_or((largest, AMPLE_PERCENT));
+            Fullness {
+                store,
+                mib: load.region_mib,
+                weight: load.region_mib + load.regions * REGION_MIB,
+                disk_gib: (capacity >> 30).max(1),
+                free_percent: free_percent.min(AMPLE_PERCENT),
+            }
+        });
+        all.collect()
+    }
+}

@@ -1,0 +1,32 @@
+//! Removes learners that will not become voters. The leader of a region promotes the others by itself.
+//!
+//! No majority needs a learner, so the scheduler does not wait `max-store-down-time` for one.
+
+use proto::metapb::Peer;
+
+use super::ClusterView;
+use crate::cluster::region::RegionInfo;
+
+fn learners(region: &RegionInfo) -> impl Iterator<Item = &Peer> {
+    region.meta.peers.iter().filter(|peer| region.meta.is_learner(peer.id))
+}
+
+impl ClusterView<'_> {
+    /// Returns the store of a learner that is silent, or whose store is down, full or leaving.
+    pub(super) fn failed_learner(self, region: &RegionInfo) -> Option<u64> {
+        let has_failed = |peer: &&Peer| {
+            let store = self.cluster.stores.get(peer.store_id);
+            region.peer_down_time(peer.id).is_some()
+                || self.is_leaving(peer.store_id)
+                || store.is_some_and(|store| store.is_disconnected(self.now) || !store.has_space())
+        };
+        learners(region).find(has_failed).map(|peer| peer.store_id)
+    }
+
+    /// Returns the store of a learner that has failed or is surplus. A voter must never go in its place.
+    pub(super) fn needless_learner(self, region: &RegionInfo) -> Option<u64> {
+        let has_surplus = region.meta.peers.len() > self.cluster.replicas();
+        let surplus = learners(region).last().filter(|_| has_surplus);
+        self.failed_learner(region).or(surplus.map(|peer| peer.store_id))
+    }
+}

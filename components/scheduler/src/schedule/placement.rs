@@ -1,0 +1,130 @@
+//! Keeps the replicas of a region in different zones, or else on different hosts.
+//!
+//! ```text
+//! other replicas     store     closeness
+//! a/h1  b/h3         c/h5      0 in its zone, 0 on its host     the best place
+//!                    a/h2      1, 0
+//!                    a/h1      1, 1                             better than a missing replica
+//! ```
+//!
+//! A new peer goes to a store with the least closeness. Balancing never increases the closeness, and
+//! [`separate`](Context::separate) only decreases it, so neither undoes the other. A store without labels is close to
+//! no other store.
+
+use proto::metapb;
+
+use super::filter::StoreRole;
+use super::fullness::Fullness;
+use super::operator::{Kind, Operator};
+use super::{ClusterView, Context};
+use crate::cluster::region::RegionInfo;
+use crate::cluster::stores::Store;
+
+/// The numbers of other replicas that fail together with a replica.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Closeness {
+    in_zone: u32,
+    on_host: u32,
+}
+
+/// The replicas that stay where they are, while one is added, moved or removed.
+pub(super) struct Placement<'a> {
+    others: Vec<&'a metapb::Store>,
+    /// The closeness of the replica that leaves.
+    pub(super) present: Closeness,
+}
+
+impl Placement<'_> {
+    pub(super) fn closeness(&self, store: &Store) -> Closeness {
+        let metapb::Store { zone, host, .. } = &store.meta;
+        let mut found = Closeness::default();
+        for other in self.others.iter().filter(|other| other.zone == *zone) {
+            found.in_zone += u32::from(!zone.is_empty());
+            found.on_host += u32::from(!host.is_empty() && other.host == *host);
+        }
+        found
+    }
+
+    /// Returns whether the replica may move to `store` without coming closer to the others.
+    pub(super) fn allows(&self, store: &Store) -> bool {
+        self.others.iter().all(|other| other.id != store.id())
+            && self.closeness(store) <= self.present
+    }
+}
+
+impl<'a> ClusterView<'a> {
+    /// Returns the placement of the replicas on `stores`, of which the one on `from` leaves.
+    pub(super) fn placement(
+        self,
+        stores: impl Iterator<Item = u64>,
+        from: Option<u64>,
+    ) -> Placement<'a> {
+        let known = &self.cluster.stores;
+        let others = stores.filter(|&id| Some(id) != from).filter_map(|id| known.get(id));
+        let others = others.map(|store| &store.meta).collect();
+        let mut placement = Placement { others, present: Closeness::default() };
+        if let Some(store) = from.and_then(|id| known.get(id)) {
+            placement.present = placement.closeness(store);
+        }
+        placement
+    }
+
+    /// Returns whether a move keeps the replicas of a region at least as far apart as they are.
+    pub fn keeps_apart(self, region: &RegionInfo, from: u64, to: u64) -> bool {
+        let placement = self.placement(region.stores(), Some(from));
+        self.cluster.stores.get(to).is_some_and(|store| placement.allows(store))
+    }
+
+    /// Returns the closeness of the replica of a region that is closest to the others.
+    pub(super) fn crowding(self, region: &RegionInfo) -> Option<Closeness> {
+        let of = |store| self.placement(region.stores(), Some(store)).present;
+        region.stores().map(of).max()
+    }
+
+    /// Returns the stores that only `source` has, and those that only `target` has. Stores of the same zone are at the
+    /// same position, so that the replicas stay apart while `source` moves to the stores of `target` one by one.
+    pub(super) fn differences(self, source: &RegionInfo, target: &RegionInfo) -> [Vec<u64>; 2] {
+        let zone = |id: u64| self.cluster.stores.get(id).map(|store| &store.meta.zone);
+        [(source, target), (target, source)].map(|(region, other)| {
+            let mut own: Vec<u64> =
+                region.stores().filter(|&store| other.peer_on(store).is_none()).collect();
+            own.sort_by_key(|&id| (other.stores().all(|store| zone(store) != zone(id)), zone(id)));
+            own
+        })
+    }
+}
+
+impl Context<'_> {
+    /// Returns the best store for a new peer, which may replace the peer on `from`: the emptiest one of those that are
+    /// farthest from the other replicas.
+    pub(super) fn target_for_new_peer(
+        &self,
+        region: &RegionInfo,
+        from: Option<u64>,
+    ) -> Option<u64> {
+        let placement = self.view.placement(region.stores(), from);
+        let free = self.fullness().into_iter().filter(|it| {
+            self.allows(StoreRole::PeerTarget, it.store) && region.peer_on(it.store.id()).is_none()
+        });
+        Some(free.min_by_key(|it| (placement.closeness(it.store), it.rank()))?.store.id())
+    }
+
+    /// Returns an operator that moves a peer away from the others, if a store is farther from them.
+    pub(super) fn separate(&mut self, region: &RegionInfo) -> Option<Operator> {
+        let has_better_place = |&from: &u64| {
+            let placement = self.view.placement(region.stores(), Some(from));
+            placement.present > Closeness::default()
+                && self.stores(StoreRole::PeerTarget).any(|store| {
+                    placement.closeness(store) < placement.present && placement.allows(store)
+                })
+        };
+        let sources: Vec<u64> = region.stores().filter(has_better_place).collect();
+        if sources.is_empty() || !region.is_healthy() || !self.view.may_add_peer(region) {
+            return None;
+        }
+        let stores = self.fullness().into_iter().filter(|it| sources.contains(&it.store.id()));
+        let from = stores.max_by_key(Fullness::rank)?.store.id();
+        let new = (self.target_for_new_peer(region, Some(from))?, self.ids.take()?);
+        self.view.move_peer("move-to-better-location", region, from, new, Kind::REPLICA)
+    }
+}

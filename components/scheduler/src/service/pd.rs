@@ -1,0 +1,291 @@
+//! The calls of `pdpb.PD`, the name under which TiKV's clients know the scheduler.
+//!
+//! Most calls are those of [`Service`]. A *service safe point* is a [hold](crate::cluster::holds).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proto::metapb::Store;
+use proto::pdpb::pd_server::{Pd, PdServer};
+use proto::pdpb::{
+    AdvanceTxnSafePointRequest, AdvanceTxnSafePointResponse, GcState, GetGcStateRequest,
+    GetGcStateResponse, QueryRegionRequest, QueryRegionResponse, RegionResponse, RegionsByIdEntry,
+    ScatterRegionRequest, ScatterRegionResponse, UpdateServiceGcSafePointRequest,
+    UpdateServiceGcSafePointResponse,
+};
+use proto::schedulerpb::scheduler_server::Scheduler as _;
+use proto::schedulerpb::{
+    self, GetAllStoresRequest, GetAllStoresResponse, GetGcSafePointRequest, GetGcSafePointResponse,
+    GetMembersRequest, GetMembersResponse, GetOperatorRequest, GetOperatorResponse,
+    GetRegionByIdRequest, GetRegionRequest, GetRegionResponse, GetStoreRequest, GetStoreResponse,
+    ScanRegionsRequest, ScanRegionsResponse, TsoRequest, TsoResponse, UpdateGcSafePointRequest,
+    UpdateGcSafePointResponse,
+};
+use proto::tinykvext::Hold;
+use security::Class;
+use server_common::limiter::Permit;
+use tonic::codegen::BoxStream;
+use tonic::codegen::tokio_stream::StreamExt as _;
+use tonic::{Request, Response, Status, Streaming};
+use util::worker::Tasks;
+
+use super::extension::caller;
+use super::respond::{self, Answer};
+use super::scheduler::Service;
+use super::{ResponseStream, record};
+use crate::cluster::region::RegionInfo;
+use crate::config::MESSAGE_BYTES_MAX;
+use crate::error::Error;
+use crate::recorder::Task;
+use crate::state::State;
+
+/// The version of TiKV that stores appear to have. Below 4.0.0, the Java client resolves locks without status checks.
+const STORE_VERSION: &str = "5.0.0";
+
+/// Maximum number of regions that one request names. The Go client's batches have at most this size.
+const REGIONS_MAX: usize = 10_000;
+
+/// Handles the calls.
+#[derive(Clone)]
+pub struct PdService {
+    scheduler: Service,
+    state: Arc<State>,
+    recorder: Tasks<Task>,
+}
+
+impl PdService {
+    /// Creates a service. It sends changes of the records to `recorder`.
+    pub fn new(state: Arc<State>, recorder: Tasks<Task>) -> Self {
+        PdService { scheduler: Service::new(Arc::clone(&state), recorder.clone()), state, recorder }
+    }
+
+    /// Returns the gRPC service.
+    pub fn into_server(self) -> PdServer<Self> {
+        PdServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns the safe point in effect. A requested one would make clients refuse reads that a hold still protects.
+    fn safe_point(&self) -> Result<u64, Status> {
+        let found = self.state.run_as_leader(|core| Ok(core.cluster.safe_point));
+        found.map_err(|error| respond::status(&error))
+    }
+
+    /// Scatters regions. Returns the percentage for which this was possible.
+    fn scatter(&self, ids: &[u64]) -> Result<u64, Status> {
+        check_count(ids.len())?;
+        let (now, mut scattered) = (self.state.clock.now(), 0);
+        for &id in ids {
+            match self.state.run_as_leader(|core| core.scatter(id, None, now)) {
+                Ok(command) => {
+                    self.state.send(command);
+                    scattered += 1;
+                }
+                // Clients repeat a failed call for minutes. That helps only a region whose split is not reported yet.
+                Err(Error::RegionNotFound(_)) if ids.len() > 1 => {}
+                Err(Error::Invalid(_)) => {}
+                Err(error) => return Err(respond::status(&error)),
+            }
+        }
+        Ok(100 * scattered / ids.len() as u64)
+    }
+}
+
+fn check_count(regions: usize) -> Result<(), Status> {
+    if regions > REGIONS_MAX {
+        return Err(respond::invalid(&format!("a request names at most {REGIONS_MAX} regions")));
+    }
+    Ok(())
+}
+
+fn set_versions<'a>(stores: impl IntoIterator<Item = &'a mut Store>) {
+    for store in stores {
+        STORE_VERSION.clone_into(&mut store.version);
+    }
+}
+
+/// Answers one request of a stream.
+fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionResponse, Status> {
+    let QueryRegionRequest { header, ids, keys, prev_keys } = request;
+    respond::check(state, header.as_ref())?;
+    check_count(ids.len() + keys.len() + prev_keys.len())?;
+    let mut found = BTreeMap::new();
+    let mut note = |region: Option<&Arc<RegionInfo>>| {
+        let Some(region) = region else { return 0 };
+        found.insert(region.id(), Arc::clone(region));
+        region.id()
+    };
+    let maps = state.run_as_leader(|core| {
+        let regions = &core.cluster.regions;
+        for &id in ids {
+            note(regions.get(id));
+        }
+        let at: Vec<u64> = keys.iter().map(|key| note(regions.at(key))).collect();
+        let before: Vec<u64> = prev_keys.iter().map(|key| note(regions.before(key))).collect();
+        Ok((at, before))
+    });
+    let (key_id_map, prev_key_id_map) = maps.map_err(|error| respond::status(&error))?;
+    let entries = found.into_iter().map(|(key, region)| {
+        let value = RegionResponse { region: Some(region.meta.clone()), leader: region.leader };
+        RegionsByIdEntry { key, value: Some(value) }
+    });
+    let regions_by_id = entries.collect();
+    Ok(QueryRegionResponse { header: state.header(), key_id_map, prev_key_id_map, regions_by_id })
+}
+
+#[tonic::async_trait]
+impl Pd for PdService {
+    type TsoStream = ResponseStream<TsoResponse>;
+    type QueryRegionStream = BoxStream<QueryRegionResponse>;
+
+    async fn get_members(&self, request: Request<GetMembersRequest>) -> Answer<GetMembersResponse> {
+        let response = self.scheduler.get_members(request).await?;
+        // The Rust client panics at a response without a leader.
+        if response.get_ref().leader.is_none() {
+            return Err(respond::status(&Error::NotLeader));
+        }
+        Ok(response)
+    }
+
+    async fn tso(&self, request: Request<Streaming<TsoRequest>>) -> Answer<Self::TsoStream> {
+        self.scheduler.tso(request).await
+    }
+
+    async fn get_store(&self, request: Request<GetStoreRequest>) -> Answer<GetStoreResponse> {
+        let mut response = self.scheduler.get_store(request).await?;
+        set_versions(&mut response.get_mut().store);
+        Ok(response)
+    }
+
+    async fn get_all_stores(
+        &self,
+        request: Request<GetAllStoresRequest>,
+    ) -> Answer<GetAllStoresResponse> {
+        let mut response = self.scheduler.get_all_stores(request).await?;
+        set_versions(&mut response.get_mut().stores);
+        Ok(response)
+    }
+
+    async fn get_region(&self, request: Request<GetRegionRequest>) -> Answer<GetRegionResponse> {
+        self.scheduler.get_region(request).await
+    }
+
+    async fn get_prev_region(
+        &self,
+        request: Request<GetRegionRequest>,
+    ) -> Answer<GetRegionResponse> {
+        self.scheduler.get_prev_region(request).await
+    }
+
+    async fn get_region_by_id(
+        &self,
+        request: Request<GetRegionByIdRequest>,
+    ) -> Answer<GetRegionResponse> {
+        self.scheduler.get_region_by_id(request).await
+    }
+
+    /// Responses can be large, so they have no queue: a request is read when the transport has room.
+    async fn query_region(
+        &self,
+        mut request: Request<Streaming<QueryRegionRequest>>,
+    ) -> Answer<Self::QueryRegionStream> {
+        let permit: Option<Arc<Permit>> = request.extensions_mut().remove();
+        let state = Arc::clone(&self.state);
+        let responses: Self::QueryRegionStream =
+            Box::pin(request.into_inner().map(move |request| {
+                respond::counted(permit.clone(), query(&state, &request?)?)
+                    .map(Response::into_inner)
+            }));
+        Ok(Response::new(responses))
+    }
+
+    async fn scan_regions(
+        &self,
+        request: Request<ScanRegionsRequest>,
+    ) -> Answer<ScanRegionsResponse> {
+        self.scheduler.scan_regions(request).await
+    }
+
+    async fn scatter_region(
+        &self,
+        request: Request<ScatterRegionRequest>,
+    ) -> Answer<ScatterRegionResponse> {
+        let ScatterRegionRequest { header, region_id, region, leader, regions_id: ids } =
+            request.into_inner();
+        if ids.is_empty() {
+            let single = schedulerpb::ScatterRegionRequest { header, region_id, region, leader };
+            let header =
+                self.scheduler.scatter_region(Request::new(single)).await?.into_inner().header;
+            return Ok(Response::new(ScatterRegionResponse { header, finished_percentage: 100 }));
+        }
+        respond::check(&self.state, header.as_ref())?;
+        let finished_percentage = self.scatter(&ids)?;
+        Ok(Response::new(ScatterRegionResponse {
+            header: self.state.header(),
+            finished_percentage,
+        }))
+    }
+
+    async fn get_operator(
+        &self,
+        request: Request<GetOperatorRequest>,
+    ) -> Answer<GetOperatorResponse> {
+        self.scheduler.get_operator(request).await
+    }
+
+    async fn get_gc_safe_point(
+        &self,
+        request: Request<GetGcSafePointRequest>,
+    ) -> Answer<GetGcSafePointResponse> {
+        self.scheduler.get_gc_safe_point(request).await
+    }
+
+    async fn update_gc_safe_point(
+        &self,
+        request: Request<UpdateGcSafePointRequest>,
+    ) -> Answer<UpdateGcSafePointResponse> {
+        self.scheduler.update_gc_safe_point(request).await
+    }
+
+    async fn advance_txn_safe_point(
+        &self,
+        request: Request<AdvanceTxnSafePointRequest>,
+    ) -> Answer<AdvanceTxnSafePointResponse> {
+        let AdvanceTxnSafePointRequest { header, target } = request.into_inner();
+        let old_txn_safe_point = self.safe_point()?;
+        let update = Request::new(UpdateGcSafePointRequest { header, safe_point: target });
+        let updated = self.scheduler.update_gc_safe_point(update).await?.into_inner();
+        Ok(Response::new(AdvanceTxnSafePointResponse {
+            header: updated.header,
+            old_txn_safe_point,
+            new_txn_safe_point: updated.new_safe_point,
+        }))
+    }
+
+    async fn get_gc_state(
+        &self,
+        request: Request<GetGcStateRequest>,
+    ) -> Answer<GetGcStateResponse> {
+        respond::check(&self.state, request.get_ref().header.as_ref())?;
+        let safe_point = self.safe_point()?;
+        let gc_state = Some(GcState { txn_safe_point: safe_point, gc_safe_point: safe_point });
+        Ok(Response::new(GetGcStateResponse { header: self.state.header(), gc_state }))
+    }
+
+    async fn update_service_gc_safe_point(
+        &self,
+        request: Request<UpdateServiceGcSafePointRequest>,
+    ) -> Answer<UpdateServiceGcSafePointResponse> {
+        let owner = caller(&self.state.security, &request, |who| who.may(Class::Data));
+        let owner = owner.unwrap_or_else(|| "unknown".to_owned());
+        let request = request.into_inner();
+        respond::check(&self.state, request.header.as_ref())?;
+        let name = String::from_utf8(request.service_id.to_vec())
+            .map_err(|_| respond::invalid("the id of a service must be UTF-8"))?;
+        let hold = Hold { name, owner, timestamp: request.safe_point, ends: 0 };
+        let seconds = u64::try_from(request.ttl).unwrap_or(0);
+        let saved = record(&self.recorder, |reply| Task::HoldSafePoint(hold, seconds, reply)).await;
+        let min_safe_point = saved.map_err(|error| respond::status(&error))?;
+        let header = self.state.header();
+        Ok(Response::new(UpdateServiceGcSafePointResponse { header, min_safe_point }))
+    }
+}

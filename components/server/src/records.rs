@@ -1,0 +1,69 @@
+//! Keeps a copy of the scheduler's records on the disk of the store, from which lost records are rebuilt.
+//!
+//! The copy also exposes a scheduler with outdated records: its timestamps are before that of the copy. Transactions
+//! would commit in the past, so the store stops.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::{Cf, Durability, Engine, WriteBatch};
+use prost::Message as _;
+use proto::tinykvext::RecordsCopy;
+use raftstore::{keys, state};
+
+use crate::config::Config;
+use crate::error::NodeError;
+use crate::scheduler_adapter::SchedulerAdapter;
+
+/// The shortest pause between two copies.
+const PERIOD_MIN: Duration = Duration::from_secs(1);
+
+const OUTDATED: &str = "the timestamps of the scheduler have gone back, so its records are outdated; \
+                        stop it, and rebuild them (see docs/operations/recover.md)";
+
+pub(crate) struct Copier {
+    kv: Arc<dyn Engine>,
+    schedulers: Vec<String>,
+    period: Duration,
+}
+
+impl Copier {
+    /// Makes the first copy, before the store serves.
+    pub(crate) fn open(
+        config: &Config,
+        kv: Arc<dyn Engine>,
+        scheduler: &SchedulerAdapter,
+    ) -> Result<Self, NodeError> {
+        let schedulers = config.scheduler.split(',').map(|it| it.trim().to_owned()).collect();
+        let period = config.raftstore.store_heartbeat_period.get().max(PERIOD_MIN);
+        let (copier, mut outcome) = (Copier { kv, schedulers, period }, Ok(()));
+        scheduler.run_until_closed(async { outcome = copier.copy(scheduler).await });
+        outcome.map(|()| copier)
+    }
+
+    /// Renews the copy until the future is dropped. A write may block the thread.
+    pub(crate) async fn run(self, scheduler: &SchedulerAdapter) {
+        loop {
+            tokio::time::sleep(self.period).await;
+            if let Err(error) = self.copy(scheduler).await {
+                scheduler.failure.report(&error.to_string());
+                return;
+            }
+        }
+    }
+
+    async fn copy(&self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
+        let Some(mut new) = scheduler.records().await else { return Ok(()) };
+        new.schedulers.clone_from(&self.schedulers);
+        let old = state::records_copy(&*self.kv)?.unwrap_or_default();
+        if new.timestamp < old.timestamp {
+            return Err(NodeError::Failed(OUTDATED.to_owned()));
+        }
+        // A rebuild leaps over the timestamps that a power failure loses.
+        let is_same = new == RecordsCopy { timestamp: new.timestamp, ..old };
+        let durability = if is_same { Durability::Unsynced } else { Durability::Synced };
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Local, keys::RECORDS_COPY, new.encode_to_vec());
+        Ok(self.kv.write(&batch, durability)?)
+    }
+}

@@ -1,0 +1,158 @@
+//! Puts the error of a call into the field that its response has for it.
+
+use proto::kvrpcpb::{KeyError, KvPair};
+use proto::{OUTCOME_UNKNOWN, errorpb, kvrpcpb, tikvpb, tinykvext};
+use storage::{Error, RegionError};
+use tonic::Status;
+
+use super::{abort, for_tikv, key_error, region_error};
+use crate::disk::AlmostFull;
+
+/// The service at which a request has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    /// `tinykvpb.TinyKv`, and our extension of it.
+    Course,
+    /// `tikvpb.Tikv`.
+    Tikv,
+}
+
+/// Why a handler has no result.
+#[derive(Debug)]
+pub(crate) enum CallError {
+    /// The storage or the region reports an error.
+    Storage(Error),
+    /// The client gets this text, and must not send the request again.
+    Refused(String),
+    /// The call ends without a response.
+    Status(Status),
+}
+
+impl From<Error> for CallError {
+    fn from(error: Error) -> Self {
+        CallError::Storage(error)
+    }
+}
+
+impl From<RegionError> for CallError {
+    fn from(error: RegionError) -> Self {
+        CallError::Storage(error.into())
+    }
+}
+
+impl From<AlmostFull> for CallError {
+    fn from(error: AlmostFull) -> Self {
+        CallError::Refused(error.to_string())
+    }
+}
+
+impl From<Status> for CallError {
+    fn from(status: Status) -> Self {
+        CallError::Status(status)
+    }
+}
+
+impl CallError {
+    /// Returns the error of an admin command. A command that a region will always refuse gets no region error, so
+    /// that clients do not try again.
+    pub(crate) fn of_admin(error: RegionError) -> Self {
+        if let RegionError::Refused(why) = error {
+            return CallError::Refused(why.to_owned());
+        }
+        error.into()
+    }
+
+    /// Returns the error of a call that commits a transaction. TiKV's clients repeat it after a region error and after
+    /// a status. But if they give up, only a status tells them that the transaction may have committed.
+    pub(crate) fn of_commit(error: Error) -> Self {
+        if matches!(&error, Error::Region(region) if region.is_undetermined()) {
+            return Status::aborted(error.to_string()).into();
+        }
+        error.into()
+    }
+
+    /// Turns an unknown outcome into a text, the only form after which TiKV's clients do not send a raw write again.
+    pub(crate) fn without_repetition(self) -> Self {
+        let why = match &self {
+            CallError::Storage(error) if error.is_undetermined() => error.to_string(),
+            CallError::Status(status) => status.message().to_owned(),
+            CallError::Storage(_) | CallError::Refused(_) => return self,
+        };
+        CallError::Refused(format!("{OUTCOME_UNKNOWN}: {why}; read the key to find out"))
+    }
+
+    /// Returns the response that reports the error, or a status if the response has no field for it.
+    pub(crate) fn into_response<R: ErrorResponse>(self, protocol: Protocol) -> Result<R, Status> {
+        let error = match self {
+            CallError::Storage(error) => error,
+            CallError::Refused(text) => return R::with_error(abort(&text), text),
+            CallError::Status(status) => return Err(status),
+        };
+        let text = error.to_string();
+        match (&error, protocol) {
+            (Error::Region(error), _) => Ok(R::with_region_error(region_error(error).into())),
+            (Error::Key(key), Protocol::Course) => R::with_error(key_error(key), text),
+            (Error::Key(key), Protocol::Tikv) => R::with_error(for_tikv(key_error(key)), text),
+            (Error::Invalid(_) | Error::TooLarge { .. }, _) => R::with_error(abort(&text), text),
+            (Error::Corrupt { .. }, _) => Err(Status::data_loss(text)),
+            (Error::Engine(_), _) => Err(Status::internal(text)),
+        }
+    }
+}
+
+/// A response that can report an error.
+pub(crate) trait ErrorResponse: Sized {
+    fn with_region_error(error: Box<errorpb::Error>) -> Self;
+
+    /// Reports any other error, in the one of its two forms for which the response has a field.
+    fn with_error(key: KeyError, text: String) -> Result<Self, Status>;
+}
+
+macro_rules! error_responses {
+    ($(($key:pat, $text:pat) => $result:expr, [$($response:ty),+];)+) => {
+        $($(impl ErrorResponse for $response {
+            fn with_region_error(error: Box<errorpb::Error>) -> Self {
+                Self { region_error: Some(error), ..Self::default() }
+            }
+
+            fn with_error($key: KeyError, $text: String) -> Result<Self, Status> {
+                $result
+            }
+        })+)+
+    };
+}
+
+error_responses! {
+    (key, _) => Ok(Self { error: Some(key.into()), ..Self::default() }), [
+        kvrpcpb::GetResponse, kvrpcpb::CommitResponse, kvrpcpb::BatchRollbackResponse,
+        kvrpcpb::ResolveLockResponse, tikvpb::CheckTxnStatusResponse, tikvpb::TxnHeartBeatResponse,
+        tikvpb::CleanupResponse, tikvpb::ScanLockResponse
+    ];
+    (key, _) => Ok(Self { errors: vec![key], ..Self::default() }), [
+        kvrpcpb::PrewriteResponse, tikvpb::PrewriteResponse, tikvpb::PessimisticLockResponse,
+        tikvpb::PessimisticRollbackResponse
+    ];
+    // TiKV has a field for the error of the whole response, but its Rust client does not read it.
+    (key, _) => Ok(Self { pairs: vec![failed_pair(key)], ..Self::default() }), [
+        kvrpcpb::ScanResponse, tikvpb::BatchGetResponse
+    ];
+    (_, error) => Ok(Self { error, ..Self::default() }), [
+        kvrpcpb::RawGetResponse, kvrpcpb::RawPutResponse, kvrpcpb::RawDeleteResponse,
+        kvrpcpb::RawScanResponse, tikvpb::RawBatchPutResponse, tikvpb::RawBatchDeleteResponse,
+        tikvpb::RawDeleteRangeResponse, tikvpb::RawCasResponse, tikvpb::RawGetKeyTtlResponse,
+        tikvpb::DeleteRangeResponse, tikvpb::UnsafeDestroyRangeResponse,
+        tinykvext::TransferLeaderResponse, tinykvext::ChangePeerResponse,
+        tinykvext::ComputeHashResponse, tinykvext::ScanChangesResponse,
+        tinykvext::CountRangeDeletesResponse
+    ];
+    (_, other_error) => Ok(Self { other_error, ..Self::default() }), [proto::coprocessor::Response];
+    // TiKV's Go client would take a raw pair with an error for a row.
+    (_, text) => Err(Status::invalid_argument(text)), [
+        tikvpb::RawScanResponse, tikvpb::RawBatchScanResponse, tikvpb::RawBatchGetResponse,
+        tikvpb::SplitRegionResponse, kvrpcpb::CheckTxnStatusResponse
+    ];
+}
+
+fn failed_pair(error: KeyError) -> KvPair {
+    KvPair { error: Some(error.into()), ..KvPair::default() }
+}

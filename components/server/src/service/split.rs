@@ -1,0 +1,94 @@
+//! Splits a region on request.
+//!
+//! A request with several keys becomes several splits, from right to left: the left part keeps its id and its leader.
+//! If one of them fails, the earlier ones stay, and the client repeats the request with the remaining keys.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::RegionId;
+use proto::kvrpcpb::Context;
+use proto::metapb::Region;
+use proto::tikvpb::{SplitRegionRequest, SplitRegionResponse};
+use raftstore::{Admin, AdminResponse, RegionError, SchedulerError};
+use server_common::limiter::Permit;
+
+use super::{Service, context};
+use crate::respond::{CallError, thread_panicked};
+
+/// Maximum number of keys in a request. TiKV's Go client sends no more.
+const KEYS_MAX: usize = 2048;
+
+impl Service {
+    pub(super) async fn split_region(
+        &self,
+        request: SplitRegionRequest,
+        _: &Permit,
+    ) -> Result<SplitRegionResponse, CallError> {
+        let (mut context, mut keys) = (context(request.context), request.split_keys);
+        let view = self.store()?.router.view(RegionId::new(context.region_id));
+        let view = view.ok_or(RegionError::NotFound { region: context.region_id })?;
+        if !request.split_key.is_empty() {
+            keys.push(request.split_key);
+        }
+        if keys.is_empty() || keys.len() > KEYS_MAX {
+            return Err(CallError::Refused(format!("a split needs 1 to {KEYS_MAX} keys")));
+        }
+        let mut borders = BTreeSet::new();
+        for key in keys.into_iter().filter(|key| !key.is_empty()) {
+            let wanted = if request.is_raw_kv { key } else { codec::border::at(&key).into() };
+            if wanted != view.region.start_key {
+                borders.insert(self.border(&context, &view.region, &wanted).await?);
+            }
+        }
+        let mut regions = vec![Region::clone(&view.region)];
+        for border in borders.into_iter().rev() {
+            let parts = self.split(&context, regions.remove(0), border).await?;
+            context.region_epoch = parts[0].region_epoch;
+            regions.splice(..0, parts);
+        }
+        let part = |index: usize| (regions.len() == 2).then(|| regions[index].clone());
+        let (left, right) = (part(0), part(1));
+        Ok(SplitRegionResponse { region_error: None, left, right, regions })
+    }
+
+    async fn border(
+        &self,
+        context: &Context,
+        region: &Region,
+        wanted: &[u8],
+    ) -> Result<Bytes, CallError> {
+        // The leader checks the key again. This check avoids that a useless request takes ids from the scheduler.
+        if !region.contains_inside(wanted) {
+            return Err(RegionError::key_not_in_region(wanted, region).into());
+        }
+        let border = self.kv.choose_border(context, wanted).await?;
+        if border == region.start_key {
+            let text =
+                "the key is among the versions of the region's first key; choose a later key";
+            return Err(CallError::Refused(text.to_owned()));
+        }
+        Ok(border)
+    }
+
+    /// Returns the left and the right part.
+    async fn split(
+        &self,
+        context: &Context,
+        region: Region,
+        key: Bytes,
+    ) -> Result<Vec<Region>, CallError> {
+        let scheduler = Arc::clone(&self.store()?.scheduler);
+        let ids = tokio::task::spawn_blocking(move || scheduler.ask_split(&region)).await;
+        let ids = ids.map_err(|error| thread_panicked(&error))?;
+        let (new_region, new_peers) = ids.map_err(|SchedulerError(error)| {
+            CallError::Refused(format!("the scheduler gives no ids for the new region: {error}"))
+        })?;
+        let admin = Admin::Split { key, new_region, new_peers };
+        let AdminResponse::Split(parts) = self.command(Some(context.clone()), admin).await? else {
+            unreachable!("a split returns the regions")
+        };
+        Ok(parts)
+    }
+}

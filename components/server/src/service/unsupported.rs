@@ -1,0 +1,105 @@
+//! What TiKV's clients can ask for, and a store does not have.
+//!
+//! A store that ignored these fields would give a request another meaning. So it refuses the request before the
+//! handler runs, with a text that names the feature.
+
+use proto::kvrpcpb::Context;
+use proto::{kvrpcpb, tikvpb};
+
+use crate::respond::Protocol;
+
+pub(super) const TTL: &str = "TTL is not supported; write raw keys without a time to live";
+
+/// Returns why a request with this context is refused.
+pub(super) fn in_context(context: &Context) -> Option<&'static str> {
+    if context.api_version == 1 {
+        Some("API V1 with TTL is not supported; use API V1")
+    } else if context.api_version != 0 {
+        Some("API V2 is not supported; use API V1, without a keyspace")
+    } else if context.stale_read {
+        Some("stale reads are not supported; read from the leader")
+    } else if context.replica_read {
+        Some("follower reads are not supported; read from the leader")
+    } else if context.isolation_level != 0 {
+        Some("this isolation level is not supported; use snapshot isolation")
+    } else {
+        None
+    }
+}
+
+/// A request whose own fields may ask for a missing feature.
+pub(super) trait Features {
+    /// Returns why the request is refused.
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        None
+    }
+}
+
+impl Features for tikvpb::PrewriteRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        // A client that sets `max_commit_ts` continues with two phases if the store declines. TiKV's
+        // Rust client does not: it would report a commit that has not happened.
+        if self.use_async_commit && self.max_commit_ts == 0 && !self.try_one_pc {
+            return Some("async commit is not supported; switch it off in the client");
+        }
+        let why = "TiDB's assertions are not supported; set the assertion level to Off";
+        (self.assertion_level != 0).then_some(why)
+    }
+}
+
+impl Features for proto::coprocessor::Request {
+    fn unsupported(&self, protocol: Protocol) -> Option<&'static str> {
+        let why = "TiDB's coprocessor is not supported, so TiDB cannot run here; use TinySQL";
+        (protocol == Protocol::Tikv).then_some(why)
+    }
+}
+
+impl Features for kvrpcpb::ScanRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        (self.sample_step != 0).then_some("sampling is not supported; scan without a sample step")
+    }
+}
+
+impl Features for kvrpcpb::RawPutRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        (self.ttl != 0).then_some(TTL)
+    }
+}
+
+impl Features for tikvpb::RawCasRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        (self.ttl != 0).then_some(TTL)
+    }
+}
+
+impl Features for tikvpb::RawBatchPutRequest {
+    fn unsupported(&self, _: Protocol) -> Option<&'static str> {
+        (self.ttl != 0 || self.ttls.iter().any(|&ttl| ttl != 0)).then_some(TTL)
+    }
+}
+
+impl Features for kvrpcpb::GetRequest {}
+impl Features for kvrpcpb::PrewriteRequest {}
+impl Features for kvrpcpb::CommitRequest {}
+impl Features for kvrpcpb::CheckTxnStatusRequest {}
+impl Features for kvrpcpb::BatchRollbackRequest {}
+impl Features for kvrpcpb::ResolveLockRequest {}
+impl Features for kvrpcpb::RawGetRequest {}
+impl Features for kvrpcpb::RawDeleteRequest {}
+impl Features for kvrpcpb::RawScanRequest {}
+impl Features for tikvpb::BatchGetRequest {}
+impl Features for tikvpb::CommitRequest {}
+impl Features for tikvpb::CheckTxnStatusRequest {}
+impl Features for tikvpb::CleanupRequest {}
+impl Features for tikvpb::ScanLockRequest {}
+impl Features for tikvpb::PessimisticLockRequest {}
+impl Features for tikvpb::PessimisticRollbackRequest {}
+impl Features for tikvpb::TxnHeartBeatRequest {}
+impl Features for tikvpb::DeleteRangeRequest {}
+impl Features for tikvpb::UnsafeDestroyRangeRequest {}
+impl Features for tikvpb::SplitRegionRequest {}
+impl Features for tikvpb::RawBatchGetRequest {}
+impl Features for tikvpb::RawBatchDeleteRequest {}
+impl Features for tikvpb::RawScanRequest {}
+impl Features for tikvpb::RawBatchScanRequest {}
+impl Features for tikvpb::RawDeleteRangeRequest {}

@@ -1,0 +1,191 @@
+//! Compare-and-swap among the other raw writes, on a storage that is slow and changes its leader.
+
+use std::cell::Cell;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context as TaskContext, Wake, Waker};
+
+use bytes::Bytes;
+use engine::{Cf, Op};
+use proto::kvrpcpb::Context;
+use util::Rng;
+use util::reply::{Abandoned, Reply};
+
+use super::fixture::wait;
+use super::si_model::slow::Stamped;
+use crate::yield_now::YieldNow;
+use crate::{
+    Changes, Kv, Limits, Pending, Reader, RegionError, Result, Stamp, Standalone, Storage, Wrapper,
+};
+
+const KEY: &[u8] = b"k";
+
+struct Fate(Result<()>);
+
+impl Abandoned for Fate {
+    fn abandoned() -> Self {
+        Fate(Err(RegionError::StaleCommand.into()))
+    }
+}
+
+/// A storage with one key. A swap writes `+` and the value that it has expected, so each write can be judged alone.
+struct Register {
+    inner: Standalone,
+    stamp: Mutex<Stamp>,
+    in_flight: Mutex<Vec<(Changes, Reply<Fate>)>>,
+}
+
+impl Wrapper for Register {
+    fn inner(&self) -> &dyn Storage {
+        &self.inner
+    }
+
+    fn snapshot<'a>(&'a self, context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
+        Box::pin(async move {
+            let reader = self.inner.snapshot(context).await?;
+            let stamp = *self.stamp.lock().unwrap();
+            YieldNow::default().await;
+            Ok(Arc::new(Stamped { reader, stamp }) as Arc<dyn Reader>)
+        })
+    }
+
+    fn write<'a>(&'a self, _context: &'a Context, changes: Changes) -> Pending<'a, ()> {
+        let (reply, answer) = Reply::new();
+        if [Stamp::NONE, *self.stamp.lock().unwrap()].contains(&changes.stamp) {
+            self.in_flight.lock().unwrap().push((changes, reply));
+        } else {
+            reply.answer(Fate(Err(RegionError::Busy("the region has changed").into())));
+        }
+        Box::pin(async { answer.await.0 })
+    }
+}
+
+impl Register {
+    fn open() -> (Arc<Self>, Kv) {
+        let (inner, stamp) = (Standalone::in_memory(), Stamp { term: 1, ..Stamp::NONE }.into());
+        let register = Arc::new(Register { inner, stamp, in_flight: Mutex::default() });
+        let kv = Kv::new(Arc::clone(&register) as Arc<dyn Storage>, Limits::default());
+        (register, kv)
+    }
+
+    fn value(&self) -> Option<Bytes> {
+        wait(self.inner.snapshot(&Context::default())).unwrap().get(Cf::Default, KEY).unwrap()
+    }
+
+    /// Applies any of the writes. Some answers are lost.
+    fn apply_one(&self, rng: &mut Rng) {
+        let Some((changes, reply)) = take(&mut self.in_flight.lock().unwrap(), rng) else { return };
+        if let [Op::Put { value, .. }] = changes.batch.ops()
+            && let Some(expected) = value.strip_prefix(b"+")
+        {
+            assert_eq!(self.value().unwrap_or_default(), expected, "a swap has missed a write");
+        }
+        wait(self.inner.write(&Context::default(), changes)).unwrap();
+        reply.answer(if rng.chance(1, 10) { Fate::abandoned() } else { Fate(Ok(())) });
+    }
+
+    /// Another store writes the key, after an election or a split. Then the key comes back.
+    fn write_elsewhere(&self, rng: &mut Rng) {
+        self.in_flight.lock().unwrap().clear();
+        let mut stamp = self.stamp.lock().unwrap();
+        if rng.chance(1, 2) {
+            stamp.term += 2;
+        } else {
+            stamp.epoch.version += 2;
+        }
+        let mut batch = engine::WriteBatch::new();
+        batch.put(Cf::Default, KEY, Bytes::from(rng.below(1000).to_string()));
+        wait(self.inner.write(&Context::default(), Changes::blind(batch))).unwrap();
+    }
+}
+
+fn take<T>(items: &mut Vec<T>, rng: &mut Rng) -> Option<T> {
+    let count = items.len() as u64;
+    (count > 0).then(|| items.swap_remove(usize::try_from(rng.below(count)).unwrap()))
+}
+
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+/// A call that runs only after it was woken, so that a lost wake-up shows.
+struct Call<'a>(Pin<Box<dyn Future<Output = Result<()>> + 'a>>, Arc<Woken>);
+
+impl<'a> Call<'a> {
+    fn new(future: impl Future<Output = Result<()>> + 'a) -> Self {
+        Call(Box::pin(future), Arc::new(Woken(true.into())))
+    }
+
+    fn continues(&mut self) -> bool {
+        let waker = Waker::from(Arc::clone(&self.1));
+        !self.1.0.swap(false, Ordering::SeqCst)
+            || self.0.as_mut().poll(&mut TaskContext::from_waker(&waker)).is_pending()
+    }
+}
+
+const PUT: u64 = 0;
+const SWAP: u64 = 4;
+
+async fn request(kv: &Kv, number: u64, swaps: &Cell<u64>) -> Result<()> {
+    let (region, key) = (Context::default(), Bytes::from_static(KEY));
+    let value = Bytes::from(number.to_string());
+    match number % 8 {
+        PUT => kv.raw_put(&region, "", key, value).await,
+        1 => kv.raw_delete(&region, "", key).await,
+        2 => kv.raw_batch_write(&region, "", vec![(key, Some(value))]).await,
+        3 => kv.raw_delete_range(&region, "", "a".into(), "z".into()).await,
+        _ => {
+            let seen = kv.raw_get(&region, "", key.clone()).await?;
+            let value = [&b"+"[..], seen.as_deref().unwrap_or_default()].concat().into();
+            let found = kv.raw_compare_and_swap(&region, "", (key, value), seen.as_deref()).await?;
+            swaps.set(swaps.get() + u64::from(found == seen));
+            Ok(())
+        }
+    }
+}
+
+#[test]
+fn no_write_comes_between_the_comparison_and_the_swap() {
+    let swaps = Cell::new(0);
+    for seed in 0..200 {
+        let ((register, kv), mut rng) = (Register::open(), Rng::new(seed));
+        let mut calls = Vec::new();
+        for _ in 0..400 {
+            match rng.below(40) {
+                0 => register.write_elsewhere(&mut rng),
+                1 => drop(take(&mut calls, &mut rng)), // the client disconnects
+                2..10 if calls.len() < 4 => {
+                    calls.push(Call::new(request(&kv, rng.below(8000), &swaps)));
+                }
+                10..18 => register.apply_one(&mut rng),
+                _ => calls.retain_mut(|call| rng.chance(1, 2) || call.continues()),
+            }
+        }
+        for _ in 0..40 {
+            register.apply_one(&mut rng);
+            calls.retain_mut(Call::continues);
+        }
+        assert_eq!((calls.len(), kv.raw_latches.commands()), (0, 0), "seed {seed}");
+    }
+    assert!(swaps.get() > 200, "only {swaps:?} swaps have succeeded");
+}
+
+#[test]
+fn puts_of_one_key_are_under_way_together_before_and_after_a_swap() {
+    let ((register, kv), swaps) = (Register::open(), Cell::new(0));
+    let mut calls = Vec::new();
+    let settle = |calls: &mut Vec<Call<'_>>| (0..4).for_each(|_| calls.retain_mut(Call::continues));
+    for number in [PUT, PUT, SWAP, PUT, PUT, PUT] {
+        calls.push(Call::new(request(&kv, number, &swaps)));
+        settle(&mut calls);
+    }
+    for together in [2, 1, 3] {
+        assert_eq!(register.in_flight.lock().unwrap().drain(..).count(), together);
+        settle(&mut calls);
+    }
+}

@@ -1,0 +1,85 @@
+//! Reads several keys at once, with one request for up to [`KEYS_MAX`] keys of a region.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use proto::tikvpb::{BatchGetRequest, RawBatchGetRequest};
+
+use crate::error::{Cause, Error, Result};
+use crate::request::{Operation, check_key};
+use crate::txn::{encode, is_refused};
+use crate::{Environment, IntoBytes, Raw, Snapshot};
+
+/// Maximum number of keys in a request. If their values do not fit into a response, the client asks for fewer.
+const KEYS_MAX: usize = 256;
+
+const NAME: &str = "batch get";
+
+/// Checks keys, and returns each of them once, in key order.
+fn sorted(keys: impl IntoIterator<Item = impl IntoBytes>) -> Result<Vec<Bytes>> {
+    let keys: BTreeSet<Bytes> = keys.into_iter().map(IntoBytes::into_bytes).collect();
+    keys.iter().try_for_each(|key| check_key(key)).map_err(|cause| Error::unsent(NAME, cause))?;
+    Ok(keys.into_iter().collect())
+}
+
+impl Raw {
+    /// Returns the values of those keys that exist. The result is not a snapshot.
+    pub async fn batch_get(
+        &self,
+        keys: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> Result<BTreeMap<Bytes, Bytes>> {
+        let keys = sorted(keys)?;
+        let get = async |operation: &mut Operation| {
+            let (mut rest, mut most, mut found) = (keys.as_slice(), KEYS_MAX, BTreeMap::new());
+            while let Some(first) = rest.first() {
+                let route = self.requests.locate(operation, first).await?;
+                let count = rest.partition_point(|key| route.region.contains(key)).min(most);
+                let request =
+                    RawBatchGetRequest { keys: rest[..count].to_vec(), ..Default::default() };
+                match self.requests.try_read(operation, &route, &request).await {
+                    Ok(Some(response)) => {
+                        found.extend(response.pairs.into_iter().map(|pair| (pair.key, pair.value)));
+                        rest = &rest[count..];
+                    }
+                    Ok(None) => {}
+                    Err(Cause::Refused(_)) if count > 1 => most = count.div_ceil(4),
+                    Err(cause) => return Err(cause),
+                }
+            }
+            Ok(found)
+        };
+        self.requests.run(NAME, get).await
+    }
+}
+
+impl<E: Environment> Snapshot<E> {
+    /// Returns the values of those keys that exist.
+    pub async fn batch_get(
+        &self,
+        keys: impl IntoIterator<Item = impl IntoBytes>,
+    ) -> Result<BTreeMap<Bytes, Bytes>> {
+        let (keys, version) = (sorted(keys)?, self.version().get());
+        let get = async |operation: &mut Operation| {
+            let (mut rest, mut most, mut found) = (keys.as_slice(), KEYS_MAX, BTreeMap::new());
+            while let Some(first) = rest.first() {
+                let route = self.requests.locate(operation, &encode(first)).await?;
+                let count =
+                    rest.partition_point(|key| route.region.contains(&encode(key))).min(most);
+                let request =
+                    BatchGetRequest { context: None, keys: rest[..count].to_vec(), version };
+                let Some(response) = self.requests.try_read(operation, &route, &request).await?
+                else {
+                    continue;
+                };
+                if is_refused(&response.pairs) && count > 1 {
+                    most = count.div_ceil(4);
+                    continue;
+                }
+                found.extend(self.values_of(operation, response.pairs).await?);
+                rest = &rest[count..];
+            }
+            Ok(found)
+        };
+        self.requests.run(NAME, get).await
+    }
+}

@@ -1,0 +1,105 @@
+//! Reverse scans and batch gets, across encoded and raw borders.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proto::tikvpb::{Mutation, PrewriteRequest};
+use tinykv_client::Direction::Reverse;
+use tinykv_client::{Client, Options};
+
+use crate::services::encode;
+use crate::txn::write;
+use crate::world::World;
+
+const KEYS: [&str; 8] = ["a", "b", "c", "m", "m\0", "user0000", "user000015", "z"];
+
+/// Starts a cluster with keys of both kinds and an expired lock. The client does not know the borders yet.
+async fn start() -> (World, Client) {
+    let world = World::start(1).await;
+    let client = world.client().await;
+    for key in KEYS {
+        client.raw().put(key, key).await.expect("nothing fails");
+    }
+    let at = write(&client, &KEYS.map(|key| (key, key))).await;
+    let abandoned = PrewriteRequest {
+        mutations: vec![Mutation { key: "b".into(), ..Mutation::default() }],
+        primary_lock: "b".into(),
+        start_version: at.get() + 1,
+        ..PrewriteRequest::default()
+    };
+    assert!(world.state().model.kv_prewrite(&abandoned).errors.is_empty());
+    world.split(encode(b"z"));
+    for border in [&b"\0"[..], b"l\xff\xff", b"m", b"m\0", b"user00001", b"user00002", b"\xff\xff"]
+    {
+        world.split(Bytes::copy_from_slice(border));
+    }
+    (world, client)
+}
+
+fn keys(pairs: Vec<(Bytes, Bytes)>) -> Vec<Bytes> {
+    pairs.into_iter().map(|(key, _)| key).collect()
+}
+
+#[tokio::test]
+async fn a_reverse_scan_returns_the_last_keys_of_any_range() {
+    let (world, client) = start().await;
+    let (raw, txn) = (client.raw(), client.begin().await.unwrap());
+    // Two pairs fit into a response.
+    world.state().model.answer_bytes = Some(170);
+    for (start, limit) in [("", 100), ("", 2), ("b", 100), ("m", 100)] {
+        for end in ["", "n"].into_iter().chain(KEYS) {
+            let is_inside = |key: &&str| *key >= start && (end.is_empty() || *key < end);
+            let expected: Vec<_> = KEYS.into_iter().rev().filter(is_inside).take(limit).collect();
+            let pairs = txn.scan_in(Reverse, start, end, limit).await.unwrap();
+            assert_eq!(raw.scan_in(Reverse, start, end, limit).await.unwrap(), pairs);
+            assert_eq!(keys(pairs), expected, "[{start:?}, {end:?})");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_reverse_scan_shows_the_writes_of_its_transaction() {
+    let (_world, client) = start().await;
+    let mut txn = client.begin().await.unwrap();
+    for (added, deleted) in [("0", "z"), ("bb", "m"), ("n", "user000015")] {
+        txn.put(added, "new").unwrap();
+        txn.delete(deleted).unwrap();
+    }
+    let expected = ["user0000", "n", "m\0", "c", "bb", "b", "a", "0"];
+    assert_eq!(keys(txn.scan_in(Reverse, "", "", 3).await.unwrap()), expected[..3]);
+    for limit in [1, 2, 10] {
+        let (mut next, mut paged) = (Some(Bytes::new()), Vec::new());
+        while let Some(end) = next {
+            let page = txn.scan_page_in(Reverse, "", end, limit).await.unwrap();
+            assert!(page.pairs.len() <= limit as usize);
+            paged.extend(page.pairs);
+            next = page.next;
+        }
+        assert_eq!(keys(paged), expected, "{limit} pairs in a page");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_get_returns_what_single_gets_would() {
+    let (world, client) = start().await;
+    let options = Options { serializable: true, ..Options::default() };
+    let (raw, mut txn) = (client.raw(), client.begin_with(options).await.unwrap());
+    let asked: Vec<_> = ["z", "missing"].into_iter().chain(KEYS).collect();
+    let mut expected = BTreeMap::from(KEYS.map(|key| (Bytes::from(key), Bytes::from(key))));
+    for answer_bytes in [Some(100), None] {
+        world.state().model.answer_bytes = answer_bytes;
+        assert_eq!(txn.batch_get(asked.clone()).await.unwrap(), expected);
+        assert_eq!(raw.batch_get(asked.clone()).await.unwrap(), expected);
+    }
+    world.state().calls.clear();
+    txn.batch_get(["a", "b", "c"]).await.unwrap();
+    assert_eq!((world.count("kv_batch_get"), world.count("kv_get")), (1, 0));
+
+    txn.put("a", "new").unwrap();
+    txn.delete("c").unwrap();
+    expected.insert("a".into(), "new".into());
+    expected.remove(&b"c"[..]);
+    assert_eq!(txn.batch_get(asked).await.unwrap(), expected);
+    write(&client, &[("missing", "1")]).await;
+    assert!(txn.commit().await.is_err(), "the transaction has read that the key is missing");
+}

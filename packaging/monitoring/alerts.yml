@@ -1,0 +1,68 @@
+# Prometheus rules for one TinyKV cluster, whose stores and schedulers are the targets of the job "tinykv".
+# docs/operations/alarms.md says what to do about each alert.
+groups:
+  - name: tinykv
+    rules:
+      - alert: TinyKVServerDown
+        expr: up{job="tinykv"} == 0
+        for: 30s
+        labels: {severity: warning}
+        annotations: {summary: "A server does not respond to Prometheus."}
+
+      - alert: TinyKVStoreDown
+        expr: tinyscheduler_stores_down > 0
+        labels: {severity: critical}
+        annotations: {summary: "A store sends no heartbeats to the scheduler."}
+
+      - alert: TinyKVNoScheduler
+        expr: absent(tinyscheduler_leader == 1)
+        for: 15s
+        labels: {severity: critical}
+        annotations: {summary: "No scheduler leads, so no transaction can start."}
+
+      - alert: TinyKVRegionsWithoutLeader
+        expr: (sum(tinykv_raftstore_leaders) or vector(0)) < max(tinyscheduler_regions)
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: "Regions have no leader."}
+
+      - alert: TinyKVReplicasMissing
+        expr: tinyscheduler_replicas_missing > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "A region has too few replicas."}
+
+      - alert: TinyKVDiskAlmostFull
+        expr: tinyscheduler_stores_full > 0
+        labels: {severity: critical}
+        annotations: {summary: "The disk of a store is almost full."}
+
+      - alert: TinyKVDiskSlow
+        expr: avg_over_time(tinykv_raftstore_slow[5m]) > 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "A store gives its leaders away, because its disk is slow."}
+
+      - alert: TinyKVWritesStalled
+        expr: tinykv_engine_kv_stalled + tinykv_engine_raft_stalled > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "Writes wait for compactions."}
+
+      - alert: TinyKVRaftThreadBusy
+        expr: tinykv_raftstore_raft_loop_share_ratio{activity="working"} > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The Raft thread of a store is almost always working."}
+
+      - alert: TinyKVLimitReached
+        expr: rate(tinykv_limit_refused_total[1m]) > 0 or rate(tinyscheduler_limit_refused_total[1m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Clients reach a limit, and repeat their requests."}
+
+      - alert: TinyKVCertificateExpires
+        expr: (tinykv_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
+          or (tinyscheduler_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "A certificate ends in less than 30 days."}

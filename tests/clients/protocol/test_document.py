@@ -1,0 +1,79 @@
+"""The tables of docs/compatibility.md are true."""
+
+import re
+import unittest
+
+import grpc
+
+from protos import OURS, ROOT, SCHEDULER, THEIRS, call, only_region
+
+PAGE = (ROOT / "docs/compatibility.md").read_text()
+
+
+def rows(heading):
+    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    lines = [line for line in section.splitlines() if line.startswith("|")][2:]
+    assert lines, heading
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines]
+
+
+def code(text):
+    return re.findall("`(.+?)`", text)
+
+
+def state_of(address, name):
+    """A call that is served may answer an empty request with any other error."""
+    try:
+        text = str(call(address, name))
+    except grpc.RpcError as error:
+        if error.code() == grpc.StatusCode.UNIMPLEMENTED:
+            return "refused" if name in OURS else "absent"
+        assert error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED), (name, error)
+        text = error.details()
+    return "refused" if "not support" in text else "served"
+
+
+class Document(unittest.TestCase):
+    def test_each_call_is_listed_with_its_state(self):
+        addresses = {"tikvpb": only_region()[0], "pdpb": SCHEDULER}
+        listed = {(f"{code(service)[0]}.{name}", state) for service, state, names in rows("Calls") for name in code(names)}
+        found = {(name, state_of(addresses[name.split(".")[0]], name)) for name in OURS | THEIRS}
+        self.assertSetEqual(listed, found)
+
+    def test_each_version_is_the_one_that_is_tested(self):
+        pins = {
+            "Go": ["examples/go/go.mod", "tests/clients/go/go.mod"],
+            "Rust": ["examples/rust/Cargo.toml", "tests/clients/crate/Cargo.toml"],
+            "Python": ["examples/python/requirements.txt"],
+            "Java": ["examples/java/pom.xml"],
+        }
+        for language, client, version, _ in rows("Clients"):
+            pattern = re.escape(code(client)[0]) + r"\D*" + re.escape(code(version)[0]) + r"\b"
+            for path in pins.pop(language):
+                self.assertRegex((ROOT / path).read_text(), pattern)
+        self.assertEqual(pins, {})
+
+    def test_each_refusal_has_its_name_and_writes_nothing(self):
+        store, context = only_region()
+        key = b"refused"
+        put = {"key": key, "value": b"1"}
+        prewrite = {"mutations": [put], "primary_lock": key, "start_version": 1}
+        requests = {
+            "API V2": ("RawPut", {"api_version": "V2"}, put),
+            "TTL": ("RawPut", {}, put | {"ttl": 1}),
+            "stale read": ("KvGet", {"stale_read": True}, {"key": key}),
+            "follower read": ("KvGet", {"replica_read": True}, {"key": key}),
+            "isolation": ("KvGet", {"isolation_level": "RC"}, {"key": key}),
+            "assertion": ("KvPrewrite", {}, prewrite | {"assertion_level": "Strict"}),
+            "async commit": ("KvPrewrite", {}, prewrite | {"use_async_commit": True}),
+            "coprocessor": ("Coprocessor", {}, {}),
+        }
+        for feature, _ in rows("What is refused"):
+            name = next(name for name in requests if name in feature)
+            method, options, fields = requests.pop(name)
+            with self.subTest(name):
+                response = call(store, f"tikvpb.Tikv.{method}", context=context | options, **fields)
+                self.assertIn(name.lower(), str(response).lower())
+        self.assertEqual(requests, {})
+        self.assertTrue(call(store, "tikvpb.Tikv.RawGet", context=context, key=key).not_found)
+        self.assertEqual(str(call(store, "tikvpb.Tikv.KvScanLock", context=context, max_version=2)), "")

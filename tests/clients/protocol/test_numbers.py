@@ -1,0 +1,70 @@
+"""Each field and each value of an enum that the two services can carry has TiKV's number, name and type."""
+
+import unittest
+
+from protos import OURS, THEIRS
+
+# Fields from this number on are our own.
+OWN_FIELDS = 1000
+
+# Ours, and after the colon what TiKV has at that number.
+KNOWN = {
+    # Newer than the crate. The tests with client-go use them.
+    "pdpb.PD.AdvanceTxnSafePoint",
+    "pdpb.PD.GetGCState",
+    "pdpb.PD.QueryRegion",
+    # Our own, and stored on disk with these numbers.
+    "metapb.Region.merge = 100: unused",
+    "metapb.Store.is_drained = 100: unused",
+    "metapb.Store.format = 101: unused",
+    # PD has dropped or renamed these since the course copied them.
+    "schedulerpb.GetRegionResponse.slaves = 4: unused",
+    "schedulerpb.ScanRegionsResponse.regions = 2: region_metas",
+    # Clients only ask whether a lock is pessimistic.
+    "kvrpcpb.LockType.Prewrite = 0: Put",
+    "kvrpcpb.LockType.Pessimistic = 5: PessimisticLock",
+}
+
+
+def shape(field):
+    # An int32 stands for an enum of which only zero is served.
+    kind = field.TYPE_INT32 if field.enum_type else field.type
+    return field.name.replace("_", "").lower(), kind, field.is_repeated
+
+
+def differences(ours, theirs, seen):
+    if (ours, theirs) in seen:
+        return
+    seen.add((ours, theirs))
+    for field in ours.fields:
+        other = theirs.fields_by_number.get(field.number)
+        if other is None:
+            if field.number < OWN_FIELDS:
+                yield f"{field.full_name} = {field.number}: unused"
+            continue
+        if shape(field) != shape(other):
+            yield f"{field.full_name} = {field.number}: {other.name}"
+        if field.message_type and other.message_type:
+            yield from differences(field.message_type, other.message_type, seen)
+        if field.enum_type and other.enum_type:
+            names = {value.number: value.name for value in other.enum_type.values}
+            for value in field.enum_type.values:
+                if names.get(value.number) != value.name:
+                    yield f"{field.enum_type.full_name}.{value.name} = {value.number}: {names.get(value.number, 'unused')}"
+
+
+class Numbers(unittest.TestCase):
+    def test_only_the_known_differences_exist(self):
+        found, seen = set(OURS.keys() - THEIRS.keys()), set()
+        for name in OURS.keys() & THEIRS.keys():
+            ours, theirs = OURS[name], THEIRS[name]
+            self.assertEqual(ours.client_streaming, theirs.client_streaming, name)
+            self.assertEqual(ours.server_streaming, theirs.server_streaming, name)
+            found.update(differences(ours.input_type, theirs.input_type, seen))
+            found.update(differences(ours.output_type, theirs.output_type, seen))
+        self.assertSetEqual(found, KNOWN)
+
+    def test_the_prewrite_of_the_course_is_seen_to_differ(self):
+        name = "tikvpb.Tikv.KvPrewrite"
+        course = OURS[name].input_type.file.pool.FindMessageTypeByName("kvrpcpb.PrewriteRequest")
+        self.assertIn("kvrpcpb.Op.Lock = 3: Rollback", differences(course, THEIRS[name].input_type, set()))

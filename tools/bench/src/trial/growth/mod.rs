@@ -1,0 +1,406 @@
+//! Checks that a cluster can grow: in regions, in bytes, and over zones.
+//!
+//! Most ratios compare one cluster before and after a change. With two clusters in turn, the idle regions of one would
+//! slow down both. Regions are neither merged nor split by their load, so that their number is known.
+
+mod host;
+mod regions;
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use util::Rng;
+
+use self::host::{Ceiling, Disk, execute};
+use self::regions::{divide, idle_start, place_leaders, split, starts, terms};
+use super::contest::{contest, median};
+use super::context::{Context, Result, TrialError};
+use super::report::Target::{AtLeast, AtMost};
+use super::report::{Report, Table, Target, shown};
+use super::watch::Watch;
+use crate::arguments::{Row, Trials};
+use crate::cluster::{Cluster, REPORTS, Settings, Wrapper};
+use crate::drive::{self, Shape};
+use crate::fill::fill;
+use crate::keys::{Values, key};
+use crate::number::{float, spread};
+use crate::output;
+use crate::process::StartError;
+use crate::wait::INTERVAL;
+use crate::workload::{Generator, Workload};
+
+const NO_MERGES: &str = "schedule.merge-schedule-limit=0";
+
+/// Settings for the rows in which the period of reports matters.
+const USUAL: Settings<'static> = Settings { scheduler: &[NO_MERGES], stores: &[], tls: false };
+
+/// Settings with which a cluster starts sooner.
+const QUICK: Settings<'static> = Settings { stores: &REPORTS, ..USUAL };
+
+/// The number of regions that get puts.
+const ACTIVE: u64 = 8;
+
+/// The least time under load after a crash. A longer downtime counts as this time, which is above the targets.
+const AFTER_CRASH: Duration = Duration::from_secs(6);
+
+/// The size of the values under the memory ceiling.
+const LARGE_VALUE: usize = 4096;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
+    let table = Table::new(&["", "median", "min to max"]);
+    let mut trial = Growth { context, trials: context.trials, table, figures: Vec::new() };
+    let shares_cluster = |row: &Row| matches!(row, Row::Idle | Row::Beside | Row::Crash);
+    let mut rows = context.trials.rows.clone();
+    rows.sort_unstable();
+    rows.dedup_by(|a, b| shares_cluster(a) && shares_cluster(b));
+    let mut outcome = Ok(());
+    for row in rows {
+        let measured = match row {
+            Row::Idle | Row::Beside | Row::Crash => Box::pin(trial.idle_regions()).await,
+            Row::Spread => Box::pin(trial.spread_puts()).await,
+            Row::SlowDisk => Box::pin(trial.slow_disk()).await,
+            Row::Latency => Box::pin(trial.latency()).await,
+            Row::Ceiling => Box::pin(trial.ceiling()).await,
+            Row::Restore => Box::pin(trial.restore()).await,
+            Row::Zones => Box::pin(trial.zones()).await,
+        };
+        if let Err(error) = measured {
+            trial.note(&format!("{row:?} failed: {error}"));
+            outcome = Err(error);
+        }
+    }
+    let add = |report: Report, (name, figure, target)| report.figure(name, figure, target);
+    let report = trial.figures.into_iter().fold(Report::new(trial.table), add);
+    if outcome.is_err() {
+        output::print(&format!("\n{report}"));
+    }
+    outcome.map(|()| report)
+}
+
+struct Growth<'a> {
+    context: &'a Context<'a>,
+    trials: &'a Trials,
+    table: Table,
+    figures: Vec<(String, f64, Target)>,
+}
+
+impl Growth<'_> {
+    async fn idle_regions(&mut self) -> Result<()> {
+        let (context, trials, count) = (self.context, self.trials, self.trials.idle_regions);
+        let mut cluster = self.start(USUAL, vec![Vec::new(); 3]).await?;
+        let mut active = starts(trials.keys, ACTIVE);
+        active[0] = idle_start(count);
+        divide(context, &cluster, &active).await?;
+        let (mut puts, mut downtime) = (None, None);
+        if trials.rows.contains(&Row::Beside) {
+            place_leaders(context, &cluster, &active).await?;
+            puts = Some(self.puts(&cluster, "into 8 regions, alone").await?);
+        }
+        if trials.rows.contains(&Row::Crash) {
+            downtime = Some(self.crashes(&mut cluster, "alone").await?);
+        }
+        let (begin, idle) = (context.clock.now(), (0..count).map(idle_start).collect::<Vec<_>>());
+        divide(context, &cluster, &idle).await?;
+        // The region whose leader crashes gets the highest id, so that the order of ids does not favour it.
+        split(&cluster.client, &key(0)).await?;
+        active[0] = key(0);
+        let took = context.clock.now().since(begin).as_secs_f64();
+        self.add(&format!("time to make {count} regions, s"), &[took]);
+        self.rest(&cluster).await?;
+        if trials.rows.contains(&Row::Idle) {
+            let name = format!("cores for {count} idle regions");
+            let cores = cores(&cluster, trials.watch).await?;
+            self.add(&name, &[cores]);
+            self.figure(&name, cores, AtMost(0.1));
+            self.memory(&cluster, "with idle regions")?;
+        }
+        let beside = format!("beside {count} idle regions");
+        if let Some(alone) = puts {
+            place_leaders(context, &cluster, &active).await?;
+            let ratio = self.puts(&cluster, &format!("into 8 regions, {beside}")).await? / alone;
+            self.figure(&format!("puts {beside} / alone"), ratio, AtLeast(0.9));
+        }
+        if let Some(alone) = downtime {
+            let ratio = self.crashes(&mut cluster, &beside).await? / alone;
+            self.figure("downtime after a leader crash, alone, s", alone, AtMost(2.5));
+            self.figure(&format!("downtime {beside} / alone"), ratio, AtMost(2.0));
+        }
+        Ok(())
+    }
+
+    /// Returns the median downtime of one region: the longest time in which no client gets a response to a put.
+    async fn crashes(&mut self, cluster: &mut Cluster<'_>, name: &str) -> Result<f64> {
+        let (context, trials) = (self.context, self.trials);
+        let (length, mut gaps) = (SECOND + trials.seconds.max(AFTER_CRASH), Vec::new());
+        for _ in 0..trials.kills {
+            self.rest(cluster).await?;
+            let clients = context.clients(cluster).await?;
+            let watch = Watch::new(&context.clock, length);
+            let keys = (trials.keys / ACTIVE).max(2);
+            let load = context.put(watch.over(clients), keys, length, "puts");
+            let crash = async {
+                sleep(SECOND).await;
+                let (leader, _) = cluster.leader(&key(0)).await?;
+                cluster.kill(leader);
+                Result::Ok(leader)
+            };
+            let (measured, leader) = tokio::join!(load, crash);
+            measured?;
+            gaps.push(watch.longest_gap().as_secs_f64());
+            cluster.restart(leader?).await?;
+            cluster.wait_until_applied(&key(0)).await?;
+        }
+        let longest = spread(gaps.iter().copied()).max;
+        self.figure(&format!("longest downtime, {name}, s"), longest, AtMost(5.0));
+        Ok(self.add(&format!("downtime after a leader crash, {name}, s"), &gaps))
+    }
+
+    async fn spread_puts(&mut self) -> Result<()> {
+        let cluster = self.start(USUAL, vec![Vec::new(); 3]).await?;
+        let one = self.puts(&cluster, "into one region").await?;
+        for (count, least) in [(ACTIVE, 0.8), (self.trials.busy_regions, 0.5)] {
+            let starts = starts(self.trials.keys, count);
+            divide(self.context, &cluster, &starts).await?;
+            let name = format!("over {} regions", starts.len());
+            let ratio = self.puts(&cluster, &name).await? / one;
+            self.figure(&format!("puts {name} / into one"), ratio, AtLeast(least));
+        }
+        Ok(())
+    }
+
+    async fn slow_disk(&mut self) -> Result<()> {
+        let (context, trials, disk) = (self.context, self.trials, Disk::new()?);
+        let cluster = self.start(USUAL, vec![disk.wrapper(), Vec::new(), Vec::new()]).await?;
+        let active = starts(trials.keys, ACTIVE);
+        divide(context, &cluster, &active).await?;
+        let before = self.puts(&cluster, "before the slow syncs").await?;
+        place_leaders(context, &cluster, &active).await?;
+        disk.slow_down(cluster.stores[0].process().expect("the store runs"))?;
+        let first = self.rate(&cluster, Duration::ZERO, trials.watch).await?;
+        self.add(&format!("puts/s in the first {:?} of slow syncs", trials.watch), &[first]);
+        let name = format!("after {:?} of slow syncs", trials.watch);
+        let ratio = self.puts(&cluster, &name).await? / before;
+        self.figure(&format!("puts {name} / before"), ratio, AtLeast(0.7));
+        Ok(())
+    }
+
+    async fn latency(&mut self) -> Result<()> {
+        let etcd = match self.context.start_etcd().await {
+            Err(TrialError::Start(missing @ StartError::Missing(..))) => {
+                self.note(&format!("latency skipped: {missing}"));
+                return Ok(());
+            }
+            started => started?,
+        };
+        let cluster = self.start(QUICK, vec![Vec::new(); 3]).await?;
+        let trials = Trials { clients: 1, ..self.trials.clone() };
+        let context = Context { trials: &trials, clock: Arc::clone(&self.context.clock) };
+        let systems = [("tinykv", cluster.address.as_str()), ("etcd", etcd.address.as_str())];
+        let results = contest(&context, &systems, Workload::Put, None).await?;
+        let [ours, theirs] = systems.map(|(name, _)| {
+            let p50 = median(&results, name, |run| run.measured.latency.p50_us);
+            self.add(&format!("p50 of one client's put, {name}, ms"), &[p50 / 1e3])
+        });
+        self.figure("p50 of one client's put / etcd's", ours / theirs, AtMost(0.85));
+        Ok(())
+    }
+
+    async fn ceiling(&mut self) -> Result<()> {
+        let (context, trials) = (self.context, self.trials);
+        let ceilings = (0..3).map(|number| Ceiling::new(number, trials.ceiling_mib));
+        let ceilings = match ceilings.collect::<std::io::Result<Vec<_>>>() {
+            Ok(ceilings) => ceilings,
+            Err(error) => {
+                self.note(&format!("ceiling skipped: cannot make a cgroup: {error}; run as root"));
+                return Ok(());
+            }
+        };
+        // A leader that the scheduler moves would count as an election.
+        let settings =
+            Settings { scheduler: &[NO_MERGES, "schedule.leader-schedule-limit=0"], ..QUICK };
+        let cluster = self.start(settings, ceilings.iter().map(Ceiling::wrapper).collect()).await?;
+        let keys = (trials.data_mib << 20) / LARGE_VALUE as u64;
+        let starts = starts(keys, trials.data_mib.div_ceil(96));
+        divide(context, &cluster, &starts).await?;
+        let empty = terms(&cluster, &starts).await?;
+        let system = cluster.system(LARGE_VALUE, true).await?;
+        fill(&system, keys, 1).await?;
+        let full = terms(&cluster, &starts).await?;
+        let name = format!("{} MiB under a ceiling of {} MiB", trials.data_mib, trials.ceiling_mib);
+        self.add(&format!("{name}: elections while filling"), &[float(full) - float(empty)]);
+        let mut clients = Vec::new();
+        for _ in 0..trials.clients {
+            clients.push(system.session().await?);
+        }
+        let generator = Arc::new(Generator::new(Workload::Mixed, None, keys, 1));
+        let shape = Shape { rate: None, warm_up: Duration::ZERO, length: trials.watch, seed: 1 };
+        let mixed =
+            drive::run(clients, generator, &shape, Arc::clone(&context.clock), "mixed").await?;
+        let rate = float(mixed.counts.done) / trials.watch.as_secs_f64();
+        self.add(&format!("{name}: gets and puts/s"), &[rate]);
+        self.add(&format!("{name}: p99, ms"), &[mixed.latency.p99_us / 1e3]);
+        self.memory(&cluster, "under the ceiling")?;
+        for (what, figure, most) in [
+            ("elections", float(terms(&cluster, &starts).await?) - float(full), 0.0),
+            ("failed requests", float(mixed.counts.failed + mixed.counts.unknown), 0.0),
+            ("slowest request, s", mixed.latency.max_us / 1e6, 1.0),
+        ] {
+            self.figure(&format!("{name}: {what}"), figure, AtMost(most));
+        }
+        Ok(())
+    }
+
+    async fn restore(&mut self) -> Result<()> {
+        let (clock, mib) = (&self.context.clock, self.trials.backup_mib);
+        let mut cluster = self.start(QUICK, vec![Vec::new(); 3]).await?;
+        // A key and its value have 1 KiB.
+        let (values, mut rng) = (Values::new(1008), Rng::new(1));
+        for part in 0..mib {
+            let mut txn = cluster.client.begin().await?;
+            for number in part * 1024..(part + 1) * 1024 {
+                txn.put(key(number), values.of(number, &mut rng))?;
+            }
+            txn.commit().await?;
+        }
+        let (mut backups, mut restores) = (Vec::new(), Vec::new());
+        for _ in 0..self.trials.rounds {
+            let home = tempfile::TempDir::new()?;
+            let folder = home.path().join("backup").display().to_string();
+            self.rest(&cluster).await?;
+            let begin = clock.now();
+            ctl(&cluster, &["backup", &folder])?;
+            backups.push(float(mib) / clock.now().since(begin).as_secs_f64());
+            cluster = self.start(QUICK, vec![Vec::new(); 3]).await?;
+            let begin = clock.now();
+            ctl(&cluster, &["restore", &folder])?;
+            restores.push(float(mib) / clock.now().since(begin).as_secs_f64());
+        }
+        let backup = self.add(&format!("backup of {mib} MiB, MiB/s"), &backups);
+        let restore = self.add(&format!("restore of {mib} MiB, MiB/s"), &restores);
+        self.figure("restore / backup", restore / backup, AtLeast(0.5));
+        Ok(())
+    }
+
+    /// The first two stores share a zone, so the first replicas are placed badly.
+    async fn zones(&mut self) -> Result<()> {
+        let labels = "aabbcc".chars().map(|zone| vec![format!("TINYKV_LABELS=zone={zone}")]);
+        let mut cluster = self.start(QUICK, labels.collect()).await?;
+        let starts = starts(self.trials.keys, 60);
+        divide(self.context, &cluster, &starts).await?;
+        let promise = async || {
+            let status = ctl(&cluster, &["status"]).ok()?;
+            status.contains("survives the loss of any zone").then_some(())
+        };
+        if let Err(error) = self.context.wait_for(INTERVAL, "replicas in all zones", promise).await
+        {
+            self.note(&error.to_string());
+        }
+        for store in [cluster.stores[0].id, cluster.stores[1].id] {
+            cluster.kill(store);
+        }
+        let (begin, mut probes) = (self.context.clock.now(), JoinSet::new());
+        let name = format!("of {} regions, those that stop when a zone dies", starts.len());
+        for start in starts {
+            let client = cluster.client.clone();
+            // The client repeats a get until it finds a leader; a put on a lost connection it does not repeat.
+            probes.spawn(async move {
+                client.raw().get(start.clone()).await?;
+                client.raw().put(start.clone(), start).await
+            });
+        }
+        let stopped = probes.join_all().await.iter().filter(|probe| probe.is_err()).count();
+        let took = self.context.clock.now().since(begin).as_secs_f64();
+        self.add("a put into each region after the loss of a zone, s", &[took]);
+        self.figure(&name, float(stopped as u64), AtMost(0.0));
+        Ok(())
+    }
+
+    async fn start(
+        &self,
+        settings: Settings<'static>,
+        mut stores: Vec<Wrapper>,
+    ) -> Result<Cluster<'static>> {
+        for wrapper in &mut stores {
+            // Earlier versions ignore an unknown variable, but refuse an unknown flag.
+            wrapper.insert(0, "TINYKV_HOT_REGIONS_CALLS=0".to_owned());
+        }
+        Ok(Box::pin(Cluster::start_wrapped(&self.context.clock, stores, settings)).await?)
+    }
+
+    /// Waits for a quiet second, but no longer than `--watch`.
+    async fn rest(&self, cluster: &Cluster<'_>) -> Result<()> {
+        for _ in 0..self.trials.watch.as_secs() {
+            if cores(cluster, SECOND).await? < 0.1 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the median of the rounds, in puts a second.
+    async fn puts(&mut self, cluster: &Cluster<'_>, name: &str) -> Result<f64> {
+        let mut rates = Vec::new();
+        for _ in 0..self.trials.rounds {
+            rates.push(self.rate(cluster, self.trials.warm_up, self.trials.seconds).await?);
+        }
+        Ok(self.add(&format!("puts/s {name}"), &rates))
+    }
+
+    async fn rate(
+        &self,
+        cluster: &Cluster<'_>,
+        warm_up: Duration,
+        length: Duration,
+    ) -> Result<f64> {
+        let clients = self.context.clients(cluster).await?;
+        let generator = Arc::new(Generator::new(Workload::Put, None, self.trials.keys, 1));
+        let shape = Shape { rate: None, warm_up, length, seed: 1 };
+        let clock = Arc::clone(&self.context.clock);
+        let measured = drive::run(clients, generator, &shape, clock, "puts").await?;
+        Ok(float(measured.counts.done) / length.as_secs_f64())
+    }
+
+    /// Fails if a store has ended.
+    fn memory(&mut self, cluster: &Cluster<'_>, name: &str) -> Result<()> {
+        let peaks: Vec<f64> = cluster.memory()?.iter().map(|(_, peak)| float(peak >> 20)).collect();
+        self.add(&format!("peak memory of a store {name}, MiB"), &peaks);
+        Ok(())
+    }
+
+    /// Adds measurements to the table, and returns their median. The trial is long, so they are also shown at once.
+    fn add(&mut self, name: &str, values: &[f64]) -> f64 {
+        let all = spread(values.iter().copied());
+        let range = (values.len() > 1).then(|| format!("{} to {}", shown(all.min), shown(all.max)));
+        let cells = [name.to_owned(), shown(all.median), range.unwrap_or_default()];
+        output::report(&cells.join(" | "));
+        self.table.row(cells);
+        all.median
+    }
+
+    fn note(&mut self, text: &str) {
+        output::report(text);
+        self.table.row([text.to_owned(), String::new(), String::new()]);
+    }
+
+    fn figure(&mut self, name: &str, figure: f64, target: Target) {
+        self.figures.push((name.to_owned(), figure, target));
+    }
+}
+
+/// Returns the cores that all servers use during the next period.
+async fn cores(cluster: &Cluster<'_>, period: Duration) -> Result<f64> {
+    let before = cluster.cpu()?;
+    sleep(period).await;
+    Ok(cluster.cpu()?.saturating_sub(before).div_duration_f64(period))
+}
+
+/// Runs `tinykv-ctl`. It blocks the thread, so no load may run.
+fn ctl(cluster: &Cluster<'_>, arguments: &[&str]) -> std::io::Result<String> {
+    let mut command = Command::new(launcher::program("tinykv-ctl")?);
+    execute(command.env_clear().args(["--scheduler", &cluster.address]).args(arguments))
+}
