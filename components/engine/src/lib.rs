@@ -79,7 +79,7 @@ pub use rocks::{OpenMode, Recovery, Rocks};
 /// number. Then a cluster can be upgraded store by store. A version that cannot do so skips a number.
 ///
 /// Version 0.1.0 has the number 2. Builds from before this number report 0.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 10;
 
 #[cfg(test)]
 mod tests;
