@@ -1,7 +1,10 @@
 """The tables of docs/compatibility.md are true."""
 
+import os
 import re
+import time
 import unittest
+from pathlib import Path
 
 import grpc
 
@@ -75,5 +78,9 @@ class Document(unittest.TestCase):
                 response = call(store, f"tikvpb.Tikv.{method}", context=context | options, **fields)
                 self.assertIn(name.lower(), str(response).lower())
         self.assertEqual(requests, {})
+        deadline = time.monotonic() + 30
+        while not any("TiDB" in log.read_text() for log in Path(os.environ["CLUSTER"], "logs").glob("*.log")):
+            self.assertLess(time.monotonic(), deadline, "no log says that TiDB is not supported")
+            time.sleep(0.05)
         self.assertTrue(call(store, "tikvpb.Tikv.RawGet", context=context, key=key).not_found)
         self.assertEqual(str(call(store, "tikvpb.Tikv.KvScanLock", context=context, max_version=2)), "")

@@ -41,11 +41,12 @@ use proto::tikvpb::batched_request::Request as AnyRequest;
 use proto::tikvpb::batched_response::Response as AnyResponse;
 use proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse, BatchedRequest, BatchedResponse};
 use server_common::limiter::{PART_BYTES, Permit};
+use slog::warn;
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 use tonic::codegen::tokio_stream::Stream;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 use super::{Call, Service, TOO_MANY_CALLS};
 use crate::respond::{
@@ -318,9 +319,14 @@ impl BatchedCall {
                 })
             }
         };
-        let response =
-            result.map_or_else(|status| AnyResponse::Failure(failure(&status)), into_any);
-        ((id, response), permit)
+        let fail = |status: Status| {
+            // TiKV's Go client does not know a `Failure`, so its user finds the reason only here.
+            if status.code() == Code::InvalidArgument {
+                warn!(service.log, "a batched request is invalid"; "error" => status.message());
+            }
+            AnyResponse::Failure(failure(&status))
+        };
+        ((id, result.map_or_else(fail, into_any)), permit)
     }
 }
 

@@ -136,6 +136,8 @@ impl Service {
                     response.values = values.collect();
                 }
             }
+            // This may be only a miss of the cache, which the caller must see before anything is logged.
+            Err(error @ storage::Error::Engine(_)) => return Err(error.into()),
             Err(error) => {
                 response = self.report(Protocol::Tikv, Effect::Idempotent, error.into())?;
             }
