@@ -52,7 +52,8 @@ pub async fn run(config: &Config, environment: &Environment) -> std::result::Res
         |id: &String| id.parse().map_err(|_| Error::invalid(format!("{id} is no id of a store")));
     let lost = config.lost.iter().map(parse).collect::<Result<Vec<u64>>>()?;
     check_schedulers_are_stopped(&inventories).await?;
-    let (cluster_id, records) = plan(&inventories, &lost, environment.clock.wall())?;
+    let wall = environment.clock.wall();
+    let (cluster_id, records) = plan(&inventories, &lost, wall)?;
     if ![0, cluster_id].contains(&config.cluster_id) {
         let text =
             format!("the stores belong to cluster {cluster_id}; check the setting cluster-id");
@@ -63,8 +64,9 @@ pub async fn run(config: &Config, environment: &Environment) -> std::result::Res
                     or stop all schedulers and move their data away";
         return Err(Error::invalid(text).into());
     }
+    let lead_ms = first_ms(&inventories, wall) - ms(wall);
     info!(environment.logger, "records rebuilt; start the schedulers, and then the stores";
-        "cluster" => cluster_id);
+        "cluster" => cluster_id, "minutes_ahead_of_clock" => lead_ms / 60_000);
     Ok(())
 }
 
@@ -121,12 +123,10 @@ pub(crate) fn plan(
         check_majorities(replicas, &present)?;
     }
     let safe_point = inventories.iter().map(|it| it.safe_point).fold(0, u64::max);
-    let commits = inventories.iter().map(|it| it.last_commit);
-    let last_ms = commits.fold(copy.timestamp.max(safe_point), u64::max) >> LOGICAL_BITS;
     let (name, owner) = ("rebuild".to_owned(), "the scheduler".to_owned());
     let hold = Hold { name, owner, timestamp: safe_point, ends: 0 };
     let others = [
-        Record::Timestamp(last_ms.max(ms(wall)) + ms(TIME_LEAP)),
+        Record::Timestamp(first_ms(inventories, wall)),
         // The clock covers the ids of an earlier rebuild that no replica has applied.
         Record::Ids(last_id.max(ms(wall)).saturating_add(ID_LEAP)),
         Record::SafePoint(safe_point),
@@ -134,6 +134,14 @@ pub(crate) fn plan(
         Record::Cluster(cluster),
     ];
     Ok((cluster.id, stores.into_values().map(Record::Store).chain(others).collect()))
+}
+
+/// Returns the physical time from which the new scheduler issues timestamps.
+fn first_ms(inventories: &[Inventory], wall: Duration) -> u64 {
+    let known = inventories.iter().flat_map(|it| {
+        [it.last_commit, it.safe_point, it.records.as_ref().map_or(0, |copy| copy.timestamp)]
+    });
+    (known.fold(0, u64::max) >> LOGICAL_BITS).max(ms(wall)) + ms(TIME_LEAP)
 }
 
 /// Returns the records of the stores, if each store is either present, or removed or lost.

@@ -13,8 +13,9 @@ use crate::error::CtlError;
 use crate::output::{Cell, Output};
 use crate::recover::{ident_of, timestamp_of};
 
-/// Clients choose the timestamps of their records. From the year 3084 on, these are not from a scheduler.
-const TIMESTAMP_END: u64 = i64::MAX.unsigned_abs();
+/// Clients choose the timestamps of their records. From the year 2527 on, these are not from a scheduler. A leap to a
+/// later one could bring the timestamps close to 2^63, which TinySQL takes for a negative number.
+const TIMESTAMP_END: u64 = 1 << 62;
 
 pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
     let engines = Engines::open_read_only(dir, &engine::Config::default())?;
