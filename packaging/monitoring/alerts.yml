@@ -22,6 +22,7 @@ groups:
 
       - alert: TinyKVRegionsWithoutLeader
         expr: (sum(tinykv_raftstore_leaders) or vector(0)) < max(tinyscheduler_regions)
+          or max(tinyscheduler_regions_incomplete) > 0
         for: 30s
         labels: {severity: critical}
         annotations: {summary: "Regions have no leader."}

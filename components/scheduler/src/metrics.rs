@@ -17,6 +17,8 @@ pub struct Meters {
     pub commands_dropped: Counter,
     /// Known regions.
     pub regions: Gauge,
+    /// 1 while the known regions do not cover all keys.
+    pub regions_incomplete: Gauge,
     /// Known stores.
     pub stores: Gauge,
     /// 1 while this scheduler is the leader.
@@ -47,6 +49,7 @@ impl Meters {
             commands_sent: count("commands_sent", "Commands sent to leaders"),
             commands_dropped: count("commands_dropped", "Commands that could not be sent"),
             regions: gauge("regions", "Regions known"),
+            regions_incomplete: gauge("regions_incomplete", "1 while a region has not reported"),
             stores: gauge("stores", "Stores known"),
             leader: gauge("leader", "1 while this scheduler is the leader"),
             stores_down: gauge("stores_down", "Stores that send no heartbeats"),

@@ -38,8 +38,10 @@ fn measure_cluster(state: &State) {
     let cluster = &core.cluster;
     let members = || cluster.stores.iter().filter(|store| !store.is_tombstone());
     let fewest = cluster.regions.fewest_replicas().unwrap_or(usize::MAX);
+    let is_incomplete = cluster.meta.is_some() && !cluster.regions.covers_all_keys();
     for (gauge, count) in [
         (&meters.regions, cluster.regions.len()),
+        (&meters.regions_incomplete, usize::from(is_incomplete)),
         (&meters.stores, cluster.stores.len()),
         (&meters.stores_down, members().filter(|store| store.is_disconnected(now)).count()),
         (&meters.stores_full, members().filter(|store| !store.has_space()).count()),
