@@ -100,6 +100,7 @@ impl Core {
         if reported.is_meta_changed {
             note_ids(&mut self.ids, &reported.region.meta);
         }
+        self.cluster.note_silent_learners(&reported.region, now);
         let view = ClusterView { cluster: &self.cluster, now };
         let command = self.controller.dispatch(view, &reported.region);
         Ok((reported, command))
@@ -133,14 +134,16 @@ impl Core {
         Some(format!("region {} is getting a new replica", growing.id()))
     }
 
-    /// Returns the regions whose new peer on a store does not have all data yet. A new leader reports all followers as
-    /// pending for a moment, so only peers that an operator has added count.
-    pub fn filling(&self, store: u64) -> Vec<u64> {
-        let is_filling = |region: &&RegionInfo| {
-            region.peer_on(store).is_some_and(|peer| region.is_pending(peer.id))
-                && self.controller.get(region.id()).is_some_and(Operator::adds_peer)
+    /// Returns the regions whose peer on a store does not have all data yet, or is silent although the store runs. A
+    /// new leader reports all followers as pending for a moment, so only those count that an operator has added.
+    pub fn unusable(&self, store: &Store, now: Instant) -> Vec<u64> {
+        let is_unusable = |region: &&RegionInfo| {
+            let Some(peer) = region.peer_on(store.id()) else { return false };
+            let is_filling = region.is_pending(peer.id)
+                && self.controller.get(region.id()).is_some_and(Operator::adds_peer);
+            is_filling || (region.peer_down_time(peer.id).is_some() && !store.is_disconnected(now))
         };
-        self.cluster.regions.on_store(store).filter(is_filling).map(RegionInfo::id).collect()
+        self.cluster.regions.on_store(store.id()).filter(is_unusable).map(RegionInfo::id).collect()
     }
 
     /// Runs the schedulers that are due, and returns the commands for the leaders.

@@ -18,6 +18,9 @@ pub const DISCONNECTED_AFTER: Duration = Duration::from_secs(20);
 /// A disk with so much free space has room for more regions, whatever its size.
 const SPACE_MIN: u64 = 1 << 30;
 
+/// For this time after one of its learners was silent, a store is the last choice for a repair.
+const SUSPICION: Duration = Duration::from_mins(10);
+
 /// A store.
 #[derive(Clone, Debug)]
 pub struct Store {
@@ -38,6 +41,8 @@ pub struct Store {
     pub load: Load,
     /// The time without a heartbeat after which the store is disconnected.
     pub disconnected_after: Duration,
+    /// The time at which a leader last reported a learner on this store as silent.
+    pub learner_silent_at: Option<Instant>,
 }
 
 impl Store {
@@ -51,6 +56,7 @@ impl Store {
             is_blocked: false,
             load: Load::default(),
             disconnected_after: DISCONNECTED_AFTER,
+            learner_silent_at: None,
         }
     }
 
@@ -93,6 +99,12 @@ impl Store {
     pub fn has_space(&self) -> bool {
         let least = |stats: &StoreStats| SPACE_MIN.min(stats.capacity / 20);
         self.stats.as_ref().is_none_or(|stats| stats.available >= least(stats))
+    }
+
+    /// Returns whether a leader has recently failed to fill a learner here. A store that reaches the scheduler may
+    /// still be cut off from other stores.
+    pub fn is_suspect(&self, now: Instant) -> bool {
+        self.learner_silent_at.is_some_and(|at| now.since(at) < SUSPICION)
     }
 
     /// Returns the time since the last heartbeat.

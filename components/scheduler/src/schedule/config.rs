@@ -14,8 +14,7 @@ pub struct Config {
     /// Largest difference between the numbers of leaders of two stores that is not balanced. At least `1`, because a
     /// smaller difference cannot always be reached.
     pub leader_tolerance: u64,
-    /// Maximum number of peers that are moved at a time to balance stores. `0` disables the balancing of regions. While a
-    /// peer is moved, its region has an additional member without data, and survives fewer failures.
+    /// Maximum number of peers that are moved at a time to balance stores. `0` disables the balancing of regions.
     pub region_schedule_limit: u64,
     /// Maximum number of regions that are repaired at a time. `0` disables repair.
     pub replica_schedule_limit: u64,

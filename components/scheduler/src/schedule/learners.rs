@@ -3,12 +3,25 @@
 //! No majority needs a learner, so the scheduler does not wait `max-store-down-time` for one.
 
 use proto::metapb::Peer;
+use util::clock::Instant;
 
 use super::ClusterView;
+use crate::cluster::Cluster;
 use crate::cluster::region::RegionInfo;
 
 fn learners(region: &RegionInfo) -> impl Iterator<Item = &Peer> {
     region.meta.peers.iter().filter(|peer| region.meta.is_learner(peer.id))
+}
+
+impl Cluster {
+    /// Remembers the stores of silent learners. Otherwise each new attempt of a repair would choose the same store.
+    pub(crate) fn note_silent_learners(&mut self, region: &RegionInfo, now: Instant) {
+        for peer in learners(region).filter(|peer| region.peer_down_time(peer.id).is_some()) {
+            if let Some(store) = self.stores.get_mut(peer.store_id) {
+                store.learner_silent_at = Some(now);
+            }
+        }
+    }
 }
 
 impl ClusterView<'_> {

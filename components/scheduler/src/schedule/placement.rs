@@ -96,7 +96,7 @@ impl<'a> ClusterView<'a> {
 
 impl Context<'_> {
     /// Returns the best store for a new peer, which may replace the peer on `from`: the emptiest one of those that are
-    /// farthest from the other replicas.
+    /// farthest from the other replicas. A replica that is close is better than one that never gets its data.
     pub(super) fn target_for_new_peer(
         &self,
         region: &RegionInfo,
@@ -106,7 +106,10 @@ impl Context<'_> {
         let free = self.fullness().into_iter().filter(|it| {
             self.allows(StoreRole::PeerTarget, it.store) && region.peer_on(it.store.id()).is_none()
         });
-        Some(free.min_by_key(|it| (placement.closeness(it.store), it.rank()))?.store.id())
+        let cost = |it: &Fullness<'_>| {
+            (it.store.is_suspect(self.view.now), placement.closeness(it.store), it.rank())
+        };
+        Some(free.min_by_key(cost)?.store.id())
     }
 
     /// Returns an operator that moves a peer away from the others, if a store is farther from them.
@@ -115,7 +118,9 @@ impl Context<'_> {
             let placement = self.view.placement(region.stores(), Some(from));
             placement.present > Closeness::default()
                 && self.stores(StoreRole::PeerTarget).any(|store| {
-                    placement.closeness(store) < placement.present && placement.allows(store)
+                    placement.closeness(store) < placement.present
+                        && placement.allows(store)
+                        && !store.is_suspect(self.view.now)
                 })
         };
         let sources: Vec<u64> = region.stores().filter(has_better_place).collect();

@@ -213,6 +213,6 @@ fn status(core: &Core, store: &Store, now: Instant) -> StoreStatus {
         regions: store.load.regions,
         leaders: store.load.leaders,
         obstacle: String::new(),
-        filling: core.filling(store.id()),
+        unusable: core.unusable(store, now),
     }
 }

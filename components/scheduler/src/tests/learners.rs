@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use proto::schedulerpb::PeerStats;
+
 use super::fixture::{World, assert_removes, done, is_remove_from};
 use crate::cluster::region::RegionInfo;
-use crate::schedule::operator::Kind;
+use crate::schedule::operator::{Kind, Step};
 
 /// A peer moves from store 3 to store 4, and is still a learner.
 fn moving() -> (World, RegionInfo) {
@@ -52,4 +54,38 @@ fn no_voter_is_removed_in_favour_of_a_learner() {
     let (mut world, region) = moving();
     world.state(3, proto::metapb::StoreState::Offline);
     assert_removes(world.repair(&region), Kind::REPLICA, 4);
+}
+
+/// Reports a region whose leader does not hear the peer on `store`.
+fn report_silent(world: &mut World, mut region: RegionInfo, store: u64) {
+    region.down.push(PeerStats { peer: region.peer_on(store).copied(), down_seconds: 60 });
+    world.core.region_heartbeat(region, world.now).unwrap();
+}
+
+#[test]
+fn a_repair_avoids_a_store_whose_learner_was_silent() {
+    let (mut world, region) = moving();
+    world.holds(5, 3);
+    let short = world.region(2, &[1, 2]);
+    let target = |world: &mut World| match world.repair(&short).unwrap().steps()[0] {
+        Step::AddPeer { store, .. } => store,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(target(&mut world), 4);
+    report_silent(&mut world, region, 4);
+    world.holds(3, 5);
+    world.holds(4, 0);
+    assert_ne!(target(&mut world), 4);
+    world.pass(Duration::from_mins(10));
+    assert_eq!(target(&mut world), 4);
+}
+
+#[test]
+fn a_silent_voter_on_a_running_store_is_unusable() {
+    let mut world = World::new(3);
+    (1..=3).for_each(|store| world.holds(store, 1));
+    let region = world.region(1, &[1, 2, 3]);
+    report_silent(&mut world, region, 3);
+    let unusable = |id| world.core.unusable(world.core.cluster.stores.get(id).unwrap(), world.now);
+    assert_eq!([2, 3].map(unusable), [vec![], vec![1]]);
 }

@@ -81,7 +81,7 @@ pub(super) struct Region {
     /// Those of the stores whose replica does not vote yet.
     #[serde(skip)]
     pub(super) learners: Vec<u64>,
-    /// Those of the stores whose replica is of no use: it does not have all data yet, or the store was removed.
+    /// Those of the stores whose replica is of no use: it does not have all data yet, it is silent, or the store was removed.
     #[serde(skip)]
     pub(super) useless: Vec<u64>,
     /// The store that leads. `None` during an election, and before the first report to a new scheduler.

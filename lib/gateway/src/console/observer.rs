@@ -247,11 +247,11 @@ async fn describe(client: &Client, scan: &mut Option<Scan>) -> Option<Cluster> {
     let (removed, stores): (Vec<StoreStatus>, Vec<StoreStatus>) =
         soon(scheduler.store_statuses()).await?.into_iter().partition(is_removed);
     let removed: BTreeSet<u64> = removed.iter().map(id_of).collect();
-    let filling = |status: &StoreStatus| {
+    let unusable = |status: &StoreStatus| {
         let store = id_of(status);
-        status.filling.iter().map(|region| (*region, store)).collect::<Vec<_>>()
+        status.unusable.iter().map(|region| (*region, store)).collect::<Vec<_>>()
     };
-    let filling: BTreeSet<(u64, u64)> = stores.iter().flat_map(filling).collect();
+    let unusable: BTreeSet<(u64, u64)> = stores.iter().flat_map(unusable).collect();
     let stores = stores.into_iter().map(|StoreStatus { store, stats, silent_seconds, .. }| {
         let store = store.unwrap_or_default();
         let StoreStats { capacity, available, .. } = stats.unwrap_or_default();
@@ -268,7 +268,7 @@ async fn describe(client: &Client, scan: &mut Option<Scan>) -> Option<Cluster> {
     });
     let by_id: BTreeMap<u64, Store> = stores.map(|store| (store.id, store)).collect();
     let is_useless = |region: &Region, store: &u64| {
-        removed.contains(store) || filling.contains(&(region.id, *store))
+        removed.contains(store) || unusable.contains(&(region.id, *store))
     };
     let now = SystemClock.now();
     let is_old = |last: &Scan| {
@@ -315,6 +315,8 @@ async fn scan_regions(
         let ends = page.iter().map(|found| found.region.end_key.as_ref());
         let ends = std::iter::once(start.as_slice()).chain(ends);
         gaps += page.iter().zip(ends).filter(|(found, end)| found.region.start_key != *end).count();
+        // No known region reaches the end of the keys.
+        gaps += usize::from(page.is_empty() && !start.is_empty());
         start = page.last().map(|last| last.region.end_key.to_vec()).unwrap_or_default();
         is_complete = start.is_empty();
         // A merge may have replaced the last regions of the page before.
