@@ -1,5 +1,6 @@
 //! Backups and restores on clusters of real processes.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -88,6 +89,39 @@ async fn a_backup_is_a_snapshot_and_is_restored_into_a_new_cluster() {
     let (other, rest) =
         read(&client).await.split_last().map(|(a, b)| (a.clone(), b.to_vec())).unwrap();
     assert!(rest == pairs && other == ("other".into(), "stays".into()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_scatters_its_regions() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("backup");
+    let (old, client) = start().await;
+    // A file for each key. The scheduler moves a region only when it knows a second one.
+    for key in ["a", "b", "c", "d", "e"] {
+        let mut txn = client.begin().await.unwrap();
+        txn.put(key, vec![b'v'; 1 << 20]).unwrap();
+        txn.commit().await.unwrap();
+        let split = async || client.admin().split(codec::border::at(key.as_bytes())).await.ok();
+        eventually("a split", split).await;
+    }
+    let pairs = read(&client).await;
+    save_to(&client, &path).await.unwrap();
+    drop(old);
+
+    // Without balancing, only the restore can give the fourth store a replica.
+    let scheduler = vec!["schedule.region-schedule-limit=0"];
+    let store = vec!["raftstore.region-heartbeat-period=200ms"];
+    let new = Cluster::start(4, &Settings { scheduler, store, ..Settings::default() });
+    let client = Client::connect(new.address()).await.unwrap();
+    let stores_in_use = async |count: usize| {
+        let regions = client.scheduler().scan_regions(b"", b"", 10).await.ok()?;
+        let voters = regions.iter().flat_map(|found| found.region.voters());
+        (voters.map(|peer| peer.store_id).collect::<BTreeSet<_>>().len() == count).then_some(())
+    };
+    eventually("three replicas", async || stores_in_use(3).await).await;
+    restore_from(&client, &path, Options::default()).await.unwrap();
+    eventually("a replica on each store", async || stores_in_use(4).await).await;
+    assert!(read(&client).await == pairs);
 }
 
 #[tokio::test(flavor = "multi_thread")]
