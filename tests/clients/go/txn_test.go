@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"testing"
 
@@ -65,6 +66,19 @@ func prewrite(t *testing.T, client *txnkv.Client, rows ...string) transaction.Co
 	require.NoError(t, committer.PrewriteAllMutations(ctx))
 	committer.SetCommitTS(begin(t, client).StartTS())
 	return committer
+}
+
+// The client puts the prewrites of all these keys into few messages, whatever their size is.
+func TestATransactionWithLargeValues(t *testing.T) {
+	client := startCluster(t, "--stores=1").txnClient()
+	var rows []string
+	for key := range 40 {
+		rows = append(rows, fmt.Sprintf("%02d=%s", key, strings.Repeat("v", 1<<20)))
+	}
+	require.NoError(t, begin(t, client, rows...).Commit(ctx))
+	found, err := scan(begin(t, client).GetSnapshot(), "", "", false)
+	require.NoError(t, err)
+	require.True(t, slices.Equal(rows, found))
 }
 
 func TestScans(t *testing.T) {
