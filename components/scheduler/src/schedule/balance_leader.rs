@@ -36,7 +36,7 @@ impl Context<'_> {
         self.balance_leader_within(usize::MAX)
     }
 
-    /// The same, but gives up after this number of regions.
+    /// The same, but after this number of regions it tries only the store with the fewest leaders.
     pub fn balance_leader_within(&mut self, mut regions_left: usize) -> Option<Operator> {
         let regions = &self.view.cluster.regions;
         let operators = self.operators;
@@ -45,10 +45,10 @@ impl Context<'_> {
         let mut sources: Vec<u64> = self.stores(StoreRole::LeaderSource).map(Store::id).collect();
         sources.sort_by_key(|&store| Reverse(leaders(store)));
         let targets: BTreeSet<u64> = self.stores(StoreRole::LeaderTarget).map(Store::id).collect();
-        let fewest = targets.iter().map(|&store| leaders(store)).min()?;
+        let (fewest, emptiest) = targets.iter().map(|&store| (leaders(store), store)).min()?;
 
         let mut visited = BTreeSet::new();
-        for &first in &sources {
+        for first in sources.clone() {
             let is_low = |count: u64| count + self.config.leader_tolerance < leaders(first);
             if !is_low(fewest) {
                 return None;
@@ -60,7 +60,12 @@ impl Context<'_> {
                     continue;
                 }
                 for region in regions.sample(source, PeerRole::Leader, self.rng) {
-                    regions_left = regions_left.checked_sub(1)?;
+                    if regions_left == 0 {
+                        let least = fewest + self.config.leader_tolerance;
+                        sources.retain(|&store| leaders(store) > least);
+                        return self.pull_leader(emptiest, &sources);
+                    }
+                    regions_left -= 1;
                     if operators.get(region.id()).is_some() {
                         continue;
                     }
@@ -81,6 +86,19 @@ impl Context<'_> {
             }
         }
         None
+    }
+
+    /// Returns an operator that transfers a leader from one of `sources` to `target`. If few of many stores lack
+    /// leaders, a search from the others seldom finds a region that has a follower there.
+    fn pull_leader(&mut self, target: u64, sources: &[u64]) -> Option<Operator> {
+        let mut followed = self.view.cluster.regions.sample(target, PeerRole::Follower, self.rng);
+        let region = followed.find(|region| {
+            region.leader_store().is_some_and(|leader| sources.contains(&leader))
+                && self.operators.get(region.id()).is_none()
+                && healthy_followers(region).contains(&target)
+                && !self.view.would_overheat(region, target)
+        })?;
+        builder::transfer_leader("balance-leader", region, target, Kind::BALANCE)
     }
 }
 

@@ -67,9 +67,10 @@ fn a_repair_avoids_a_store_whose_learner_was_silent() {
     let (mut world, region) = moving();
     world.holds(5, 3);
     let short = world.region(2, &[1, 2]);
-    let target = |world: &mut World| match world.repair(&short).unwrap().steps()[0] {
-        Step::AddPeer { store, .. } => store,
-        other => panic!("{other:?}"),
+    let target = |world: &mut World| {
+        let step = world.repair(&short).unwrap().steps()[0];
+        let Step::AddPeer { store, .. } = step else { panic!("{step:?}") };
+        store
     };
     assert_eq!(target(&mut world), 4);
     report_silent(&mut world, region, 4);

@@ -2,6 +2,7 @@
 
 mod bank;
 mod check_raft;
+mod growth;
 mod hard;
 mod raft;
 mod real_scheduler;

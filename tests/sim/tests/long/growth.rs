@@ -1,0 +1,8 @@
+//! A cluster of many stores grows.
+
+/// The data takes two minutes. A search that starts only at the stores with the most leaders needs two more.
+#[test]
+fn the_last_leaders_move_soon_after_the_data() {
+    let [_, growth] = sim::growth::run(40, 1200);
+    assert!(growth.seconds < 210 && growth.misplaced == 0, "{growth}");
+}
