@@ -113,7 +113,7 @@ const ELECTIONS: Scope = Scope {
 };
 
 /// All scopes, in the order in which they are searched.
-pub const SCOPES: [Scope; 10] = [
+pub const SCOPES: [Scope; 11] = [
     ELECTIONS,
     Scope {
         name: "old-entries",
@@ -155,6 +155,18 @@ pub const SCOPES: [Scope; 10] = [
         start: Start::Joined,
         terms: 1,
         changes: &[Change::AddLearner(4), Change::Add(4), Change::Remove(3)],
+        ..ELECTIONS
+    },
+    Scope {
+        name: "late-learners",
+        about: "a learner gets a snapshot and is promoted, with the pre-votes and the late writes of a store",
+        machines: 4,
+        start: Start::Joined,
+        terms: 1,
+        limits: Limits { crashes: 0, compactions: 1, ..ELECTIONS.limits },
+        changes: &[Change::AddLearner(4), Change::Add(4)],
+        async_persist: true,
+        pre_vote: true,
         ..ELECTIONS
     },
     Scope {
