@@ -15,8 +15,15 @@ KNOWN = {
     "pdpb.PD.QueryRegion",
     # Our own, and stored on disk with these numbers.
     "metapb.Region.merge = 100: unused",
+    "metapb.Region.learners = 101: unused",
     "metapb.Store.is_drained = 100: unused",
     "metapb.Store.format = 101: unused",
+    "metapb.Store.zone = 120: unused",
+    "metapb.Store.host = 121: unused",
+    # Our own, in the heartbeats of stores.
+    "schedulerpb.StoreStats.is_slow = 110: unused",
+    "schedulerpb.StoreStats.calls = 120: unused",
+    "schedulerpb.StoreStats.hot_regions = 121: unused",
     # PD has dropped or renamed these since the course copied them.
     "schedulerpb.GetRegionResponse.slaves = 4: unused",
     "schedulerpb.ScanRegionsResponse.regions = 2: region_metas",
