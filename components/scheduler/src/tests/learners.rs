@@ -65,6 +65,7 @@ fn report_silent(world: &mut World, mut region: RegionInfo, store: u64) {
 #[test]
 fn a_repair_avoids_a_store_whose_learner_was_silent() {
     let (mut world, region) = moving();
+    world.holds(3, 5);
     world.holds(5, 3);
     let short = world.region(2, &[1, 2]);
     let target = |world: &mut World| {
