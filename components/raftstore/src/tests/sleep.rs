@@ -1,7 +1,8 @@
 //! Idle regions sleep, and wake when they are needed.
 
 use proto::RegionId;
-use proto::eraftpb::ConfChangeType;
+use proto::eraftpb::{ConfChangeType, Message, MessageType};
+use proto::raft_serverpb::RaftMessage;
 use util::mark;
 use util::units::Period;
 
@@ -60,6 +61,31 @@ fn a_sleeping_leader_never_answers_from_its_old_lease() {
     let header = cluster.header(1, FIRST);
     assert!(cluster.ask(1, header, Command::Read).is_none());
     assert!(matches!(cluster.process(1).unwrap().router.read(&header), LocalRead::Ask));
+}
+
+#[test]
+fn a_follower_that_wakes_keeps_its_promise_to_the_leader() {
+    let mut cluster = asleep(sleepy());
+    let before = term(&cluster, 2);
+    let request = Message {
+        msg_type: MessageType::MsgRequestVote.into(),
+        from: 3,
+        to: 2,
+        term: before + 1,
+        log_term: before,
+        index: 1000,
+        ..Message::default()
+    };
+    cluster.deliver(RaftMessage {
+        region_id: FIRST.get(),
+        from_peer: Some(peer(3)),
+        to_peer: Some(peer(2)),
+        region_epoch: Some(cluster.header(2, FIRST).epoch),
+        message: Some(request),
+        ..RaftMessage::default()
+    });
+    cluster.settle();
+    assert_eq!(term(&cluster, 2), before, "the store of the leader is live");
 }
 
 #[test]
