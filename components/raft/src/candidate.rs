@@ -5,6 +5,7 @@ use crate::error::Result;
 use crate::message::{Body, Message};
 use crate::quorum::{self, VoteResult};
 use crate::storage::Storage;
+use crate::timer::ElectionTimer;
 use crate::{Error, NodeId};
 
 /// The role in which a node tries to become leader.
@@ -14,9 +15,8 @@ pub struct Candidate {
     pub(crate) stage: Stage,
     /// The responses so far, at most one from each member.
     pub(crate) votes: Vec<(NodeId, bool)>,
-    election_elapsed: u32,
-    /// The value of `election_elapsed` at which the node starts the next election.
-    timeout: u32,
+    /// Runs until the node starts the next election.
+    pub(crate) timer: ElectionTimer,
 }
 
 /// The stages of a campaign. The first one is optional.
@@ -28,24 +28,27 @@ pub enum Stage {
     Vote,
 }
 
-impl Candidate {
-    pub(crate) fn new(stage: Stage, timeout: u32) -> Self {
-        Candidate { stage, votes: Vec::new(), election_elapsed: 0, timeout }
-    }
-
-    pub(crate) fn tick(&mut self) -> Transition {
-        self.election_elapsed += 1;
-        if self.election_elapsed >= self.timeout {
-            Transition::Campaign(CampaignReason::Timeout)
-        } else {
-            Transition::Stay
+impl Stage {
+    /// Returns what follows when a candidate has won this stage.
+    fn won(self) -> Transition {
+        match self {
+            Stage::PreVote => Transition::Campaign(CampaignReason::Election),
+            Stage::Vote => Transition::Lead,
         }
     }
+}
 
-    /// Starts a new election timeout, because the node was not allowed to campaign.
-    pub(crate) fn reset_timeout(&mut self, timeout: u32) {
-        self.election_elapsed = 0;
-        self.timeout = timeout;
+impl Candidate {
+    pub(crate) fn new(stage: Stage, timeout: u32) -> Self {
+        Candidate { stage, votes: Vec::new(), timer: ElectionTimer::new(timeout) }
+    }
+
+    /// Records the node's vote for itself. With asynchronous writes, `Raft::on_persisted` does so
+    /// when the vote is on disk.
+    pub(crate) fn record_own_vote(&mut self, core: &Core<impl Storage>) {
+        if !core.config.async_persist {
+            self.record(core.id, true);
+        }
     }
 
     /// Records a response. Another response from the same node is a duplicate and has no effect.
@@ -55,7 +58,7 @@ impl Candidate {
         }
     }
 
-    /// Counts the responses of the members.
+    /// Counts the responses of the members, and returns what the candidate does next.
     pub(crate) fn tally(&self, core: &Core<impl Storage>) -> Transition {
         let members = &core.members;
         let count = |wanted: bool| {
@@ -64,12 +67,11 @@ impl Candidate {
             });
             matching.count()
         };
-        match (quorum::vote_result(members.len(), count(true), count(false)), self.stage) {
-            (VoteResult::Won, Stage::PreVote) => Transition::Campaign(CampaignReason::Election),
-            (VoteResult::Won, Stage::Vote) => Transition::Lead,
+        match quorum::vote_result(members.len(), count(true), count(false)) {
+            VoteResult::Won => self.stage.won(),
             // Another member has a newer log, or the group has a leader.
-            (VoteResult::Lost, _) => Transition::Follow { term: core.term, leader: None },
-            (VoteResult::Pending, _) => Transition::Stay,
+            VoteResult::Lost => Transition::Follow { term: core.term, leader: None },
+            VoteResult::Pending => Transition::Stay,
         }
     }
 

@@ -177,7 +177,8 @@ impl<S: Storage> Core<S> {
         self.lease_ticks > 0
     }
 
-    /// Enters `term`, in which this node has not voted yet.
+    /// Enters `term`, which is the current term or a later one. In a later term, the node has not
+    /// voted yet.
     pub(crate) fn enter_term(&mut self, term: Term) {
         assert!(term >= self.term, "C1: term {} does not go back to {term}", self.term);
         if term > self.term {
@@ -202,7 +203,7 @@ impl<S: Storage> Core<S> {
             Some(voted) => voted == candidate,
             None => leader.is_none(),
         };
-        let granted = is_free && last >= self.log.last()?;
+        let granted = is_free && self.log.is_up_to_date(last)?;
         if granted {
             self.vote = Some(candidate);
         } else if is_free {
@@ -215,7 +216,7 @@ impl<S: Storage> Core<S> {
     /// Answers whether this node would vote for `candidate` in the later term `term`. The answer
     /// does not bind this node, so it may grant pre-votes to several candidates.
     pub(crate) fn pre_vote(&mut self, candidate: NodeId, term: Term, last: Position) -> Result<()> {
-        let granted = term > self.term && last >= self.log.last()?;
+        let granted = term > self.term && self.log.is_up_to_date(last)?;
         // A granted pre-vote carries the requested term. A refusal carries the term of this node,
         // so that a candidate with an older term learns of it.
         let term = if granted { term } else { self.term };

@@ -8,6 +8,7 @@ use crate::error::Result;
 use crate::message::{Body, Message, Position};
 use crate::reads::ReadState;
 use crate::storage::Storage;
+use crate::timer::ElectionTimer;
 use crate::{Error, Index, NodeId};
 
 /// The role of every node at its start, and of all members except the leader.
@@ -17,41 +18,20 @@ pub struct Follower {
     pub(crate) leader: Option<NodeId>,
     /// Ticks since the last message from the leader, or since the node granted a vote.
     silent_ticks: u32,
-    /// Ticks since then, or since the node last failed to start a campaign.
-    election_elapsed: u32,
-    /// The value of `election_elapsed` at which the node campaigns.
-    timeout: u32,
+    /// Runs since then, or since the node last failed to start a campaign.
+    pub(crate) timer: ElectionTimer,
 }
 
 impl Follower {
     pub(crate) fn new(leader: Option<NodeId>, timeout: u32) -> Self {
-        Follower { leader, silent_ticks: 0, election_elapsed: 0, timeout }
+        Follower { leader, silent_ticks: 0, timer: ElectionTimer::new(timeout) }
     }
 
     /// Counts a tick, and campaigns if the election timeout has passed.
     pub(crate) fn tick(&mut self) -> Transition {
         // Saturates, because an overflow would look like a recent message from the leader.
         self.silent_ticks = self.silent_ticks.saturating_add(1);
-        self.election_elapsed += 1;
-        if self.election_elapsed >= self.timeout {
-            Transition::Campaign(CampaignReason::Timeout)
-        } else {
-            Transition::Stay
-        }
-    }
-
-    /// Starts a new election timeout, because the node was not allowed to campaign.
-    pub(crate) fn reset_timeout(&mut self, timeout: u32) {
-        self.election_elapsed = 0;
-        self.timeout = timeout;
-    }
-
-    /// Continues the election timeout of `before` in a later term without a known leader. Otherwise
-    /// a candidate that cannot win could campaign again and again, and so prevent the campaign of a
-    /// node that can win.
-    pub(crate) fn keep_election_timer(&mut self, before: &Follower) {
-        self.election_elapsed = before.election_elapsed;
-        self.timeout = before.timeout;
+        self.timer.tick()
     }
 
     /// Returns the number of ticks for which the leader may have a lease that relies on this node.
@@ -70,7 +50,11 @@ impl Follower {
             // These messages also show who the leader is.
             Body::Append { base, entries, commit } => {
                 self.follow(from);
-                append(core, from, base, entries, commit)?;
+                if core.members.is_empty() {
+                    request_snapshot(core, from, base);
+                } else {
+                    append(core, from, base, entries, commit)?;
+                }
             }
             Body::Heartbeat { commit, round } => {
                 self.follow(from);
@@ -127,7 +111,7 @@ impl Follower {
 
     fn reset_timers(&mut self) {
         self.silent_ticks = 0;
-        self.election_elapsed = 0;
+        self.timer.reset();
     }
 }
 
@@ -139,14 +123,6 @@ pub(crate) fn append(
     entries: Vec<Entry>,
     commit: Index,
 ) -> Result<()> {
-    if core.members.is_empty() {
-        // The log does not contain the founding members. A node that knew only the changes would
-        // count the votes of the wrong members. After this refusal of index 0, the leader sends a
-        // snapshot, which lists all members.
-        mark!("append before the members are known");
-        core.send(leader, Body::AppendRefuse { base_index: base.index, hint: Position::default() });
-        return Ok(());
-    }
     if base.index < core.log.committed {
         // This is an old message. All logs have the same committed entries, so this node can
         // acknowledge more entries than the message contains.
@@ -165,6 +141,14 @@ pub(crate) fn append(
         core.send(leader, Body::AppendRefuse { base_index: base.index, hint });
     }
     Ok(())
+}
+
+/// Refuses an append while the node does not know the members. The log does not contain the
+/// founding members, so the node would count the votes of the wrong ones. After this refusal of
+/// index 0, the leader sends a snapshot, which lists all members.
+fn request_snapshot(core: &mut Core<impl Storage>, leader: NodeId, base: Position) {
+    mark!("append before the members are known");
+    core.send(leader, Body::AppendRefuse { base_index: base.index, hint: Position::default() });
 }
 
 fn heartbeat(core: &mut Core<impl Storage>, leader: NodeId, commit: Index, round: u64) {

@@ -137,7 +137,11 @@ impl Leader {
             Body::ReadIndex { context } => self.read_index(core, from, context)?,
 
             // Responses of the followers.
-            Body::AppendAccept { match_index } => self.on_append_accept(core, from, match_index)?,
+            Body::AppendAccept { match_index } => {
+                if self.on_append_accept(core, from, match_index)? {
+                    self.send_timeout_now(core);
+                }
+            }
             Body::AppendRefuse { base_index, hint } => {
                 self.on_append_refuse(core, from, base_index, hint)?;
             }
@@ -242,25 +246,28 @@ impl Leader {
         }
     }
 
+    /// Handles the acknowledgement that the log of `from` is equal to the leader's up to
+    /// `match_index`. Returns whether this is more than the leader knew.
     fn on_append_accept(
         &mut self,
         core: &mut Core<impl Storage>,
         from: NodeId,
         match_index: Index,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         if match_index > core.log.last_index() {
             return Err(Error::Impossible { from, why: "it accepted entries that do not exist" });
         }
-        let Some(progress) = self.follower(core.id, from) else { return Ok(()) };
+        let Some(progress) = self.follower(core.id, from) else { return Ok(false) };
         let is_news = progress.accepted(match_index);
         self.is_dirty = true;
         if is_news {
             self.maybe_commit(core);
-            self.send_timeout_now(core);
         }
-        Ok(())
+        Ok(is_news)
     }
 
+    /// Handles the refusal of an append after `base_index`, so that the next append to `from` begins
+    /// earlier. The logs may be equal up to `hint`.
     fn on_append_refuse(
         &mut self,
         core: &mut Core<impl Storage>,
@@ -417,22 +424,30 @@ impl Leader {
             self.transfer = None;
             return;
         }
-        if core.learners.contains(&transferee) {
-            mark!("transfer to a learner");
+        if self.cannot_lead(core, transferee) {
             return;
         }
         let last_index = core.log.last_index();
         let Some(progress) = self.follower(core.id, transferee) else { return };
-        if progress.is_installing {
-            mark!("transfer to a node that installs a snapshot");
-            return;
-        }
         if progress.match_index < last_index {
             progress.require_append();
             self.is_dirty = true;
         }
         self.transfer = Some(Transfer { to: transferee, ticks: 0 });
         self.send_timeout_now(core);
+    }
+
+    /// Returns whether the follower `id` would refuse to campaign.
+    fn cannot_lead(&self, core: &Core<impl Storage>, id: NodeId) -> bool {
+        if core.learners.contains(&id) {
+            mark!("transfer to a learner");
+            return true;
+        }
+        let is_installing = self.all().any(|progress| progress.id == id && progress.is_installing);
+        if is_installing {
+            mark!("transfer to a node that installs a snapshot");
+        }
+        is_installing
     }
 
     /// Asks the transferee to campaign, if it has the whole log and its state machine installs no

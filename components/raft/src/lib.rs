@@ -220,6 +220,7 @@ pub mod raft;
 
 pub mod core;
 pub mod follower;
+mod timer;
 
 pub mod candidate;
 

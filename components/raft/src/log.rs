@@ -130,6 +130,12 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.bytes()
     }
 
+    /// Returns whether a log that ends at `last` is at least as up to date as this one (paper,
+    /// section 5.4.1).
+    pub(crate) fn is_up_to_date(&self, last: Position) -> Result<bool, StorageError> {
+        Ok(last >= self.last()?)
+    }
+
     /// Returns whether the log has this position. By the Log Matching Property, two logs with the
     /// same position are equal up to it.
     pub(crate) fn matches(&self, position: Position) -> Result<bool, StorageError> {

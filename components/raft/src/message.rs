@@ -189,6 +189,12 @@ impl Body {
         self.is_local() || matches!(self, Body::TransferLeader | Body::ReadIndex { .. })
     }
 
+    /// Returns whether the message belongs to a pre-vote, and names a term that may never begin. Its
+    /// receiver does not enter this term.
+    pub fn has_hypothetical_term(&self) -> bool {
+        matches!(self, Body::RequestPreVote { .. } | Body::PreVoteResponse { granted: true })
+    }
+
     /// Returns whether this is a local message. A node accepts it only from its own driver.
     pub fn is_local(&self) -> bool {
         matches!(self, Body::Campaign | Body::Beat | Body::Propose { .. })

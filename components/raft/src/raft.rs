@@ -14,6 +14,7 @@ use crate::leader::Leader;
 use crate::log::RaftLog;
 use crate::message::{Body, Message, Position};
 use crate::storage::Storage;
+use crate::timer::ElectionTimer;
 use crate::{Config, Error, Index, NodeId, Term};
 
 /// A node of a group: the state that it has in every role, and its role.
@@ -54,6 +55,10 @@ impl<S: Storage> Raft<S> {
     /// After an error the message has had no effect, except that the node may have entered a later
     /// term.
     pub fn step(&mut self, message: Message) -> Result<()> {
+        if message.term >= self.core.term && self.ignores_candidate(&message.body) {
+            mark!("candidate ignored: a leader may have a lease");
+            return Ok(());
+        }
         if !message.body.has_no_term() && !self.check_term(&message)? {
             return Ok(());
         }
@@ -71,7 +76,7 @@ impl<S: Storage> Raft<S> {
         self.core.tick();
         let next = match &mut self.role {
             Role::Follower(follower) => follower.tick(),
-            Role::Candidate(candidate) => candidate.tick(),
+            Role::Candidate(candidate) => candidate.timer.tick(),
             Role::Leader(leader) => leader.tick(&mut self.core),
         };
         self.change_role(next)
@@ -86,19 +91,8 @@ impl<S: Storage> Raft<S> {
             self.answer_old_term(message)?;
             return Ok(false);
         }
-        if self.ignores_candidate(body) {
-            mark!("candidate ignored: a leader may have a lease");
-            return Ok(false);
-        }
-        if *term > self.core.term {
-            // A pre-vote names a term that may never begin.
-            let is_hypothetical = matches!(
-                body,
-                Body::RequestPreVote { .. } | Body::PreVoteResponse { granted: true }
-            );
-            if !is_hypothetical {
-                self.become_follower(*term, body.is_from_leader().then_some(*from));
-            }
+        if *term > self.core.term && !body.has_hypothetical_term() {
+            self.become_follower(*term, body.is_from_leader().then_some(*from));
         } else if body.is_from_leader() && matches!(self.role, Role::Candidate(_)) {
             // Another candidate has won this term.
             self.become_follower(*term, Some(*from));
@@ -175,7 +169,9 @@ impl<S: Storage> Raft<S> {
         self.core.enter_term(term);
         let mut next = Follower::new(leader, self.core.random_election_timeout());
         if let (Role::Follower(follower), None) = (&self.role, leader) {
-            next.keep_election_timer(follower);
+            // Otherwise a candidate that cannot win could campaign again and again, and so prevent
+            // the campaign of a node that can win.
+            next.timer = follower.timer;
         }
         self.role = Role::Follower(next);
     }
@@ -186,9 +182,7 @@ impl<S: Storage> Raft<S> {
         self.core.enter_term(self.core.term + 1);
         self.core.vote = Some(self.core.id);
         let mut candidate = Candidate::new(Stage::Vote, self.core.random_election_timeout());
-        if !self.core.config.async_persist {
-            candidate.record(self.core.id, true);
-        }
+        candidate.record_own_vote(&self.core);
         info!(self.core.logger, "campaigning"; "term" => self.core.term);
         self.role = Role::Candidate(candidate);
     }
@@ -243,6 +237,7 @@ impl<S: Storage> Raft<S> {
         self.tally()
     }
 
+    /// Sends `body` to all other members, in a message of `term`.
     fn request_votes(&mut self, term: Term, body: &Body) {
         for to in self.core.others() {
             self.core.outbox.push(Message { from: self.core.id, to, term, body: body.clone() });
@@ -259,11 +254,12 @@ impl<S: Storage> Raft<S> {
         }
     }
 
+    /// Starts a new election timeout, because the node was not allowed to campaign.
     fn reset_timeout(&mut self) {
-        let timeout = self.core.random_election_timeout();
+        let timer = ElectionTimer::new(self.core.random_election_timeout());
         match &mut self.role {
-            Role::Follower(follower) => follower.reset_timeout(timeout),
-            Role::Candidate(candidate) => candidate.reset_timeout(timeout),
+            Role::Follower(follower) => follower.timer = timer,
+            Role::Candidate(candidate) => candidate.timer = timer,
             Role::Leader(_) => {}
         }
     }
@@ -288,6 +284,12 @@ impl<S: Storage> Raft<S> {
             return Ok(self.core.conf_state());
         }
         self.change_learners(change);
+        self.change_members(change)?;
+        Ok(self.core.conf_state())
+    }
+
+    /// Adds or removes a member. A leader that is removed becomes a follower.
+    fn change_members(&mut self, change: &ConfChange) -> Result<()> {
         let mut members = self.core.members.clone();
         match change.change_type() {
             ConfChangeType::AddNode => members.push(change.node_id),
@@ -304,7 +306,7 @@ impl<S: Storage> Raft<S> {
                 self.become_follower(self.core.term, None);
             }
         }
-        Ok(self.core.conf_state())
+        Ok(())
     }
 
     /// Handles the report that entries are on disk, and with them the node's own vote in

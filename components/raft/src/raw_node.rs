@@ -123,6 +123,7 @@ struct ReadyRecord {
 #[derive(Clone, Debug)]
 pub struct RawNode<S> {
     pub(crate) raft: Raft<S>,
+    /// The states as of the last `Ready`.
     soft_state: SoftState,
     hard_state: HardState,
     /// The number of the last `Ready`.
@@ -317,22 +318,9 @@ impl<S: Storage> RawNode<S> {
         let must_sync = is_term_or_vote_new || !entries.is_empty() || snapshot.is_some();
         let soft_state = SoftState::of(&self.raft);
         let has_changed = hard_state != self.hard_state;
-        self.hard_state = hard_state;
-
-        self.number += 1;
-        let covered = snapshot.as_ref().map(Position::of_snapshot);
-        let votes_for_itself = hard_state.vote == self.raft.id();
-        self.records.push_back(ReadyRecord {
-            number: self.number,
-            last: entries.last().map(Position::of),
-            generation: self.raft.core.log.unstable.generation(),
-            snapshot: covered.map(|covered| covered.index),
-            vote_term: (is_term_or_vote_new && votes_for_itself).then_some(hard_state.term),
-            applying: self.raft.core.log.applying().max(covered.map_or(0, |covered| covered.index)),
-        });
-        Ok(Ready {
-            number: self.number,
-            soft_state: changed(&mut self.soft_state, soft_state),
+        let ready = Ready {
+            number: self.number + 1,
+            soft_state: (soft_state != self.soft_state).then_some(soft_state),
             hard_state: (has_changed || must_sync).then_some(hard_state),
             entries,
             snapshot,
@@ -341,7 +329,29 @@ impl<S: Storage> RawNode<S> {
             messages_after_persist,
             read_states,
             must_sync,
-        })
+        };
+        self.record(&ready);
+        Ok(ready)
+    }
+
+    /// Remembers what `ready` hands out: the next `Ready` compares the states with it, and the driver
+    /// will report its number.
+    fn record(&mut self, ready: &Ready) {
+        let (before, after) = (self.hard_state, ready.hard_state.unwrap_or(self.hard_state));
+        let votes_for_itself =
+            after.vote == self.raft.id() && (after.term, after.vote) != (before.term, before.vote);
+        let (log, snapshot) = (self.raft.log(), ready.snapshot.as_ref().map(Snapshot::index));
+        self.records.push_back(ReadyRecord {
+            number: ready.number,
+            last: ready.entries.last().map(Position::of),
+            generation: log.unstable.generation(),
+            snapshot,
+            vote_term: votes_for_itself.then_some(after.term),
+            applying: log.applying().max(snapshot.unwrap_or(0)),
+        });
+        self.number = ready.number;
+        self.soft_state = ready.soft_state.unwrap_or(self.soft_state);
+        self.hard_state = after;
     }
 
     /// Reports that the driver has written, sent and applied everything in `ready` and in all
@@ -360,6 +370,7 @@ impl<S: Storage> RawNode<S> {
         Ok(())
     }
 
+    /// Does the same, and returns the last index that these `Ready`s hand out for applying.
     fn report_persisted(&mut self, number: u64) -> Result<Option<Index>> {
         assert!(number <= self.number, "there was no Ready {number} to be written");
         let mut applying = None;
@@ -431,13 +442,4 @@ impl<S: Storage> RawNode<S> {
     pub fn check_invariants(&self) {
         self.raft.check_invariants();
     }
-}
-
-/// Replaces `known` by `now`, and returns `now` if it is different.
-fn changed<T: PartialEq + Clone>(known: &mut T, now: T) -> Option<T> {
-    if *known == now {
-        return None;
-    }
-    *known = now.clone();
-    Some(now)
 }

@@ -14,6 +14,9 @@ pub(crate) fn replicate(core: &mut Core<impl Storage>, progress: &mut Progress) 
     let last_index = core.log.last_index();
     let commit = core.log.committed;
     while progress.wants_append(last_index, commit, &core.config) {
+        if progress.needs_snapshot {
+            return send_snapshot(core, progress);
+        }
         match read_append(core, progress) {
             Ok((base, entries)) => {
                 progress.sent_append(&entries, commit);
@@ -31,9 +34,6 @@ fn read_append(
     core: &Core<impl Storage>,
     progress: &Progress,
 ) -> Result<(Position, Vec<Entry>), StorageError> {
-    if progress.needs_snapshot {
-        return Err(StorageError::Compacted);
-    }
     let index = progress.next_index - 1;
     let base = Position { term: core.log.term(index)?, index };
     let entries = if progress.may_send_entries(&core.config) {
@@ -44,6 +44,8 @@ fn read_append(
     Ok((base, entries))
 }
 
+/// Sends the follower a snapshot that covers at least the entries which the log no longer has. If
+/// there is none yet, the follower waits.
 fn send_snapshot(core: &mut Core<impl Storage>, progress: &mut Progress) -> Result<()> {
     let at_least = core.log.first_index().saturating_sub(1).max(1);
     match core.log.snapshot() {

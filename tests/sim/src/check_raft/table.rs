@@ -43,7 +43,7 @@ impl<T: Debug> Table<T> {
 /// ticks, and the number of the last `Ready`.
 const IGNORED: [&str; 7] = [
     "silent_ticks",
-    "election_elapsed",
+    "elapsed",
     "heartbeat_elapsed",
     "quorum_elapsed",
     "is_active",
