@@ -6,7 +6,7 @@
 
 use prost::Message;
 use proto::eraftpb::{ConfChange, ConfChangeType, Entry};
-use proto::metapb::{Peer, Region};
+use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::RaftCmdRequest;
 use proto::{PeerId, StoreId};
 
@@ -22,9 +22,8 @@ impl Applier {
         entry: &Entry,
         context: &mut ApplyContext,
     ) -> Result<Executed, RegionError> {
-        let (change, peer, command) = decode(entry).ok_or_else(malformed)?;
-        let header = command.header.unwrap_or_default();
-        self.check_epoch(header.region_epoch.unwrap_or_default())?;
+        let (change, peer, epoch) = decode(entry).ok_or_else(malformed)?;
+        self.check_epoch(epoch)?;
         let kind = change.change_type();
         let region = changed(&self.region, kind, peer)?;
         context.must_sync = true;
@@ -55,14 +54,16 @@ impl Applier {
     }
 }
 
-fn decode(entry: &Entry) -> Option<(ConfChange, Peer, RaftCmdRequest)> {
+/// Returns the change in an entry, the peer that it concerns, and the epoch in which it was proposed.
+fn decode(entry: &Entry) -> Option<(ConfChange, Peer, RegionEpoch)> {
     let change = ConfChange::decode(entry.data.clone()).ok()?;
     let kind = ConfChangeType::try_from(change.change_type).ok()?;
     let command = RaftCmdRequest::decode(change.context.clone()).ok()?;
     let request = command.admin_request.as_ref()?.change_peer.as_ref()?;
     let peer = request.peer?;
     let agrees = peer.id == change.node_id && request.change_type == i32::from(kind);
-    (agrees && peer.id != 0 && peer.store_id != 0).then_some((change, peer, command))
+    let epoch = command.header.unwrap_or_default().region_epoch.unwrap_or_default();
+    (agrees && peer.id != 0 && peer.store_id != 0).then_some((change, peer, epoch))
 }
 
 /// Returns the region after a change of its peers, or the reason to refuse the change.
@@ -72,31 +73,38 @@ pub(crate) fn changed(
     peer: Peer,
 ) -> Result<Region, RegionError> {
     let mut after = region.clone();
-    let here = region.peer_on_store(StoreId::new(peer.store_id));
     match kind {
         // A promotion.
-        ConfChangeType::AddNode if here == Some(&peer) && region.is_learner(peer.id) => {}
-        ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => {
-            if here.is_some() {
-                return Err(RegionError::Refused("the region has a peer on that store already"));
-            }
-            if region.peer(PeerId::new(peer.id)).is_some() {
-                return Err(RegionError::Refused("the peer lives on another store"));
-            }
-            after.peers.push(peer);
-        }
-        ConfChangeType::RemoveNode => {
-            if here != Some(&peer) {
-                return Err(RegionError::Refused("the region has no such peer"));
-            }
-            if region.voters().eq([&peer]) {
-                return Err(RegionError::Refused("it is the region's last peer"));
-            }
-            after.peers.retain(|other| *other != peer);
-        }
+        ConfChangeType::AddNode if region.peers.contains(&peer) && region.is_learner(peer.id) => {}
+        ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => add_peer(&mut after, peer)?,
+        ConfChangeType::RemoveNode => remove_peer(&mut after, peer)?,
     }
     after.learners.retain(|id| *id != peer.id);
     after.learners.extend((kind == ConfChangeType::AddLearnerNode).then_some(peer.id));
     after.region_epoch = Some(region.epoch().after_peer_change());
     Ok(after)
+}
+
+/// Adds a peer, unless the region has one on the same store or with the same id.
+fn add_peer(region: &mut Region, peer: Peer) -> Result<(), RegionError> {
+    if region.peer_on_store(StoreId::new(peer.store_id)).is_some() {
+        return Err(RegionError::Refused("the region has a peer on that store already"));
+    }
+    if region.peer(PeerId::new(peer.id)).is_some() {
+        return Err(RegionError::Refused("the peer lives on another store"));
+    }
+    region.peers.push(peer);
+    Ok(())
+}
+
+/// Removes a peer, unless the region does not have it, or has no other voter.
+fn remove_peer(region: &mut Region, peer: Peer) -> Result<(), RegionError> {
+    if !region.peers.contains(&peer) {
+        return Err(RegionError::Refused("the region has no such peer"));
+    }
+    if region.voters().eq([&peer]) {
+        return Err(RegionError::Refused("it is the region's last peer"));
+    }
+    region.peers.retain(|other| *other != peer);
+    Ok(())
 }

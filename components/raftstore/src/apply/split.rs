@@ -20,6 +20,7 @@ use crate::message::{AdminResponse, Effect};
 use crate::state;
 
 impl Applier {
+    /// Applies a split that was proposed in `epoch`.
     pub(super) fn split(
         &mut self,
         epoch: RegionEpoch,
@@ -36,14 +37,7 @@ impl Applier {
             let why = "the region has no peer on this store";
             return Ok(Executed::Refused(RegionError::Refused(why)));
         }
-        let is_right_here = match state::region_state(kv, right.region_id())? {
-            None => true,
-            Some(state) if state::is_tombstone(&state) => false,
-            Some(_) => {
-                let why = "the store already has the region that a split creates";
-                return Err(Error::corrupt("region state", right.id, why));
-            }
-        };
+        let is_right_here = !was_removed(kv, &right)?;
 
         context.must_sync = true;
         state::put_region(&mut context.batch, &left);
@@ -62,11 +56,42 @@ impl Applier {
     }
 }
 
+/// Whether this store has already had a peer of the right part, and has removed it.
+fn was_removed(kv: &dyn Engine, right: &Region) -> Result<bool> {
+    match state::region_state(kv, right.region_id())? {
+        None => Ok(false),
+        Some(state) if state::is_tombstone(&state) => Ok(true),
+        Some(_) => {
+            let why = "the store already has the region that a split creates";
+            Err(Error::corrupt("region state", right.id, why))
+        }
+    }
+}
+
 /// Returns both parts of a region, or the reason to refuse the split.
 fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), RegionError> {
     if !region.contains_inside(&request.split_key) {
         return Err(RegionError::key_not_in_region(&request.split_key, region));
     }
+    check_request(region, request)?;
+    let epoch = Some(region.epoch().after_split());
+    let mut left = region.clone();
+    left.end_key = request.split_key.clone();
+    left.region_epoch = epoch;
+    let peers = region.peers.iter().zip(&request.new_peer_ids);
+    let mut right = Region::new(
+        RegionId::new(request.new_region_id),
+        request.split_key.clone(),
+        region.end_key.clone(),
+    );
+    right.peers = peers.map(|(peer, id)| Peer { id: *id, store_id: peer.store_id }).collect();
+    right.learners = new_learners(region, request);
+    right.region_epoch = epoch;
+    Ok((left, right))
+}
+
+/// Refuses a key that is too long, and ids that the right part cannot have.
+fn check_request(region: &Region, request: &SplitRequest) -> Result<(), RegionError> {
     if request.split_key.len() > engine::MAX_KEY_BYTES {
         return Err(RegionError::Refused(KEY_TOO_LONG));
     }
@@ -79,19 +104,12 @@ fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), Re
     if ids.len() != region.peers.len() || !is_distinct {
         return Err(RegionError::Refused("the right part needs an id for each peer"));
     }
-    let epoch = Some(region.epoch().after_split());
-    let mut left = region.clone();
-    left.end_key = request.split_key.clone();
-    left.region_epoch = epoch;
+    Ok(())
+}
+
+/// Returns the learners of the right part, which are on the same stores as those of the region.
+fn new_learners(region: &Region, request: &SplitRequest) -> Vec<u64> {
     let peers = region.peers.iter().zip(&request.new_peer_ids);
-    let mut right = Region::new(
-        RegionId::new(request.new_region_id),
-        request.split_key.clone(),
-        region.end_key.clone(),
-    );
-    let learners = peers.clone().filter(|(peer, _)| region.is_learner(peer.id));
-    right.learners = learners.map(|(_, id)| *id).collect();
-    right.peers = peers.map(|(peer, id)| Peer { id: *id, store_id: peer.store_id }).collect();
-    right.region_epoch = epoch;
-    Ok((left, right))
+    let learners = peers.filter(|(peer, _)| region.is_learner(peer.id));
+    learners.map(|(_, id)| *id).collect()
 }

@@ -105,6 +105,35 @@ impl<'a> Change<'a> {
     }
 }
 
+/// The entry of a write, all of whose changes parse.
+struct Write<'a> {
+    data: &'a Bytes,
+    /// The version of the region when the write was proposed.
+    version: u64,
+    changes: &'a [u8],
+    /// The highest [safe point](crate::safe_point) in the entry, or zero.
+    safe_point: u64,
+}
+
+impl<'a> Write<'a> {
+    fn decode(data: &'a Bytes) -> Option<Self> {
+        let (version, changes) = entry::split_version(data)?;
+        let (mut rest, mut safe_point) = (changes, 0);
+        while let Some(change) = Change::take(&mut rest) {
+            if change.cf == Cf::Local {
+                safe_point = safe_point::parse(change.key, change.value?)?.max(safe_point);
+            }
+        }
+        rest.is_empty().then_some(Write { data, version, changes, safe_point })
+    }
+
+    /// Returns the changes of the region's data.
+    fn changes(&self) -> impl Iterator<Item = Change<'a>> {
+        let mut rest = self.changes;
+        std::iter::from_fn(move || Change::take(&mut rest)).filter(|change| change.cf != Cf::Local)
+    }
+}
+
 /// Returns the last key that an entry writes into a column family.
 pub(crate) fn last_written(data: &Bytes, cf: Cf) -> Option<Bytes> {
     let (_, mut rest) = data.starts_with(&[WRITE]).then(|| entry::split_version(data))??;
@@ -135,29 +164,22 @@ impl Applier {
         data: &Bytes,
         context: &mut ApplyContext,
     ) -> Result<Executed, RegionError> {
-        let (version, changes) = entry::split_version(data).ok_or_else(malformed)?;
-        self.check_version(version)?;
-        let (mut rest, mut raised) = (changes, context.safe_point);
-        while let Some(change) = Change::take(&mut rest) {
-            if change.cf == Cf::Local {
-                let found = change.value.and_then(|value| safe_point::parse(change.key, value));
-                raised = raised.max(found.ok_or_else(malformed)?);
-                continue;
-            }
+        let write = Write::decode(data).ok_or_else(malformed)?;
+        self.check_version(write.version)?;
+        for change in write.changes() {
             check_key(&self.region, change.key)?;
         }
-        if !rest.is_empty() {
-            return Err(malformed());
-        }
-        context.safe_point = raised;
-        let batch = &mut context.batch;
+        self.add_to_batch(&write, context);
+        Ok(Executed::Written)
+    }
+
+    /// Adds the changes of a checked write to the batch, and counts them for splits and for the garbage collection.
+    fn add_to_batch(&mut self, write: &Write<'_>, context: &mut ApplyContext) {
+        context.safe_point = context.safe_point.max(write.safe_point);
+        let (data, batch) = (write.data, &mut context.batch);
         let before = batch.size_bytes();
         let mut has_range = false;
-        let mut rest = changes;
-        while let Some(Change { cf, key, value, end }) = Change::take(&mut rest) {
-            if cf == Cf::Local {
-                continue;
-            }
+        for Change { cf, key, value, end } in write.changes() {
             self.records_written += u64::from(cf == Cf::Write && value.is_some());
             self.guess_deleted(cf, value);
             let key = data.slice_ref(key);
@@ -180,7 +202,6 @@ impl Applier {
             self.records_written += u64::from(u32::MAX);
         }
         self.bytes_written += (batch.size_bytes() - before) as u64;
-        Ok(Executed::Written)
     }
 }
 

@@ -20,9 +20,9 @@ impl Proposals {
         self.0.push_back((proposal, since));
     }
 
-    /// Returns the time of the oldest proposal.
-    pub(crate) fn oldest(&self) -> Option<Instant> {
-        self.0.front().and_then(|(_, since)| *since)
+    /// Returns the time of the oldest proposal, if its index is at most `last`.
+    pub(crate) fn oldest(&self, last: u64) -> Option<Instant> {
+        self.0.front().filter(|(proposal, _)| proposal.index <= last)?.1
     }
 
     /// Returns the clients that wait for these entries. If another leader has replaced an entry, its clients

@@ -59,6 +59,7 @@ impl Peer {
         self.wait_for(proposed, since, vec![reply]);
     }
 
+    /// Keeps the replies until the proposed entry is applied, or answers them with the reason why there is no entry.
     fn wait_for(
         &mut self,
         proposed: Result<Position, RegionError>,

@@ -34,7 +34,7 @@ impl Peer {
             return Ok(false);
         }
         let region = self.region_id();
-        let mut ready = self.node.ready().map_err(at(region))?;
+        let ready = self.node.ready().map_err(at(region))?;
         self.record_round(out.now);
         self.on_role_changed(context, &ready, out);
         if self.node.storage_mut().take_snapshot_request() {
@@ -46,27 +46,38 @@ impl Peer {
             self.stop_for_snapshot(ready, out);
             return Ok(false);
         }
+        self.log_gc.appended(&ready.entries);
+        self.on_read_states(&ready.read_states);
+        let oldest = ready.committed_entries.last().and_then(|it| self.proposals.oldest(it.index));
+        out.oldest_committed = out.oldest_committed.into_iter().chain(oldest).min();
+        let must_sync = ready.must_sync;
+        self.execute_ready(ready, out)?;
+        debug_assert!(
+            !must_sync || out.unpersisted.contains(region),
+            "T1: a region that has saved a Ready waits in `unpersisted` for the sync"
+        );
+        self.answer_reads(context)?;
+        Ok(self.node.has_ready())
+    }
+
+    /// Sends, saves and applies a Ready without a snapshot: steps 3 to 6. The function only adds to `out`; the raft
+    /// worker then sends and writes for all regions at once.
+    fn execute_ready(&mut self, mut ready: Ready, out: &mut Outgoing) -> Result<()> {
+        let region = self.region_id();
         let messages = std::mem::take(&mut ready.messages);
         debug_assert!(!messages.iter().any(|sent| sent.body.waits_for_disk()), "T1: sync first");
         self.send_all(messages, &mut out.messages);
         if self.node.storage_mut().save_ready_state(&ready, &mut out.batch) {
             out.unpersisted.add(region);
         }
-        self.log_gc.appended(&ready.entries);
         self.confirm_when_persisted(&mut ready, out)?;
         if !ready.committed_entries.is_empty() {
-            let oldest = self.proposals.oldest();
             let proposals = self.proposals.take_through(&ready.committed_entries);
-            if !proposals.is_empty() {
-                out.oldest_committed = out.oldest_committed.into_iter().chain(oldest).min();
-            }
             let entries = std::mem::take(&mut ready.committed_entries);
             let task = ApplyTask::Entries { region, entries, proposals };
             out.apply.push(task);
         }
-        self.on_read_states(&ready.read_states);
-        self.answer_reads(context)?;
-        Ok(self.node.has_ready())
+        Ok(())
     }
 
     /// T1: sends the votes and acknowledgements of a Ready, and tells Raft, as soon as the region's log is on disk.

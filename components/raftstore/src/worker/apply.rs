@@ -179,7 +179,10 @@ impl ApplyWorker {
                 self.report(Completion::HashWanted { index: entry.index, view });
             }
         }
-        assert!(proposals.next().is_none(), "A4: each proposal has an entry");
+        assert!(
+            proposals.next().is_none(),
+            "A4: `Proposals::take_through` returns only proposals whose index and term an entry has"
+        );
         Ok(())
     }
 

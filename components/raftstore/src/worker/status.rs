@@ -7,6 +7,7 @@ use raft::Storage as _;
 use super::raft::RaftWorker;
 use crate::message::PeerStatus;
 use crate::peer::Peer;
+use crate::storage::PeerStorage;
 
 impl Peer {
     /// Returns the status of the peer.
@@ -55,6 +56,11 @@ impl RaftWorker {
     /// Returns the regions with data on this store, in the order of their keys.
     pub fn regions(&self) -> Vec<Region> {
         self.index.iter().cloned().collect()
+    }
+
+    /// Returns the Raft node of each region.
+    pub fn nodes(&self) -> impl Iterator<Item = (RegionId, &raft::RawNode<PeerStorage>)> {
+        self.peers.iter().map(|(id, peer)| (*id, &peer.node))
     }
 
     /// Returns the Raft status of each region.
