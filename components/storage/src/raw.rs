@@ -59,8 +59,7 @@ impl Kv {
         self.limits().check_value(&value)?;
         let mut batch = WriteBatch::new();
         batch.put(cf, key.clone(), value);
-        let guard = self.raw_latches.begin_blind_write(key).await?;
-        self.storage().write(context, blind(batch, guard)).await
+        self.raw_write(context, key, batch).await
     }
 
     /// Deletes a key, which need not exist.
@@ -69,6 +68,11 @@ impl Kv {
         self.limits().check_key(&key)?;
         let mut batch = WriteBatch::new();
         batch.delete(cf, key.clone());
+        self.raw_write(context, key, batch).await
+    }
+
+    /// Writes a batch that changes one key, but not during a compare-and-swap of this key.
+    async fn raw_write(&self, context: &Context, key: Bytes, batch: WriteBatch) -> Result<()> {
         let guard = self.raw_latches.begin_blind_write(key).await?;
         self.storage().write(context, blind(batch, guard)).await
     }

@@ -61,6 +61,7 @@ impl Cluster {
         Ok(Accepted { region, is_meta_changed, evicted })
     }
 
+    /// Fails if a heartbeat is stale. `known` is the known region with the same id.
     fn check_is_not_stale(&self, region: &RegionInfo, known: Option<&RegionInfo>) -> Result<()> {
         let reported = region.epoch();
         let refuse_if_newer = |known: &RegionInfo| {

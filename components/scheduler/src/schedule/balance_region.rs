@@ -11,17 +11,19 @@
 //! 3. and of several such peers the one whose move makes the amounts of data most equal.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use super::Context;
 use super::filter::StoreRole;
 use super::fullness::Fullness;
 use super::operator::{Kind, Operator};
+use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::PeerRole;
 
 /// Number of possible moves among which the scheduler chooses.
 const CHOICES: usize = 8;
 
-impl Context<'_> {
+impl<'a> Context<'a> {
     /// Returns an operator that moves one peer, or `None` if the stores are balanced.
     pub fn balance_region(&mut self) -> Option<Operator> {
         let mut sources = self.fullness();
@@ -38,26 +40,16 @@ impl Context<'_> {
         sources.iter().find_map(|source| self.move_from(source, &targets))
     }
 
+    /// Returns an operator that moves a peer from `source` to one of `targets`, which begin with the emptiest store.
     fn move_from(&mut self, source: &Fullness<'_>, targets: &[Fullness<'_>]) -> Option<Operator> {
         let targets: Vec<_> = targets.iter().filter(|it| source.should_give(0, it)).collect();
         if targets.is_empty() {
             return None;
         }
-        let (cluster, operators, from) = (self.view.cluster, self.operators, source.store.id());
-        // The target of a merge stays where it is, or its source would follow it forever.
-        let merging: Vec<u64> = operators.iter().filter_map(Operator::merge_target).collect();
+        let from = source.store.id();
         let roles = [PeerRole::Pending, PeerRole::Follower, PeerRole::Leader];
         let (region, target) = roles.into_iter().find_map(|role| {
-            let regions = cluster.regions.sample(from, role, self.rng);
-            // The replica checker repairs the other regions first.
-            let movable = regions.filter(|region| {
-                region.meta.peers.len() == cluster.replicas()
-                    && (role == PeerRole::Pending
-                        || region.is_healthy() && self.view.may_add_peer(region))
-                    && operators.get(region.id()).is_none()
-                    && !merging.contains(&region.id())
-            });
-            let moves = movable.filter_map(|region| {
+            let moves = self.movable(from, role).filter_map(|region| {
                 let placement = self.view.placement(region.stores(), Some(from));
                 let target = targets.iter().find(|it| {
                     source.should_give(region.size_mib, it) && placement.allows(it.store)
@@ -70,5 +62,23 @@ impl Context<'_> {
         })?;
         let new = (target.store.id(), self.ids.take()?);
         self.view.move_peer("balance-region", region, from, new, Kind::BALANCE)
+    }
+
+    /// Returns a random sample of the regions whose peer on `store` has this role and may move now.
+    fn movable(
+        &mut self,
+        store: u64,
+        role: PeerRole,
+    ) -> impl Iterator<Item = &'a Arc<RegionInfo>> + use<'a> {
+        let (view, operators) = (self.view, self.operators);
+        // The target of a merge stays where it is, or its source would follow it forever.
+        let merging: Vec<u64> = operators.iter().filter_map(Operator::merge_target).collect();
+        // The replica checker repairs the other regions first.
+        view.cluster.regions.sample(store, role, self.rng).filter(move |region| {
+            region.meta.peers.len() == view.cluster.replicas()
+                && (role == PeerRole::Pending || region.is_healthy() && view.may_add_peer(region))
+                && operators.get(region.id()).is_none()
+                && !merging.contains(&region.id())
+        })
     }
 }

@@ -69,13 +69,19 @@ impl<'a> MvccReader<'a> {
             WriteKind::Rollback | WriteKind::Lock => ControlFlow::Continue(()),
         })?;
         let Some(start_ts) = visible.flatten() else { return Ok(None) };
-        let found = self.writes.as_ref().expect("the walk has stopped at the put").cursor.value();
-        if let (_, Some(short_value)) = Write::parse_with_value(found)? {
-            return Ok(Some(Bytes::copy_from_slice(short_value)));
+        if let Some(short_value) = self.short_value()? {
+            return Ok(Some(short_value));
         }
         encode_key_into(&mut self.target, user_key, start_ts);
         let value = self.reader.get(Cf::Default, &self.target)?;
         value.map(Some).ok_or_else(|| value_is_missing(start_ts))
+    }
+
+    /// Returns the value that is in the record at which [`walk`](Self::walk) has stopped, if the
+    /// value is that short.
+    fn short_value(&self) -> Result<Option<Bytes>> {
+        let found = self.writes.as_ref().expect("a walk has stopped at a record").cursor.value();
+        Ok(Write::parse_with_value(found)?.1.map(Bytes::copy_from_slice))
     }
 
     /// Returns the newest record of a key, of any kind, and its timestamp.

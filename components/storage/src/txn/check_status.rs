@@ -76,14 +76,10 @@ impl Command for CheckStatus {
             }
             Some((_, commit_ts)) => Ok(Outcome::unchanged(TxnStatus::Committed { commit_ts })),
             None => {
-                let answer = match view.locks.primary(view.reader, key, self.lock_ts) {
-                    None => TxnStatus::NeverSeen,
-                    Some(lock) if lock.is_expired_at(self.current_ts) => TxnStatus::Expired,
-                    Some(lock) => {
-                        return Ok(Outcome::unchanged(TxnStatus::Alive { ttl: lock.ttl.max(1) }));
-                    }
-                };
-                put_rollback(&mut txn, key)?;
+                let answer = self.status_without_record(view);
+                if !matches!(answer, TxnStatus::Alive { .. }) {
+                    put_rollback(&mut txn, key)?;
+                }
                 Ok(Outcome { writes: txn.into_writes(), answer })
             }
         }
@@ -91,6 +87,17 @@ impl Command for CheckStatus {
 }
 
 impl CheckStatus {
+    /// Returns the status of a transaction that has neither a lock record nor a commit or rollback record at its primary
+    /// key. It is `NeverSeen`, unless the transaction has a pessimistic lock.
+    fn status_without_record(&self, view: &View<'_>) -> TxnStatus {
+        match view.locks.primary(view.reader, &self.primary, self.lock_ts) {
+            None => TxnStatus::NeverSeen,
+            Some(lock) if lock.is_expired_at(self.current_ts) => TxnStatus::Expired,
+            Some(lock) => TxnStatus::Alive { ttl: lock.ttl.max(1) },
+        }
+    }
+
+    /// Returns the status of a transaction that still has its lock, and rolls it back if the lock has expired.
     fn check_lock(&self, mut txn: MvccTxn<'_>, lock: &Lock) -> Result<Outcome<TxnStatus>> {
         if lock.primary != self.primary {
             // If another key were rolled back although the primary key is committed, the

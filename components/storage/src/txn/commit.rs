@@ -67,7 +67,8 @@ impl Command for Commit {
 }
 
 impl Commit {
-    /// Checks, without a lock of this transaction, whether it is already committed.
+    /// Checks, without a lock of this transaction, whether it is already committed. `holder_ts` is
+    /// the start of another transaction that has locked the key.
     fn check_committed(
         &self,
         view: &View<'_>,
@@ -76,14 +77,7 @@ impl Commit {
         holder_ts: Option<u64>,
     ) -> Result<()> {
         let start_ts = self.start_ts;
-        let refused = match (txn.current_write(key)?, holder_ts) {
-            (None | Some((Write { kind: WriteKind::Rollback, .. }, _)), _)
-                if view.may_be_collected(start_ts) =>
-            {
-                // GC may have deleted the record of its commit. A status check then writes a rollback.
-                let safe_point = view.safe_point;
-                KeyError::Abort(Abort::BelowSafePoint { ts: start_ts, safe_point })
-            }
+        let refused = match (own_record(view, txn, key)?, holder_ts) {
             (Some((Write { kind: WriteKind::Rollback, .. }, _)), _) => {
                 KeyError::Retryable(Retryable::RolledBack { start_ts })
             }
@@ -102,6 +96,17 @@ impl Commit {
         };
         Err(refused.into())
     }
+}
+
+/// Returns the record of the transaction on a key, and its timestamp. Fails if GC may have deleted
+/// the record of its commit; a status check may have written a rollback since.
+fn own_record(view: &View<'_>, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<Option<(Write, u64)>> {
+    let (record, ts) = (txn.current_write(key)?, txn.start_ts());
+    if view.may_be_collected(ts) && record.is_none_or(|(it, _)| it.kind == WriteKind::Rollback) {
+        let safe_point = view.safe_point;
+        return Err(KeyError::Abort(Abort::BelowSafePoint { ts, safe_point }).into());
+    }
+    Ok(record)
 }
 
 /// Fails if the commit timestamp is not greater than the start timestamp, or if it is the maximum.

@@ -66,6 +66,14 @@ impl Mutation {
         }
     }
 
+    /// Returns the new value, if the mutation sets one.
+    fn value(&self) -> Option<&Bytes> {
+        match self {
+            Mutation::Put(_, value) | Mutation::Insert(_, value) => Some(value),
+            Mutation::Delete(_) | Mutation::Lock(_) | Mutation::CheckNotExists(_) => None,
+        }
+    }
+
     pub(crate) fn only_checks(&self) -> bool {
         matches!(self, Mutation::CheckNotExists(_))
     }
@@ -91,7 +99,7 @@ impl Command for Prewrite {
         let mut bytes = 0;
         for mutation in &self.mutations {
             limits.check_key(mutation.key())?;
-            if let Mutation::Put(_, value) | Mutation::Insert(_, value) = mutation {
+            if let Some(value) = mutation.value() {
                 limits.check_value(value)?;
                 bytes += mutation.key().len() + value.len();
             }
@@ -192,17 +200,19 @@ impl Prewrite {
         locking: &Locking,
     ) -> Result<KeyState> {
         let key = mutation.key();
-        if let Some(lock) = txn.get_lock(key)? {
-            if lock.ts == self.start_ts {
-                return Ok(KeyState::Duplicate);
-            }
-            return Ok(KeyState::Refused(KeyError::Locked(Locked { key: key.clone(), lock })));
+        if let Some(state) = self.check_lock(txn, key)? {
+            return Ok(state);
         }
         let admitted = match locking.admit(view, self, key) {
             Ok(admitted) => admitted,
             Err(error) => return Ok(KeyState::Refused(error)),
         };
-        let check = |write, ts| self.check_write(write, ts, admitted.checked_ts);
+        let check = |write, ts| {
+            if admitted.has_seen(self.start_ts, write, ts) {
+                return ControlFlow::Continue(());
+            }
+            self.check_write(write, ts)
+        };
         if let Some(conflict_ts) = txn.reader().walk(key, TS_MAX, check)?.flatten() {
             let (key, primary) = (key.clone(), self.primary.clone());
             let conflict = Conflict { start_ts: self.start_ts, conflict_ts, key, primary };
@@ -216,24 +226,29 @@ impl Prewrite {
         Ok(KeyState::Free(admitted.ttl))
     }
 
-    /// Checks one record of a key, and breaks with the timestamp of a conflict. The caller starts with the newest one.
-    /// With a pessimistic lock, the transaction has seen the commits up to `checked_ts`.
-    fn check_write(&self, write: Write, ts: u64, checked_ts: u64) -> ControlFlow<Option<u64>> {
+    /// Returns what the lock on a key means for this prewrite, or `None` if there is no lock.
+    fn check_lock(&self, txn: &MvccTxn<'_>, key: &Bytes) -> Result<Option<KeyState>> {
+        let Some(lock) = txn.get_lock(key)? else { return Ok(None) };
+        if lock.ts == self.start_ts {
+            return Ok(Some(KeyState::Duplicate));
+        }
+        Ok(Some(KeyState::Refused(KeyError::Locked(Locked { key: key.clone(), lock }))))
+    }
+
+    /// Checks one record of a key, which has the timestamp `ts`. The caller starts with the newest one. Breaks with the
+    /// timestamp of a conflict, or with `None` if older records do not matter.
+    fn check_write(&self, write: Write, ts: u64) -> ControlFlow<Option<u64>> {
         if ts < self.start_ts {
             return ControlFlow::Break(None);
         }
-        let is_own = write.start_ts == self.start_ts;
         match write.kind {
-            WriteKind::Rollback if is_own => {
+            WriteKind::Rollback if write.start_ts == self.start_ts => {
                 util::mark!("a prewrite came after its rollback");
                 ControlFlow::Break(Some(ts))
             }
             // Another transaction was rolled back, so the next record decides.
             WriteKind::Rollback => ControlFlow::Continue(()),
-            WriteKind::Put | WriteKind::Delete | WriteKind::Lock => {
-                let is_seen = !is_own && self.start_ts < ts && ts <= checked_ts;
-                if is_seen { ControlFlow::Continue(()) } else { ControlFlow::Break(Some(ts)) }
-            }
+            WriteKind::Put | WriteKind::Delete | WriteKind::Lock => ControlFlow::Break(Some(ts)),
         }
     }
 
@@ -269,11 +284,11 @@ impl Prewrite {
         ttl: u64,
     ) -> Lock {
         let mut short_value = None;
-        if let Mutation::Put(key, value) | Mutation::Insert(key, value) = mutation {
+        if let Some(value) = mutation.value() {
             if value.len() < view.limits.short_value_bytes {
                 short_value = Some(value.clone());
             } else {
-                txn.put_value(key, value.clone());
+                txn.put_value(mutation.key(), value.clone());
             }
         }
         let (primary, kind) = (self.primary.clone(), mutation.kind());

@@ -113,26 +113,33 @@ impl Command for ResolvePage {
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
-        let (reader, mut writes) = (MvccReader::new(view.reader), WriteBatch::new());
+        let mut writes = WriteBatch::new();
         for key in &self.keys {
             let held = view.locks.get(view.reader, key);
             if held.is_some_and(|lock| self.outcomes.contains_key(&lock.start_ts)) {
                 view.locks.remove(key);
             }
-            // Another request may have resolved the lock after it was found.
-            let lock = reader.lock(key)?.filter(|lock| self.outcomes.contains_key(&lock.ts));
-            let Some(lock) = lock else {
-                util::mark!("a lock was resolved after the search");
-                continue;
-            };
-            let mut txn = MvccTxn::new(view.reader, lock.ts);
-            match self.outcomes[&lock.ts] {
-                Some(commit_ts) => commit_lock(&mut txn, key, &lock, commit_ts)?,
-                None => rollback_lock(&mut txn, key, &lock)?,
-            }
-            writes.append(txn.into_writes());
+            writes.append(self.resolve(view, key)?);
         }
         Ok(Outcome { writes, answer: () })
+    }
+}
+
+impl ResolvePage {
+    /// Returns the changes that commit or roll back the lock on a key. There are none unless its transaction has ended.
+    fn resolve(&self, view: &View<'_>, key: &Bytes) -> Result<WriteBatch> {
+        // Another request may have resolved the lock after it was found.
+        let lock = MvccReader::new(view.reader).lock(key)?;
+        let Some(lock) = lock.filter(|lock| self.outcomes.contains_key(&lock.ts)) else {
+            util::mark!("a lock was resolved after the search");
+            return Ok(WriteBatch::new());
+        };
+        let mut txn = MvccTxn::new(view.reader, lock.ts);
+        match self.outcomes[&lock.ts] {
+            Some(commit_ts) => commit_lock(&mut txn, key, &lock, commit_ts)?,
+            None => rollback_lock(&mut txn, key, &lock)?,
+        }
+        Ok(txn.into_writes())
     }
 }
 

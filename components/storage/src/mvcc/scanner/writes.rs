@@ -155,7 +155,8 @@ impl<'a> Writes<'a> {
         Ok(outcome?)
     }
 
-    /// Searches from the newest record to the oldest.
+    /// Returns the start timestamp of the put that is visible at `version`. Searches the records of
+    /// the current key from the newest to the oldest.
     fn visible_forward(&mut self, version: u64) -> Result<Option<u64>> {
         while let Some(ts) = self.ts_here()? {
             if ts <= version {

@@ -26,6 +26,7 @@ pub use table::{LockTable, PessimisticLock};
 
 use super::{Prewrite, View};
 use crate::error::{Conflict, Held, KeyError, Retryable};
+use crate::mvcc::Write;
 
 /// What the client of a prewrite knows about pessimistic locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,9 +46,16 @@ pub enum Locking {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admitted {
     /// Commits up to this timestamp are no conflict.
-    pub(crate) checked_ts: u64,
+    checked_ts: u64,
     /// The time to live of the new lock, which keeps the effect of heartbeats.
     pub(crate) ttl: u64,
+}
+
+impl Admitted {
+    /// Returns whether the transaction has seen this record of another one, when it took its pessimistic lock.
+    pub(crate) fn has_seen(self, start_ts: u64, write: Write, ts: u64) -> bool {
+        write.start_ts != start_ts && start_ts < ts && ts <= self.checked_ts
+    }
 }
 
 impl Locking {
