@@ -15,14 +15,15 @@ use raftstore::snapshot::{Limits, SnapManager};
 use raftstore::{
     Command, CommandResult, Config, Header, LocalRead, Router, SchedulerClient, Setup, bootstrap,
 };
-use sim::store::scheduler::{Scripted, through_router};
 use slog::Logger;
 use tempfile::TempDir;
+use test_stores::scheduler::{Scripted, through_router};
 use util::Rng;
 use util::clock::Clock;
 use util::reply::Reply;
 
 use crate::network::Network;
+use crate::recorder::Recorder;
 
 /// What lets stores run, and time pass.
 pub(crate) trait Backend {
@@ -106,6 +107,7 @@ pub(crate) struct Environment {
     pub(crate) network: Arc<Network>,
     pub(crate) scheduler: Arc<Scripted>,
     pub(crate) rng: Rng,
+    pub(crate) recorder: Recorder,
     log: Logger,
     /// Goes last, with everything in it.
     _folder: TempDir,
@@ -120,7 +122,7 @@ impl Environment {
         stores: u64,
         config: Config,
         folder: TempDir,
-        (rng, log): (Rng, Logger),
+        (rng, log, recorder): (Rng, Logger, Recorder),
         open: impl Fn(&Path) -> Medium,
     ) -> Self {
         let ids = (1..=stores).map(StoreId::new);
@@ -142,9 +144,9 @@ impl Environment {
             scheduler.bootstrap(&store, &region).expect("the region is good");
             scheduler.put_store(&store).expect("it takes every store");
         }
-        let network = Arc::new(Network::new(rng.fork("network")));
+        let network = Arc::new(Network::new(rng.fork("network"), recorder.clone()));
         let scheduler = Arc::new(scheduler);
-        Environment { config, disks, network, scheduler, rng, log, _folder: folder }
+        Environment { config, disks, network, scheduler, rng, recorder, log, _folder: folder }
     }
 
     /// The disks of a store.

@@ -1,18 +1,19 @@
 //! The test client: it finds a region and its leader, sends a command, and retries.
 
+use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Cf, KeyRange, WriteBatch};
+use engine::{Cf, KeyRange, Op, WriteBatch};
 use proto::metapb::{Peer, Region};
 use proto::{RegionId, StoreId};
 use raftstore::{
     Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, LocalRead, RegionError,
     RegionSnapshot,
 };
-use sim::store::scheduler::Operator;
+use test_stores::scheduler::Operator;
 use util::reply::Reply;
 
 use crate::cluster::{Cluster, millis};
@@ -37,7 +38,8 @@ const UNPOISONED: &str = "no thread panics while it answers";
 impl Cluster {
     /// The region of a key, as the scheduler knows it.
     pub(crate) async fn region(&self, key: &str) -> Region {
-        self.find_region(key).await.unwrap_or_else(|| panic!("no region has {key:?}"))
+        let found = self.find_region(key).await;
+        found.unwrap_or_else(|| panic!("The regions cover all keys, but none reports {key:?}."))
     }
 
     /// The same, or `None`. The scheduler learns of a new region only after that region has elected a
@@ -51,7 +53,11 @@ impl Cluster {
     pub(crate) async fn leader(&self, region: u64) -> Peer {
         let look = || self.scheduler().leader(region.into());
         let found = self.poll_within(REQUEST_LIMIT, millis(10), look);
-        found.await.unwrap_or_else(|| panic!("region {region} has no leader"))
+        found.await.unwrap_or_else(|| {
+            panic!(
+                "A majority elects a leader, but region {region} has none after {REQUEST_LIMIT:?}."
+            )
+        })
     }
 
     /// Sends a command to one store, and waits for the response until the timeout.
@@ -62,8 +68,13 @@ impl Cluster {
             *answered.lock().expect(UNPOISONED) = Some(result);
             notifier.notify();
         });
+        let asked = Asked(command.clone());
+        self.note(|| format!("a client asks store {store}: {asked}"));
         self.backend().command(store, header, command, reply);
-        self.wait_until(self.now() + COMMAND_LIMIT, || slot.lock().expect(UNPOISONED).take()).await
+        let until = self.now() + COMMAND_LIMIT;
+        let result = self.wait_until(until, || slot.lock().expect(UNPOISONED).take()).await;
+        self.note(|| format!("store {store}, asked to {asked}: {}", describe(&result)));
+        result
     }
 
     /// Sends a command to the leader of a region, and follows leader changes until the time limit. An epoch
@@ -124,7 +135,14 @@ impl Cluster {
             }
             self.sleep(NEXT_TRY).await;
         }
-        panic!("{command:?} was not done in {REQUEST_LIMIT:?}; the last answer was {last:?}");
+        self.went_wrong_at(began + COMMAND_LIMIT);
+        panic!(
+            "A region with a majority answers every command, but for {:.0?} a client could not {}.\n\
+             The last result: {}.",
+            self.now().saturating_sub(began),
+            Asked(command),
+            describe(&last),
+        );
     }
 
     pub(crate) async fn put_cf(&self, cf: Cf, key: &str, value: &str) {
@@ -204,12 +222,12 @@ impl Cluster {
             {
                 return view;
             }
-            if let Some(Ok(CommandResponse::Read(view))) =
-                self.ask_leader(&region, Command::Read, REQUEST_LIMIT).await
-            {
-                return view;
+            match self.ask_leader(&region, Command::Read, REQUEST_LIMIT).await {
+                Some(Ok(CommandResponse::Read(view))) => return view,
+                Some(_) => self.sleep(NEXT_TRY).await,
+                // A read through the log tries for longer, and then fails the test.
+                None => break,
             }
-            self.sleep(NEXT_TRY).await;
         }
         self.log_view(key).await
     }
@@ -233,7 +251,11 @@ impl Cluster {
         let region = RegionId::new(region);
         let until = self.now() + REQUEST_LIMIT;
         while self.scheduler().leader(region) != Some(to) {
-            assert!(self.now() < until, "{to:?} does not become leader of {region:?}");
+            assert!(
+                self.now() < until,
+                "A leader transfer succeeds, but peer {} does not become leader of region {region}.",
+                to.id
+            );
             self.transfer_leader(region, to).await;
             self.sleep(millis(10)).await;
         }
@@ -255,7 +277,12 @@ impl Cluster {
         let is_there =
             || self.scheduler().region_by_id(region)?.peers.contains(&peer).then_some(());
         let done = self.poll_within(limit, millis(10), is_there).await;
-        assert!(done.is_some(), "{peer:?} is not added to {:?}", self.scheduler_view(region));
+        assert!(
+            done.is_some(),
+            "A membership change is applied and reported, but region {region} still lacks {peer:?}.\n\
+             The scheduler knows {:?}.",
+            self.scheduler_view(region)
+        );
     }
 
     /// Removes a peer from a region, within a time limit.
@@ -271,11 +298,43 @@ impl Cluster {
             (!known.peers.contains(&peer)).then_some(())
         };
         let done = self.poll_within(limit, millis(10), is_gone).await;
-        assert!(done.is_some(), "{peer:?} is not removed from {:?}", self.scheduler_view(region));
+        assert!(
+            done.is_some(),
+            "A membership change is applied and reported, but region {region} still has {peer:?}.\n\
+             The scheduler knows {:?}.",
+            self.scheduler_view(region)
+        );
     }
 
     fn scheduler_view(&self, region: RegionId) -> (Option<Region>, Option<Peer>) {
         (self.scheduler().region_by_id(region), self.scheduler().leader(region))
+    }
+}
+
+/// A command, for people.
+struct Asked(Command);
+
+impl fmt::Display for Asked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Command::Write(batch) => batch.ops().iter().try_for_each(|op| match op {
+                Op::Put { key, .. } => write!(f, "put \"{}\"", key.escape_ascii()),
+                Op::Delete { key, .. } | Op::DeleteRange { start: key, .. } => {
+                    write!(f, "delete \"{}\"", key.escape_ascii())
+                }
+            }),
+            Command::LogRead { .. } => f.write_str("read through the log"),
+            Command::Read => f.write_str("read"),
+            Command::Admin(admin) => write!(f, "execute {admin:?}"),
+        }
+    }
+}
+
+fn describe(result: &CallResult) -> String {
+    match result {
+        None => "no answer in time".to_owned(),
+        Some(Ok(_)) => "done".to_owned(),
+        Some(Err(error)) => error.to_string(),
     }
 }
 

@@ -11,7 +11,8 @@ use std::time::Duration;
 use engine::{Cf, Engines};
 use proto::{RegionId, StoreId};
 use raftstore::{Config, state};
-use sim::store::scheduler::Scripted;
+use test_stores::scheduler::Scripted;
+use test_trace::Kind;
 use util::Rng;
 use util::units::Period;
 
@@ -72,10 +73,11 @@ impl Cluster {
     pub(crate) fn run(&self, test: impl Future<Output = ()>) {
         self.tasks.run(test, |until| {
             self.backend.pass(until);
-            assert!(self.now() < LIMIT, "the test takes longer than {LIMIT:?}");
+            test_util::watchdog::feed();
+            assert!(self.now() < LIMIT, "A test ends within {LIMIT:?}, but this one still waits.");
         });
         let violations = self.scheduler().violations();
-        assert!(violations.is_empty(), "the scheduler was told contradictions: {violations:?}");
+        assert!(violations.is_empty(), "Reports contradict each other: {}.", violations[0]);
     }
 
     /// Ends what still runs beside the test, which otherwise would keep the cluster for ever.
@@ -108,11 +110,24 @@ impl Cluster {
     }
 
     pub(crate) fn start(&self, store: StoreId) {
+        self.env.recorder.text(Kind::Fault, || format!("store {store} starts"));
         self.backend.start(store);
     }
 
     pub(crate) fn stop(&self, store: StoreId) {
+        self.env.recorder.text(Kind::Fault, || format!("store {store} loses its power"));
+        self.env.recorder.record(|recording| recording.stop_peers(store.get()));
         self.backend.stop(store);
+    }
+
+    /// Lets the page of a failure open at an earlier time.
+    pub(super) fn went_wrong_at(&self, time: Duration) {
+        self.env.recorder.record(|recording| recording.open_at(time));
+    }
+
+    /// Records what a client does.
+    pub(super) fn note(&self, tell: impl FnOnce() -> String) {
+        self.env.recorder.text(Kind::Note, tell);
     }
 
     /// The test's random number generator. Do not hold it across an await.
@@ -189,7 +204,10 @@ impl Cluster {
         let found = || (self.value(store, cf, key).as_deref() == Some(value)).then_some(());
         if self.poll_within(DISK_LIMIT, millis(20), found).await.is_none() {
             let found = self.value(store, cf, key);
-            panic!("store {store} must have {key} = {value}, and has {found:?}");
+            panic!(
+                "Every replica applies the committed writes, but after {DISK_LIMIT:?} store {store} \
+                 has {found:?} for the key {key:?}, and not {value:?}."
+            );
         }
     }
 
@@ -198,7 +216,10 @@ impl Cluster {
         let gone = || self.value(store, cf, key).is_none().then_some(());
         if self.poll_within(DISK_LIMIT, millis(20), gone).await.is_none() {
             let found = self.value(store, cf, key);
-            panic!("store {store} must not have {key}, and has {found:?}");
+            panic!(
+                "A store has only the keys that its replicas have applied and not deleted, but \
+                 store {store} has {found:?} for the key {key:?}."
+            );
         }
     }
 
@@ -219,7 +240,8 @@ impl Cluster {
         for (store, applied, (cut, _)) in self.apply_states(region) {
             assert!(
                 applied - cut <= most,
-                "{store:?} holds the log of {region:?} from {cut} to {applied}, more than {most}"
+                "A log is compacted before it has {most} applied entries, but store {store} has \
+                 the log of region {region} from {cut} to {applied}."
             );
         }
     }

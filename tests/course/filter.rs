@@ -1,6 +1,7 @@
 //! Which messages between stores do not arrive.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use proto::StoreId;
 use util::Rng;
@@ -35,6 +36,18 @@ impl Filter {
                 !crosses(from, to) && !crosses(to, from)
             }
             Filter::Lossy => !rng.chance(LOST_PER_MILLE, 1000),
+        }
+    }
+}
+
+impl fmt::Display for Filter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ids = |side: &BTreeSet<StoreId>| side.iter().map(|id| id.get()).collect::<Vec<_>>();
+        match self {
+            Filter::Partition(one, other) => {
+                write!(f, "a partition separates the stores {:?} from {:?}", ids(one), ids(other))
+            }
+            Filter::Lossy => f.write_str("the network loses a tenth more of the messages"),
         }
     }
 }

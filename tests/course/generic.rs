@@ -73,7 +73,7 @@ pub(crate) fn generic(faults: Faults) {
             }
             if faults.split {
                 let first = cluster.region("").await;
-                assert!(!first.end_key.is_empty(), "the first region was not split: {first:?}");
+                assert!(!first.end_key.is_empty(), "A large region splits, but not {first:?}.");
             }
         }
     });
@@ -123,18 +123,30 @@ fn value(client: u64, number: u64) -> String {
 
 /// Puts and scans its own keys until it is stopped. Returns the number of puts.
 async fn client(cluster: Rc<Cluster>, id: u64, stop: Stop) -> u64 {
-    let (mut count, mut all) = (0, String::new());
+    let mut count = 0;
     while !stop.get() {
         if cluster.chance(|rng| rng.chance(1, 2)) {
             cluster.put(&key(id, count), &value(id, count)).await;
-            all += &value(id, count);
             count += 1;
         } else {
-            let found = cluster.scan(&key(id, 0), &key(id, count)).await.concat();
-            assert_eq!(found, all, "client {id} does not find what it has put");
+            check_scan(&cluster, id, count).await;
         }
     }
     count
+}
+
+/// A client finds each of its `count` values once, and in order.
+async fn check_scan(cluster: &Cluster, id: u64, count: u64) {
+    let mut found = cluster.scan(&key(id, 0), &key(id, count)).await.into_iter();
+    for number in 0..=count {
+        let (found, put) = (found.next(), (number < count).then(|| value(id, number)));
+        assert!(
+            found == put,
+            "A read returns every acknowledged write, but a scan of client {id} finds {found:?} \
+             where the key {:?} has {put:?}.",
+            key(id, number)
+        );
+    }
 }
 
 /// Injects random partitions and message loss.
@@ -193,9 +205,7 @@ async fn restart(cluster: &Cluster) {
 async fn check_and_delete(cluster: &Rc<Cluster>, written: &[u64]) {
     let mut deletions = Vec::new();
     for (id, count) in (0..).zip(written.iter().copied()) {
-        let found = cluster.scan(&key(id, 0), &key(id, count)).await;
-        let expected: Vec<String> = (0..count).map(|number| value(id, number)).collect();
-        assert_eq!(found, expected, "what is left of client {id}");
+        check_scan(cluster, id, count).await;
         let cluster = Rc::clone(cluster);
         let deleter = Rc::clone(&cluster);
         deletions.push(cluster.spawn(async move {

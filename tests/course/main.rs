@@ -12,6 +12,9 @@
 //! long as for a response. A membership change that begins on an unreliable network gets five more
 //! seconds after the network has healed. The keys of several clients are deleted concurrently.
 
+// Without RocksDB, what only real threads and disks need is unused.
+#![cfg_attr(not(feature = "rocksdb"), expect(dead_code))]
+
 mod backend;
 mod client;
 mod cluster;
@@ -21,7 +24,9 @@ mod network;
 mod project2b;
 mod project2c;
 mod project3b;
+#[cfg(feature = "rocksdb")]
 mod real;
+mod recorder;
 mod simulated;
 mod tasks;
 mod unlabelled;

@@ -13,11 +13,14 @@ use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::{RegionId, StoreId};
 use raftstore::snapshot::{self, SnapKey, SnapManager};
 use raftstore::{Router, SnapshotAccepted, Transport, Unsent};
+use test_stores::trace::record_message;
+use test_trace::Kind;
 use util::Rng;
 use util::reply::Reply;
 use util::worker::Tasks;
 
 use crate::filter::Filter;
+use crate::recorder::Recorder;
 
 /// Where a store can be reached.
 #[derive(Clone)]
@@ -33,6 +36,7 @@ struct State {
     /// Messages in flight, if delivery is deferred.
     kept: Vec<RaftMessage>,
     delivery: Delivery,
+    recorder: Recorder,
 }
 
 /// How messages are delivered.
@@ -47,13 +51,14 @@ pub(crate) enum Delivery {
 pub(crate) struct Network(Mutex<State>);
 
 impl Network {
-    pub(crate) fn new(rng: Rng) -> Self {
+    pub(crate) fn new(rng: Rng, recorder: Recorder) -> Self {
         let state = State {
             endpoints: BTreeMap::new(),
             filters: Vec::new(),
             rng,
             kept: Vec::new(),
             delivery: Delivery::Backend,
+            recorder,
         };
         Network(Mutex::new(state))
     }
@@ -75,12 +80,16 @@ impl Network {
 
     /// Adds a filter to those that are there.
     pub(crate) fn add_filter(&self, filter: Filter) {
-        self.state().filters.push(filter);
+        let mut state = self.state();
+        state.recorder.text(Kind::Fault, || filter.to_string());
+        state.filters.push(filter);
     }
 
     /// Everything passes again.
     pub(crate) fn clear_filters(&self) {
-        self.state().filters.clear();
+        let mut state = self.state();
+        state.recorder.text(Kind::Fault, || "the network is repaired".to_owned());
+        state.filters.clear();
     }
 
     /// The messages that wait to be carried.
@@ -93,6 +102,7 @@ impl Network {
         let (from, to) = ends(&message);
         let state = self.state();
         let (from, to) = (state.endpoints.get(&from).cloned(), state.endpoints.get(&to).cloned());
+        state.recorder.record(|recording| record_message(recording, &message, to.is_none()));
         drop(state);
         let Some(to) = to else { return };
         let Some((key, data)) = announced(&message) else {
@@ -120,6 +130,7 @@ impl Transport for Network {
         let mut guard = self.state();
         let state = &mut *guard;
         if !state.filters.iter().all(|filter| filter.passes(from, to, &mut state.rng)) {
+            state.recorder.record(|recording| record_message(recording, &message, true));
             return Err(Unsent { why: "a filter stopped it" });
         }
         if !state.endpoints.contains_key(&to) {

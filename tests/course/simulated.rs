@@ -27,6 +27,8 @@ use raftstore::worker::raft::Workers;
 use raftstore::worker::region::RegionWorker;
 use raftstore::worker::scheduler::SchedulerWorker;
 use raftstore::{Command, CommandResult, Header, LocalRead, RaftWorker, Router, StoreParts};
+use test_stores::trace::record_peers;
+use test_trace::Kind;
 use util::Rng;
 use util::clock::{Clock, ManualClock};
 use util::reply::Reply;
@@ -126,21 +128,25 @@ impl Simulated {
             return;
         }
         let Some(stepped) = state.stores.get_mut(&store) else { return };
-        let now = self.clock.now();
+        let (now, recorder) = (self.clock.now(), &self.env.recorder);
+        let may_change_peers = matches!(event, Event::Tick | Event::Turn);
         match event {
             Event::Tick => {
-                stepped.raft.tick(now).expect("the disk works");
-                stepped.raft.write_log().expect("the disk works");
+                recorder.text(Kind::Work, || format!("store {store}: tick"));
+                keeps_running(store, stepped.raft.tick(now));
+                keeps_running(store, stepped.raft.write_log());
                 let period = self.env.config.tick.get();
                 state.plan(self.now() + period, store, Event::Tick);
             }
             Event::Turn => {
                 stepped.due[0] = false;
-                stepped.raft.turn(now).expect("the disk works");
-                stepped.raft.write_log().expect("the disk works");
+                recorder.text(Kind::Work, || format!("store {store}: turn of the raft thread"));
+                keeps_running(store, stepped.raft.turn(now));
+                keeps_running(store, stepped.raft.write_log());
             }
             Event::Apply => {
                 stepped.due[1] = false;
+                recorder.text(Kind::Work, || format!("store {store}: turn of the apply thread"));
                 stepped.apply.run_all();
             }
             Event::Region => {
@@ -156,7 +162,16 @@ impl Simulated {
                 stepped.router.command(header, command, reply);
             }
         }
+        if may_change_peers {
+            recorder.record(|it| record_peers(it, store.get(), &state.stores[&store].raft));
+        }
         self.follow_up(state);
+    }
+
+    /// Lets the clock go on to `to`.
+    fn advance(&self, to: Duration) {
+        self.clock.advance(to.saturating_sub(self.now()));
+        self.env.recorder.set_time(self.now());
     }
 
     /// Plans what follows from what has just happened.
@@ -185,6 +200,15 @@ impl Simulated {
                 }
             }
         }
+    }
+}
+
+/// Fails the test if a store has stopped. Its disks never fail here.
+#[track_caller]
+fn keeps_running<T>(store: StoreId, result: raftstore::Result<T>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(error) => panic!("A store runs while its disks work, but store {store} stops: {error}"),
     }
 }
 
@@ -234,10 +258,8 @@ impl Backend for Simulated {
     fn pass(&self, until: Duration) {
         while !self.notifier.is_notified() {
             let next = self.state.borrow_mut().next(until);
-            let Some((at, planned)) = next else {
-                return self.clock.advance(until.saturating_sub(self.now()));
-            };
-            self.clock.advance(at.saturating_sub(self.now()));
+            let Some((at, planned)) = next else { return self.advance(until) };
+            self.advance(at);
             self.handle_event(planned);
         }
     }
@@ -253,7 +275,7 @@ impl Backend for Simulated {
         let (scheduler_tasks, scheduler) = Inline::new(QUEUE, scheduler);
         let workers =
             Workers { apply: apply_tasks, region: region_tasks, scheduler: scheduler_tasks };
-        let raft = raft.build(workers).expect("the disks can be read");
+        let raft = keeps_running(store, raft.build(workers));
         self.env.connect(&router, snapshots);
         let stepped = SimulatedStore { raft, apply, region, scheduler, router, due: [false; 4] };
         state.stores.insert(store, stepped);

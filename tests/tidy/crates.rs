@@ -66,8 +66,11 @@ const ON_TOP: &[&str] = &[
     "raft-bench",
     "rounds",
     "sim",
+    "skeleton",
     "test-cluster",
     "test-etcd",
+    "test-stores",
+    "test-trace",
     "test-util",
     "tidy",
 ];

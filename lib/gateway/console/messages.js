@@ -16,7 +16,8 @@ const KINDS = ["entries", "heartbeat", "vote", "accepted", "refused"];
 /** The number of messages in words. */
 const ROWS = 20;
 
-export function messagePicture() {
+/** `noun` is the name of a row, and `clock` returns the text of a time in microseconds. */
+export function messagePicture(noun = "store", clock = (at) => exactTime(Math.floor(at / 1000))) {
   const names = element("ol");
   const drawing = shape("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none" });
   const path = (name) => drawing.appendChild(shape("path", { class: name }));
@@ -44,19 +45,19 @@ export function messagePicture() {
       const placed = arrange(messages.filter(({ from, to }) => heights.has(from) && heights.has(to)));
       const lost = lastWords(peers.filter((peer) => peer.role === null || cutOff.has(peer.store)), messages);
       const x = (column) => ((1 - column / COLUMNS) * WIDTH).toFixed(1);
-      list(names, peers, (peer) => peer.store, () => element("li"), (name, { store }) => write(name, `store ${store}`));
+      list(names, peers, (peer) => peer.store, () => element("li"), (name, { store }) => write(name, `${noun} ${store}`));
       attribute(stores, "d", [...heights.values()].map((y) => `M0,${y}H${WIDTH}`).join(""));
       for (const [kind, [line, dots]] of lines) {
         const shown = placed.filter(([it]) => it.kind === kind);
         const end = ({ to }, column) => `${x(column - 1)},${heights.get(to)}`;
         const draw = ([it, column]) => `M${x(column)},${heights.get(it.from)}L${end(it, column)}`;
         attribute(line, "d", shown.map(draw).join(""));
-        const arrived = shown.filter(([it]) => !(it.at > lost.get(it.to)));
+        const arrived = shown.filter(([it]) => !it.isLost && !(it.at > lost.get(it.to)));
         attribute(dots, "d", arrived.map(([it, column]) => `M${end(it, column)}h0`).join(""));
       }
       spell = () => {
         if (!words.open) return;
-        rows.replaceChildren(...messages.slice(-ROWS).reverse().map(spellOut));
+        rows.replaceChildren(...messages.slice(-ROWS).reverse().map((it) => spellOut(it, noun, clock)));
       };
       spell();
     },
@@ -82,7 +83,7 @@ function arrange(messages) {
 }
 
 /** Returns a message in words. */
-function spellOut({ at, from, to, text }) {
-  const said = `store ${from} to store ${to}: ${text}`;
-  return element("li", {}, element("time", {}, exactTime(Math.floor(at / 1000))), element("span", {}, said));
+function spellOut({ at, from, to, text }, noun, clock) {
+  const said = `${noun} ${from} to ${noun} ${to}: ${text}`;
+  return element("li", {}, element("time", {}, clock(at)), element("span", {}, said));
 }

@@ -4,6 +4,7 @@
 
 mod driver;
 mod large;
+mod trace;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};

@@ -55,7 +55,7 @@ enum Command {
 
 #[derive(Args)]
 struct Runs {
-    /// Run only this seed, twice.
+    /// Run only this seed, twice, and write a page that shows the run.
     #[arg(long)]
     seed: Option<u64>,
     /// First seed of many. The default is 1, or a new seed with --seconds.
@@ -67,7 +67,7 @@ struct Runs {
     /// Run seeds for this time, instead of --count.
     #[arg(long)]
     seconds: Option<u64>,
-    /// Number of events that a violation prints.
+    /// Number of events that a violation prints. With 0, there is no page either.
     #[arg(long, default_value_t = store::LINES)]
     lines: usize,
     /// Continue after a violation.
@@ -124,7 +124,7 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let has_passed = match command {
         Command::Raft { runs, steps } => runs
-            .sum(|seed| raft::run(seed, steps, runs.lines))
+            .sum(|seed, lines| raft::play(seed, steps, lines))
             .is_some_and(|counts| runs.prove_enough(&counts.missing())),
         Command::Stores(stores) => stores.run(),
         Command::Bank(stores) => stores.run_banks(),
@@ -141,29 +141,37 @@ fn main() -> ExitCode {
 
 impl Runs {
     /// Runs the seeds, and prints the sum of their counts. Returns this sum unless a seed has failed. Every hundredth seed
-    /// runs twice, and must produce the same run.
-    fn sum<C>(&self, run: impl Fn(u64) -> Result<Run<C>, Box<Failure>> + Sync) -> Option<C>
+    /// runs twice, and must produce the same run. The second run of a single or failed seed is recorded.
+    fn sum<C>(&self, play: impl Fn(u64, usize) -> Result<Run<C>, Box<Failure>> + Sync) -> Option<C>
     where
         C: AddAssign + Debug + Default + Display + PartialEq + Send,
     {
         let start = SystemClock.now();
         let total = Mutex::new((C::default(), Reached::new(), 0));
         self.seeds().each(|seed| {
-            let first = run(seed);
-            let is_twice = first.is_ok() && (self.seed.is_some() || seed.is_multiple_of(100));
-            let second = is_twice.then(|| run(seed));
+            let first = play(seed, 0);
+            let second = if first.is_err() || self.seed.is_some() {
+                Some(play(seed, self.lines))
+            } else {
+                seed.is_multiple_of(100).then(|| play(seed, 0))
+            };
             let (counts, reached, failures) = &mut *total.lock();
             for (name, count) in mark::take() {
                 *reached.entry(name).or_default() += count;
             }
             match (first, second) {
-                (Err(failure), _) | (_, Some(Err(failure))) => println!("{failure}"),
-                (Ok(first), Some(Ok(second))) if first != second => {
+                (_, Some(Err(failure))) | (Err(failure), _) => println!("{failure}"),
+                (Ok(first), Some(Ok(second)))
+                    if (&first.counts, first.trace) != (&second.counts, second.trace) =>
+                {
                     println!("two runs of seed {seed} differ: {first:?}, {second:?}");
                 }
-                (Ok(first), _) => {
+                (Ok(first), second) => {
                     if self.seed.is_some() {
                         println!("seed {seed}: no violation, trace hash {:016x}", first.trace);
+                    }
+                    if let Some(Ok(Run { page: Some(page), .. })) = second {
+                        println!("{page}");
                     }
                     *counts += first.counts;
                     return ControlFlow::Continue(());
@@ -211,8 +219,8 @@ impl Stores {
 
     fn run(&self) -> bool {
         let scheduler = Mutex::new(SchedulerCounts::default());
-        let counts = self.runs.sum(|seed| {
-            let (run, counts) = store::run_in(self.kind(), seed, self.runs.lines)?;
+        let counts = self.runs.sum(|seed, lines| {
+            let (run, counts) = store::play(self.kind(), seed, lines)?;
             *scheduler.lock() += counts;
             Ok(run)
         });
@@ -234,7 +242,7 @@ impl Stores {
     }
 
     fn run_banks(&self) -> bool {
-        let counts = self.runs.sum(|seed| bank::run_in(self.kind(), seed, self.runs.lines));
+        let counts = self.runs.sum(|seed, lines| bank::play(self.kind(), seed, lines));
         counts.is_some_and(|counts| self.runs.prove_enough(&counts.missing()))
     }
 }

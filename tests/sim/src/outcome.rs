@@ -4,15 +4,20 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use test_trace::Page;
+
+use crate::raft::trace::Trace;
 use crate::raft::{Property, Violation};
 
 /// The result of a successful run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run<C> {
     /// The counts of the run.
     pub counts: C,
     /// The hash of the run's trace. It is the same each time the seed runs.
     pub trace: u64,
+    /// A line that says where the page of the run is, if the run was recorded.
+    pub page: Option<String>,
 }
 
 /// The result of a run that has violated a property.
@@ -28,6 +33,8 @@ pub struct Failure {
     pub events: Vec<String>,
     /// The command that replays the seed.
     pub replay: String,
+    /// A line that says where the page of the run is, if the run was recorded.
+    pub page: Option<String>,
 }
 
 impl fmt::Display for Failure {
@@ -36,12 +43,60 @@ impl fmt::Display for Failure {
             writeln!(f, "    {line}")?;
         }
         writeln!(f, "violation after {}: {}", self.after, self.violation)?;
-        write!(f, "replay with: {}", self.replay)
+        write!(f, "replay with: {}", self.replay)?;
+        self.page.iter().try_for_each(|page| write!(f, "\n{page}"))
     }
 }
 
-/// Runs a seed without a trace. If the run fails, runs the seed again and records the last `lines`
-/// events.
+/// A run that is about to begin.
+pub(crate) struct Plan {
+    pub(crate) seed: u64,
+    /// The command that replays the seed.
+    pub(crate) replay: String,
+    /// What a lane of the page shows.
+    pub(crate) noun: &'static str,
+    /// The number of events that a failure contains. With zero, the run is not recorded.
+    pub(crate) lines: usize,
+}
+
+impl Plan {
+    /// Returns the failure of a run that could not begin.
+    pub(crate) fn failure(&self, violation: Violation) -> Box<Failure> {
+        let (seed, replay, after) = (self.seed, self.replay.clone(), "the start".to_owned());
+        Box::new(Failure { seed, violation, after, events: Vec::new(), replay, page: None })
+    }
+
+    /// Returns the result of a run that has ended `after` some time, and writes its page.
+    pub(crate) fn finish<C>(
+        &self,
+        judged: Result<C, Violation>,
+        after: String,
+        trace: &Trace,
+    ) -> Result<Run<C>, Box<Failure>> {
+        let page = trace.recording().map(|recording| {
+            let headline = match &judged {
+                Ok(_) => "No property was violated.".to_owned(),
+                Err(Violation { property, detail }) => {
+                    format!("Violated: {} ({}).\n{detail}", property.name, property.source)
+                }
+            };
+            let name = self.replay.trim_start_matches("make ").replace([' ', '='], "-");
+            let name = &name.to_lowercase();
+            Page { name, headline: &headline, replay: &self.replay, noun: self.noun }
+                .write(recording)
+        });
+        match judged {
+            Ok(counts) => Ok(Run { counts, trace: trace.hash(), page }),
+            Err(violation) => {
+                let events = trace.recording().map(|it| it.last_lines(self.lines));
+                let events = events.unwrap_or_default();
+                Err(Box::new(Failure { after, events, page, ..*self.failure(violation) }))
+            }
+        }
+    }
+}
+
+/// Runs a seed without a recording. If the run fails, runs the seed again and records it.
 pub(crate) fn run_traced<R>(
     lines: usize,
     play: impl Fn(usize) -> Result<R, Box<Failure>>,

@@ -1,11 +1,17 @@
 //! A network without delays for the course's tests. It delivers a node's messages at once, unless a
-//! link is cut.
+//! link is cut. If a test fails, the network writes a page with all messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use test_trace::{Kind, Page, Recording, Test};
 
 use super::{TestRaft, quiet, test_config};
 use crate::message::{Body, Message};
-use crate::{Config, MemoryStorage, NodeId, Raft};
+use crate::{Config, MemoryStorage, NodeId, Raft, Status};
+
+/// The number of messages after which the nodes must be quiet.
+const MESSAGES_MAX: u64 = 1000;
 
 /// A participant of the network.
 pub(super) enum Peer {
@@ -32,6 +38,9 @@ pub(super) struct Network {
     peers: BTreeMap<NodeId, Option<Box<TestRaft>>>,
     cut: BTreeSet<(NodeId, NodeId)>,
     ignored: Option<fn(&Body) -> bool>,
+    recording: Recording,
+    /// The time on the page: a millisecond for each message.
+    now: Duration,
 }
 
 impl Network {
@@ -61,7 +70,13 @@ impl Network {
             Peer::BlackHole => (*id, None),
         };
         let peers = ids.iter().zip(peers).map(make).collect();
-        Network { peers, cut: BTreeSet::new(), ignored: None }
+        Network {
+            peers,
+            cut: BTreeSet::new(),
+            ignored: None,
+            recording: Recording::default(),
+            now: Duration::ZERO,
+        }
     }
 
     /// Returns the node `id`.
@@ -77,13 +92,39 @@ impl Network {
     /// Delivers these messages and all responses.
     pub(super) fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
         let mut queue: VecDeque<Message> = messages.into_iter().collect();
-        while let Some(message) = queue.pop_front() {
+        self.record_nodes();
+        for _ in 0..MESSAGES_MAX {
+            let Some(message) = queue.pop_front() else { return };
+            self.record_message(&message, false);
             let to = message.to;
             let Some(raft) = self.peers.get_mut(&to).expect("a known receiver") else { continue };
             // The original tests ignore refusals as well.
             let _ = raft.step(message);
             let said = raft.take_messages();
-            queue.extend(said.into_iter().filter(|message| self.delivers(message)));
+            self.record_nodes();
+            for message in said {
+                if self.delivers(&message) {
+                    queue.push_back(message);
+                } else {
+                    self.record_message(&message, true);
+                }
+            }
+        }
+        panic!(
+            "Without ticks a group becomes quiet, but its nodes have sent {MESSAGES_MAX} messages."
+        );
+    }
+
+    fn record_message(&mut self, message: &Message, is_lost: bool) {
+        self.now += Duration::from_millis(1);
+        self.recording.set_time(self.now);
+        self.recording.message(1, (message.from, message.to), message.to_string(), is_lost);
+    }
+
+    fn record_nodes(&mut self) {
+        for raft in self.peers.values().flatten() {
+            let (status, term) = (Status::of(raft), |index| raft.log().term(index).ok());
+            self.recording.peer(1, raft.id(), status.to_string(), status.last_index, term);
         }
     }
 
@@ -95,6 +136,7 @@ impl Network {
 
     /// Cuts the link between two nodes in both directions.
     pub(super) fn cut(&mut self, one: NodeId, other: NodeId) {
+        self.recording.text(Kind::Fault, format!("the link between {one} and {other} is cut"));
         self.cut.extend([(one, other), (other, one)]);
     }
 
@@ -113,7 +155,20 @@ impl Network {
 
     /// Repairs all faults.
     pub(super) fn recover(&mut self) {
+        self.recording.text(Kind::Fault, "the network is repaired".to_owned());
         self.cut.clear();
         self.ignored = None;
+    }
+}
+
+impl Drop for Network {
+    #[expect(clippy::print_stderr, reason = "a failure says how to look into it")]
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let Test { name, command } = &Test::current();
+            let headline = &format!("The test {name} has failed after the last of these messages.");
+            let page = Page { name, headline, replay: command, noun: "node" };
+            eprintln!("replay with: {command}\n{}", page.write(&self.recording));
+        }
     }
 }

@@ -21,7 +21,7 @@ macro_rules! files {
     };
 }
 
-const FILES: [(&str, &str, &str); 15] = files! {
+const FILES: [(&str, &str, &str); 16] = files! {
     "style.css": "text/css; charset=utf-8",
     "icon.svg": "image/svg+xml",
     "main.js": SCRIPT,
@@ -36,6 +36,7 @@ const FILES: [(&str, &str, &str); 15] = files! {
     "heatmap.js": SCRIPT,
     "moments.js": SCRIPT,
     "messages.js": SCRIPT,
+    "logs.js": SCRIPT,
     "data.js": SCRIPT,
 };
 

@@ -17,6 +17,7 @@ use scheduler::waits::Waits;
 use server::service::Service;
 use storage::mvcc::LOGICAL_BITS;
 use storage::{Kv, Limits, Replicated, WAIT_TICK};
+use test_stores::scheduler::Scripted;
 use util::Rng;
 use util::clock::Instant;
 
@@ -29,7 +30,6 @@ use super::slow::SlowStorage;
 use super::time::{Sleep, Time};
 use super::transfer::Transfer;
 use crate::store::World;
-use crate::store::scheduler::Scripted;
 use crate::store::settings::{draw, random_duration, whole_micros};
 
 /// The faults of clients and their requests are so many times rarer in a calm phase.
@@ -101,7 +101,7 @@ impl Environment {
             last_ts: Cell::new(0),
             hints: RefCell::default(),
             remembered: RefCell::default(),
-            is_recorded: world.trace.is_read(),
+            is_recorded: world.trace.recording().is_some(),
             events: RefCell::default(),
         })
     }

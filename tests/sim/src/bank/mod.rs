@@ -63,7 +63,7 @@ use self::executor::Owner;
 use self::history::History;
 use self::program::Program;
 use self::rules::{Archive, Records};
-use crate::outcome::{self, Failure};
+use crate::outcome::{self, Failure, Plan};
 use crate::store::check::STORES;
 use crate::store::simulation::Simulation;
 use crate::store::workload::name;
@@ -109,27 +109,19 @@ pub fn run(seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
 
 /// Runs a seed in this variant of the simulation. Random operators change the regions.
 pub fn run_in(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
-    let kind = Kind { has_real_scheduler: false, ..kind };
     outcome::run_traced(lines, |lines| play(kind, seed, lines))
 }
 
-fn play(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
-    let failure = |violation, after, events| {
-        let replay = format!("make simulate-bank {}SEED={seed}", kind.settings());
-        Box::new(Failure { seed, violation, after, events, replay })
-    };
-    let begun = Bank::new(kind, seed, lines);
-    let mut bank = begun.map_err(|violation| failure(violation, "nothing".into(), Vec::new()))?;
+/// Runs a seed once. Unless `lines` is zero, the run is recorded, and gets a page.
+pub fn play(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
+    let kind = Kind { has_real_scheduler: false, ..kind };
+    let replay = format!("make simulate-bank {}SEED={seed}", kind.settings());
+    let plan = Plan { seed, replay, noun: "store", lines };
+    let mut bank = Bank::new(kind, seed, lines).map_err(|violation| plan.failure(violation))?;
     let judged = outcome::catch_panic(&STORES, || bank.run());
     bank.environment.end();
     let world = bank.simulation.world;
-    match judged {
-        Ok(counts) => Ok(Run { counts, trace: world.trace.hash() }),
-        Err(violation) => {
-            let after = format!("{:?}", world.now());
-            Err(failure(violation, after, world.into_events()))
-        }
-    }
+    plan.finish(judged, format!("{:?}", world.now()), &world.trace)
 }
 
 /// The simulated stores of a seed, and their clients.

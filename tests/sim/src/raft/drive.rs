@@ -47,7 +47,7 @@ impl World {
         self.observe(place)?;
         self.hold_lease(place, lease)?;
         for message in std::mem::take(&mut ready.messages) {
-            self.trace.event(4, || format!("leaves: {message}"));
+            self.trace.work(4, || format!("leaves: {message}"));
             self.send(message)?;
         }
         let machine = &mut self.machines[place];
@@ -111,7 +111,7 @@ impl World {
             }
             queue_committed(machine, &mut ready);
             for message in std::mem::take(&mut ready.messages_after_persist) {
-                self.trace.event(5, || format!("leaves: {message}"));
+                self.trace.work(5, || format!("leaves: {message}"));
                 self.send(message)?;
             }
         }

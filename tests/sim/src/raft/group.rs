@@ -79,6 +79,7 @@ impl World {
                 machine.forget();
                 self.network.forget(self.machines[place].id);
                 self.trace.event(8, || format!("node {} is removed and stops", place + 1));
+                self.trace.record(|recording| recording.stop_peers(place as u64 + 1));
             }
         }
     }
@@ -136,7 +137,8 @@ impl World {
         }
         machine.forget();
         self.checks.vote_requests.forget(id);
-        self.trace.event(id, || format!("node {id} crashes; {kept} unfinished writes survive"));
+        self.trace.fault(id, || format!("node {id} crashes; {kept} unfinished writes survive"));
+        self.trace.record(|recording| recording.stop_peers(id));
         Ok(())
     }
 

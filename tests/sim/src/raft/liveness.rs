@@ -35,7 +35,7 @@ impl World {
                 self.start(place)?;
             }
         }
-        self.trace.event(11, || "all faults are repaired".into());
+        self.trace.fault(11, || "all faults are repaired".into());
         self.wait_until("a leader that all members follow", |world| {
             world.common_leader().is_some()
         })?;

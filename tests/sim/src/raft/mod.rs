@@ -46,7 +46,7 @@ pub use params::Params;
 
 use world::World;
 
-use crate::outcome::{self, Failure};
+use crate::outcome::{self, Failure, Plan};
 
 /// The last index of the history with which every group starts, like the regions of a store.
 pub(crate) const FIRST_INDEX: raft::Index = 5;
@@ -68,22 +68,18 @@ pub fn run(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
     outcome::run_traced(lines, |lines| play(seed, steps, lines))
 }
 
-fn play(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
-    let failure = |violation, at: u64, events| {
-        let others = if steps == STEPS { String::new() } else { format!(" STEPS={steps}") };
-        let replay = format!("make simulate-raft SEED={seed}{others}");
-        Box::new(Failure { seed, violation, after: format!("{at} steps"), events, replay })
-    };
-    let mut world =
-        World::new(seed, steps, lines).map_err(|violation| failure(violation, 0, Vec::new()))?;
+/// Runs `seed` once. Unless `lines` is zero, the run is recorded, and gets a page.
+pub fn play(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
+    let others = if steps == STEPS { String::new() } else { format!(" STEPS={steps}") };
+    let replay = format!("make simulate-raft SEED={seed}{others}");
+    let plan = Plan { seed, replay, noun: "node", lines };
+    let mut world = World::new(seed, steps, lines).map_err(|violation| plan.failure(violation))?;
     let judged = outcome::catch_panic(&check::CORE, || {
         for _ in 0..steps {
             world.step()?;
         }
         world.recover()
     });
-    match judged {
-        Ok(()) => Ok(Run { counts: world.counts, trace: world.trace.hash() }),
-        Err(violation) => Err(failure(violation, world.counts.steps, world.trace.into_lines())),
-    }
+    let after = format!("{} steps", world.counts.steps);
+    plan.finish(judged.map(|()| world.counts), after, &world.trace)
 }

@@ -41,7 +41,7 @@ impl World {
         }
         let Some(next) = self.nemesis.plan.pop_front() else { return };
         self.counts.disturbances += 1;
-        self.trace.event(10, || format!("the network: {next:?}"));
+        self.trace.fault(10, || format!("the network: {next:?}"));
         match next {
             Disturbance::Heal => self.network.heal(),
             Disturbance::Split { is_one_way } => self.split(is_one_way),

@@ -1,53 +1,65 @@
-//! The trace of a run: a hash of all events, and their text if requested.
+//! The trace of a run: a hash of all events, and a [`Recording`] of them if requested.
 //!
 //! A run normally computes only the hash. If the run fails, the simulation runs the same seed again
-//! and records the text of the last events. So the text costs no time in successful runs.
+//! and records it. So the recording costs no time in successful runs.
 
-use std::collections::VecDeque;
+use std::time::Duration;
+
+use test_trace::{Kind, Recording};
 
 use super::state::mix;
 
 /// The trace of a run.
 pub(crate) struct Trace {
     hash: u64,
-    /// The maximum number of events to record.
-    lines_max: usize,
-    lines: VecDeque<String>,
+    recording: Option<Recording>,
 }
 
 impl Trace {
-    pub(crate) fn new(lines_max: usize) -> Self {
-        Trace { hash: 0, lines_max, lines: VecDeque::new() }
+    pub(crate) fn new(is_recorded: bool) -> Self {
+        Trace { hash: 0, recording: is_recorded.then(Recording::default) }
     }
 
-    /// Records an event. The hash contains `word`, and `tell` returns the text.
+    /// Adds an event. The hash contains `word`, and `tell` returns the text.
     pub(crate) fn event(&mut self, word: u64, tell: impl FnOnce() -> String) {
-        self.hash = mix(self.hash, word);
-        self.note(tell);
+        self.add(word, |recording| recording.text(Kind::Note, tell()));
     }
 
-    /// Records a text that is not part of the hash.
-    pub(crate) fn note(&mut self, tell: impl FnOnce() -> String) {
-        if self.lines_max > 0 {
-            if self.lines.len() == self.lines_max {
-                self.lines.pop_front();
-            }
-            self.lines.push_back(tell());
+    /// Adds a fault or its repair.
+    pub(crate) fn fault(&mut self, word: u64, tell: impl FnOnce() -> String) {
+        self.add(word, |recording| recording.text(Kind::Fault, tell()));
+    }
+
+    /// Adds a tick, or a step of a thread.
+    pub(crate) fn work(&mut self, word: u64, tell: impl FnOnce() -> String) {
+        self.add(word, |recording| recording.text(Kind::Work, tell()));
+    }
+
+    /// Adds an event of any kind.
+    pub(crate) fn add(&mut self, word: u64, record: impl FnOnce(&mut Recording)) {
+        self.hash = mix(self.hash, word);
+        self.record(record);
+    }
+
+    /// Records something that is not part of the hash.
+    pub(crate) fn record(&mut self, record: impl FnOnce(&mut Recording)) {
+        if let Some(recording) = &mut self.recording {
+            record(recording);
         }
     }
 
-    /// Returns whether the text of events is recorded.
-    pub(crate) fn is_read(&self) -> bool {
-        self.lines_max > 0
+    /// Sets the time of the next events.
+    pub(crate) fn set_time(&mut self, now: Duration) {
+        self.record(|recording| recording.set_time(now));
+    }
+
+    /// Returns the recording, if there is one.
+    pub(crate) fn recording(&self) -> Option<&Recording> {
+        self.recording.as_ref()
     }
 
     /// Returns the hash, which is the same for two equal runs.
     pub(crate) fn hash(&self) -> u64 {
         self.hash
-    }
-
-    /// Returns the recorded events.
-    pub(crate) fn into_lines(self) -> Vec<String> {
-        self.lines.into()
     }
 }

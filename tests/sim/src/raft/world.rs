@@ -1,7 +1,10 @@
 //! The simulated environment of a group: machines, network, clock and random numbers.
 
+use std::time::Duration;
+
 use raft::{Body, Message, NodeId, RawNode, Result, Storage};
 use slog::Logger;
+use test_trace::Recording;
 use util::Rng;
 
 use super::check::{
@@ -36,7 +39,7 @@ pub(crate) struct World {
 
 impl World {
     /// Creates the environment of a seed.
-    pub(crate) fn new(seed: u64, steps: u64, lines_max: usize) -> Verdict<Self> {
+    pub(crate) fn new(seed: u64, steps: u64, lines: usize) -> Verdict<Self> {
         let rng = Rng::new(seed);
         let params = Params::draw(&mut rng.fork("params"), steps);
         let mut world = World {
@@ -46,7 +49,7 @@ impl World {
             machines: (1..=MACHINES_MAX as NodeId).map(Machine::new).collect(),
             nemesis: Nemesis::default(),
             checks: Checks::default(),
-            trace: Trace::new(lines_max),
+            trace: Trace::new(lines > 0),
             counts: Counts { seeds: 1, ..Counts::default() },
             next_id: 1,
             logger: Logger::root(slog::Discard, slog::o!()),
@@ -116,7 +119,7 @@ impl World {
         match fate {
             Fate::Arrives(message) => self.receive(message),
             Fate::Lost(message) => {
-                self.trace.event(1, || format!("lost: {message}"));
+                self.trace.add(1, |recording| record_message(recording, &message, true));
                 Ok(())
             }
         }
@@ -134,9 +137,8 @@ impl World {
         self.finish_if_busy(place)?;
         let Some(node) = &mut self.machines[place].node else { return Ok(()) };
         self.counts.messages += 1;
-        self.trace.event(message.term << 8 | message.from << 4 | message.to, || {
-            format!("arrives: {message}")
-        });
+        let word = message.term << 8 | message.from << 4 | message.to;
+        self.trace.add(word, |recording| record_message(recording, &message, false));
         if self.counts.steps.is_multiple_of(32) {
             super::drive::check_wire(&message)?;
         }
@@ -150,6 +152,7 @@ impl World {
     /// Advances the time. Machines whose tick is due receive it now or later.
     pub(crate) fn pass_time(&mut self) -> Verdict {
         self.now += 1 + self.rng.below(self.params.pace);
+        self.trace.set_time(Duration::from_micros(self.now));
         for place in 0..MACHINES_MAX {
             let machine = &self.machines[place];
             if machine.is_up() && machine.next_tick <= self.now && self.rng.chance(7, 8) {
@@ -165,7 +168,7 @@ impl World {
         let now = self.now;
         let machine = &mut self.machines[place];
         machine.next_tick = (now / machine.period + 1) * machine.period;
-        self.trace.event(2, || format!("node {} ticks at {now}", place + 1));
+        self.trace.work(2, || format!("node {} ticks at {now}", place + 1));
         self.call(place, RawNode::tick)?;
         self.take_ready(place)
     }
@@ -213,8 +216,9 @@ impl World {
             return Ok(());
         }
         machine.observed = now;
-        self.trace.event(now.commit << 32 | now.term << 16 | now.last.index, || {
-            format!("node {}: {}", machine.id, node.status())
+        self.trace.add(now.commit << 32 | now.term << 16 | now.last.index, |recording| {
+            let term = |index| log.term(index).ok();
+            recording.peer(1, machine.id, node.status().to_string(), now.last.index, term);
         });
         if now.round != before.round || now.term != before.term {
             if now.term != before.term || now.round < before.round {
@@ -313,4 +317,8 @@ impl World {
         self.network.send(message);
         Ok(())
     }
+}
+
+fn record_message(recording: &mut Recording, message: &Message, is_lost: bool) {
+    recording.message(1, (message.from, message.to), message.to_string(), is_lost);
 }

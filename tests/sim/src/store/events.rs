@@ -7,6 +7,8 @@ use proto::RegionId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::worker::raft::RaftWorker;
 use raftstore::{Admin, Command, CommandResult, Header, LogWrite, SnapshotAccepted};
+use test_stores::trace::{record_message, record_peers};
+use test_trace::Kind;
 use util::reply::Reply;
 use util::worker::Inline;
 
@@ -76,6 +78,7 @@ impl World {
             return Ok(EventOutcome::Nothing);
         };
         self.now = self.now.max(at);
+        self.trace.set_time(self.now);
         let paused_until =
             event.store().and_then(|store| Some(self.machines.get(&store)?.paused_until));
         if let Some(until) = paused_until
@@ -151,7 +154,7 @@ impl World {
             }
         };
         let number = store << 3 | (progress as u64) << 2 | worker as u64;
-        self.trace.event(number, || format!("store {store}: {worker:?}, {progress:?}"));
+        self.trace.work(number, || format!("store {store}: {worker:?}, {progress:?}"));
         // The caller has already checked the changes on the disks that are reported now.
         let happened = if progress == Progress::Report { EventOutcome::Nothing } else { happened };
         self.after(store, result, happened)
@@ -176,7 +179,7 @@ impl World {
 
     fn sync(&mut self, store: u64) -> Verdict<EventOutcome> {
         let write = self.machine(store).running.as_mut().and_then(|running| running.write.take());
-        self.trace.event(store, || format!("store {store}: log synced"));
+        self.trace.work(store, || format!("store {store}: log synced"));
         self.after(store, write.map_or(Ok(()), LogWrite::execute), EventOutcome::Nothing)
     }
 
@@ -207,7 +210,7 @@ impl World {
         } else {
             running.owes_tick = true;
         }
-        self.trace.event(store, || format!("store {store}: tick"));
+        self.trace.work(store, || format!("store {store}: tick"));
         self.plan_tick(store);
         self.after(store, result, EventOutcome::Peers(store))
     }
@@ -221,10 +224,16 @@ impl World {
         happened: EventOutcome,
     ) -> Verdict<EventOutcome> {
         for line in self.log_lines.take() {
-            self.trace.note(|| format!("    {line}"));
+            self.trace.record(|recording| recording.text(Kind::Note, format!("    {line}")));
         }
         match result {
             Ok(()) => {
+                let running = self.machines[&store].running.as_ref();
+                if happened == EventOutcome::Peers(store)
+                    && let Some(peers) = running.and_then(|running| running.raft.idle())
+                {
+                    self.trace.record(|recording| record_peers(recording, store, peers));
+                }
                 self.schedule_work(store);
                 Ok(happened)
             }
@@ -233,7 +242,8 @@ impl World {
                 if self.machines[&store].has_disk_fault
                     && !error.to_string().contains("panicked") =>
             {
-                self.trace.note(|| format!("store {store} stops: {error}"));
+                self.trace
+                    .record(|it| it.text(Kind::Note, format!("store {store} stops: {error}")));
                 self.counts.failed_disks += 1;
                 self.crash(store);
                 Ok(EventOutcome::Crashed(store))
@@ -324,7 +334,7 @@ impl World {
         let arrivals = self.network.arrivals(message, &self.settings, self.now, &mut self.rng);
         let has_files = snapshot_files::of(message).is_some();
         if arrivals.is_empty() {
-            self.trace.note(|| format!("lost: {}", describe(message)));
+            self.trace.record(|recording| record_message(recording, message, true));
         }
         for at in arrivals {
             let message = Box::new(message.clone());
@@ -342,12 +352,10 @@ impl World {
         let (from, to) = ends(&message);
         let inner = message.message.as_ref();
         let (kind, index) = inner.map_or((0, 0), |inner| (inner.msg_type, inner.index));
-        self.trace
-            .event(index << 16 | from << 12 | to << 8 | u64::from(kind.unsigned_abs()), || {
-                format!("arrives: {}", describe(&message))
-            });
-        let is_down = self.running(to).is_none();
-        if is_down || self.network.is_cut(from, to) {
+        let word = index << 16 | from << 12 | to << 8 | u64::from(kind.unsigned_abs());
+        let is_lost = self.running(to).is_none() || self.network.is_cut(from, to);
+        self.trace.add(word, |recording| record_message(recording, &message, is_lost));
+        if is_lost {
             // The sender may notice a broken connection, but often does not.
             if self.rng.chance(1, 4)
                 && let (Some(running), Some(peer)) = (self.running(from), message.to_peer)
@@ -394,6 +402,7 @@ impl World {
         self.trace.event(key.index << 8 | from << 4 | to, || {
             format!("files of {key} from {from} to {to}: {damage:?}, arrived: {has_arrived}")
         });
+        self.trace.record(|recording| record_message(recording, &message, !has_arrived));
         self.counts.snapshots_sent += 1;
         self.counts.snapshots_damaged += u64::from(damage != Damage::None);
         let (region, peer) = (RegionId::new(message.region_id), message.to_peer);
@@ -416,17 +425,4 @@ impl World {
         }
         Ok(EventOutcome::Nothing)
     }
-}
-
-/// Returns a description of a message in one line.
-fn describe(message: &RaftMessage) -> String {
-    let (from, to) = ends(message);
-    let region = message.region_id;
-    let inner = match &message.message {
-        None if message.signal != 0 => message.signal().as_str_name().to_owned(),
-        None => "you are gone".to_owned(),
-        Some(inner) => raft::Message::try_from(inner.clone())
-            .map_or_else(|error| format!("{error:?}"), |inner| inner.to_string()),
-    };
-    format!("store {from} -> store {to}, region {region}: {inner}")
 }

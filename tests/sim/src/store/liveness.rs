@@ -21,7 +21,7 @@ impl Simulation {
     /// clients.
     pub(crate) fn recover(&mut self) -> Verdict {
         self.is_healed = true;
-        self.world.trace.event(11, || "all faults are repaired".to_owned());
+        self.world.trace.fault(11, || "all faults are repaired".to_owned());
         self.world.heal();
         for store in self.stores() {
             self.start(store)?;

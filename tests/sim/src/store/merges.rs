@@ -7,8 +7,8 @@
 use proto::metapb::{Peer, Region};
 use proto::{RegionId, StoreId};
 use raftstore::{Admin, Header, state};
+use test_stores::scheduler::Operator;
 
-use super::scheduler::Operator;
 use super::simulation::Simulation;
 
 /// The average number of attempts to merge one source.

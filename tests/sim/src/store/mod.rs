@@ -45,7 +45,6 @@ mod outbox;
 mod pairs;
 mod params;
 mod real_scheduler;
-pub mod scheduler;
 pub(crate) mod settings;
 pub(crate) mod simulation;
 mod sleep;
@@ -54,8 +53,6 @@ mod snapshot_files;
 mod trial;
 pub(crate) mod workload;
 mod world;
-
-use std::time::Duration;
 
 pub use check::zones::{Moment, Registers};
 pub use check::{Property, Verdict, Violation};
@@ -68,7 +65,7 @@ pub use world::{EventOutcome, World};
 
 use simulation::Simulation;
 
-use crate::outcome::{self, Failure};
+use crate::outcome::{self, Failure, Plan};
 
 /// The result of a successful run.
 pub type Run = outcome::Run<Counts>;
@@ -104,14 +101,12 @@ pub fn run_in(kind: Kind, seed: u64, lines: usize) -> Result<(Run, SchedulerCoun
     outcome::run_traced(lines, |lines| play(kind, seed, lines))
 }
 
-fn play(kind: Kind, seed: u64, lines: usize) -> Result<(Run, SchedulerCounts), Box<Failure>> {
-    let failure = |violation, steps: u64, at: Duration, events| {
-        let after = format!("{steps} events, at {at:?}");
-        let replay = format!("make simulate {}SEED={seed}", kind.settings());
-        Box::new(Failure { seed, violation, after, events, replay })
-    };
-    let mut simulation = Simulation::new(kind, seed, lines)
-        .map_err(|violation| failure(violation, 0, Duration::ZERO, Vec::new()))?;
+/// Runs a seed once. Unless `lines` is zero, the run is recorded, and gets a page.
+pub fn play(kind: Kind, seed: u64, lines: usize) -> Result<(Run, SchedulerCounts), Box<Failure>> {
+    let replay = format!("make simulate {}SEED={seed}", kind.settings());
+    let plan = Plan { seed, replay, noun: "store", lines };
+    let mut simulation =
+        Simulation::new(kind, seed, lines).map_err(|violation| plan.failure(violation))?;
     let judged = outcome::catch_panic(&check::STORES, || {
         simulation.disturbed()?;
         simulation.check_majorities()?;
@@ -126,8 +121,6 @@ fn play(kind: Kind, seed: u64, lines: usize) -> Result<(Run, SchedulerCounts), B
     let world = simulation.world;
     let (at, mut counts) = (world.now(), world.counts);
     counts.millis = settings::whole_micros(at) / 1000;
-    match judged {
-        Ok(()) => Ok((Run { counts, trace: world.trace.hash() }, scheduler_counts)),
-        Err(violation) => Err(failure(violation, counts.events, at, world.into_events())),
-    }
+    let after = format!("{} events, at {at:?}", counts.events);
+    Ok((plan.finish(judged.map(|()| counts), after, &world.trace)?, scheduler_counts))
 }

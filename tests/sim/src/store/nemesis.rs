@@ -68,7 +68,7 @@ impl Simulation {
             is_here
         });
         let Some((fault, _)) = fault else { return Ok(()) };
-        self.world.trace.event(*fault as u64, || format!("nemesis: {fault:?}"));
+        self.world.trace.fault(*fault as u64, || format!("nemesis: {fault:?}"));
         match fault {
             Fault::Crash => self.crash_some(1),
             Fault::CrashSeveral => {
@@ -102,7 +102,7 @@ impl Simulation {
 
     /// Repairs all faults, and adds none until the next storm.
     pub(crate) fn begin_calm(&mut self) -> Verdict {
-        self.world.trace.event(12, || "a calm phase begins".to_owned());
+        self.world.trace.fault(12, || "a calm phase begins".to_owned());
         self.is_calm = true;
         self.world.calm();
         self.stores().into_iter().try_for_each(|store| self.start(store))

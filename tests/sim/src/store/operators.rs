@@ -4,8 +4,8 @@ use bytes::Bytes;
 use proto::StoreId;
 use proto::metapb::{Peer, Region};
 use raftstore::{Admin, Header, SchedulerClient as _};
+use test_stores::scheduler::Operator;
 
-use super::scheduler::Operator;
 use super::simulation::Simulation;
 use super::workload::name;
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{self, Peer, Region};
-use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
+use proto::schedulerpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use proto::tinykvext::StoreChange;
 use proto::{RegionId, StoreId};
 use raftstore::{Admin, Header, RegionHeartbeat, state};
@@ -33,6 +33,7 @@ use scheduler::cluster::stores::DISCONNECTED_AFTER;
 use scheduler::core::Core;
 use scheduler::schedule::config::Config;
 use scheduler::schedule::controller::Command;
+use test_stores::scheduler::Report;
 use util::Rng;
 use util::clock::Instant;
 use util::units::Period;
@@ -57,16 +58,9 @@ const DOWN_MAX: Duration = Duration::from_mins(2);
 /// The maximum difference between the numbers of leaders on two stores.
 const LEADERS_APART: u64 = 10;
 
-/// The range of ids that the scheduler allocates. [`Scripted`](super::scheduler::Scripted)
+/// The range of ids that the scheduler allocates. [`Scripted`](test_stores::scheduler::Scripted)
 /// allocates the ids for splits.
 const IDS: (u64, u64) = (1_000_000, 2_000_000);
-
-/// A report that the scheduler has not received yet.
-#[derive(Debug)]
-pub(crate) enum Report {
-    Region(Box<RegionHeartbeat>),
-    Store(Box<StoreStats>),
-}
 
 /// The counts of the scheduler. A run in which an event hardly occurs proves too little, and fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -363,7 +357,7 @@ impl Simulation {
         let may_go = staying.len() > REPLICAS && staying.contains(&store);
         match place {
             0 if may_go && self.survives(&real_scheduler, store)? => {
-                self.world.trace.event(store, || format!("store {store} fails permanently"));
+                self.world.trace.fault(store, || format!("store {store} fails permanently"));
                 real_scheduler.lost.insert(store);
                 real_scheduler.counts.trials[0] += 1;
                 self.world.crash(store);
@@ -390,7 +384,7 @@ impl Simulation {
     /// Restarts the scheduler with its records: the stores, and the regions at that time. With an
     /// external etcd, the records contain no regions.
     fn forget(&mut self, real_scheduler: &mut RealScheduler, now: Instant) {
-        self.world.trace.event(0, || "the scheduler restarts".to_owned());
+        self.world.trace.fault(0, || "the scheduler restarts".to_owned());
         real_scheduler.counts.trials[2] += 1;
         let core = &real_scheduler.core.cluster;
         let regions = core.regions.scan(b"", b"").map(|region| region.meta.clone()).collect();

@@ -37,7 +37,7 @@ impl Simulation {
             Ok(awake.map(|region| format!("{region:?}")))
         })?;
         let Some(&lost) = self.rng.pick(&stores) else { return Ok(()) };
-        self.world.trace.event(lost, || format!("store {lost} is cut off while regions sleep"));
+        self.world.trace.fault(lost, || format!("store {lost} is cut off while regions sleep"));
         self.world.network().partition(&[lost], &stores);
         self.pass(self.slowest_election() * TIMEOUTS)?;
         for view in self.sleepers() {

@@ -23,6 +23,7 @@ use raftstore::{
 };
 use slog::{Logger, o};
 use tempfile::TempDir;
+use test_stores::scheduler::{Handler, Scripted};
 use util::Rng;
 use util::clock::Instant;
 use util::reply::Reply;
@@ -34,7 +35,6 @@ use super::log_lines::LogLines;
 use super::machine::{Machine, Running, Start};
 use super::network::Network;
 use super::pairs::Interruption;
-use super::scheduler::{Handler, Scripted};
 use super::settings::Settings;
 use crate::raft::trace::Trace;
 
@@ -82,7 +82,7 @@ pub struct World {
 }
 
 impl World {
-    /// Creates an environment without stores. The trace contains the last `lines` events.
+    /// Creates an environment without stores. Unless `lines` is zero, it records its events.
     pub fn new(seed: u64, settings: Settings, lines: usize) -> Self {
         // The snapshot files are real files. In memory they are fast.
         let memory = std::path::Path::new("/dev/shm");
@@ -102,7 +102,7 @@ impl World {
             scheduler: Arc::new(Scripted::new(1)),
             commands: Commands::default(),
             folder: folder.expect("a folder for snapshots can be made"),
-            trace: Trace::new(lines),
+            trace: Trace::new(lines > 0),
             log_lines: LogLines::default(),
             counts: Counts::default(),
             crashes_receivers: false,
@@ -185,11 +185,6 @@ impl World {
         self.running(store)?.raft.idle()
     }
 
-    /// Returns the recorded events.
-    pub fn into_events(self) -> Vec<String> {
-        self.trace.into_lines()
-    }
-
     pub(crate) fn running(&self, store: u64) -> Option<&Running> {
         self.machines.get(&store)?.running.as_ref()
     }
@@ -203,14 +198,14 @@ impl World {
         if self.is_up(store) {
             return Ok(());
         }
-        self.trace.event(store, || format!("store {store} starts"));
+        self.trace.fault(store, || format!("store {store} starts"));
         let life = self.machines[&store].life + 1;
         let now = self.now;
         let start = Start {
             settings: self.settings.of(store),
             scheduler: Arc::clone(&self.scheduler) as _,
             rng: self.rng.fork(&format!("life {life} of store {store}")),
-            log: if self.trace.is_read() {
+            log: if self.trace.recording().is_some() {
                 Logger::root(self.log_lines.clone(), o!())
             } else {
                 Logger::root(slog::Discard, o!())
@@ -230,7 +225,8 @@ impl World {
 
     /// Stops a store in an orderly way.
     pub fn stop(&mut self, store: u64) -> raftstore::Result<()> {
-        self.trace.event(store, || format!("store {store} stops"));
+        self.trace.fault(store, || format!("store {store} stops"));
+        self.trace.record(|recording| recording.stop_peers(store));
         self.note(Interruption::Stop, store);
         self.scheduler.detach(StoreId::new(store));
         self.machine(store).stop()
@@ -238,7 +234,8 @@ impl World {
 
     /// Crashes a machine. Its disks lose all or a part of the data that was not synced.
     pub fn crash(&mut self, store: u64) {
-        self.trace.event(store, || format!("store {store} crashes"));
+        self.trace.fault(store, || format!("store {store} crashes"));
+        self.trace.record(|recording| recording.stop_peers(store));
         self.note(
             if self.has_disk_fault(store) { Interruption::Failure } else { Interruption::Crash },
             store,
@@ -251,7 +248,7 @@ impl World {
     /// Pauses a machine for a while. Its clock continues.
     pub fn pause(&mut self, store: u64, length: Duration) {
         let until = self.now + length;
-        self.trace.event(store, || format!("store {store} pauses until {until:?}"));
+        self.trace.fault(store, || format!("store {store} pauses until {until:?}"));
         self.note(Interruption::Pause, store);
         self.machine(store).paused_until = until;
     }
@@ -301,7 +298,7 @@ impl World {
     /// Makes a write or sync of the kv disk or the raft disk fail after `after` successful ones.
     /// The store stops at that point, and [`World::step`] reports it.
     pub fn fail_disk(&mut self, store: u64, is_kv: bool, is_sync: bool, after: u64) {
-        self.trace.event(after, || {
+        self.trace.fault(after, || {
             format!("a disk of store {store} will fail: kv {is_kv}, sync {is_sync}, after {after}")
         });
         let machine = self.machine(store);
@@ -318,7 +315,7 @@ impl World {
     /// stops.
     pub(super) fn fail_reads(&mut self, store: u64, worker: Worker, after: u64) {
         self.trace
-            .event(after, || format!("store {store}: reads of {worker:?} fail after {after}"));
+            .fault(after, || format!("store {store}: reads of {worker:?} fail after {after}"));
         let machine = self.machine(store);
         machine.read_fault = Some((worker, after));
         machine.has_disk_fault = true;
@@ -355,7 +352,7 @@ impl World {
     /// Changes one bit of a snapshot file that the store has built. `which` selects the file and
     /// `place` the bit. Returns whether there was a file.
     pub fn damage_built_file(&mut self, store: u64, which: u64, place: u64) -> bool {
-        self.trace.event(which, || format!("a bit of a snapshot file on store {store} changes"));
+        self.trace.fault(which, || format!("a bit of a snapshot file on store {store} changes"));
         super::snapshot_files::damage_built_file(self.machines[&store].folder(), which, place)
     }
 
@@ -405,6 +402,7 @@ impl World {
         let is_free = self.queue.first_key_value().is_none_or(|((due, _), _)| at < *due);
         if is_free {
             self.now = self.now.max(at);
+            self.trace.set_time(self.now);
         }
         is_free
     }

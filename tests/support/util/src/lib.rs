@@ -3,3 +3,4 @@
 pub mod documented;
 pub mod fuzz;
 pub mod scripts;
+pub mod watchdog;

@@ -26,7 +26,6 @@ use raftstore::{
 use util::Rng;
 use util::reply::Reply;
 
-use super::real_scheduler::Report;
 pub use operator::Operator;
 use regions::{InvalidReport, Regions};
 
@@ -39,6 +38,15 @@ pub fn through_router(router: Router) -> Handler {
     Arc::new(move |header, admin| {
         router.command(header, Command::Admin(admin), Reply::from_fn(|_answer: CommandResult| ()));
     })
+}
+
+/// A report that the real scheduler has not received yet.
+#[derive(Debug)]
+pub enum Report {
+    /// The heartbeat of a region.
+    Region(Box<RegionHeartbeat>),
+    /// The heartbeat of a store.
+    Store(Box<StoreStats>),
 }
 
 /// The simulated scheduler.
@@ -109,22 +117,22 @@ impl Scripted {
     }
 
     /// From now on keeps all reports for the real scheduler, which makes the decisions.
-    pub(super) fn keep_reports(&self) {
+    pub fn keep_reports(&self) {
         self.state().reports = Some(Vec::new());
     }
 
     /// From now on accepts the epochs that promotions lead to.
-    pub(super) fn expect_learners(&self) {
+    pub fn expect_learners(&self) {
         self.state().regions.has_learners = true;
     }
 
     /// From now on accepts the epochs that merges lead to.
-    pub(super) fn expect_merges(&self) {
+    pub fn expect_merges(&self) {
         self.state().regions.has_merges = true;
     }
 
     /// Returns the reports since the last call.
-    pub(super) fn take_reports(&self) -> Vec<Report> {
+    pub fn take_reports(&self) -> Vec<Report> {
         self.state().reports.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
@@ -197,7 +205,10 @@ impl State {
                 && known == *term
                 && other != *leader
             {
-                let what = format!("{other:?} and {leader:?} lead {} in term {term}", region.id);
+                let what = format!(
+                    "a term has at most one leader, but stores {} and {} lead region {} in term {term}",
+                    other.store_id, leader.store_id, region.id
+                );
                 return Err(InvalidReport::Contradiction(what));
             }
         }

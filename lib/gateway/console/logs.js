@@ -1,0 +1,56 @@
+// The Raft logs of a region: each row is a store, and each cell is an entry.
+
+import { attribute, card, element, list, write } from "./elements.js";
+
+/** The number of log entries in the picture. The style sheet has as many columns. */
+const ENTRIES = 16;
+
+/** The number of entries beside which there is room for a note. */
+const ENTRIES_WITH_NOTE = 10;
+
+const LEGEND = [["applied", "applied"], ["committed", "committed"], ["appended", "not on a majority yet"]];
+
+/** The picture of the latest log entries. `noun` is the name of a row. */
+export function logPicture(noun = "store") {
+  const rows = element("ol", { class: "logs" });
+  const legend = element("ul", { class: "legend", "aria-label": "Legend" });
+  for (const [kind, text] of LEGEND) legend.append(element("li", {}, element("i", { class: `entry ${kind}` }), text));
+  const whole = card("The logs", "the latest entries", rows);
+  whole.firstElementChild.append(legend);
+  const create = () => element("li", {}, element("span"), element("ol", { class: "entries" }), element("em"));
+  return {
+    whole,
+    update(peers) {
+      const end = Math.max(...peers.map((peer) => peer.last ?? 0));
+      const first = Math.min(...peers.map((peer) => peer.first || end));
+      const start = Math.max(end - ENTRIES + 1, first);
+      list(rows, peers, (peer) => peer.store, create, (row, peer) => drawLog(row, peer, start, end, noun));
+    },
+  };
+}
+
+/** Returns what has become of a log entry on a peer. */
+function kindOf(entry, peer) {
+  if (peer.role === null) return "old";
+  if (entry < peer.first) return "gone";
+  if (entry <= peer.applied) return "applied";
+  return entry <= peer.committed ? "committed" : "appended";
+}
+
+function drawLog(row, peer, start, end, noun) {
+  const [name, entries, note] = row.children;
+  write(name, `${noun} ${peer.store}`);
+  const numbers = [];
+  for (let entry = start; entry <= Math.min(peer.last ?? 0, end); entry += 1) numbers.push(entry);
+  list(entries, numbers, (entry) => entry, () => element("li"), (cell, entry) => {
+    // Only a simulation knows the terms. They begin with that of the last entry.
+    const term = peer.terms?.[peer.last - entry];
+    write(cell, term === undefined ? String(entry) : `${entry}\nt${term}`);
+    attribute(cell, "class", `entry ${kindOf(entry, peer)}`);
+  });
+  const isBehind = peer.role === null;
+  note.style.setProperty("--entries", numbers.length);
+  note.classList.toggle("beside", numbers.length <= ENTRIES_WITH_NOTE);
+  const place = numbers.length > 0 ? "stopped here" : "does not respond";
+  write(note, isBehind ? `${place}; catches up when it is back` : "");
+}

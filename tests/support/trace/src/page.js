@@ -1,0 +1,182 @@
+// A simulated run: a lane for each store, a slider, and the messages, logs and events at the chosen step.
+
+import { card, count, element, write } from "./elements.js";
+import { logPicture } from "./logs.js";
+import { messagePicture } from "./messages.js";
+
+/** The number of events in the list. */
+const EVENTS_SHOWN = 30;
+
+/** More messages than the picture has room for. */
+const MESSAGES_SHOWN = 64;
+
+/** The text of `raft::Status`. Without a match, the peer is "down" or "removed". */
+const STATUS = /^\d+ (\w+) t(\d+).*? log=(\d+)\.\.(\d+) commit=(\d+) applied=(\d+)/;
+
+/** The kind of a message, by the text of `raft::Message`. All others are drawn like heartbeats. */
+const BODIES = [
+  ["refused", /^(refuse|(pre-)?vote no)/],
+  ["accepted", /^(accept|(pre-)?vote yes)/],
+  ["vote", /^((pre-)?vote\?|timeout-now)/],
+  ["entries", /^(append|snapshot)/],
+];
+
+const seconds = (microseconds) => `${(microseconds / 1e6).toFixed(4)} s`;
+
+/** Returns how many of the events, which are in order, are not after a step. */
+function upTo(events, step) {
+  let [low, high] = [0, events.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (events[middle].step <= step) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
+
+function parse([at, text, kind, region, store, more], step) {
+  const event = { at, text, kind, region, store, step };
+  if (kind !== "peer") return { ...event, to: more };
+  const [, role = text, ...numbers] = STATUS.exec(text) ?? [];
+  const [term, first, last, committed, applied] = numbers.map(Number);
+  return { ...event, role, term, first, last, committed, applied, terms: more };
+}
+
+/** Sorts the events of a region by what the pictures need. */
+function regionOf(all, id) {
+  const events = all.filter((event) => event.region === undefined || event.region === id);
+  const peers = Map.groupBy(events.filter(({ kind }) => kind === "peer"), ({ store }) => store);
+  const stores = [...peers].sort(([a], [b]) => a - b).map(([store, states]) => {
+    const isNew = ({ role, term }, index) => role !== states[index - 1]?.role || term !== states[index - 1].term;
+    return { store, states, changes: states.filter(isNew) };
+  });
+  return {
+    events,
+    stores,
+    withoutWork: events.filter(({ kind }) => kind !== "work"),
+    messages: events.filter(({ to }) => to !== undefined),
+    faults: events.filter(({ kind }) => kind === "fault"),
+    changes: stores.flatMap(({ changes }) => changes).sort((a, b) => a.step - b.step),
+  };
+}
+
+/** Returns a message as the console has it. */
+function drawnMessage({ at, text, kind, store, to }) {
+  const body = text.replace(/^\d+ -> \d+ (t\d+ )?/, "");
+  const found = BODIES.find(([, pattern]) => pattern.test(body));
+  return { at, text, from: store, to, kind: found?.[0] ?? "heartbeat", isLost: kind === "lost" };
+}
+
+/** Returns a peer as the console has it. A peer that is down shows its last log. */
+function drawnPeer({ store, states }, step) {
+  const known = upTo(states, step);
+  const state = states[known - 1];
+  if (!state || state.role === "removed") return [];
+  return state.role === "down" ? { ...states[known - 2], store, role: null, text: "down" } : state;
+}
+
+/** Returns the names and the lanes of a region. `last` is the last step. */
+function lanesOf(region, noun, last, go) {
+  const part = (kind, from, to, title, text = "") => {
+    const style = `left: ${(100 * from) / last}%; width: ${(100 * (to - from)) / last}%`;
+    return element("i", { class: kind, style, title }, (to - from) / last > 0.025 ? text : "");
+  };
+  const lane = (name, parts) => {
+    const onclick = ({ clientX, currentTarget }) => {
+      const { left, width } = currentTarget.getBoundingClientRect();
+      go(Math.round(((clientX - left) / width) * last));
+    };
+    return [element("span", {}, name), element("div", { class: "lane", onclick }, ...parts)];
+  };
+  const stores = region.stores.flatMap(({ store, changes }) => {
+    const parts = changes.map(({ role, term, step }, index) => {
+      const label = term === undefined ? "" : `t${term}`;
+      return part(role, step, changes[index + 1]?.step ?? last, `${role} ${label}`, label);
+    });
+    return lane(`${noun} ${store}`, parts);
+  });
+  return [...stores, ...lane("faults", region.faults.map(({ step, text }) => part("fault", step, step, text)))];
+}
+
+/** Returns an event in words. */
+function wordsOf({ kind, text, store, to }, noun) {
+  if (kind === "peer") return `${noun} ${store} is now: ${text}`;
+  if (to === undefined) return text;
+  return `${kind === "lost" ? "lost: " : ""}${store} → ${to} ${text.replace(/^\d+ -> \d+ /, "")}`;
+}
+
+/** Returns the heading: the result of the run, and how to replay it. */
+function summaryOf({ headline, replay, dropped }) {
+  const [first, ...details] = headline.split("\n");
+  const earlier = dropped > 0 ? ` The page leaves out the first ${count(dropped, "event")}.` : "";
+  return element(
+    "section",
+    { "aria-label": "Summary" },
+    element("h1", {}, first),
+    ...details.map((line) => element("p", { class: "more-words" }, line)),
+    element("p", { class: "more-words facts" }, "Replay with ", element("code", {}, replay), `.${earlier}`),
+  );
+}
+
+function show(run, rows) {
+  const all = rows.map(parse);
+  const last = Math.max(all.length - 1, 1);
+  const ids = [...new Set(all.filter(({ kind }) => kind === "peer").map(({ region }) => region))].sort((a, b) => a - b);
+  const named = Number(/region (\d+)/.exec(run.headline)?.[1]);
+  let [region, step] = [undefined, all.findLastIndex(({ at }) => at <= run.opensAt)];
+
+  const slider = element("input", { type: "range", max: last, "aria-label": "Step", oninput: () => go(slider.valueAsNumber) });
+  const choice = element("select", { onchange: () => choose() }, ...ids.map((id) => element("option", {}, String(id))));
+  const withWork = element("input", { type: "checkbox", onchange: () => go(step) });
+  const listed = () => (withWork.checked ? region.events : region.withoutWork);
+  const jumps = [["event", listed], ["role or term", () => region.changes], ["fault", () => region.faults]];
+  const buttons = jumps.flatMap(([name, events]) => {
+    const button = (text, label, index) => {
+      const onclick = () => go(events()[index()]?.step ?? step);
+      return element("button", { type: "button", "aria-label": `${label} ${name}`, onclick }, text);
+    };
+    return [button(`← ${name}`, "Previous", () => upTo(events(), step - 1) - 1), button("→", "Next", () => upTo(events(), step))];
+  });
+  const [lanes, place] = [element("div", { class: "lanes" }), element("p", { role: "status" })];
+  const timeline = card("Roles and terms", "", lanes, element("div", { class: "steps" }, ...buttons, place));
+  const roles = ["leader", "candidate", "follower", "down"].map((role) => element("li", {}, element("i", { class: role }), role));
+  timeline.firstElementChild.append(
+    element("label", { hidden: ids.length < 2 }, "region ", choice),
+    element("ul", { class: "legend", "aria-label": "Legend" }, ...roles),
+  );
+  const [messages, logs] = [messagePicture(run.noun, seconds), logPicture(run.noun)];
+  const [statuses, events] = [element("tbody"), element("ol", { class: "events" })];
+  const happened = card("Events", "the latest first", events);
+  happened.firstElementChild.append(element("label", { class: "check" }, withWork, "ticks and threads"));
+  const peers = card("Peers", "a leader also shows its followers", element("table", { class: "statuses" }, statuses));
+  const columns = element("div", { class: "columns" }, element("div", {}, messages.whole, logs.whole, peers), happened);
+
+  function go(to) {
+    step = Math.min(Math.max(to, 0), last);
+    slider.value = step;
+    lanes.style.setProperty("--step", step / last);
+    write(place, `Step ${step.toLocaleString("en")} of ${last.toLocaleString("en")}, at ${seconds(all[step]?.at ?? 0)}`);
+    const latest = (some, most) => some.slice(Math.max(upTo(some, step) - most, 0), upTo(some, step));
+    const states = region.stores.flatMap((store) => drawnPeer(store, step));
+    messages.update(latest(region.messages, MESSAGES_SHOWN).map(drawnMessage), region.stores, new Set());
+    logs.update(states);
+    const status = ({ store, text }) => element("tr", {}, element("td", {}, `${run.noun} ${store}`), element("td", {}, text));
+    statuses.replaceChildren(...states.map(status));
+    const line = (event) => {
+      const parts = [element("time", {}, seconds(event.at)), element("span", { class: event.kind }, wordsOf(event, run.noun))];
+      return element("li", { onclick: () => go(event.step) }, ...parts);
+    };
+    events.replaceChildren(...latest(listed(), EVENTS_SHOWN).reverse().map(line));
+  }
+
+  function choose() {
+    region = regionOf(all, Number(choice.value));
+    lanes.replaceChildren(...lanesOf(region, run.noun, last, go), slider);
+    go(step);
+  }
+
+  document.title = run.name;
+  document.querySelector("main").append(summaryOf(run), timeline, columns);
+  choice.value = ids.includes(named) ? named : all.findLast(({ kind }) => kind === "peer")?.region;
+  choose();
+}

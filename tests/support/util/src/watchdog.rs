@@ -1,0 +1,57 @@
+//! Ends a test that is in an endless loop, and prints where it is.
+//!
+//! A thread cannot be ended alone, so the watchdog ends the process. It is therefore off unless `STUCK_AFTER` contains a
+//! number of seconds. `scripts/each-test` sets this variable, and gives each test a process of its own.
+//!
+//! The watchdog counts processor time, so a busy machine does not matter, and the signal goes to the thread that uses
+//! this time.
+
+#![expect(unsafe_code, reason = "only a signal can interrupt a loop")]
+
+use std::backtrace::Backtrace;
+use std::io::Write as _;
+use std::sync::OnceLock;
+
+/// The backtrace needs memory, and the signal may have interrupted the allocator. The process then ends after so many
+/// seconds, without a backtrace.
+const BACKTRACE_SECONDS: u32 = 20;
+
+static SECONDS: OnceLock<libc::time_t> = OnceLock::new();
+
+/// Runs before `main` in every test program that uses this crate, so that no test has to start the watchdog.
+#[used]
+#[cfg_attr(target_vendor = "apple", unsafe(link_section = "__DATA,__mod_init_func"))]
+#[cfg_attr(not(target_vendor = "apple"), unsafe(link_section = ".init_array"))]
+static START: extern "C" fn() = start;
+
+extern "C" fn start() {
+    if let Some(seconds) = std::env::var("STUCK_AFTER").ok().and_then(|text| text.parse().ok()) {
+        SECONDS.get_or_init(|| seconds);
+        let handler: extern "C" fn(libc::c_int) = end_stuck_test;
+        // SAFETY: the handler never returns to the code that it has interrupted.
+        unsafe { libc::signal(libc::SIGPROF, handler as libc::sighandler_t) };
+        feed();
+    }
+}
+
+/// Starts the time again. A long test calls this whenever it has made progress.
+pub fn feed() {
+    let Some(&tv_sec) = SECONDS.get() else { return };
+    let timer = libc::itimerval {
+        it_interval: libc::timeval { tv_sec: 0, tv_usec: 0 },
+        it_value: libc::timeval { tv_sec, tv_usec: 0 },
+    };
+    // SAFETY: the first pointer is valid, and the second one may be null.
+    unsafe { libc::setitimer(libc::ITIMER_PROF, &raw const timer, std::ptr::null_mut()) };
+}
+
+extern "C" fn end_stuck_test(_signal: libc::c_int) {
+    // SAFETY: the call only sets a timer.
+    unsafe { libc::alarm(BACKTRACE_SECONDS) };
+    let mut output = std::io::stderr();
+    // The exit code reports the failure also without these lines.
+    let _ = writeln!(output, "\nThe test is stuck, probably in an endless loop.");
+    let _ = writeln!(output, "{}", Backtrace::force_capture());
+    // SAFETY: the call runs no more code of this process.
+    unsafe { libc::_exit(101) }
+}
