@@ -39,50 +39,27 @@ image:
 	@scripts/system-packages dpkg-shlibdeps:dpkg-dev mmdebstrap:mmdebstrap
 	@$(call pack,image)
 
-## The course (docs/course.md)
+## The course (docs/course/README.md)
 
-# Lessons about one crate build without RocksDB. Those about clusters run in simulated time, on SEEDS (5) seeds from
-# SEED (1) on, and then, unless REAL=0, on real threads and disks.
-COURSE := $(TEST) --test course
-one_test = $(if $(ONLY),tests::$@::$(ONLY) -- --exact,$@)
-define cluster_lesson
-	@scripts/first-build "$(TARGET_DIR)" "6 to 12"
-	$(if $(filter-out 0,$(or $(SEEDS),5)),SEEDS=$(or $(SEEDS),5) $(COURSE) $@$(if $(ONLY),::$(ONLY) -- --exact))
-	$(if $(filter-out 0,$(or $(REAL),1)),BACKEND=real $(COURSE) $@$(if $(ONLY),::$(ONLY)) -- --test-threads 2 $(if $(ONLY),--exact))
-endef
-
-.PHONY: project1 project2 project2a project2aa project2ab project2ac project2b project2c
-.PHONY: project3 project3a project3b project3c project4 project4a project4b project4c
-project1: ## the tests of a project, up to project4
-project2b: ## of one lesson, 2aa to 4c; ONLY=test SEED=n REAL=0
-project2: project2a project2b project2c
-project3: project3a project3b project3c
-project2aa project2ab project2ac project3a: compiler
-	$(TEST) -p raft --lib $(one_test)
-project2a: compiler
-	$(TEST) -p raft --lib $@
-project2b project3b: packages
-	$(cluster_lesson)
-project2c: packages
-	$(if $(ONLY),,$(TEST) -p raft --lib $@)
-	$(cluster_lesson)
-project3c: compiler
-	$(TEST) -p scheduler --no-default-features --lib --test served $@
-project1 project4a project4b project4c: compiler
-	$(TEST) -p storage --no-default-features --lib $(one_test)
-project4: compiler
-	$(TEST) -p storage --no-default-features --lib $@
+.PHONY: course progress
+course: compiler ## a skeleton to fill in; DIR=../my-tinykv FROM=3a BUG=n
+	@$(CARGO) run -p skeleton -- "$(DIR)" "$(FROM)" "$(BUG)"
+	@$(CARGO) update --quiet --workspace --manifest-path "$(DIR)/Cargo.toml"
+project%: ## the tests of lesson 1, 2aa, ... 4c; ONLY=test SEED=n REAL=0
+	@scripts/lesson $*
+progress: ## the state of all lessons; JSON=1 SEED=n SEEDS=n
+	@scripts/progress
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-all test-long test-docs test-clients e2e model browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-all test-long test-docs test-course test-clients e2e model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
 	scripts/mutants --check
 	$(CARGO) clippy --all-targets --features e2e,criterion --test '*' -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --keep-going --no-deps --lib --features s3 --document-private-items
-	$(TEST) --test tidy
+	$(TEST) --test tidy --test lessons
 fix: packages
 	$(CARGO) clippy --all-targets --features e2e,criterion --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
@@ -96,19 +73,21 @@ test: packages etcd ## unit tests, the course, some seeds, real clusters
 	@scripts/first-build "$(TARGET_DIR)" "15 to 30"
 	@# Twice as many tests at a time as there are cores, because many of them wait for servers.
 	$(TEST) --no-fail-fast -- --test-threads $$((2 * $$(getconf _NPROCESSORS_ONLN)))
-	@echo "make test-all adds long simulations, the tutorial, clusters under more faults, S3, a browser, and hostile clients."
+	@echo "make test-all adds long simulations, the tutorial, the skeleton, clusters under more faults, S3, a browser, and hostile clients."
 
 # These measure times, or fill all cores, so they never run at the same time.
 .NOTPARALLEL:
 E2E := $(TEST) --release --features e2e --test e2e
-test-all: test test-long test-docs e2e model browser abuse check-http ## test, and those of the next three lines
-test-long test-docs e2e: packages ## many seeds; the tutorial; real faults and S3
+test-all: test test-long test-docs test-course e2e model browser abuse check-http ## test, and those of the next three lines
+test-long test-docs test-course e2e: packages ## many seeds; the tutorial; the skeleton; real faults and S3
 test-long:
 	$(TEST) --release --test long
 	for world in raft stores "stores --hard" "bank --real-scheduler"; do \
 		$(CARGO) run --release --bin simulate -- $$world --seconds $(or $(SECONDS),60) || exit 1; done
 test-docs:
 	$(TEST) --test docs
+test-course:
+	tools/skeleton/check
 e2e:
 	$(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(E2E) $(ONLY) -- --test-threads 2 --skip abuse:: --skip browser:: \
 		$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
@@ -202,4 +181,4 @@ redis:
 
 help:
 	@awk -F ':.*## ' '/^## / { print substr($$0, 4) } \
-		/^[a-z0-9 -]+:.*## / { gsub(/ /, ", ", $$1); printf "  %-28s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+		/^[a-z0-9 %-]+:.*## / { gsub(/ /, ", ", $$1); printf "  %-28s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)

@@ -97,7 +97,12 @@ fn code(text: &str) -> Vec<(usize, &str)> {
 fn check_commands(file: &File, makefile: &str) -> Vec<String> {
     let is_target = |name: &str| {
         let rules = makefile.lines().filter_map(|line| line.split_once(':'));
+        let is_lesson = |lesson| {
+            let prefix = format!("tests/course/lessons/{lesson}");
+            files(&[".toml"]).iter().any(|file| file.path.starts_with(&prefix))
+        };
         rules.into_iter().any(|(names, _)| names.split(' ').any(|other| other == name))
+            || name.strip_prefix("project").is_some_and(is_lesson)
     };
     let lists = makefile.lines().filter(|line| line.contains(" := tiny"));
     let programs: Vec<&str> = lists.flat_map(|line| line.split(' ')).collect();

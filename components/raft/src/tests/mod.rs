@@ -8,6 +8,7 @@ mod cluster;
 mod found;
 mod learners;
 mod limits;
+mod mistakes;
 mod network;
 mod project2aa;
 mod project2ab;

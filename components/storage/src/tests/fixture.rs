@@ -209,11 +209,12 @@ impl Builder {
     }
 
     /// Runs a command that the state of a key does not permit. Returns the key error.
+    #[track_caller]
     pub(super) fn refused<C: Command>(&self, command: C) -> KeyError
     where
         C::Answer: std::fmt::Debug,
     {
-        let error = self.run(command).unwrap_err();
+        let error = self.run(command).expect_err("the command must be refused, but its answer is");
         error.as_key_error().unwrap_or_else(|| panic!("{error}")).clone()
     }
 

@@ -13,6 +13,7 @@ mod directed;
 mod fixture;
 mod known_bugs;
 mod latches;
+mod mistakes;
 mod mvcc_model;
 mod one_phase;
 mod pessimistic;

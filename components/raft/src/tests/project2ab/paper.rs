@@ -162,8 +162,10 @@ fn follower_append_entries() {
         let mut raft = raft_over(storage_with(&[1, 2]), 1, &[1, 2, 3], 10, 1);
         raft.become_follower(2, Some(2));
         raft.step(message(2, 1, term, append(base.0, base.1, &sent, 0))).unwrap();
-        assert_eq!(raft.core.log.all_entries().unwrap(), entries(&all));
-        assert_eq!(raft.core.log.unstable_entries(), unstable);
+        let case = format!("the log [1@1, 2@2] gets {}", append(base.0, base.1, &sent, 0));
+        let log = &raft.core.log;
+        assert_eq!(log.all_entries().unwrap(), entries(&all), "only a conflict truncates; {case}");
+        assert_eq!(log.unstable_entries(), unstable, "only new entries are written; {case}");
     }
 }
 

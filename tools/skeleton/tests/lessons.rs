@@ -1,0 +1,77 @@
+//! The files of the lessons fit the sources. `make lint` runs this; `make test-course` also compiles the lessons.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use skeleton::{bug, lesson, root};
+
+/// Runs the program, and returns its output or its error.
+fn course(folder: &Path, from: &str, bug: &str) -> Result<String, String> {
+    let mut program = Command::new(env!("CARGO_BIN_EXE_skeleton"));
+    let output = program.arg(folder).args([from, bug]).output().expect("the program starts");
+    let text = |bytes| String::from_utf8(bytes).expect("it prints text");
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+fn source(workspace: &Path, file: &str) -> String {
+    fs::read_to_string(workspace.join("components").join(file)).expect("the file is there")
+}
+
+#[test]
+fn every_exercise_has_its_function_and_is_in_the_handout() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = home.path().join("mine");
+    course(&folder, "", "").unwrap();
+    for lesson in lesson::all().unwrap() {
+        let handout = root().join(format!("docs/course/{}.md", lesson.name));
+        let handout = fs::read_to_string(handout).unwrap();
+        for exercise in &lesson.exercises {
+            let todo = format!("todo!(\"{}: {}\")", lesson.name.to_uppercase(), exercise.function);
+            assert!(source(&folder, &exercise.file).contains(&todo), "{todo}");
+            assert!(handout.contains(&format!("`{}`", exercise.function)), "no handout has {todo}");
+        }
+    }
+}
+
+#[test]
+fn earlier_lessons_stay_solved() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = home.path().join("mine");
+    assert!(course(&folder, "3A", "").unwrap().contains("make project3a"));
+    let leader = source(&folder, "raft/src/leader.rs");
+    assert!(leader.contains("todo!(\"3A:") && !leader.contains("todo!(\"2"));
+}
+
+#[test]
+fn a_bug_is_planted_also_inside_a_repository_and_is_not_named() {
+    let home = tempfile::tempdir().unwrap();
+    assert!(Command::new("git").args(["init", "-q"]).arg(home.path()).status().unwrap().success());
+    let folder = home.path().join("mine");
+    let said = course(&folder, "", "1").unwrap();
+    assert!(said.contains("cargo test") && !said.contains("old-term-commit"), "{said}");
+    assert_ne!(source(&folder, "raft/src/leader.rs"), source(root(), "raft/src/leader.rs"));
+    assert!(!folder.join("tests/mutants").exists());
+}
+
+#[test]
+fn bad_input_says_what_to_do_and_writes_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let (new, inside) = (home.path().join("new"), root().join("docs/mine"));
+    let bugs = format!("1 to {}", bug::all(&lesson::all().unwrap()).unwrap().len());
+    let cases = [
+        (home.path(), "", "", "exists already"),
+        (&new, "5", "", "1, 2aa, 2ab, 2ac, 2b, 2c, 3a, 3b, 3c, 4a, 4b, 4c"),
+        (&new, "", "0", &bugs),
+        (&new, "", "one", &bugs),
+        (&new, "2b", "1", "either"),
+        (Path::new(""), "", "", "DIR=../my-tinykv"),
+        (&inside, "", "", "outside"),
+    ];
+    for (folder, from, bug, expected) in cases {
+        let error = course(folder, from, bug).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
+    }
+    assert!(!inside.exists());
+}
