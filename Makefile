@@ -41,10 +41,13 @@ image:
 
 ## The course (docs/course/README.md)
 
+# Not every shell expands the tilde in DIR=~/folder.
+workspace = $(patsubst ~/%,$(HOME)/%,$(DIR))
+
 .PHONY: course progress
 course: compiler ## a skeleton to fill in; DIR=../my-tinykv FROM=3a BUG=n
-	@$(CARGO) run -p skeleton -- "$(DIR)" "$(FROM)" "$(BUG)"
-	@$(CARGO) update --quiet --workspace --manifest-path "$(DIR)/Cargo.toml"
+	@$(CARGO) run -p skeleton -- "$(workspace)" "$(FROM)" "$(BUG)"
+	@$(CARGO) update --quiet --workspace --manifest-path "$(workspace)/Cargo.toml"
 project%: ## the tests of lesson 1, 2aa, ... 4c; ONLY=test SEED=n REAL=0
 	@scripts/lesson $*
 progress: ## the state of all lessons; JSON=1 SEED=n SEEDS=n

@@ -84,9 +84,7 @@ impl Exercise {
             lines.extend([
                 String::new(),
                 format!("// Delete this `if`. It lets lesson {label} pass without this function."),
-                format!(
-                    "if std::thread::current().name().is_some_and(|test| test.contains(\"project{lesson}\")) {{"
-                ),
+                format!("if std::env::args().any(|test| test.contains(\"project{lesson}\")) {{"),
                 format!("    {};", format!("return {returns}").trim_end()),
                 "}".to_owned(),
             ]);

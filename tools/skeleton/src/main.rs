@@ -38,7 +38,7 @@ fn create(folder: &Path, from: &str, bug: &str) -> Result<String> {
         let first = &open[0].name;
         return Ok(format!(
             "Your TinyKV is in {shown}. Read docs/course/README.md and docs/course/{first}.md there, and run:\n    \
-             cd {shown}\n    make project{first}"
+             cd \"{shown}\"\n    make project{first}"
         ));
     }
     let bugs = bug::all(&lessons)?;

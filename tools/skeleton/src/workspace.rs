@@ -1,7 +1,7 @@
 //! Copies the part of the repository that a student needs.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::{Result, read, root};
 
@@ -52,6 +52,11 @@ pub fn create(folder: &Path, change: impl FnOnce(&Path) -> Result<()>) -> Result
     if folder.symlink_metadata().is_ok() {
         return Err(format!("{} exists already; choose another DIR", folder.display()).into());
     }
+    let absolute = std::path::absolute(folder)?;
+    let parent = absolute.ancestors().find_map(|parent| parent.canonicalize().ok());
+    if parent.unwrap_or_default().starts_with(root().canonicalize()?) {
+        return Err("DIR must be outside of this repository, such as DIR=../my-tinykv".into());
+    }
     fs::create_dir_all(folder)
         .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
     let result = fill(folder).and_then(|()| change(folder));
@@ -62,11 +67,13 @@ pub fn create(folder: &Path, change: impl FnOnce(&Path) -> Result<()>) -> Result
 }
 
 fn fill(folder: &Path) -> Result<()> {
-    if folder.canonicalize()?.starts_with(root().canonicalize()?) {
-        return Err("DIR must be outside of this repository, such as DIR=../my-tinykv".into());
-    }
+    let mut files = Vec::new();
     for path in COPIED {
-        copy(&root().join(path), &folder.join(path))?;
+        copy(&root().join(path), &folder.join(path), &mut files)?;
+    }
+    for document in files.iter().filter(|file| file.extension().is_some_and(|it| it == "md")) {
+        let exists = |target: &str| document.with_file_name(target).exists();
+        fs::write(document, without_dead_links(&read(document)?, exists))?;
     }
     for (path, text) in OWN {
         fs::write(folder.join(path), text)?;
@@ -87,15 +94,42 @@ fn shared_manifest(folder: &Path) -> Result<String> {
     Ok(lines.filter(is_there).collect::<Vec<_>>().join("\n"))
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
+/// Replaces each link to a file that was not copied by its text.
+fn without_dead_links(document: &str, exists: impl Fn(&str) -> bool) -> String {
+    let mut parts = document.split("](");
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (target, rest) = part.split_once(')').unwrap_or_default();
+        let file = target.split('#').next().unwrap_or_default();
+        let is_dead = !file.is_empty() && !file.contains(':') && !exists(file);
+        if let Some(start) = result.rfind('[').filter(|_| is_dead) {
+            result.remove(start);
+            result.push_str(rest);
+        } else {
+            result.extend(["](", part]);
+        }
+    }
+    result
+}
+
+/// Copies a file or a folder, and adds the new files to `files`.
+fn copy(from: &Path, to: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     if from.is_dir() {
         for entry in fs::read_dir(from)? {
             let name = entry?.file_name();
-            copy(&from.join(&name), &to.join(&name))?;
+            copy(&from.join(&name), &to.join(&name), files)?;
         }
         return Ok(());
     }
     fs::create_dir_all(to.parent().expect("it is in the workspace"))?;
     fs::copy(from, to).map_err(|error| format!("cannot copy {}: {error}", from.display()))?;
+    files.push(to.to_owned());
     Ok(())
+}
+
+#[test]
+fn only_links_to_missing_files_are_replaced() {
+    let living = "[a](a.md#top), [b](#b), [c](https://c)";
+    let replaced = without_dead_links(&format!("[gone](gone.md) {living}"), |file| file == "a.md");
+    assert_eq!(replaced, format!("gone {living}"));
 }

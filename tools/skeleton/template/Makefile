@@ -7,6 +7,7 @@ REAL ?= 0
 CLUSTER_OPTIONS := --config=.cargo/optimised.toml
 export CARGO REAL CLUSTER_OPTIONS
 
+PROGRAMS := tinykv-server tinyscheduler-server tinykv-ctl tinykv-playground
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: progress playground
@@ -16,6 +17,6 @@ project%:
 	@scripts/lesson $*
 playground:
 	@scripts/system-packages
-	@scripts/first-build "$(TARGET_DIR)" "5 to 10"
 	$(CARGO) build $(CLUSTER_OPTIONS) -p tinykv
-	@$(TARGET_DIR)/debug/tinykv-playground $(OPTIONS)
+	@mkdir -p bin && cp -f $(PROGRAMS:%="$(TARGET_DIR)/debug/%") bin/
+	@bin/tinykv-playground $(OPTIONS)

@@ -20,9 +20,10 @@ impl Proposals {
         self.0.push_back((proposal, since));
     }
 
-    /// Returns the time of the oldest proposal, if its index is at most `last`.
-    pub(crate) fn oldest(&self, last: u64) -> Option<Instant> {
-        self.0.front().filter(|(proposal, _)| proposal.index <= last)?.1
+    /// Returns the time of the oldest proposal, if it is one of these entries.
+    pub(crate) fn oldest_in(&self, entries: &[proto::eraftpb::Entry]) -> Option<Instant> {
+        let (Proposal { index, term, .. }, since) = self.0.front()?;
+        since.filter(|_| entries.iter().any(|entry| (entry.index, entry.term) == (*index, *term)))
     }
 
     /// Returns the clients that wait for these entries. If another leader has replaced an entry, its clients

@@ -48,7 +48,7 @@ impl Peer {
         }
         self.log_gc.appended(&ready.entries);
         self.on_read_states(&ready.read_states);
-        let oldest = ready.committed_entries.last().and_then(|it| self.proposals.oldest(it.index));
+        let oldest = self.proposals.oldest_in(&ready.committed_entries);
         out.oldest_committed = out.oldest_committed.into_iter().chain(oldest).min();
         let must_sync = ready.must_sync;
         self.execute_ready(ready, out)?;

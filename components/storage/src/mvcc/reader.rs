@@ -91,10 +91,9 @@ impl<'a> MvccReader<'a> {
 
     /// Returns the record of the transaction with this start timestamp, and the timestamp of the
     /// record.
-    ///
-    /// The record is at the start or soon after it. So the search begins there, and does not read
-    /// the later versions of a hot key.
     pub fn write_of(&mut self, user_key: &[u8], start_ts: u64) -> Result<Option<(Write, u64)>> {
+        // The record is at the start or soon after it. So the search begins there, and does not read
+        // the later versions of a hot key.
         encode_key_into(&mut self.target, user_key, start_ts);
         let user = split_key(&self.target)?.0.len();
         self.target.push(0);

@@ -1,8 +1,8 @@
 //! Tests that need more than a few lines: the tests of the course, the contract of a storage,
 //! golden scripts, and models.
 //!
-//! The tests of the course keep their names, with one module for each `make` target. `make project4a`
-//! runs `cargo test -p storage --no-default-features --lib project4a`. The tests that the
+//! The tests of the course keep their names, with one module for each lesson. `make project4a`
+//! runs all tests with `project4a` in their path. The tests that the
 //! course runs without a label are in `unlabelled`.
 
 mod budget;
