@@ -101,6 +101,8 @@ class Machine:
         events = self.cgroup / "cgroup.events"
         wait(f"{self.name} is dead", lambda: "populated 0" in events.read_text(encoding="utf-8"))
         run("umount", "--lazy", self.root)
+        # The kernel removes the links of a namespace only later, and the next machine may need this name at once.
+        run("ip", "link", "delete", self.name)
         run("ip", "netns", "delete", self.name)
         run("rm", "-r", "--one-file-system", self.folder)
         del self.network.machines[self.address]
