@@ -1,7 +1,7 @@
 //! The page of a simulated run, as `make simulate SEED=n` writes it.
 
 use serde_json::json;
-use sim::store::{Kind, play};
+use sim::store::{Counts, Kind, play};
 
 use super::driver::Browser;
 
@@ -14,7 +14,9 @@ const MOVE_MILLIS_MAX: f64 = 250.0;
 #[test]
 fn the_page_of_a_long_simulation_shows_roles_messages_and_logs_at_every_step() {
     let run = |seed, lines| play(Kind::default(), seed, lines).unwrap().0;
-    let seed = (1..100).find(|seed| run(*seed, 0).counts.events >= EVENTS_MIN).unwrap();
+    // Some seeds have a single store, and so no messages.
+    let is_long = |counts: Counts| counts.events >= EVENTS_MIN && counts.messages > EVENTS_MIN / 10;
+    let seed = (1..100).find(|seed| is_long(run(*seed, 0).counts)).unwrap();
     let page = run(seed, 1).page.unwrap();
     let browser = Browser::start();
     browser.open(&format!("file://{}", page.strip_prefix("open in a browser: ").unwrap()));
