@@ -11,8 +11,8 @@ const EVENTS_MIN: u64 = 50_000;
 /// The time in milliseconds that the page may take for a move of the slider.
 const MOVE_MILLIS_MAX: f64 = 250.0;
 
-#[test]
-fn the_page_of_a_long_simulation_shows_roles_messages_and_logs_at_every_step() {
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_of_a_long_simulation_shows_roles_messages_and_logs_at_every_step() {
     let run = |seed, lines| play(Kind::default(), seed, lines).unwrap().0;
     // Some seeds have a single store, and so no messages.
     let is_long = |counts: Counts| counts.events >= EVENTS_MIN && counts.messages > EVENTS_MIN / 10;
