@@ -17,7 +17,7 @@ pub use page::{Page, Test};
 /// The number of events that a recording keeps. A page with so many has about 10 MB.
 const EVENTS_MAX: usize = 100_000;
 
-/// The length to which the text of an event is cut. An append may contain long commands.
+/// The length to which the text of a message is cut. An append may contain long commands.
 const TEXT_BYTES_MAX: usize = 400;
 
 /// The number of entries at the end of a log whose terms are recorded. The picture of the logs has as many columns.
@@ -94,7 +94,19 @@ impl Recording {
     }
 
     /// Records a message between two stores.
-    pub fn message(&mut self, region: u64, (from, to): (u64, u64), text: String, is_lost: bool) {
+    pub fn message(
+        &mut self,
+        region: u64,
+        (from, to): (u64, u64),
+        mut text: String,
+        is_lost: bool,
+    ) {
+        if text.len() > TEXT_BYTES_MAX {
+            // The commit index is at the end of an append.
+            let start = text.floor_char_boundary(TEXT_BYTES_MAX / 4 * 3);
+            let end = text.ceil_char_boundary(text.len() - TEXT_BYTES_MAX / 4);
+            text.replace_range(start..end, " … ");
+        }
         self.push(What::Message { region, from, to, is_lost }, text);
     }
 
@@ -140,15 +152,7 @@ impl Recording {
         self.peers.range((store, 0)..=(store, u64::MAX)).map(|((_, region), _)| *region).collect()
     }
 
-    fn push(&mut self, what: What, mut text: String) {
-        if text.len() > TEXT_BYTES_MAX {
-            // The commit index is at the end of an append.
-            let start = text.floor_char_boundary(TEXT_BYTES_MAX / 4 * 3);
-            text.replace_range(
-                start..text.ceil_char_boundary(text.len() - TEXT_BYTES_MAX / 4),
-                " … ",
-            );
-        }
+    fn push(&mut self, what: What, text: String) {
         self.events.push_back(Event { at: self.now, what, text });
         if self.events.len() > EVENTS_MAX
             && let Some(oldest) = self.events.pop_front()
@@ -179,13 +183,20 @@ mod tests {
     }
 
     #[test]
+    fn the_long_line_with_the_parameters_of_a_run_is_not_cut() {
+        let (mut recording, line) = (Recording::default(), "x".repeat(2 * TEXT_BYTES_MAX));
+        recording.text(Kind::Note, line.clone());
+        assert_eq!(recording.last_lines(1), [line]);
+    }
+
+    #[test]
     fn a_long_run_keeps_its_end_and_the_state_of_a_quiet_peer() {
         let mut recording = Recording::default();
         recording.peer(7, 1, "quiet".to_owned(), 0, |_| None);
         for _ in 0..EVENTS_MAX {
             recording.text(Kind::Work, String::new());
         }
-        recording.text(Kind::Note, format!("</script>{}end", "é".repeat(TEXT_BYTES_MAX)));
+        recording.message(7, (1, 2), format!("</script>{}end", "é".repeat(TEXT_BYTES_MAX)), false);
         assert_eq!((recording.events.len(), recording.dropped), (EVENTS_MAX, 2));
         let page = Page { name: "run", headline: "</script>", replay: "", noun: "store" };
         let html = page.html(&recording);
