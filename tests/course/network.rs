@@ -152,8 +152,8 @@ impl Transport for Network {
 
 /// The stores between which a message goes.
 pub(crate) fn ends(message: &RaftMessage) -> (StoreId, StoreId) {
-    let store = |peer: Option<proto::metapb::Peer>| StoreId::new(peer.unwrap_or_default().store_id);
-    (store(message.from_peer), store(message.to_peer))
+    let (from, to) = test_stores::ends(message);
+    (StoreId::new(from), StoreId::new(to))
 }
 
 /// The snapshot that a message refers to.

@@ -7,6 +7,7 @@ use proto::RegionId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::worker::raft::RaftWorker;
 use raftstore::{Admin, Command, CommandResult, Header, LogWrite, SnapshotAccepted};
+use test_stores::ends;
 use test_stores::trace::{record_message, record_peers};
 use test_trace::Kind;
 use util::reply::Reply;
@@ -14,7 +15,6 @@ use util::worker::Inline;
 
 use super::check::{STORES, Verdict, shown};
 use super::halt::{StepFaults, WorkerSlot};
-use super::network::ends;
 use super::settings::{draw, random_duration};
 use super::slow::Progress;
 use super::snapshot_files::{self, Damage};

@@ -9,6 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use proto::raft_serverpb::RaftMessage;
+use test_stores::ends;
 use util::Rng;
 
 use super::settings::{Settings, draw};
@@ -93,12 +94,6 @@ impl Network {
         }
         arrivals
     }
-}
-
-/// Returns the stores of the sender and of the receiver.
-pub(crate) fn ends(message: &RaftMessage) -> (u64, u64) {
-    let store = |peer: Option<proto::metapb::Peer>| peer.map_or(0, |peer| peer.store_id);
-    (store(message.from_peer), store(message.to_peer))
 }
 
 #[cfg(test)]

@@ -16,8 +16,7 @@ pub fn record_message(recording: &mut Recording, message: &RaftMessage, is_lost:
             Err(error) => format!("t{} {:?} is dropped: {error}", inner.term, inner.msg_type()),
         },
     };
-    let [from, to] = [message.from_peer, message.to_peer].map(|it| it.unwrap_or_default().store_id);
-    recording.message(message.region_id, (from, to), text, is_lost);
+    recording.message(message.region_id, crate::ends(message), text, is_lost);
 }
 
 /// Records those peers of a store that have changed.
