@@ -81,15 +81,15 @@ test: packages etcd ## unit tests, the course, some seeds, real clusters
 # These measure times, or fill all cores, so they never run at the same time.
 .NOTPARALLEL:
 E2E := $(TEST) --release --features e2e --test e2e
-test-all: test test-long test-docs test-course e2e model browser abuse check-http ## test, and those of the next three lines
-test-long test-docs test-course e2e: packages ## many seeds; the tutorial; the skeleton; real faults and S3
+test-all: test test-long test-docs test-course e2e model browser abuse check-http ## test, and those of the next four lines
+test-long test-docs e2e: packages ## many seeds; the tutorial; real faults and S3
 test-long:
 	$(TEST) --release --test long
 	for world in raft stores "stores --hard" "bank --real-scheduler"; do \
 		$(CARGO) run --release --bin simulate -- $$world --seconds $(or $(SECONDS),60) || exit 1; done
 test-docs:
 	$(TEST) --test docs
-test-course:
+test-course: packages ## every lesson in a new skeleton
 	tools/skeleton/check
 e2e:
 	$(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(E2E) $(ONLY) -- --test-threads 2 --skip abuse:: --skip browser:: \

@@ -240,7 +240,7 @@ impl Cluster {
         for (store, applied, (cut, _)) in self.apply_states(region) {
             assert!(
                 applied - cut <= most,
-                "A log is compacted before it has {most} applied entries, but store {store} has \
+                "A compacted log has at most {most} applied entries, but store {store} has \
                  the log of region {region} from {cut} to {applied}."
             );
         }
