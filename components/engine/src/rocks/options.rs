@@ -84,11 +84,13 @@ pub(super) fn without_preallocation(mut options: Options) -> Options {
 pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: Cf) -> Options {
     let engine = engine_config(config, layout);
     let mut options = Options::default();
-    let memtables = memtables(cf);
-    options.set_write_buffer_size(engine.write_buffer.as_usize() / usize::from(memtables.number));
-    options.set_min_write_buffer_number_to_merge(memtables.merged.into());
+    let memtables = memtables_per_write_buffer(cf);
+    options.set_write_buffer_size(engine.write_buffer.as_usize() / usize::from(memtables));
+    // This must stay 1. Of two concurrent flush requests, RocksDB may drop the second. It then flushes the remaining
+    // memtable only if that reaches this number, and an ingestion that waits for the flush blocks all writers.
+    options.set_min_write_buffer_number_to_merge(1);
     let buffers = i32::try_from(engine.write_buffers).unwrap_or(i32::MAX);
-    options.set_max_write_buffer_number(buffers.saturating_mul(memtables.number.into()));
+    options.set_max_write_buffer_number(buffers.saturating_mul(memtables.into()));
     options.set_target_file_size_base(engine.file_size.get());
     options.set_level_compaction_dynamic_level_bytes(true);
     options.add_compact_on_deletion_collector_factory(
@@ -114,24 +116,13 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
     options
 }
 
-/// The memtables of a column family.
-struct Memtables {
-    /// The number of memtables, which are filled one after the other.
-    number: u16,
-    /// The number of memtables that are flushed together to one file.
-    merged: u16,
-}
-
-/// A put searches for its position in one memtable, and a small memtable fits into the processor's
-/// cache. A point read checks the filter of each memtable, and a cursor reads all of them.
-fn memtables(cf: Cf) -> Memtables {
+/// Returns into how many memtables a write buffer is divided.
+fn memtables_per_write_buffer(cf: Cf) -> u16 {
     match cf {
-        Cf::Default | Cf::Raw => Memtables { number: 8, merged: 8 },
         // Every transaction writes and deletes locks, and a memtable keeps the tombstone of each
         // deleted lock. In a small memtable a cursor has to skip fewer of them.
-        Cf::Lock => Memtables { number: 128, merged: 1 },
-        // Cursors read the records of commits.
-        Cf::Write | Cf::Local => Memtables { number: 1, merged: 1 },
+        Cf::Lock => 128,
+        Cf::Default | Cf::Raw | Cf::Write | Cf::Local => 1,
     }
 }
 

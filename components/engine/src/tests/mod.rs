@@ -9,4 +9,6 @@ mod model;
 mod reclaim;
 #[cfg(feature = "rocksdb")]
 mod rocks;
+#[cfg(feature = "rocksdb")]
+mod stress;
 mod subject;

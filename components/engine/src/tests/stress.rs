@@ -1,0 +1,126 @@
+//! All operations of RocksDB at the same time, with the options of a store. Each thread must finish.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
+
+use util::worker::{Alarm, Thread};
+
+use crate::{
+    Cf, Config, Durability, Engine, KeyRange, Layout, OpenMode, Recovery, Rocks, WriteBatch,
+};
+
+/// The test ends after this number of ingestions.
+const INGESTIONS: u32 = 200;
+
+/// An operation that takes this long hangs.
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// One operation in a directory for its files. The number counts its calls.
+type Operation = fn(&Rocks, &Path, u32);
+
+const BACKGROUND: [(&str, Operation); 5] = [
+    ("write", write),
+    ("read", read),
+    ("flush", |engine, _, _| engine.flush().unwrap()),
+    ("reclaim", |engine, _, _| engine.reclaim().unwrap()),
+    ("checkpoint", checkpoint),
+];
+
+fn cf_of(number: u32) -> Cf {
+    Cf::DATA[number as usize % Cf::DATA.len()]
+}
+
+/// Writes the same value to all column families, next to the ingested keys.
+fn write(engine: &Rocks, _dir: &Path, number: u32) {
+    let mut batch = WriteBatch::new();
+    for cf in Cf::DATA {
+        batch.put(cf, "b", number.to_string());
+        batch.delete(cf, "d");
+    }
+    let durability =
+        if number.is_multiple_of(64) { Durability::Synced } else { Durability::Unsynced };
+    engine.write(&batch, durability).unwrap();
+}
+
+fn read(engine: &Rocks, _dir: &Path, number: u32) {
+    let snapshot = engine.snapshot().unwrap();
+    let values = Cf::DATA.map(|cf| snapshot.get(cf, b"b").unwrap());
+    assert!(values.iter().all(|value| *value == values[0]), "a batch is atomic: {values:?}");
+    snapshot.cursor(cf_of(number), KeyRange::ALL).unwrap().seek_to_last().unwrap();
+    engine.approximate_size(cf_of(number), KeyRange::ALL).unwrap();
+    engine.statistics().unwrap();
+}
+
+fn checkpoint(engine: &Rocks, dir: &Path, _number: u32) {
+    let copy = dir.join("checkpoint");
+    engine.checkpoint(&copy).unwrap();
+    std::fs::remove_dir_all(copy).unwrap();
+}
+
+/// Replaces a range as the installation of a snapshot does. The file overlaps the memtable, so RocksDB must flush.
+fn ingest(engine: &Rocks, dir: &Path, number: u32) {
+    let cf = cf_of(number);
+    let path = dir.join("ingested.sst");
+    let value = number.to_be_bytes();
+    let mut writer = engine.sst_writer(cf, &path).unwrap();
+    writer.put(b"c", &value).unwrap();
+    writer.finish().unwrap();
+    let mut batch = WriteBatch::new();
+    batch.delete_range(cf, "c", "d");
+    engine.write(&batch, Durability::Unsynced).unwrap();
+    engine.ingest(cf, &[path]).unwrap();
+    assert_eq!(engine.get(cf, b"c").unwrap().as_deref(), Some(&value[..]));
+}
+
+#[test]
+fn concurrent_operations_do_not_deadlock() {
+    let home = tempfile::tempdir().unwrap();
+    let path = home.path().join("kv");
+    let mode = OpenMode::CreateIfMissing;
+    let engine = Rocks::open(&path, Layout::Kv, &Config::default(), mode, Recovery::PointInTime);
+    let engine = Arc::new(engine.unwrap());
+    let is_over = Arc::new(AtomicBool::new(false));
+    // The threads are not scoped, because a thread that hangs could not be joined.
+    let spawn = |name: &str, work: Box<dyn FnOnce(&Rocks, &Path) + Send>| {
+        let engine = Arc::clone(&engine);
+        let dir = home.path().to_owned();
+        Thread::spawn(name, &Alarm::ignored(), move || work(&engine, &dir)).unwrap()
+    };
+
+    let (running, all_ended) = sync_channel::<()>(0);
+    let background = BACKGROUND.map(|(name, operation)| {
+        let is_over = Arc::clone(&is_over);
+        let running = running.clone();
+        let repeat = move |engine: &Rocks, dir: &Path| {
+            for number in (0..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                operation(engine, dir, number);
+            }
+            drop(running);
+        };
+        spawn(name, Box::new(repeat))
+    });
+    drop(running);
+    let (report, ingested) = sync_channel(1);
+    let ingest_all = move |engine: &Rocks, dir: &Path| {
+        for number in 0..INGESTIONS {
+            ingest(engine, dir, number);
+            report.send(()).unwrap();
+        }
+    };
+    let ingesting = spawn("ingest", Box::new(ingest_all));
+
+    let finished = (0..INGESTIONS).take_while(|_| ingested.recv_timeout(TIMEOUT).is_ok()).count();
+    is_over.store(true, Ordering::Relaxed);
+    assert_eq!(finished, INGESTIONS as usize, "an ingestion hangs, or has failed");
+    assert_eq!(
+        all_ended.recv_timeout(TIMEOUT),
+        Err(RecvTimeoutError::Disconnected),
+        "an operation hangs"
+    );
+    for thread in background.into_iter().chain([ingesting]) {
+        thread.join().unwrap();
+    }
+}
