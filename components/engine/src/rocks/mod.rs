@@ -8,6 +8,7 @@ mod directory;
 mod failure;
 mod open;
 mod options;
+mod range_tombstones;
 mod read_only;
 mod reclaim;
 mod snapshot;
@@ -118,14 +119,14 @@ impl Rocks {
         let mut handles = [None; Cf::ALL.len()];
         let mut handle =
             |cf: Cf| *handles[cf.index()].get_or_insert_with(|| self.opened.handle(cf));
+        let mut tombstones = range_tombstones::disjoint(batch.ops()).into_iter();
         for op in batch.ops() {
             match op {
                 Op::Put { cf, key, value } => out.put_cf(&handle(*cf), key, value),
                 Op::Delete { cf, key } => out.delete_cf(&handle(*cf), key),
-                Op::DeleteRange { cf, start, end } => {
-                    let range = KeyRange::new(start, end);
-                    if !range.is_empty() {
-                        out.delete_range_cf(&handle(*cf), range.start, explicit_end(range));
+                Op::DeleteRange { cf, .. } => {
+                    for (start, end) in tombstones.next().expect("each range delete has a list") {
+                        out.delete_range_cf(&handle(*cf), start, end);
                     }
                 }
             }

@@ -37,6 +37,9 @@ const RECYCLED_LOGS: usize = 1;
 /// millisecond to skip them.
 const TOMBSTONE_WINDOW: usize = 8192;
 
+/// A memtable with this number of range tombstones is flushed (`range_tombstones.rs`).
+const RANGE_TOMBSTONES_MAX: usize = 128;
+
 /// Creates the block cache that both engines of a store share. This type is read without a mutex,
 /// and determines the size of its entries itself.
 pub(super) fn block_cache(config: &Config) -> Cache {
@@ -83,7 +86,11 @@ pub(super) fn without_preallocation(mut options: Options) -> Options {
 /// Returns the options of a column family.
 pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: Cf) -> Options {
     let engine = engine_config(config, layout);
-    let mut options = Options::default();
+    // The bindings have no setter for this option.
+    let tombstone_limit = format!("memtable_max_range_deletions={RANGE_TOMBSTONES_MAX}");
+    let mut options = Options::default()
+        .get_options_from_string(tombstone_limit)
+        .expect("RocksDB has this option");
     let memtables = memtables_per_write_buffer(cf);
     options.set_write_buffer_size(engine.write_buffer.as_usize() / usize::from(memtables));
     // This must stay 1. Of two concurrent flush requests, RocksDB may drop the second. It then flushes the remaining

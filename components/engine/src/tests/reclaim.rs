@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use rocksdb::WaitForCompactOptions;
+use rocksdb::properties::NUM_ENTRIES_ACTIVE_MEM_TABLE;
 
 use crate::{
     Cf, Compression, Config, Durability, Engine as _, Layout, OpenMode, Recovery, Rocks, WriteBatch,
@@ -111,5 +112,27 @@ fn a_strict_engine_opens_with_a_log_that_it_was_overwriting() {
         let engine = open(dir.path(), Recovery::Strict);
         let found = [0, 1, 99].map(|number| engine.get(CF, &key(number)).unwrap().is_some());
         assert_eq!(found, [last == 1, false, true]);
+    }
+}
+
+#[test]
+fn a_memtable_has_few_range_tombstones_however_they_are_batched() {
+    for per_batch in [1, 1000] {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = open(dir.path(), Recovery::PointInTime);
+        put(&engine, 0..1001, 1);
+        engine.flush().unwrap();
+        let mut batch = WriteBatch::new();
+        for end in 1..=1000 {
+            batch.delete_range(CF, key(0), key(end));
+            if batch.len() == per_batch {
+                engine.write(&std::mem::take(&mut batch), Durability::Unsynced).unwrap();
+            }
+        }
+        let found = [999, 1000].map(|number| engine.get(CF, &key(number)).unwrap().is_some());
+        assert_eq!(found, [false, true]);
+        let entries =
+            engine.db().property_int_value(NUM_ENTRIES_ACTIVE_MEM_TABLE).unwrap().unwrap();
+        assert!(entries <= 128, "{entries} tombstones with batches of {per_batch}");
     }
 }
