@@ -13,27 +13,11 @@
 //! | `answer` | the changes are written | the clients have their answers |
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use util::busy::{Activity, Busy};
 use util::clock::{Clock, Instant};
 use util::metrics::{Amount, Counter, Gauge, Latency, Metrics, Unit};
-
-/// Shows to other threads which step of some work is running. Clones share the count, which is odd during a step.
-#[derive(Clone, Default)]
-pub(crate) struct Steps(Arc<AtomicU64>);
-
-impl Steps {
-    /// Begins or ends a step.
-    pub(crate) fn advance(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn running(&self) -> Option<u64> {
-        let count = self.0.load(Ordering::Relaxed);
-        (count % 2 == 1).then_some(count)
-    }
-}
+use util::progress::Steps;
 
 /// The metrics of the raft thread.
 pub(crate) struct RaftMeters {

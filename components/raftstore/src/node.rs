@@ -24,6 +24,7 @@ use slog::{Logger, info, o};
 use util::Rng;
 use util::clock::Clock;
 use util::metrics::Metrics;
+use util::progress::Steps;
 use util::worker::{self, Alarm, Queue, Tasks, Thread, Worker};
 
 use crate::bootstrap;
@@ -213,6 +214,7 @@ pub struct Node {
     stop: Tasks<Inbound>,
     raft: Thread,
     workers: Vec<Worker>,
+    steps: Vec<(&'static str, Steps)>,
     engines: Engines,
     log: Logger,
 }
@@ -237,14 +239,26 @@ impl Node {
         worker.report();
         campaign_where_alone(&mut worker)?;
         let stop = router.inbox();
-        let (raft, standby) = raft_loop::spawn(worker, clock, tick, alarm)?;
+        let loop_steps = Steps::default();
+        // A stalled loop does not end the step of the log, so the loop comes first.
+        let steps = vec![
+            ("the Raft loop", loop_steps.clone()),
+            ("the Raft log", worker.meters.log_steps.clone()),
+            ("the apply thread", worker.meters.apply_steps.clone()),
+        ];
+        let (raft, standby) = raft_loop::spawn(worker, clock, tick, loop_steps, alarm)?;
         let workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];
-        Ok(Node { router, stop, raft, workers, engines, log })
+        Ok(Node { router, stop, raft, workers, steps, engines, log })
     }
 
     /// Returns the way for commands and messages into the store.
     pub fn router(&self) -> &Router {
         &self.router
+    }
+
+    /// Returns the steps of the work that all writes depend on, each with its name.
+    pub fn steps(&self) -> Vec<(&'static str, Steps)> {
+        self.steps.clone()
     }
 
     /// Makes the scheduler give no more leaders and peers to this store.

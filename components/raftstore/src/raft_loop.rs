@@ -16,6 +16,7 @@ use std::time::Duration;
 use crossbeam_channel::Select;
 use util::busy::Activity;
 use util::clock::Clock;
+use util::progress::Steps;
 use util::ticker::Ticker;
 use util::worker::{Alarm, Runner, Thread, Worker};
 
@@ -29,6 +30,8 @@ struct RaftLoop {
     worker: RaftWorker,
     clock: Arc<dyn Clock>,
     ticker: Ticker,
+    /// Each tick and each iteration is a step.
+    steps: Steps,
     /// Why the store stops. Neither thread runs another turn then.
     failure: Option<String>,
 }
@@ -41,7 +44,7 @@ impl RaftLoop {
     fn step(&mut self) -> Result<()> {
         let mut now = self.clock.now();
         if self.ticker.is_due(now) {
-            self.worker.tick(now)?;
+            self.steps.during(|| self.worker.tick(now))?;
             now = self.clock.now();
         }
         let activity = if self.worker.is_writing() { Activity::Syncing } else { Activity::Waiting };
@@ -49,7 +52,7 @@ impl RaftLoop {
         wait(&self.worker, self.ticker.until_due(now));
         let now = self.clock.now();
         self.worker.meters.begin(Activity::Working, now);
-        self.worker.turn(now)
+        self.steps.during(|| self.worker.turn(now))
     }
 }
 
@@ -58,10 +61,11 @@ pub(crate) fn spawn(
     worker: RaftWorker,
     clock: Arc<dyn Clock>,
     tick: Duration,
+    steps: Steps,
     alarm: &Alarm,
 ) -> Result<(Thread, Worker)> {
     let ticker = Ticker::new(tick, clock.now());
-    let shared = Arc::new(Mutex::new(RaftLoop { worker, clock, ticker, failure: None }));
+    let shared = Arc::new(Mutex::new(RaftLoop { worker, clock, ticker, steps, failure: None }));
     let standby = Standby(Arc::downgrade(&shared));
     let (alive, standby) =
         Worker::spawn_ticking("raft-standby", 1, STANDBY_PERIOD, alarm, standby)?;

@@ -49,6 +49,9 @@ pub struct Config {
     /// Memory from which the sizes of caches and buffers follow. `0` means that of the machine, or the limit of the
     /// cgroup if that is lower. Set it if the store shares the machine.
     pub memory: ByteSize,
+    /// Time without progress of the Raft log or the apply thread after which the store fails `/livez` and exits. Choose
+    /// more than the longest write stall of the engine. `0s` disables the watchdog.
+    pub watchdog_timeout: Period,
     /// Whether the store is cut off from the scheduler and from all other stores, as by a failed network. This is for
     /// drills: clients still reach the store.
     pub cut_off: bool,
@@ -116,6 +119,7 @@ impl Default for Config {
             reflection: false,
             reserve: ByteSize::mib(256),
             memory: ByteSize::new(0),
+            watchdog_timeout: Period::secs(60),
             cut_off: false,
             limits: Limits::default(),
             hot_regions: HotRegions::default(),

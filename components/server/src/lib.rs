@@ -44,3 +44,4 @@ mod tests;
 mod timestamps;
 pub mod transport;
 mod waits;
+mod watchdog;

@@ -37,6 +37,7 @@ use crate::service::{Service, StoreHandle, bounded};
 use crate::standalone;
 use crate::status::{self, NodeStatus};
 use crate::waits;
+use crate::watchdog::Watchdog;
 
 /// Maximum number of concurrent calls on a connection. Further calls wait in the client.
 const CALLS_PER_CONNECTION: u32 = 1024;
@@ -105,9 +106,14 @@ fn run_until(
     let metrics = Metrics::new("tinykv");
     let limiter = Limiter::new(config.limits.calls as usize, config.limits.bytes.as_usize());
     let certificate = ExpiryMeter::new(security.clone(), &metrics);
-    let calls = Arc::clone(&limiter);
-    let status = NodeStatus::new(address.clone(), stopping.clone(), calls, certificate, &metrics);
-    let status = Arc::new(status);
+    let status = Arc::new(NodeStatus::new(
+        address.clone(),
+        stopping.clone(),
+        Arc::clone(failure),
+        Arc::clone(&limiter),
+        certificate,
+        &metrics,
+    ));
     let (source, log) = (Arc::clone(&status) as _, logger.clone());
     let pages = Pages::new(source, metrics.clone(), about.clone(), security.clone(), log);
     let port = open_port(config, pages, logger)?;
@@ -126,10 +132,11 @@ fn run_until(
         return Ok(());
     };
     runtime.spawn(reserve.renew());
-    runtime.spawn(Arc::clone(&disk).watch(logger.clone()));
-    for (_, engine) in &backend_status.engines {
-        runtime.spawn(Arc::clone(&disk).reclaim(Arc::clone(engine), logger.clone()));
-    }
+    watch_disk(&disk, &backend_status, runtime.handle(), logger);
+    let steps = backend_status.steps.clone();
+    let _watchdog =
+        Watchdog::new(steps, config.watchdog_timeout, Arc::clone(failure), logger.clone())
+            .spawn()?;
     status.set_backend(backend_status);
     if let Backend::Member { member, .. } = &backend {
         follow_settings(member, config, about);
@@ -146,10 +153,11 @@ fn run_until(
     // The order matters. After the runtime is dropped, no task uses the storage. Closing the backend then
     // writes everything that was accepted.
     drop(runtime);
+    let closed = backend.close();
+    // If closing hangs, `/livez` still says why.
     if let Some(port) = port {
         port.close();
     }
-    let closed = backend.close();
     if let Some(reason) = failure.reason() {
         return Err(NodeError::Failed(reason.to_owned()));
     }
@@ -157,6 +165,14 @@ fn run_until(
     closed?;
     info!(logger, "stopped");
     Ok(())
+}
+
+/// Starts the tasks that check the free space, and that reclaim the space of deleted keys.
+fn watch_disk(disk: &Arc<Disk>, backend: &status::BackendStatus, runtime: &Handle, log: &Logger) {
+    runtime.spawn(Arc::clone(disk).watch(log.clone()));
+    for (_, engine) in &backend.engines {
+        runtime.spawn(Arc::clone(disk).reclaim(Arc::clone(engine), log.clone()));
+    }
 }
 
 /// Passes the settings that can change at runtime to a store.

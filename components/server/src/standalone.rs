@@ -6,11 +6,13 @@ use engine::{Engine, Layout, Metered, OpenMode, Recovery, Rocks};
 use storage::{GroupWriter, Standalone};
 use util::clock::SystemClock;
 use util::metrics::Metrics;
+use util::progress::Steps;
 use util::worker::{Alarm, Worker};
 
 use crate::config::Config;
 use crate::error::NodeError;
 use crate::status;
+use crate::watchdog::Watched;
 
 /// Maximum number of writes that wait for a sync. Further writes are refused as *busy*.
 const WRITES_WAITING_MAX: usize = 8192;
@@ -27,15 +29,19 @@ pub(crate) fn open(
     let rocks = Rocks::open(&path, Layout::Kv, &config.engine, mode, recovery)?;
     let measured = Metered::new(Arc::new(rocks), Arc::new(SystemClock), metrics, "kv");
     let engine: Arc<dyn Engine> = Arc::new(measured);
-    let status =
-        status::BackendStatus { engines: vec![("kv", Arc::clone(&engine))], membership: None };
+    let steps = Steps::default();
+    let status = status::BackendStatus {
+        engines: vec![("kv", Arc::clone(&engine))],
+        membership: None,
+        steps: vec![("the write thread", steps.clone())],
+    };
     if raftstore::state::store_ident(&*engine)?.is_some() {
         return Err(NodeError::BelongsToCluster { path: config.path.clone() });
     }
     if !config.sync {
         return Ok((Standalone::unsynced(engine)?, None, status));
     }
-    let runner = GroupWriter::new(Arc::clone(&engine));
+    let runner = Watched { runner: GroupWriter::new(Arc::clone(&engine)), steps };
     let (tasks, writer) = Worker::spawn("write", WRITES_WAITING_MAX, alarm, runner)?;
     Ok((Standalone::synced(engine, tasks)?, Some(writer), status))
 }

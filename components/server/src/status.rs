@@ -8,11 +8,13 @@ use proto::tinykvpb::tiny_kv_server::SERVICE_NAME;
 use raftstore::Router;
 use security::ExpiryMeter;
 use serde_json::json;
+use server_common::Failure;
 use server_common::limiter::{LimitMeters, Limiter};
 use server_common::pages::{NotReady, StatusSource};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use util::metrics::{Gauge, Metrics, Unit};
+use util::progress::Steps;
 use util::shutdown::Stopping;
 
 use crate::meters::EngineGauges;
@@ -26,6 +28,8 @@ pub(crate) struct BackendStatus {
     pub(crate) engines: Vec<(&'static str, Arc<dyn Engine>)>,
     /// `None` on a standalone node.
     pub(crate) membership: Option<Membership>,
+    /// The work that all writes depend on, by name.
+    pub(crate) steps: Vec<(&'static str, Steps)>,
 }
 
 /// The membership in a cluster.
@@ -38,6 +42,7 @@ pub(crate) struct Membership {
 pub(crate) struct NodeStatus {
     address: String,
     stopping: Stopping,
+    failure: Arc<Failure>,
     metrics: Metrics,
     limiter: Arc<Limiter>,
     certificate: ExpiryMeter,
@@ -52,6 +57,7 @@ impl NodeStatus {
     pub(crate) fn new(
         address: String,
         stopping: Stopping,
+        failure: Arc<Failure>,
         limiter: Arc<Limiter>,
         certificate: ExpiryMeter,
         metrics: &Metrics,
@@ -63,6 +69,7 @@ impl NodeStatus {
         NodeStatus {
             address,
             stopping,
+            failure,
             metrics,
             limiter,
             certificate,
@@ -139,6 +146,10 @@ impl StatusSource for NodeStatus {
             return Err(NotReady("some regions have no leader, or many entries to apply"));
         }
         Ok(())
+    }
+
+    fn failure(&self) -> Option<&str> {
+        self.failure.reason()
     }
 
     fn measure(&self) {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/metrics` | metrics in the format of Prometheus |
 //! | `/status` | the state of the server, as JSON |
-//! | `/livez` | 200 while the process responds |
+//! | `/livez` | 200 unless the server has failed, otherwise 503 and the reason |
 //! | `/readyz` | 200 if the server can serve calls, otherwise 503 and the reason |
 //! | `/config` | the effective settings, each with its origin |
 //! | `/log-level` | the log level; `PUT` another level to change it until the process ends |
@@ -51,6 +51,11 @@ pub trait StatusSource: Send + Sync + 'static {
 
     /// Returns an error with the reason if the server cannot serve calls.
     fn readiness(&self) -> Result<(), NotReady>;
+
+    /// Returns why the server has failed and must be restarted, if it has.
+    fn failure(&self) -> Option<&str> {
+        None
+    }
 
     /// Updates the metrics that are measured only when a client reads them.
     fn measure(&self) {}
@@ -131,7 +136,7 @@ fn routes(pages: Arc<Pages>) -> Router {
         .route("/", get(|| async { LIST }))
         .route("/metrics", get(metrics))
         .route("/status", get(status))
-        .route("/livez", get(|| async { "ok\n" }))
+        .route("/livez", get(liveness))
         .route("/readyz", get(readiness))
         .route("/config", get(config))
         .method_not_allowed_fallback(|| async { (NOT_ALLOWED, "only GET is answered here\n") })
@@ -180,6 +185,13 @@ async fn metrics(State(pages): Shared) -> Response {
 
 async fn status(State(pages): Shared) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], pages.source.status() + "\n").into_response()
+}
+
+async fn liveness(State(pages): Shared) -> Text {
+    match pages.source.failure() {
+        None => Ok("ok\n".to_owned()),
+        Some(reason) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))),
+    }
 }
 
 async fn readiness(State(pages): Shared) -> Text {

@@ -2,29 +2,48 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use slog::{Logger, info};
+use slog::{Logger, error, info};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::{sleep, timeout};
 use util::shutdown::Trigger;
 use util::worker::{Alarm, Thread};
 
 use crate::Failure;
 
-/// Stops the process gracefully after the first signal, and at once after the second one. Stopping at once
-/// loses no acknowledged write, and a graceful stop may block for ever. The thread handles only signals, so
-/// that it also reacts while other threads wait for a disk.
+/// Time limit of a graceful stop. Kubernetes kills a process after 30 seconds.
+const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Time for the thread of the log to write the last line. It may be blocked, so nothing waits for it.
+const LOG_GRACE: Duration = Duration::from_millis(200);
+
+/// Stops the process gracefully after a signal. If a graceful stop takes too long, whatever has triggered it, or if
+/// another signal arrives, the process exits at once; that loses no acknowledged write. The thread does nothing else,
+/// so it also reacts while other threads wait for a disk.
 pub fn listen_to_signals(trigger: Trigger, logger: Logger) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut signals = {
         let _inside = runtime.enter();
         Signals::listen()?
     };
+    let supervise = async move {
+        tokio::select! {
+            _ = signals.next() => {
+                info!(logger, "stopping after the calls in progress; a second signal stops at once");
+                trigger.ask();
+            }
+            () = trigger.asked() => {}
+        }
+        if timeout(STOP_TIMEOUT, signals.next()).await.is_err() {
+            error!(logger, "the graceful stop has timed out; exiting"; "waited" => ?STOP_TIMEOUT);
+            sleep(LOG_GRACE).await;
+        }
+    };
     let listen = move || {
-        runtime.block_on(signals.next());
-        info!(logger, "stopping after the calls in progress; a second signal stops at once");
-        trigger.ask();
-        runtime.block_on(signals.next());
-        std::process::exit(1);
+        runtime.block_on(supervise);
+        // `std::process::exit` runs the static destructors of RocksDB, which wait for its background threads.
+        signal_hook::low_level::exit(1);
     };
     // The thread is never joined, because it runs until the process ends.
     drop(Thread::spawn("signals", &Alarm::ignored(), listen)?);

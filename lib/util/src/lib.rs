@@ -26,6 +26,7 @@ pub mod clock;
 pub mod flags;
 pub mod log;
 pub mod metrics;
+pub mod progress;
 pub mod reply;
 pub mod settings;
 pub mod shutdown;

@@ -122,6 +122,12 @@ impl Trigger {
         self.0.flag.send_replace(true);
         drop(self.0.sender.lock().take());
     }
+
+    /// Waits for the request. Unlike a [`Stopping`], the caller does not delay [`Stop::join`].
+    pub async fn asked(&self) {
+        // An error would mean that the sender is dropped, but `self` owns it.
+        let _ = self.0.flag.subscribe().wait_for(|asked| *asked).await;
+    }
 }
 
 impl Stopping {

@@ -269,6 +269,8 @@ impl ApplyWorker {
             reports.push(Applied { region, index, term, bytes_written, bytes_deleted, effects });
         }
         self.kv.write(batch, durability(self.context.must_sync))?;
+        // A long backlog is not a stall, as long as batches are written.
+        self.meters.steps.next_step();
         batch.clear();
         self.context.must_sync = false;
         for Applied { region, .. } in &reports {

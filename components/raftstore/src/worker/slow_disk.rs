@@ -17,6 +17,7 @@ use proto::RegionId;
 use proto::metapb::Peer as PeerRecord;
 use proto::raft_serverpb::RaftMessage;
 use slog::{info, warn};
+use util::progress::StallDetector;
 
 use super::raft::RaftWorker;
 use crate::context::Outgoing;
@@ -38,8 +39,8 @@ const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// What a store knows about its own disks, and those of other stores.
 #[derive(Debug, Default)]
 pub(super) struct SlowDisk {
-    log: Watch,
-    apply: Watch,
+    log: StallDetector,
+    apply: StallDetector,
     score: u32,
     is_stalled: bool,
     pub(super) is_slow: bool,
@@ -48,21 +49,6 @@ pub(super) struct SlowDisk {
     /// The regions with a recent transfer. One that fails stops writes, so the next one must not follow at once.
     transferred: BTreeSet<RegionId>,
     transferred_ticks: u32,
-}
-
-/// The step that was running at the last tick, and the number of ticks that it has lasted.
-#[derive(Debug, Default)]
-struct Watch {
-    step: Option<u64>,
-    ticks: u32,
-}
-
-impl Watch {
-    fn tick(&mut self, step: Option<u64>) -> u32 {
-        let is_stuck = step.is_some() && step == self.step;
-        *self = Watch { step, ticks: if is_stuck { self.ticks.saturating_add(1) } else { 0 } };
-        self.ticks
-    }
 }
 
 impl SlowDisk {
@@ -127,7 +113,7 @@ impl RaftWorker {
     fn give_leaders_away(&mut self) {
         let SlowDisk { log, slow_stores, transferred, .. } = &mut self.slow_disk;
         // A follower that responds is better than a log that hangs, even if it is slow.
-        let hangs = log.ticks >= self.context.config.election_ticks;
+        let hangs = log.ticks() >= self.context.config.election_ticks;
         let is_faster = |to: PeerRecord| hangs || !slow_stores.contains(&to.store_id);
         let limit = transferred.len() + TRANSFERS_MAX;
         for id in &self.dirty {

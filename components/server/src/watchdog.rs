@@ -1,0 +1,130 @@
+//! Stops a node whose writes hang.
+//!
+//! A hung disk or a deadlock returns no error, so the node would stay up and serve nothing. Its supervisor can restart
+//! it only if it exits.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use server_common::Failure;
+use slog::{Logger, error};
+use util::progress::{StallDetector, Steps};
+use util::units::Period;
+use util::worker::{Alarm, Runner, Tasks, Worker};
+
+const TICK: Duration = Duration::from_secs(1);
+
+/// Reports a failure if one step of some watched work exceeds the timeout.
+pub(crate) struct Watchdog {
+    watched: Vec<(&'static str, Steps, StallDetector)>,
+    timeout: Period,
+    failure: Arc<Failure>,
+    log: Logger,
+}
+
+impl Watchdog {
+    /// Watches these steps, each with its name. A timeout of zero watches nothing.
+    pub(crate) fn new(
+        steps: Vec<(&'static str, Steps)>,
+        timeout: Period,
+        failure: Arc<Failure>,
+        log: Logger,
+    ) -> Self {
+        let enabled = steps.into_iter().filter(|_| !timeout.get().is_zero());
+        let watched = enabled.map(|(name, steps)| (name, steps, StallDetector::default()));
+        Watchdog { watched: watched.collect(), timeout, failure, log }
+    }
+
+    /// Runs on a thread of its own, which no disk can block, until the returned sender is dropped.
+    pub(crate) fn spawn(self) -> io::Result<Tasks<()>> {
+        // The panic hook stops the process after a panic on this thread.
+        let (alive, worker) = Worker::spawn_ticking("watchdog", 1, TICK, &Alarm::ignored(), self)?;
+        drop(worker);
+        Ok(alive)
+    }
+}
+
+impl Runner for Watchdog {
+    type Task = ();
+
+    fn run(&mut self, (): ()) {}
+
+    fn tick(&mut self) {
+        let timeout = self.timeout;
+        self.watched.retain_mut(|(name, steps, detector)| {
+            let has_timed_out = TICK * detector.tick(steps.running()) >= timeout.get();
+            if has_timed_out {
+                let reason = format!(
+                    "{name} has made no progress for {timeout}; check the disk, and restart the store"
+                );
+                error!(self.log, "the store hangs, and stops"; "error" => &reason);
+                self.failure.report(&reason);
+            }
+            !has_timed_out
+        });
+    }
+}
+
+/// A runner whose calls are steps.
+pub(crate) struct Watched<R> {
+    pub(crate) runner: R,
+    pub(crate) steps: Steps,
+}
+
+impl<R: Runner> Runner for Watched<R> {
+    type Task = R::Task;
+
+    fn run(&mut self, task: R::Task) {
+        self.steps.during(|| self.runner.run(task));
+    }
+
+    fn flush(&mut self) {
+        self.steps.during(|| self.runner.flush());
+    }
+
+    fn tick(&mut self) {
+        self.steps.during(|| self.runner.tick());
+    }
+
+    fn stop(&mut self) {
+        self.steps.during(|| self.runner.stop());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use util::shutdown::Stop;
+
+    use super::*;
+
+    /// Returns the failure after 100 ticks. Before each tick, `work` gets the steps and the number of the tick.
+    fn failure_after(timeout: u64, work: impl Fn(&Steps, u32)) -> Option<String> {
+        let stop = Stop::new();
+        let failure = Arc::new(Failure::new(stop.trigger()));
+        let steps = Steps::default();
+        let watched = vec![("idle work", Steps::default()), ("the work", steps.clone())];
+        let log = Logger::root(slog::Discard, slog::o!());
+        let mut watchdog = Watchdog::new(watched, Period::secs(timeout), Arc::clone(&failure), log);
+        steps.advance();
+        for tick in 0..100 {
+            work(&steps, tick);
+            watchdog.tick();
+        }
+        assert_eq!(stop.stopping().is_asked(), failure.reason().is_some());
+        failure.reason().map(str::to_owned)
+    }
+
+    #[test]
+    fn only_a_step_that_exceeds_the_timeout_stops_the_node() {
+        let slow_steps = |steps: &Steps, tick: u32| {
+            if tick.is_multiple_of(20) {
+                steps.next_step();
+            }
+        };
+        assert_eq!(failure_after(20, slow_steps), None);
+        let reason = failure_after(19, slow_steps).unwrap();
+        assert!(reason.starts_with("the work has made no progress for 19s"), "{reason}");
+        assert_eq!(failure_after(0, |_, _| ()), None);
+    }
+}

@@ -1,0 +1,59 @@
+//! Shows to other threads whether a thread makes progress.
+//!
+//! The thread marks the beginning and the end of each step in its [`Steps`]. Another thread samples them once per tick
+//! with a [`StallDetector`]. It counts ticks and not time, so a pause of the whole process does not look like a stall.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The steps of some work. Clones share the count, which is odd during a step.
+#[derive(Clone, Debug, Default)]
+pub struct Steps(Arc<AtomicU64>);
+
+impl Steps {
+    /// Begins or ends a step.
+    pub fn advance(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Ends the running step, and begins the next one.
+    pub fn next_step(&self) {
+        self.0.fetch_add(2, Ordering::Relaxed);
+    }
+
+    /// Runs `work` as one step.
+    pub fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.advance();
+        let result = work();
+        self.advance();
+        result
+    }
+
+    /// Returns the number of the running step, or `None` between two steps.
+    pub fn running(&self) -> Option<u64> {
+        let count = self.0.load(Ordering::Relaxed);
+        (count % 2 == 1).then_some(count)
+    }
+}
+
+/// Counts for how many ticks the same step has been running.
+#[derive(Debug, Default)]
+pub struct StallDetector {
+    step: Option<u64>,
+    ticks: u32,
+}
+
+impl StallDetector {
+    /// Takes the step that is [running](Steps::running) at this tick, and returns [`ticks`](Self::ticks).
+    pub fn tick(&mut self, step: Option<u64>) -> u32 {
+        let is_stalled = step.is_some() && step == self.step;
+        self.ticks = if is_stalled { self.ticks.saturating_add(1) } else { 0 };
+        self.step = step;
+        self.ticks
+    }
+
+    /// Returns the number of ticks since the running step was first seen.
+    pub fn ticks(&self) -> u32 {
+        self.ticks
+    }
+}
