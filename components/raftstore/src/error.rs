@@ -140,6 +140,21 @@ pub enum Error {
         hint: &'static str,
     },
 
+    /// The log of a peer ends before entries that the peer has acknowledged.
+    #[error(
+        "the log of region {region} ends at entry {last_index}, but this store has acknowledged entry {acknowledged}, so \
+         its data directory is an older copy; start the store on its current directory, or if that is lost, run \
+         `tinykv-ctl store forget` and start on an empty directory (see docs/operations/recover.md)"
+    )]
+    LostEntries {
+        /// The region.
+        region: u64,
+        /// The last entry of the log.
+        last_index: u64,
+        /// An entry that the leader knows to be on this store.
+        acknowledged: u64,
+    },
+
     /// The scheduler has lost its data, so it would found another cluster on the data of this one.
     #[error(
         "this store has data, but its scheduler knows no cluster {cluster}; start the scheduler with the data \

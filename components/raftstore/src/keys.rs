@@ -6,6 +6,7 @@
 //! | kv | `01 02` | [`StoreIdent`](proto::raft_serverpb::StoreIdent): cluster id and store id |
 //! | kv | `01 gc-safe-point` | the [safe point](crate::safe_point), which TinyKV does not have |
 //! | raft | `01 04` | the longest promise not to vote that may still hold after a restart, in microseconds |
+//! | raft | `01 store-epoch` | [`StoreEpoch`](proto::metapb::StoreEpoch): tells this directory from its older copies |
 //! | raft | `01 02 region 01 index` | [`Entry`](proto::eraftpb::Entry): the log |
 //! | raft | `01 02 region 02` | [`RaftLocalState`](proto::raft_serverpb::RaftLocalState): term, vote, and the end of the log |
 //! | raft | `01 02 region 04` | [`Region`](proto::metapb::Region): the peer for which a message created this log |
@@ -49,6 +50,9 @@ pub const SAFE_POINT: &[u8] = b"\x01gc-safe-point";
 
 /// The copy from which lost records of the scheduler are rebuilt.
 pub const RECORDS_COPY: &[u8] = b"\x01records-copy";
+
+/// The epoch of the data directory.
+pub const STORE_EPOCH: &[u8] = b"\x01store-epoch";
 
 fn region_key(kind: u8, region: RegionId, suffix: u8) -> Vec<u8> {
     let mut key = Vec::with_capacity(19);

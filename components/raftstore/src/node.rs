@@ -179,8 +179,13 @@ pub fn bootstrap_store(
             id
         }
     };
-    let (address, format) = (address.to_owned(), engine::FORMAT);
-    let store = Store { id: id.get(), address, format, ..Store::default() };
+    let store = Store {
+        id: id.get(),
+        address: address.to_owned(),
+        format: engine::FORMAT,
+        epoch: Some(state::store_epoch(&*engines.raft)?),
+        ..Store::default()
+    };
     let prepared = match bootstrap::prepared(engines)? {
         None if scheduler.is_bootstrapped().map_err(refused)? => None,
         None if !state::region_states(&*engines.kv)?.is_empty() => {

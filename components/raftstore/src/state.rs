@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use engine::{Cf, Engine, WriteBatch};
+use engine::{Cf, Durability, Engine, WriteBatch};
 use prost::Message;
 use proto::eraftpb::{HardState, Snapshot};
-use proto::metapb::{Region, RegionEpoch};
+use proto::metapb::{Region, RegionEpoch, StoreEpoch};
 use proto::raft_serverpb::{
     PeerState, RaftApplyState, RaftLocalState, RaftTruncatedState, RegionLocalState, StoreIdent,
 };
@@ -74,6 +74,19 @@ pub fn store_ident(kv: &dyn Engine) -> Result<Option<StoreIdent>> {
 /// Returns the store's copy of the scheduler's records.
 pub fn records_copy(kv: &dyn Engine) -> Result<Option<RecordsCopy>> {
     load(kv, keys::RECORDS_COPY, "copy of the scheduler's records", RegionId::INVALID)
+}
+
+/// Returns the epoch of the data directory.
+pub fn store_epoch(raft: &dyn Engine) -> Result<StoreEpoch> {
+    let saved = load(raft, keys::STORE_EPOCH, "epoch", RegionId::INVALID)?;
+    Ok(saved.unwrap_or(StoreEpoch { previous: 0, current: 1 }))
+}
+
+/// Writes the epoch of the data directory, and syncs it.
+pub fn save_store_epoch(raft: &dyn Engine, epoch: StoreEpoch) -> Result<()> {
+    let mut batch = WriteBatch::new();
+    batch.put(Cf::Local, keys::STORE_EPOCH, epoch.encode_to_vec());
+    Ok(raft.write(&batch, Durability::Synced)?)
 }
 
 /// Returns the [safe point](crate::safe_point) on disk; zero on a new disk.

@@ -27,6 +27,13 @@ pub enum Error {
         "store {0} is tombstone and cannot come back; start a store with an empty directory instead"
     )]
     StoreTombstone(u64),
+    /// The store has already run on a newer state of its data directory.
+    #[error(
+        "the data directory is an older copy of that of store {0}, and lacks votes and writes that the store has \
+         acknowledged; start the store on its current directory, or if that is lost, run `tinykv-ctl store forget {0}` and \
+         start on an empty directory (see docs/operations/recover.md)"
+    )]
+    StoreOutdated(u64),
     /// There is no region with this id, or at this key.
     #[error("region not found{}", .0.map_or_else(String::new, |id| format!(": {id}")))]
     RegionNotFound(Option<u64>),

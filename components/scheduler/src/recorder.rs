@@ -171,9 +171,17 @@ impl Recorder {
             make_record(&core)?
         };
         self.save(&[Record::Store(store.clone())])?;
-        info!(self.logger, "a store is registered"; "store" => store.id, "addr" => &store.address,
-            "state" => store.state().as_str_name(), "drained" => store.is_drained);
-        self.state.core().put_store(store, self.state.clock.now());
+        let mut core = self.state.core();
+        let is_renewal = core
+            .cluster
+            .stores
+            .get(store.id)
+            .is_some_and(|known| store == Store { epoch: store.epoch, ..known.meta.clone() });
+        if !is_renewal {
+            info!(self.logger, "a store is registered"; "store" => store.id, "addr" => &store.address,
+                "state" => store.state().as_str_name(), "drained" => store.is_drained);
+        }
+        core.put_store(store, self.state.clock.now());
         Ok(())
     }
 

@@ -10,6 +10,17 @@ use util::worker::Panicked;
 /// Why a node stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
+    /// The data directory is a copy of that of a running store.
+    #[error(
+        "the data directory is a clone of that of store {store}, which is running at {original}; to add a store, start \
+         it on an empty directory; to move the store, stop it before you copy its directory"
+    )]
+    Cloned {
+        /// The id of the store.
+        store: u64,
+        /// The address of the running store.
+        original: String,
+    },
     /// The engine cannot open the data.
     #[error(transparent)]
     Engine(#[from] engine::Error),

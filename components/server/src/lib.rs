@@ -27,6 +27,7 @@ pub mod config;
 mod disk;
 pub mod error;
 mod hot;
+mod identity;
 mod labels;
 mod machine;
 mod member;

@@ -28,6 +28,7 @@ use util::worker::{Alarm, Thread};
 use crate::config::Config;
 use crate::error::NodeError;
 use crate::hot::Watcher;
+use crate::identity::{self, Renewer};
 use crate::meters::StreamMeters;
 use crate::records::Copier;
 use crate::scheduler_adapter::SchedulerAdapter;
@@ -41,6 +42,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often the store checks whether the transfer is complete.
 const TRANSFER_CHECK_PERIOD: Duration = Duration::from_millis(50);
+
+/// The shortest pause between two copies of the scheduler's metadata, and between two renewals of the epoch.
+const RENEWAL_PERIOD_MIN: Duration = Duration::from_secs(1);
 
 /// What a store needs to join its cluster.
 pub(crate) struct ClusterContext<'a> {
@@ -76,15 +80,13 @@ impl Member {
         log: &Logger,
     ) -> Result<(Member, Replicated), NodeError> {
         let ClusterContext { address, security, scheduler, runtime } = context;
-        let engines = Engines::open(&config.path, &config.engine, OpenMode::CreateIfMissing)?;
-        let measured = |engine, name: &str| -> Arc<dyn Engine> {
-            Arc::new(Metered::new(engine, Arc::new(SystemClock), metrics, name))
-        };
-        let engines = Engines::new(measured(engines.kv, "kv"), measured(engines.raft, "raft"));
+        let engines = open_engines(config, metrics)?;
         let cluster = scheduler.cluster();
+        identity::reject_clone(&*engines.kv, address, &scheduler)?;
         let store = raftstore::bootstrap_store(&engines, &*scheduler, cluster, address)?;
         info!(log, "joined the cluster"; "cluster" => cluster, "store" => store.id);
         let copier = Copier::open(config, Arc::clone(&engines.kv), &scheduler)?;
+        let renewer = Renewer::open(Arc::clone(&engines.raft), store.clone(), &scheduler)?;
 
         let snapshots = open_snapshots(config, log)?;
         let resolver = Arc::clone(&scheduler) as Arc<dyn Resolver>;
@@ -120,7 +122,9 @@ impl Member {
         let (storage, responses) = Replicated::new(node.router().clone()).for_runtime();
         runtime.spawn(responses);
         let watcher = Watcher::new(config, &storage, Arc::clone(&engines.kv), log.clone());
-        let collector = spawn_collector(node.router(), watcher, copier, &scheduler, alarm, log)?;
+        let collector = Collector::new(node.router().clone());
+        let tasks = PeriodicTasks { collector, watcher, copier, renewer };
+        let collector = tasks.spawn(config, Arc::clone(&scheduler), alarm, log.clone())?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
         let member = Member {
@@ -253,26 +257,43 @@ fn transfer_leader(router: &Router, view: RegionView, mut others: Vec<Peer>) {
     router.command(header, command, reply);
 }
 
-/// Starts the thread that collects garbage, watches for hot regions and copies the records until `scheduler` is closed.
-fn spawn_collector(
-    router: &Router,
+/// The periodic tasks of a store that need the scheduler. They share a thread, which they may block.
+struct PeriodicTasks {
+    collector: Collector,
     watcher: Watcher,
     copier: Copier,
-    scheduler: &Arc<SchedulerAdapter>,
-    alarm: &Alarm,
-    log: &Logger,
-) -> std::io::Result<Thread> {
-    let collector = Collector::new(router.clone());
-    let (scheduler, log) = (Arc::clone(scheduler), log.clone());
-    Thread::spawn("collector", alarm, move || {
-        scheduler.run_until_closed(async {
-            tokio::join!(
-                crate::collector::run(collector, &scheduler, &log),
-                watcher.run(&scheduler),
-                copier.run(&scheduler)
-            );
-        });
-    })
+    renewer: Renewer,
+}
+
+impl PeriodicTasks {
+    /// Runs the tasks until `scheduler` is closed.
+    fn spawn(
+        self,
+        config: &Config,
+        scheduler: Arc<SchedulerAdapter>,
+        alarm: &Alarm,
+        log: Logger,
+    ) -> std::io::Result<Thread> {
+        let period = config.raftstore.store_heartbeat_period.get().max(RENEWAL_PERIOD_MIN);
+        Thread::spawn("collector", alarm, move || {
+            scheduler.run_until_closed(async {
+                tokio::join!(
+                    crate::collector::run(self.collector, &scheduler, &log),
+                    self.watcher.run(&scheduler),
+                    self.copier.run(period, &scheduler),
+                    self.renewer.run(period, &scheduler),
+                );
+            });
+        })
+    }
+}
+
+fn open_engines(config: &Config, metrics: &Metrics) -> Result<Engines, NodeError> {
+    let engines = Engines::open(&config.path, &config.engine, OpenMode::CreateIfMissing)?;
+    let measured = |engine, name: &str| -> Arc<dyn Engine> {
+        Arc::new(Metered::new(engine, Arc::new(SystemClock), metrics, name))
+    };
+    Ok(Engines::new(measured(engines.kv, "kv"), measured(engines.raft, "raft")))
 }
 
 fn open_snapshots(config: &Config, log: &Logger) -> Result<Arc<SnapManager>, NodeError> {

@@ -15,16 +15,12 @@ use crate::config::Config;
 use crate::error::NodeError;
 use crate::scheduler_adapter::SchedulerAdapter;
 
-/// The shortest pause between two copies.
-const PERIOD_MIN: Duration = Duration::from_secs(1);
-
 const OUTDATED: &str = "the timestamps of the scheduler have gone back, so its records are outdated; \
                         stop it, and rebuild them (see docs/operations/recover.md)";
 
 pub(crate) struct Copier {
     kv: Arc<dyn Engine>,
     schedulers: Vec<String>,
-    period: Duration,
 }
 
 impl Copier {
@@ -35,16 +31,15 @@ impl Copier {
         scheduler: &SchedulerAdapter,
     ) -> Result<Self, NodeError> {
         let schedulers = config.scheduler.split(',').map(|it| it.trim().to_owned()).collect();
-        let period = config.raftstore.store_heartbeat_period.get().max(PERIOD_MIN);
-        let (copier, mut outcome) = (Copier { kv, schedulers, period }, Ok(()));
-        scheduler.run_until_closed(async { outcome = copier.copy(scheduler).await });
-        outcome.map(|()| copier)
+        let copier = Copier { kv, schedulers };
+        scheduler.run_until_closed(copier.copy(scheduler)).transpose()?;
+        Ok(copier)
     }
 
     /// Renews the copy until the future is dropped. A write may block the thread.
-    pub(crate) async fn run(self, scheduler: &SchedulerAdapter) {
+    pub(crate) async fn run(self, period: Duration, scheduler: &SchedulerAdapter) {
         loop {
-            tokio::time::sleep(self.period).await;
+            tokio::time::sleep(period).await;
             if let Err(error) = self.copy(scheduler).await {
                 scheduler.failure.report(&error.to_string());
                 return;

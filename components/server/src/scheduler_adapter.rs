@@ -173,22 +173,26 @@ impl SchedulerAdapter {
             timestamp = self.client.with_own_connection(RETRY_PAUSE).timestamp().await;
         }
         let timestamp = timestamp.ok()?.get();
-        let stores = self.client.stores(true).await.ok()?;
+        let mut stores = self.client.stores(true).await.ok()?;
+        // A rebuilt scheduler must accept the directories from which it was rebuilt, whatever their age.
+        for store in &mut stores {
+            store.epoch = None;
+        }
         let addresses = stores.iter().map(|store| (store.id, store.address.clone()));
         self.addresses.lock().expect(UNPOISONED).extend(addresses);
         let cluster = Some(self.client.cluster_config().await.ok()?);
         Some(RecordsCopy { cluster, stores, timestamp, schedulers: Vec::new() })
     }
 
-    /// Runs `work` on the calling thread until the store stops.
-    pub(crate) fn run_until_closed(&self, work: impl Future<Output = ()>) {
+    /// Runs `work` on the calling thread. Returns `None` if the store stops first.
+    pub(crate) fn run_until_closed<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut is_closed = self.is_closed.subscribe();
         self.runtime.block_on(async {
             tokio::select! {
-                () = work => {}
-                _ = is_closed.wait_for(|is_closed| *is_closed) => {}
+                result = work => Some(result),
+                _ = is_closed.wait_for(|is_closed| *is_closed) => None,
             }
-        });
+        })
     }
 
     /// Reports the waits for locks, and returns those at other stores. Returns `None` if the scheduler
@@ -214,7 +218,8 @@ impl SchedulerAdapter {
         *self.heat.lock().expect(UNPOISONED) = (calls, regions);
     }
 
-    fn labelled(&self, store: &Store) -> Store {
+    /// Adds the labels of this store to its registration.
+    pub(crate) fn labelled(&self, store: &Store) -> Store {
         let Labels { zone, host } = self.labels.clone();
         Store { zone, host, ..store.clone() }
     }
@@ -238,20 +243,14 @@ impl SchedulerAdapter {
         if self.cut_off.is_on() {
             return Err(cut_off());
         }
-        let mut is_closed = self.is_closed.subscribe();
-        self.runtime.block_on(async {
-            tokio::select! {
-                answer = call => answer.map_err(|error| {
-                    if matches!(error.cause(), Cause::Tombstone(_)) {
-                        // The store has no region any more, or its regions work without it.
-                        self.failure.dismiss("the store was removed from the cluster");
-                    }
-                    SchedulerError(error.to_string())
-                }),
-                _ = is_closed.wait_for(|is_closed| *is_closed) => {
-                    Err(SchedulerError("the store stops".to_owned()))
-                }
+        let response = self.run_until_closed(call);
+        let response = response.ok_or_else(|| SchedulerError("the store stops".to_owned()))?;
+        response.map_err(|error| {
+            if matches!(error.cause(), Cause::Tombstone(_)) {
+                // The store has no region any more, or its regions work without it.
+                self.failure.dismiss("the store was removed from the cluster");
             }
+            SchedulerError(error.to_string())
         })
     }
 }

@@ -86,6 +86,10 @@ pub enum Cause {
     #[error("the store was removed: {0}")]
     Tombstone(String),
 
+    /// The store runs on an older copy of its data directory.
+    #[error("{0}")]
+    Outdated(String),
+
     /// The requested object does not exist.
     #[error("not found: {0}")]
     NotFound(String),
@@ -163,6 +167,7 @@ impl Error {
             | Cause::Aborted(_)
             | Cause::AlreadyBootstrapped
             | Cause::Tombstone(_)
+            | Cause::Outdated(_)
             | Cause::NotFound(_)
             | Cause::ForeignCluster(_)
             | Cause::Refused(_)
@@ -276,6 +281,7 @@ mod tests {
             (Cause::NotBootstrapped, (true, false)),
             (Cause::AlreadyBootstrapped, (false, false)),
             (Cause::Tombstone(text()), (false, false)),
+            (Cause::Outdated(text()), (false, false)),
             (Cause::NotFound(text()), (false, false)),
             (Cause::ForeignCluster(text()), (false, false)),
             (Cause::Refused(text()), (false, false)),

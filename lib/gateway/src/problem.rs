@@ -93,6 +93,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
         Cause::Aborted(_)
         | Cause::AlreadyBootstrapped
         | Cause::Tombstone(_)
+        | Cause::Outdated(_)
         | Cause::NotFound(_)
         | Cause::ForeignCluster(_)
         | Cause::Malformed(_) => (

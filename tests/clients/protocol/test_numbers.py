@@ -20,6 +20,7 @@ KNOWN = {
     "metapb.Store.format = 101: unused",
     "metapb.Store.zone = 120: unused",
     "metapb.Store.host = 121: unused",
+    "metapb.Store.epoch = 122: unused",
     # Our own, in the heartbeats of stores.
     "schedulerpb.StoreStats.is_slow = 110: unused",
     "schedulerpb.StoreStats.calls = 120: unused",

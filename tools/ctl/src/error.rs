@@ -102,6 +102,7 @@ impl From<tinykv_client::Error> for CtlError {
             Cause::Aborted(_)
             | Cause::AlreadyBootstrapped
             | Cause::Tombstone(_)
+            | Cause::Outdated(_)
             | Cause::Refused(_)
             | Cause::Invalid(_) => (Exit::Failed, ""),
         };

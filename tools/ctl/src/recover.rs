@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use engine::{Engines, OpenMode};
+use proto::metapb::StoreEpoch;
 use proto::raft_serverpb::StoreIdent;
 use proto::{RegionId, StoreId};
 use raftstore::recover::{Gap, Loss, Recovered, Recovery, recover};
@@ -22,6 +23,9 @@ use crate::output::{Cell, Output, Table};
 
 const INSTALL_FIRST: &str = "start this store until it logs `snapshot installed` or `the snapshot was damaged`, stop it, \
                              and run this command again";
+
+/// The named directories are the newest that are left, so the scheduler must accept them even if they are older copies.
+const ALWAYS_ACCEPTED: StoreEpoch = StoreEpoch { previous: u64::MAX, current: 1 };
 
 /// Shows the regions without a majority. Recovers them if `lost` names all stores that are missing.
 pub(crate) fn run(dirs: &[PathBuf], lost: Option<&[u64]>, form: Form) -> Result<Output> {
@@ -57,6 +61,9 @@ pub(crate) fn run(dirs: &[PathBuf], lost: Option<&[u64]>, form: Form) -> Result<
         }
         check_missing(&found, lost)?;
         found = recover(&stores, now, true)?;
+        for engines in stores.values() {
+            state::save_store_epoch(&*engines.raft, ALWAYS_ACCEPTED)?;
+        }
     }
     Ok(describe(&found, &stores.into_keys().collect::<Vec<_>>(), writes, form))
 }

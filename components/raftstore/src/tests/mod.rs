@@ -19,6 +19,7 @@ mod learners;
 mod leases;
 mod log_gc;
 mod look;
+mod lost_entries;
 mod machine;
 mod merges;
 mod net;

@@ -610,6 +610,7 @@ impl RaftWorker {
         if !peer.stage.takes_messages() {
             return Ok(());
         }
+        peer.check_no_entries_lost(&envelope, &message)?;
         peer.negotiate_sleep(&self.context, &message, envelope.sleep_index)?;
         if let Some(snapshot) = &message.snapshot {
             if !peer.could_use_snapshot(snapshot.index()) {

@@ -224,6 +224,9 @@ impl Stores {
         if wanted.state() == StoreState::Tombstone {
             return Err(Error::invalid("a store becomes tombstone when nothing is left on it"));
         }
+        if known.is_some_and(|known| is_outdated(wanted, &known.meta)) {
+            return Err(Error::StoreOutdated(wanted.id));
+        }
         if is_wildcard(&wanted.address) {
             return Err(Error::invalid(format!(
                 "other machines cannot reach a store at {}; set its advertise-addr",
@@ -249,6 +252,7 @@ impl Stores {
         let mut record = known.map_or_else(|| wanted.clone(), |store| store.meta.clone());
         record.address.clone_from(&wanted.address);
         record.format = wanted.format;
+        record.epoch = wanted.epoch.or(record.epoch);
         record.zone.clone_from(&wanted.zone);
         record.host.clone_from(&wanted.host);
         // A registration can make a store leave the cluster. A restart of that store does not cancel this.
@@ -298,6 +302,14 @@ impl Stores {
     }
 }
 
+/// Returns whether the scheduler has recorded an epoch that the data directory of a store does not know.
+fn is_outdated(wanted: &metapb::Store, known: &metapb::Store) -> bool {
+    let (Some(claimed), Some(recorded)) = (wanted.epoch, known.epoch) else {
+        return false;
+    };
+    recorded.current > claimed.previous && recorded.current != claimed.current
+}
+
 /// Checks that two stores understand each other's messages. So a cluster can be upgraded store by store, one format at
 /// a time.
 fn check_format(wanted: &metapb::Store, other: &metapb::Store) -> Result<()> {
@@ -325,6 +337,29 @@ fn is_wildcard(address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_older_copy_of_a_directory_is_rejected() {
+        let mut stores = Stores::default();
+        for (what, epoch, is_accepted) in [
+            ("a new directory", Some((0, 1)), true),
+            ("a renewal", Some((1, 20)), true),
+            ("its retry", Some((1, 20)), true),
+            ("a copy from before the renewal", Some((0, 1)), false),
+            ("a copy that has renewed by itself", Some((1, 30)), false),
+            ("a caller that is no store", None, true),
+            ("the copy again", Some((1, 30)), false),
+            ("a store that is ahead of the scheduler", Some((40, 50)), true),
+        ] {
+            let epoch = epoch.map(|(previous, current)| metapb::StoreEpoch { previous, current });
+            let wanted = metapb::Store { id: 1, epoch, ..Default::default() };
+            match stores.registered(&wanted) {
+                Ok(record) if is_accepted => stores.put(record, Instant::default()),
+                Err(Error::StoreOutdated(1)) if !is_accepted => {}
+                other => panic!("{what}: {other:?}"),
+            }
+        }
+    }
 
     #[test]
     fn a_store_registers_only_if_all_others_understand_it() {

@@ -1,7 +1,7 @@
 //! Converts errors to gRPC statuses and to the errors of `schedulerpb`. Only this file creates them.
 //!
 //! TinySQL's client does not read the header of a response, so a failed call must return a gRPC status. Stores
-//! look for three errors in the header; these are returned there, as in Go TinyKV. A client that reads
+//! look for four errors in the header; these are returned there, as in Go TinyKV. A client that reads
 //! `mismatch cluster id` in any error stops its process. So only a request for another cluster gets this text.
 
 use std::sync::Arc;
@@ -40,6 +40,7 @@ pub fn refused(state: &State, error: &Error) -> Result<Option<ResponseHeader>, S
         Error::NotBootstrapped => ErrorType::NotBootstrapped,
         Error::AlreadyBootstrapped => ErrorType::AlreadyBootstrapped,
         Error::StoreTombstone(_) => ErrorType::StoreTombstone,
+        Error::StoreOutdated(_) => ErrorType::StoreOutdated,
         Error::StoreNotFound(_)
         | Error::RegionNotFound(_)
         | Error::Stale { .. }
@@ -95,9 +96,10 @@ pub fn counted<T: Message>(permit: Option<Arc<Permit>>, response: T) -> Answer<T
 /// Returns the gRPC status of an error.
 pub fn status(error: &Error) -> Status {
     let code = match error {
-        Error::NotBootstrapped | Error::AlreadyBootstrapped | Error::StoreTombstone(_) => {
-            Code::FailedPrecondition
-        }
+        Error::NotBootstrapped
+        | Error::AlreadyBootstrapped
+        | Error::StoreTombstone(_)
+        | Error::StoreOutdated(_) => Code::FailedPrecondition,
         Error::StoreNotFound(_) | Error::RegionNotFound(_) => Code::NotFound,
         Error::Stale { .. } => Code::Aborted,
         Error::Invalid(_) => Code::InvalidArgument,

@@ -15,6 +15,7 @@ use proto::calls::Effect;
 use proto::eraftpb::{ConfChangeType, HardState};
 use proto::kvrpcpb::Context;
 use proto::metapb::Peer;
+use proto::raft_serverpb::StoreIdent;
 use proto::raft_serverpb::{Done, PeerState, RaftApplyState};
 use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{
@@ -299,7 +300,11 @@ impl TinyKvExt for Service {
         let count = hottest.len() + left_out;
         let regions = region_loads(hottest);
         let regions_left_out = (count - regions.len()) as u64;
-        Ok(Response::new(StoreLoadResponse { reads, writes, regions, regions_left_out }))
+        let ident = self.store.as_ref().map(|store| StoreIdent {
+            cluster_id: store.cluster,
+            store_id: store.router.store().get(),
+        });
+        Ok(Response::new(StoreLoadResponse { reads, writes, regions, regions_left_out, ident }))
     }
 
     async fn scan_changes(

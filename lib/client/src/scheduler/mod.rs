@@ -226,6 +226,7 @@ fn header_error(header: Option<&ResponseHeader>) -> Option<Cause> {
         Ok(ErrorType::NotBootstrapped) => Some(Cause::NotBootstrapped),
         Ok(ErrorType::AlreadyBootstrapped) => Some(Cause::AlreadyBootstrapped),
         Ok(ErrorType::StoreTombstone) => Some(Cause::Tombstone(message())),
+        Ok(ErrorType::StoreOutdated) => Some(Cause::Outdated(message())),
         Ok(ErrorType::RegionNotFound) => Some(Cause::NotFound(message())),
         Ok(ErrorType::Unknown | ErrorType::IncompatibleVersion) | Err(_) => {
             Some(Cause::Refused(message()))

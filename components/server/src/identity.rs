@@ -1,0 +1,103 @@
+//! Lets only one process, on the newest state of the data directory, act as a store.
+//!
+//! An older copy of a directory, such as a restored virtual machine, has forgotten votes and acknowledged entries. A
+//! clone would vote a second time. Either can lose committed writes, so both must stop before their peers start.
+//!
+//! The directory has an *epoch*, which the store renews at its start and then periodically. The store syncs the new
+//! epoch, and then registers with it. The scheduler records it, and from then on rejects every copy that lacks it:
+//!
+//! ```text
+//!   directory   (10, 20) ──────► (20, 30) ──► accepted       the scheduler records 30
+//!                   └── copy ──► (10, 20) ──► rejected       it does not know 30
+//! ```
+//!
+//! A copy that is younger than one period still passes. As a clone it is rejected because the original responds. As a
+//! restored directory it is stopped by the first leader that misses an acknowledged entry (`raftstore`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::Engine;
+use proto::metapb::{Store, StoreEpoch};
+use raftstore::state;
+use tinykv_client::error::Cause;
+
+use crate::error::NodeError;
+use crate::scheduler_adapter::SchedulerAdapter;
+
+/// Fails if the store of this directory is running at another address.
+pub(crate) fn reject_clone(
+    kv: &dyn Engine,
+    address: &str,
+    scheduler: &SchedulerAdapter,
+) -> Result<(), NodeError> {
+    let Some(ident) = state::store_ident(kv)? else { return Ok(()) };
+    let find_original = async {
+        let registered = scheduler.client.store(ident.store_id).await.ok()??;
+        if registered.address == address {
+            return None;
+        }
+        let response = scheduler.stores.admin().store_load(ident.store_id).await.ok()?;
+        (response.ident == Some(ident)).then_some(registered.address)
+    };
+    match scheduler.run_until_closed(find_original).flatten() {
+        Some(original) => Err(NodeError::Cloned { store: ident.store_id, original }),
+        None => Ok(()),
+    }
+}
+
+/// Renews the epoch of the data directory.
+pub(crate) struct Renewer {
+    raft: Arc<dyn Engine>,
+    /// The registration, with the epoch that is on disk.
+    store: Store,
+    /// Whether the scheduler is known to have recorded that epoch. Only then may the next one follow. Otherwise a
+    /// copy could overtake the scheduler by restarting.
+    is_recorded: bool,
+}
+
+impl Renewer {
+    /// Takes the registration that the scheduler has just accepted, and renews it before the peers start.
+    pub(crate) fn open(
+        raft: Arc<dyn Engine>,
+        store: Store,
+        scheduler: &SchedulerAdapter,
+    ) -> Result<Self, NodeError> {
+        let mut renewer = Renewer { raft, store, is_recorded: true };
+        scheduler.run_until_closed(renewer.renew(scheduler)).transpose()?;
+        Ok(renewer)
+    }
+
+    /// Renews the epoch until the future is dropped. A write may block the thread.
+    pub(crate) async fn run(mut self, period: Duration, scheduler: &SchedulerAdapter) {
+        loop {
+            tokio::time::sleep(period).await;
+            if let Err(error) = self.renew(scheduler).await {
+                return scheduler.failure.report(&error.to_string());
+            }
+        }
+    }
+
+    /// An unreachable scheduler is no error. The heartbeats already log it.
+    async fn renew(&mut self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
+        if scheduler.cut_off().is_on() {
+            return Ok(());
+        }
+        if self.is_recorded {
+            let Ok(timestamp) = scheduler.client.timestamp().await else { return Ok(()) };
+            let previous = self.store.epoch.unwrap_or_default().current;
+            // A scheduler that was restored from a copy may issue older timestamps.
+            let epoch = StoreEpoch { previous, current: timestamp.get().max(previous) };
+            state::save_store_epoch(&*self.raft, epoch)?;
+            self.store.epoch = Some(epoch);
+        }
+        let registered = scheduler.client.put_store(&scheduler.labelled(&self.store)).await;
+        self.is_recorded = registered.is_ok();
+        if let Err(error) = registered
+            && let Cause::Outdated(reason) = error.cause()
+        {
+            return Err(NodeError::Failed(reason.clone()));
+        }
+        Ok(())
+    }
+}
