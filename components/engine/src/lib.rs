@@ -74,12 +74,15 @@ pub use rocks::{OpenMode, Recovery, Rocks};
 
 /// The number of the format of all data on disk, and of the messages between stores.
 ///
-/// A store refuses a directory of another format, and the scheduler refuses a store that is more than one number
-/// apart from another one. So a version with the next number must also read the data and the messages of the previous
-/// number. Then a cluster can be upgraded store by store. A version that cannot do so skips a number.
+/// The scheduler rejects a store that is more than one number apart from a running one. So a version with the next
+/// number must also read the messages of the previous number. Then a cluster can be upgraded store by store. A version
+/// that cannot do so skips a number.
 ///
-/// Version 0.1.0 has the number 2. Builds from before this number report 0.
-pub const FORMAT: u32 = 10;
+/// Version 0.1.0 has the number 2, and 0.2.0 has 10. Builds from before this number report 0.
+pub const FORMAT: u32 = 12;
+
+/// The oldest format whose data this version reads. Opening a directory for writing upgrades it to [`FORMAT`].
+pub const OLDEST_FORMAT: u32 = 10;
 
 #[cfg(test)]
 mod tests;

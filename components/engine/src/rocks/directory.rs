@@ -13,7 +13,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use super::{OpenMode, synced};
-use crate::{Error, FORMAT, Layout, Result};
+use crate::{Error, FORMAT, Layout, OLDEST_FORMAT, Result};
 
 /// A file that every RocksDB directory contains.
 const CURRENT: &str = "CURRENT";
@@ -75,9 +75,9 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
     if !holds_engine && mode == OpenMode::MustExist {
         return Err(refuse("it holds no engine; check the path".to_owned()));
     }
-    if holds_engine || !label(path)?.is_empty() {
-        check_label(path, layout)?;
-    } else {
+    let is_new = !holds_engine && label(path)?.is_empty();
+    // From now on an older version must reject the directory.
+    if is_new || check_label(path, layout)? < FORMAT {
         write_label(path, layout)?;
     }
     Ok(holds_engine)
@@ -95,9 +95,12 @@ fn label(path: &Path) -> Result<String> {
 /// Writes the name and the format of the engine durably.
 pub(super) fn write_label(path: &Path, layout: Layout) -> Result<()> {
     let write = || {
-        let mut file = File::create(path.join(ENGINE))?;
+        // The rename keeps a crash from leaving data without a label.
+        let new = path.join(ENGINE).with_extension("tmp");
+        let mut file = File::create(&new)?;
         file.write_all(format!("{} {FORMAT}\n", layout.name()).as_bytes())?;
         file.sync_all()?;
+        fs::rename(new, path.join(ENGINE))?;
         File::open(path)?.sync_all()?;
         // The directory itself may be new.
         path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
@@ -105,8 +108,8 @@ pub(super) fn write_label(path: &Path, layout: Layout) -> Result<()> {
     write().map_err(|source| Error::io(path, "writing the file ENGINE", source))
 }
 
-/// Checks that this version can read an engine.
-pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
+/// Checks that this version can read an engine, and returns its format.
+pub(super) fn check_label(path: &Path, layout: Layout) -> Result<u32> {
     let label = label(path)?;
     // Older builds wrote only the name.
     let (name, format) = label.split_once(' ').unwrap_or((&label, "0"));
@@ -114,19 +117,19 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<()> {
         "it belongs to another program; check the path".to_owned()
     } else if name != layout.name() {
         format!("it holds the {name} engine, not the {} engine; check the path", layout.name())
-    } else if format.parse().is_ok_and(|format: u32| format < FORMAT) {
+    } else if format.parse().is_ok_and(|format: u32| format < OLDEST_FORMAT) {
         format!(
             "its data has the old format {format}, and this version of TinyKV reads format {FORMAT}; start the \
              version that wrote the data, copy the data with its `tinykv-ctl backup`, and restore the copy into a new \
              cluster"
         )
-    } else if format != FORMAT.to_string() {
+    } else if let Ok(readable @ ..=FORMAT) = format.parse() {
+        return Ok(readable);
+    } else {
         format!(
             "its data has the newer format {format}, and this version of TinyKV reads format {FORMAT}; install the \
              version that wrote the data"
         )
-    } else {
-        return Ok(());
     };
     Err(Error::Open { path: path.to_owned(), reason })
 }

@@ -343,6 +343,16 @@ fn a_creation_that_was_cut_off_is_continued() {
 }
 
 #[test]
+fn a_directory_of_the_oldest_readable_format_is_upgraded() {
+    let home = tempfile::tempdir().unwrap();
+    drop(open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap());
+    let label = home.path().join("ENGINE");
+    fs::write(&label, "kv 10\n").unwrap();
+    drop(open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap());
+    assert_eq!(fs::read_to_string(label).unwrap(), format!("kv {FORMAT}\n"));
+}
+
+#[test]
 fn a_log_that_is_gone_is_noticed() {
     let home = tempfile::tempdir().unwrap();
     write(&open(home.path(), Layout::Raft, Recovery::Strict).unwrap(), 0..10, Synced);

@@ -240,7 +240,10 @@ impl Stores {
         // A store may use the address of a removed store.
         let others = self.iter().filter(|store| store.id() != wanted.id && !store.is_tombstone());
         for other in others {
-            check_format(wanted, &other.meta)?;
+            // After a full stop the records still have the old format.
+            if other.last_heartbeat.is_some() {
+                check_format(wanted, &other.meta)?;
+            }
             if other.meta.address == wanted.address {
                 return Err(Error::invalid(format!(
                     "duplicated store address: {}, already registered by store {}",
@@ -319,7 +322,7 @@ fn check_format(wanted: &metapb::Store, other: &metapb::Store) -> Result<()> {
     }
     Err(Error::invalid(format!(
         "this store has format {format} and store {id} has format {known}, but the formats of two stores may differ by \
-         at most 1; install the version of store {id} or one between the two, or forget store {id} if it is lost"
+         at most 1; install the version of store {id}, or stop all stores and schedulers before you upgrade them"
     )))
 }
 
@@ -373,6 +376,10 @@ mod tests {
         let now = Instant::default();
         for id in 1..=3 {
             stores.put(stores.registered(&store(id, 7)).unwrap(), now);
+        }
+        stores.registered(&store(1, 9)).expect("no store has run since the scheduler started");
+        for id in 1..=3 {
+            stores.get_mut(id).unwrap().last_heartbeat = Some(now);
         }
         // An upgrade, store by store.
         for id in 1..=3 {
