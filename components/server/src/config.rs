@@ -46,6 +46,8 @@ pub struct Config {
     /// the file and can run. New data is refused while less than four times this size is free, and less than a quarter
     /// of the disk. `0` disables both.
     pub reserve: ByteSize,
+    /// How often the engines free the disk space of deleted keys. On an almost full disk they do so every second.
+    pub reclaim_period: Period,
     /// Memory from which the sizes of caches and buffers follow. `0` means that of the machine, or the limit of the
     /// cgroup if that is lower. Set it if the store shares the machine.
     pub memory: ByteSize,
@@ -118,6 +120,7 @@ impl Default for Config {
             sync: true,
             reflection: false,
             reserve: ByteSize::mib(256),
+            reclaim_period: Period::secs(20),
             memory: ByteSize::new(0),
             watchdog_timeout: Period::secs(60),
             cut_off: false,
@@ -160,6 +163,9 @@ impl Config {
         // The scheduler expects to see the effect of a transfer after half a minute.
         if !(Period::secs(1)..=Period::secs(10)).contains(&self.hot_regions.period) {
             problems.push("hot-regions.period must be between 1s and 10s".to_owned());
+        }
+        if self.reclaim_period < Period::secs(1) {
+            problems.push("reclaim-period must be at least 1s".to_owned());
         }
         if self.limits.calls == 0 {
             problems.push("limits.calls must not be zero".to_owned());

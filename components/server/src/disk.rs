@@ -26,9 +26,6 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 /// Number of checks for which the report of another store holds. A store that has stopped holds up no writes.
 const REPORT_CHECKS: u32 = 12;
 
-/// Seconds between two calls of [`Engine::reclaim`]. On an almost full disk it is one.
-const RECLAIM_SECONDS: u32 = 20;
-
 /// Why a write is refused.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -123,10 +120,15 @@ impl Disk {
     }
 
     /// Lets an engine free the space of deleted keys until the runtime stops.
-    pub(crate) async fn reclaim(self: Arc<Self>, engine: Arc<dyn Engine>, log: Logger) {
-        for second in (1..=RECLAIM_SECONDS).cycle() {
+    pub(crate) async fn reclaim(
+        self: Arc<Self>,
+        engine: Arc<dyn Engine>,
+        period: Duration,
+        log: Logger,
+    ) {
+        for second in (1..=period.as_secs()).cycle() {
             sleep(Duration::from_secs(1)).await;
-            if second == RECLAIM_SECONDS || self.is_almost_full() {
+            if second == period.as_secs() || self.is_almost_full() {
                 let engine = Arc::clone(&engine);
                 if let Ok(Err(error)) = spawn_blocking(move || engine.reclaim()).await {
                     warn!(log, "the space of deleted keys cannot be freed"; "error" => %error);

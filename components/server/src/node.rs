@@ -132,7 +132,7 @@ fn run_until(
         return Ok(());
     };
     runtime.spawn(reserve.renew());
-    watch_disk(&disk, &backend_status, runtime.handle(), logger);
+    watch_disk(config, &disk, &backend_status, runtime.handle(), logger);
     let steps = backend_status.steps.clone();
     let _watchdog =
         Watchdog::new(steps, config.watchdog_timeout, Arc::clone(failure), logger.clone())
@@ -168,10 +168,17 @@ fn run_until(
 }
 
 /// Starts the tasks that check the free space, and that reclaim the space of deleted keys.
-fn watch_disk(disk: &Arc<Disk>, backend: &status::BackendStatus, runtime: &Handle, log: &Logger) {
+fn watch_disk(
+    config: &Config,
+    disk: &Arc<Disk>,
+    backend: &status::BackendStatus,
+    runtime: &Handle,
+    log: &Logger,
+) {
     runtime.spawn(Arc::clone(disk).watch(log.clone()));
+    let period = config.reclaim_period.get();
     for (_, engine) in &backend.engines {
-        runtime.spawn(Arc::clone(disk).reclaim(Arc::clone(engine), log.clone()));
+        runtime.spawn(Arc::clone(disk).reclaim(Arc::clone(engine), period, log.clone()));
     }
 }
 
