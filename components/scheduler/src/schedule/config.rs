@@ -65,10 +65,6 @@ impl Config {
         let zero = Period::millis(0);
         require(self.leader_tolerance > 0, "leader-tolerance must not be zero");
         require(
-            self.max_store_down_time >= Period::secs(30),
-            "max-store-down-time must be at least 30s",
-        );
-        require(
             (Period::secs(1)..=self.max_store_down_time).contains(&self.max_store_disconnect_time),
             "max-store-disconnect-time must be between 1s and max-store-down-time",
         );
