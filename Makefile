@@ -55,7 +55,7 @@ progress: ## the state of all lessons; JSON=1 SEED=n SEEDS=n
 
 ## Check (docs/testing.md)
 
-.PHONY: lint fix audit test test-all test-long test-docs test-course test-clients e2e model browser abuse check-http e2e-hosts mutants fuzz
+.PHONY: lint fix audit test test-all test-long test-docs test-course test-clients e2e chaos model browser abuse check-http e2e-hosts mutants fuzz
 lint fix audit: ## check the code, format it, check its dependencies
 lint: packages
 	$(CARGO) fmt --all --check
@@ -76,13 +76,16 @@ test: packages etcd ## unit tests, the course, some seeds, real clusters
 	@scripts/first-build "$(TARGET_DIR)" "15 to 30"
 	@# Twice as many tests at a time as there are cores, because many of them wait for servers.
 	$(TEST) --no-fail-fast -- --test-threads $$((2 * $$(getconf _NPROCESSORS_ONLN)))
-	@echo "make test-all adds long simulations, the tutorial, the skeleton, clusters under more faults, S3, a browser, and hostile clients."
+	@echo "make test-all adds long simulations, the tutorial, the skeleton, clusters under faults, S3, a browser, and foreign and hostile clients."
 
 # These measure times, or fill all cores, so they never run at the same time.
 .NOTPARALLEL:
-E2E := $(TEST) --release --features e2e --test e2e
-test-all: test test-long test-docs test-course e2e model browser abuse check-http ## test, and those of the next four lines
-test-long test-docs e2e: packages ## many seeds; the tutorial; real faults and S3
+# These use the dev profile, as CI does, unless RELEASE=1 is set.
+REAL = $(TEST) $(if $(RELEASE),--release)
+E2E = $(REAL) --features e2e --test e2e
+test-all abuse: RELEASE := 1
+test-all: test test-long test-docs test-course e2e chaos model browser abuse check-http test-clients ## test, and those of the next six lines
+test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
 test-long:
 	$(TEST) --release --test long
 	for world in raft stores "stores --hard" "bank --real-scheduler"; do \
@@ -94,6 +97,9 @@ test-course: packages ## every lesson in a new skeleton
 e2e:
 	$(if $(EARLIER),EARLIER="$(abspath $(EARLIER))") $(E2E) $(ONLY) -- --test-threads 2 --skip abuse:: --skip browser:: \
 		$(if $(filter 0,$(shell id -u)),,--skip disk:: && echo "Left out: the test of a full disk, which needs root.")
+chaos: packages ## random faults under load; SECONDS=300 SEED=n ONLY=Pause RELEASE=1
+	@scripts/system-packages gdb:gdb
+	CHAOS_SECONDS=$(or $(SECONDS),300) $(REAL) --test chaos -- --nocapture
 model: packages ## random commands of an administrator; SEEDS=100 SEED=n
 	SEEDS=$(or $(SEEDS),$(if $(SEED),1,100)) $(TEST) --release --features e2e --test model new_seeds
 browser abuse check-http: packages ## the console; hostile clients; the HTTP interface

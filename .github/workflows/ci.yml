@@ -15,7 +15,7 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --init --privileged --shm-size 2g
-    timeout-minutes: 90
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
       - run: |
@@ -23,5 +23,4 @@ jobs:
           rustup component add clippy rustfmt
           # .ci/run clears the environment, so rustup looks for its toolchains in the home directory.
           ln -s "$RUSTUP_HOME" "$HOME/.rustup"
-          apt-get update && apt-get install --yes python3-venv
       - run: .ci/run

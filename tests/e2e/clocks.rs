@@ -6,12 +6,11 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
+use test_cluster::{Cluster, Settings, preload_library};
 use tinykv_client::{Client, Error, Timestamp, Transaction};
 use tokio::task::JoinSet;
 use util::Rng;
@@ -31,14 +30,7 @@ struct Clocks {
 impl Clocks {
     /// Compiles the library that moves the clocks, and returns what the programs need in their environment.
     fn new(folder: &Path) -> (Clocks, Vec<(&'static str, PathBuf)>) {
-        let library = folder.join("clock.so");
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/clock.c");
-        let compiled = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O1", "-o"])
-            .args([&library, &source])
-            .status()
-            .expect("Rust needs a C compiler, too");
-        assert!(compiled.success());
+        let library = preload_library("tests/e2e/clock.c", folder);
         let clocks = Clocks { folder: folder.to_owned() };
         clocks.set(0, 0);
         (clocks, vec![("LD_PRELOAD", library), ("CLOCKS", folder.to_owned())])

@@ -1,4 +1,4 @@
-//! Kills each store in turn, and the scheduler. All committed data must be readable all the time.
+//! Stores go on without the scheduler, and stop without it.
 
 use std::time::Duration;
 
@@ -9,40 +9,6 @@ use crate::world::{World, key, value};
 
 /// Enough rows for more than one region.
 const ROWS: u32 = 300;
-
-/// While one store is down, the others are a majority and serve all requests.
-async fn kill_each_in_turn(stores: usize) {
-    let mut world = World::start(stores).await;
-    let mut rows = world.fill(600).await;
-    for index in 0..stores {
-        world.cluster.kill_store(index);
-        world.expect(&rows).await;
-        let number = 1000 + u32::try_from(index).unwrap();
-        let mut txn = world.client.begin().await.unwrap();
-        txn.put(key(number), value(number)).unwrap();
-        txn.commit().await.unwrap();
-        rows.insert(key(number), value(number));
-        world.cluster.start_store(index);
-        world.expect(&rows).await;
-    }
-    // Now kill all stores. No request succeeds meanwhile, but all data is there afterwards.
-    (0..stores).for_each(|index| world.cluster.kill_store(index));
-    world.cluster.kill_scheduler();
-    world.cluster.start_scheduler();
-    (0..stores).for_each(|index| world.cluster.start_store(index));
-    world.expect(&rows).await;
-    assert_eq!(world.fill(100).await.len(), 100, "writes succeed again");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn three_stores_are_killed_in_turn_and_nothing_is_lost() {
-    kill_each_in_turn(3).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn five_stores_are_killed_in_turn_and_nothing_is_lost() {
-    kill_each_in_turn(5).await;
-}
 
 /// When a machine shuts down, all servers get the signal at the same time. In this test, the scheduler ends first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

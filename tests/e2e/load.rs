@@ -1,16 +1,15 @@
-//! Writes without pause, while regions split and while every store is restarted.
+//! Writes without pause, while every store is restarted.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use bytes::Bytes;
 use test_cluster::eventually;
 use test_cluster::program;
-use test_cluster::{Cluster, Process, Settings};
+use test_cluster::{Cluster, Settings};
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 
@@ -124,64 +123,50 @@ impl World {
     }
 }
 
+/// `EARLIER` names a directory with the binaries of an earlier version. Without it, both versions are this one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn regions_split_under_load_and_no_write_is_lost_or_refused() {
-    let world = World::start(3).await;
-    let load = Load::start(&world.client);
-    eventually("six regions", async || (world.regions().await.len() >= 6).then_some(())).await;
-    load.wait_for_writes(100).await;
-    let written = load.stop().await;
-    assert!(written.unknown.is_empty(), "no store was down: {:?}", written.unknown.keys());
-    world.expect_written(&written).await;
-}
-
-/// `EARLIER` names a folder with the programs of an earlier version. Without it, both versions are this one. If the
-/// earlier version has another format, this one must refuse its data.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_cluster_is_upgraded_and_downgraded_under_load_and_no_write_fails() {
+async fn a_cluster_is_upgraded_and_no_write_fails() {
     let own = program("tinykv-server").parent().unwrap().to_owned();
     let earlier = std::env::var_os("EARLIER").map_or(own.clone(), PathBuf::from);
     let settings = Settings { programs: Some(earlier.clone()), ..quick() };
     let mut world = World::with(Cluster::start(3, &settings)).await;
     world.wait_for_replicas().await;
     let load = Load::start(&world.client);
-    load.wait_for_writes(100).await;
-    let dir = world.cluster.data_of(0);
-    let mut versions = vec![own, earlier];
-    if fs::read_to_string(dir.join("kv/ENGINE")).unwrap() != format!("kv {}\n", engine::FORMAT) {
-        world.cluster.stop_store(0);
-        expect_refusal(&dir, world.cluster.address());
-        world.cluster.start_store(0);
-        versions.remove(0);
-    }
-    for version in versions {
-        world.cluster.use_programs_in(version);
-        world.cluster.stop_scheduler();
-        world.cluster.start_scheduler();
-        load.wait_for_writes(50).await;
-        for index in 0..3 {
-            world.cluster.stop_store(index);
-            load.wait_for_writes(50).await;
-            world.cluster.start_store(index);
-            load.wait_for_writes(50).await;
+    eventually("six regions", async || (world.regions().await.len() >= 6).then_some(())).await;
+    let label = fs::read_to_string(world.cluster.data_of(0).join("kv/ENGINE")).unwrap();
+    let written = if label == format!("kv {}\n", engine::FORMAT) {
+        for version in [own, earlier] {
+            world.cluster.use_programs_in(version);
+            restart_one_by_one(&mut world.cluster, &load).await;
         }
-    }
-    let written = load.stop().await;
+        load.stop().await
+    } else {
+        let mut written = load.stop().await;
+        world.cluster.use_programs_in(own);
+        restart_together(&mut world.cluster);
+        let load = Load::continue_after(&world.client, &written);
+        load.wait_for_writes(100).await;
+        written.extend(load.stop().await);
+        written
+    };
     world.expect_written(&written).await;
 }
 
-/// Checks that this version refuses the directory of a store, and changes nothing in its engines.
-fn expect_refusal(dir: &Path, scheduler: &str) {
-    let files = || -> BTreeMap<_, _> {
-        let engines = ["kv", "raft"].map(|name| fs::read_dir(dir.join(name)).expect("an engine"));
-        let describe =
-            |file: fs::DirEntry| (file.path(), file.metadata().and_then(|it| it.modified()).ok());
-        engines.into_iter().flatten().flatten().map(describe).collect()
-    };
-    let before = files();
-    let mut command = Command::new(program("tinykv-server"));
-    command.args(["--addr", "127.0.0.1:0", "--scheduler", scheduler, "--path"]).arg(dir);
-    let (status, log) = Process::start(&mut command).finish();
-    assert!(!status.success() && log.concat().contains("tinykv-ctl backup"), "{log:?}");
-    assert_eq!(files(), before);
+async fn restart_one_by_one(cluster: &mut Cluster, load: &Load) {
+    cluster.stop_scheduler();
+    cluster.start_scheduler();
+    load.wait_for_writes(50).await;
+    for index in 0..3 {
+        cluster.stop_store(index);
+        load.wait_for_writes(50).await;
+        cluster.start_store(index);
+        load.wait_for_writes(50).await;
+    }
+}
+
+fn restart_together(cluster: &mut Cluster) {
+    (0..3).for_each(|index| cluster.stop_store(index));
+    cluster.stop_scheduler();
+    cluster.start_scheduler();
+    (0..3).for_each(|index| cluster.start_store(index));
 }

@@ -1,14 +1,13 @@
-//! Tests clusters of real processes: crashes, pauses, full disks, new and removed stores. `make e2e` runs them.
+//! Directed tests on clusters of real processes. `make e2e` runs them. Random faults under load are in `tests/chaos`.
 //!
 //! The simulation runs many more histories, but it leaves out the real programs, their sockets, their disks and the
 //! system's clock.
 //!
 //! | file | events |
 //! |---|---|
-//! | `crashes` | each store is killed in turn, in clusters of three and of five; the scheduler is killed |
+//! | `crashes` | the scheduler is killed, or stops before the stores |
 //! | `stores` | a store is added, another one is removed |
-//! | `load` | regions split under load; all servers are replaced by another version under load |
-//! | `pause` | a leader is paused for five seconds |
+//! | `load` | all servers are replaced by another version |
 //! | `disk` | the disk of a store is full |
 //! | `recover` | two of three stores are lost for good |
 //! | `monitoring` | servers are killed while Prometheus watches |
@@ -29,7 +28,6 @@ mod disk;
 mod encryption;
 mod load;
 mod monitoring;
-mod pause;
 mod proxy;
 mod recover;
 mod s3;

@@ -3,6 +3,8 @@
 mod cluster;
 mod coprocessor;
 mod delete_range;
+mod identity;
 mod ops;
 mod placement;
 mod standalone;
+mod watchdog;

@@ -11,6 +11,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use launcher::Server;
@@ -83,6 +84,12 @@ impl Cluster {
         })
     }
 
+    /// Returns the name and the process id of each server that was started.
+    pub fn process_ids(&self) -> Vec<(String, u32)> {
+        let servers = std::iter::once(&self.scheduler).chain(&self.stores);
+        servers.filter_map(|it| Some((it.name.clone(), it.process.as_ref()?.id()))).collect()
+    }
+
     /// Returns the addresses of the status pages of all servers.
     pub fn status_addresses(&self) -> Vec<&str> {
         let servers = std::iter::once(&self.scheduler).chain(&self.stores);
@@ -142,6 +149,28 @@ impl Cluster {
         let (status, log) = take(store).finish();
         assert!(status.success(), "{status}:\n{}", log.join("\n"));
         log.join("\n")
+    }
+
+    /// Starts a store on a directory that it must reject before it opens its regions. Returns the reason.
+    pub fn start_rejected_store(&self, dir: &Path, address: &str) -> String {
+        let store = Server::store(self.home.path(), dir, self.address(), &self.settings.store);
+        let mut store = store.expect("Cargo has built the programs");
+        address.clone_into(&mut store.address);
+        let mut process = Process::start(&mut store.command());
+        let reason = process.wait_for("cannot serve");
+        assert!(!process.log().contains("store opened"), "the store may have voted: {reason}");
+        reason
+    }
+
+    /// Copies the directory of a running store, as a snapshot of its virtual machine does.
+    pub fn copy_data(&mut self, index: usize, to: &Path) {
+        let mut copy = Command::new("cp");
+        copy.arg("-aT").args([&self.data_of(index), to]);
+        let process = self.store(index);
+        process.pause();
+        process.wait_until_paused();
+        assert!(copy.status().expect("cp is installed").success());
+        process.resume();
     }
 
     /// Returns the data directory of a store.

@@ -4,6 +4,7 @@
 //! a test. A test of another package could find a stale program, or none.
 
 mod cluster;
+mod machine;
 mod process;
 
 use std::time::Duration;
@@ -11,7 +12,8 @@ use std::time::Duration;
 use util::clock::{Clock, SystemClock};
 
 pub use crate::cluster::{Cluster, Settings};
-pub use crate::process::{Process, program};
+pub use crate::machine::{DiskFault, SmallDisk, preload_library};
+pub use crate::process::{Process, program, status_page};
 
 /// The time limit for an expected event.
 const TIMEOUT: Duration = Duration::from_mins(1);

@@ -3,6 +3,8 @@
 //! A test waits for lines in the log of a program. It fails if the line does not come in time. A program is killed when
 //! its [`Process`] is dropped, so a failed test leaves no process behind.
 
+use std::io::{self, Write as _};
+use std::net::TcpStream;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
@@ -14,6 +16,14 @@ use crate::{INTERVAL, TIMEOUT};
 /// Returns the path of a program of this workspace.
 pub fn program(name: &str) -> PathBuf {
     launcher::program(name).expect("Cargo has built the programs")
+}
+
+/// Returns the HTTP response of the status port at an address.
+pub fn status_page(address: &str, path: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes())?;
+    io::read_to_string(stream)
 }
 
 /// A running program, and how far the test has read its log.

@@ -5,7 +5,7 @@ use std::io::Result;
 use std::os::unix::fs::FileExt as _;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 /// A process that logs on its standard error stream. It is killed when this value is dropped.
 pub struct Process {
@@ -58,6 +58,12 @@ impl Process {
     /// Pauses the process until [`resume`](Self::resume).
     pub fn pause(&self) {
         self.signal(Signal::STOP);
+    }
+
+    /// Blocks until all threads of the process have stopped after [`pause`](Self::pause).
+    pub fn wait_until_paused(&self) {
+        let waited = waitpid(Some(Pid::from_child(&self.child)), WaitOptions::UNTRACED);
+        waited.expect("the process is a child of this one");
     }
 
     /// Lets a paused process continue.

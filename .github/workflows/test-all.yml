@@ -1,0 +1,34 @@
+name: All tests
+
+on:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test-all:
+    runs-on: ubuntu-latest
+    # As in ci.yml.
+    container:
+      image: rust:1.95-bookworm
+      options: --init --privileged --shm-size 2g
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with:
+          go-version-file: tests/clients/go/go.mod
+      - run: |
+          git config --global --add safe.directory '*'
+          rustup component add clippy rustfmt
+          apt-get update && apt-get install --yes python3-venv default-jdk-headless maven
+      - run: make test-all
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: chaos
+          path: target/tmp/chaos-*
+          if-no-files-found: ignore

@@ -1,0 +1,175 @@
+//! Liveness and honesty. Every wait also checks the stores and the workloads.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use util::clock::{Clock, SystemClock};
+
+use crate::Run;
+use crate::load::Phase;
+use crate::site::STORES;
+
+/// Time limit for everything that must happen.
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The same for the writes to all regions. It is shorter than the time after which a repair could hide a stuck region.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLL_PERIOD: Duration = Duration::from_millis(200);
+
+/// Events without which a run proves too little, as the stores log them.
+const EVENTS: [&str; 3] = ["region split", "regions merged", "snapshot installed"];
+
+impl Run {
+    async fn poll(&mut self) {
+        self.site.check_stores();
+        self.load.check();
+        tokio::time::sleep(POLL_PERIOD).await;
+    }
+
+    /// Lets a fault last.
+    pub(crate) async fn let_pass(&mut self, duration: Duration) {
+        let end = SystemClock.now() + duration;
+        while SystemClock.now() < end {
+            self.poll().await;
+        }
+    }
+
+    /// Repeats an attempt until it succeeds.
+    pub(crate) async fn until<T>(
+        &mut self,
+        what: &str,
+        attempt: impl AsyncFnMut(&mut Run) -> Result<T, String>,
+    ) -> T {
+        self.within(TIMEOUT, what, attempt).await
+    }
+
+    async fn within<T>(
+        &mut self,
+        timeout: Duration,
+        what: &str,
+        mut attempt: impl AsyncFnMut(&mut Run) -> Result<T, String>,
+    ) -> T {
+        let deadline = SystemClock.now() + timeout;
+        loop {
+            let reason = match Box::pin(attempt(self)).await {
+                Ok(value) => return value,
+                Err(reason) => reason,
+            };
+            assert!(
+                SystemClock.now() < deadline,
+                "liveness: waited in vain until {what}: {reason}"
+            );
+            self.poll().await;
+        }
+    }
+
+    /// Every region must take a put.
+    pub(crate) async fn expect_writes(&mut self) {
+        let mut keys: Vec<Bytes> = self
+            .until("the scheduler knows the regions", async |run| {
+                let regions = run.site.client.scheduler().scan_regions(b"", b"", 0).await;
+                let regions = regions.map_err(|error| error.to_string())?;
+                // No workload uses such a key, and no key lies between it and the start of the region.
+                Ok(regions
+                    .iter()
+                    .map(|it| [&it.region.start_key, &b"\0"[..]].concat().into())
+                    .collect())
+            })
+            .await;
+        self.within(WRITE_TIMEOUT, "every region takes a write", async |run| {
+            let raw = run.site.client.raw();
+            let outcomes = join_all(keys.iter().map(|key| raw.put(key.clone(), "probe"))).await;
+            let mut failures = outcomes.iter().map(Result::is_err);
+            keys.retain(|_| failures.next().unwrap());
+            let first_error = outcomes.into_iter().find_map(Result::err);
+            first_error.map_or(Ok(()), |error| Err(format!("{keys:?}: {error}")))
+        })
+        .await;
+    }
+
+    /// The tasks whose names have this prefix must each complete another operation.
+    pub(crate) async fn expect_progress(&mut self, prefix: &str) {
+        let before = self.load.successes();
+        self.until("the workloads make progress", async |run| {
+            let mut stuck = run.load.successes();
+            stuck.retain(|task| task.0.starts_with(prefix) && before.contains(task));
+            if stuck.is_empty() { Ok(()) } else { Err(format!("{stuck:?}")) }
+        })
+        .await;
+    }
+
+    /// If `status` says that the cluster survives the loss of any store, kills one, and all regions must go on.
+    pub(crate) async fn challenge_status(&mut self) {
+        let status = self.site.ctl("status").unwrap();
+        if status["survives_store_loss"].as_bool().unwrap() {
+            let others: Vec<_> = (0..STORES).filter(|index| !self.site.is_faulty[*index]).collect();
+            let victim = *self.rng.pick(&others).unwrap();
+            self.site
+                .note(&format!("  honesty: store{victim} is killed after {}", status["summary"]));
+            self.site.kill(victim);
+            self.expect_writes().await;
+            self.site.restart(victim);
+        }
+    }
+
+    /// After a fault the cluster must become healthy, which includes that all replicas have caught up.
+    pub(crate) async fn expect_recovery(&mut self) {
+        self.expect_health().await;
+        self.expect_progress("").await;
+        self.site.count_hibernated();
+    }
+
+    async fn expect_health(&mut self) {
+        self.until("the cluster is healthy", async |run| {
+            let status = run.site.ctl("status")?;
+            let is_healthy = status["status"] == "healthy" && status["survives_store_loss"] == true;
+            if is_healthy { Ok(()) } else { Err(status.to_string()) }
+        })
+        .await;
+    }
+
+    /// Ends the load, and checks what needs a quiet cluster.
+    pub(crate) async fn finish(&mut self) {
+        let end = self.site.client.scheduler().timestamp().await.unwrap();
+        self.load.set_phase(Phase::Over);
+        self.until("the workloads end", async |run| {
+            if run.load.check() { Ok(()) } else { Err("a request hangs".to_owned()) }
+        })
+        .await;
+        self.load.check_history();
+        self.expect_writes().await;
+        self.until("the safe point advances", async |run| {
+            let safe_point = run.site.client.scheduler().gc_safe_point().await.unwrap();
+            if safe_point > end { Ok(()) } else { Err(format!("it is {safe_point}")) }
+        })
+        .await;
+        self.until("all replicas are compared", async |run| {
+            let compared = run.site.ctl("check");
+            compared.inspect_err(|error| assert!(!error.contains("differs"), "safety: {error}"))
+        })
+        .await;
+        self.site.ctl("backup backup").expect("liveness: a backup succeeds");
+        self.expect_health().await;
+        self.expect_coverage().await;
+    }
+
+    async fn expect_coverage(&mut self) {
+        let counts = self
+            .until("the run has reached all cases", async |run| {
+                run.site.count_hibernated();
+                let logs: String = run.site.cluster.logs().map(|(_, log)| log).collect();
+                let mut counts =
+                    EVENTS.map(|event| (event, logs.matches(event).count() as u64)).to_vec();
+                counts.push(("hibernated regions", run.site.peak_hibernated));
+                let is_complete = counts.iter().all(|(_, count)| *count > 0);
+                if is_complete { Ok(counts) } else { Err(format!("{counts:?}")) }
+            })
+            .await;
+        let operations: u64 = self.load.successes().iter().map(|(_, count)| count).sum();
+        let memory = self.site.peak_memory_mib;
+        self.site
+            .note(&format!("clean: {operations} operations, at most {memory} MiB, {counts:?}"));
+    }
+}

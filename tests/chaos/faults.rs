@@ -1,0 +1,282 @@
+//! The faults. Each function injects one, checks the cluster while it lasts, and ends it.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use test_cluster::DiskFault;
+
+use crate::Run;
+use crate::load::Phase;
+use crate::site::{DOWN_TIME, ON_SMALL_DISK, STORES, Site, ZONES};
+
+/// `status` notices every fault that is this old: two election timeouts, and a margin.
+const STATUS_DELAY: Duration = Duration::from_millis(2500);
+
+/// The exit code of a store whose disk is full.
+const NO_SPACE: i32 = 28;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Fault {
+    /// No fault, but `status` is taken at its word.
+    Challenge,
+    Kill,
+    /// A store is away for so long that its replicas are being replaced.
+    Outage,
+    Terminate,
+    Pause,
+    Partition,
+    ZoneLoss,
+    KillAll,
+    SchedulerAway,
+    SlowDisk,
+    HungDisk,
+    /// The disk hangs until the watchdog has ended the process.
+    DeadDisk,
+    AlmostFullDisk,
+    FullDisk,
+    OldDirectory,
+    ClonedDirectory,
+    /// Thousands of overlapping range deletes.
+    TrimStorm,
+    /// A store dies while the regions hibernate.
+    KillWhileIdle,
+}
+
+impl Fault {
+    pub(crate) const ALL: [Fault; 18] = [
+        Fault::Challenge,
+        Fault::Kill,
+        Fault::Outage,
+        Fault::Terminate,
+        Fault::Pause,
+        Fault::Partition,
+        Fault::ZoneLoss,
+        Fault::KillAll,
+        Fault::SchedulerAway,
+        Fault::SlowDisk,
+        Fault::HungDisk,
+        Fault::DeadDisk,
+        Fault::AlmostFullDisk,
+        Fault::FullDisk,
+        Fault::OldDirectory,
+        Fault::ClonedDirectory,
+        Fault::TrimStorm,
+        Fault::KillWhileIdle,
+    ];
+
+    pub(crate) fn is_possible_in(self, site: &Site) -> bool {
+        if self == Fault::AlmostFullDisk && site.small_disk.is_none() {
+            site.note("skipped: the almost full disk, which needs root");
+            return false;
+        }
+        self != Fault::ZoneLoss || site.has_zones
+    }
+}
+
+impl Run {
+    pub(crate) async fn inject(&mut self, fault: Fault) {
+        let victim = self.choose_victim(fault);
+        self.site.note(&format!("{fault:?} store{victim}"));
+        match fault {
+            Fault::Challenge => self.challenge_status().await,
+            Fault::Kill => self.kill(victim, Duration::ZERO).await,
+            Fault::Outage => self.kill(victim, DOWN_TIME).await,
+            Fault::Terminate => self.terminate(victim).await,
+            Fault::Pause => self.pause(victim).await,
+            Fault::Partition => self.partition(victim).await,
+            Fault::ZoneLoss => self.lose_zone(ZONES[victim]).await,
+            Fault::KillAll => self.kill_all(),
+            Fault::SchedulerAway => self.kill_scheduler(victim).await,
+            Fault::SlowDisk => self.disturb_disk(victim, DiskFault::Slow).await,
+            Fault::HungDisk => self.disturb_disk(victim, DiskFault::Hung).await,
+            Fault::DeadDisk => self.lose_disk(victim, DiskFault::Hung).await,
+            Fault::FullDisk => self.lose_disk(victim, DiskFault::NoSpace).await,
+            Fault::AlmostFullDisk => self.fill_disk(victim).await,
+            Fault::OldDirectory => self.restore_old_directory(victim).await,
+            Fault::ClonedDirectory => self.start_clone(victim).await,
+            Fault::TrimStorm => self.trim_storm().await,
+            Fault::KillWhileIdle => self.kill_while_idle(victim).await,
+        }
+    }
+
+    fn choose_victim(&mut self, fault: Fault) -> usize {
+        let mut candidates: Vec<usize> = (0..STORES).collect();
+        if fault == Fault::AlmostFullDisk {
+            return ON_SMALL_DISK;
+        }
+        if fault == Fault::OldDirectory {
+            // A mount point cannot be renamed.
+            candidates.retain(|index| *index != ON_SMALL_DISK);
+        }
+        *self.rng.pick(&candidates).unwrap()
+    }
+
+    /// Checks a cluster whose faults have just begun, and affect only a minority.
+    async fn endure(&mut self, at_least: Duration) {
+        let extra = Duration::from_millis(self.rng.below(3000));
+        self.let_pass(at_least.max(STATUS_DELAY) + extra).await;
+        self.challenge_status().await;
+        self.expect_writes().await;
+    }
+
+    async fn kill(&mut self, victim: usize, at_least: Duration) {
+        self.site.kill(victim);
+        self.endure(at_least).await;
+        self.site.restart(victim);
+    }
+
+    async fn terminate(&mut self, victim: usize) {
+        self.site.cluster.stop_store(victim);
+        self.site.is_faulty[victim] = true;
+        self.expect_writes().await;
+        self.site.restart(victim);
+    }
+
+    async fn pause(&mut self, victim: usize) {
+        self.site.is_faulty[victim] = true;
+        self.site.cluster.store(victim).pause();
+        self.endure(Duration::ZERO).await;
+        self.site.cluster.store(victim).resume();
+        self.site.is_faulty[victim] = false;
+    }
+
+    async fn partition(&mut self, victim: usize) {
+        self.site.is_faulty[victim] = true;
+        self.site.set_cut_off(victim, true).await;
+        self.endure(Duration::ZERO).await;
+        self.site.set_cut_off(victim, false).await;
+        self.site.is_faulty[victim] = false;
+    }
+
+    async fn lose_zone(&mut self, zone: &str) {
+        let victims: Vec<usize> = (0..STORES).filter(|index| ZONES[*index] == zone).collect();
+        victims.iter().for_each(|victim| self.site.kill(*victim));
+        self.endure(Duration::ZERO).await;
+        victims.iter().for_each(|victim| self.site.restart(*victim));
+    }
+
+    fn kill_all(&mut self) {
+        (0..STORES).for_each(|index| self.site.kill(index));
+        self.site.cluster.kill_scheduler();
+        self.site.cluster.start_scheduler();
+        (0..STORES).for_each(|index| self.site.restart(index));
+    }
+
+    /// Transactions need timestamps, but raw requests go on, even if a store dies as well.
+    async fn kill_scheduler(&mut self, victim: usize) {
+        self.site.cluster.kill_scheduler();
+        self.site.kill(victim);
+        self.let_pass(STATUS_DELAY).await;
+        self.expect_progress("registers").await;
+        self.site.cluster.start_scheduler();
+        self.site.restart(victim);
+    }
+
+    async fn disturb_disk(&mut self, victim: usize, fault: DiskFault) {
+        self.site.is_faulty[victim] = true;
+        self.site.set_disk(victim, fault);
+        self.endure(Duration::ZERO).await;
+        self.site.set_disk(victim, DiskFault::None);
+        // The checks may have taken so long that the watchdog has stopped the store.
+        if self.site.cluster.store(victim).log().contains("the store hangs") {
+            self.expect_exit(victim).await;
+            self.site.restart(victim);
+        }
+        self.site.is_faulty[victim] = false;
+    }
+
+    /// The store must exit by itself while the fault lasts, and say why.
+    async fn lose_disk(&mut self, victim: usize, fault: DiskFault) {
+        self.site.is_faulty[victim] = true;
+        self.site.set_disk(victim, fault);
+        self.endure(Duration::ZERO).await;
+        let (code, log) = self.expect_exit(victim).await;
+        match fault {
+            DiskFault::NoSpace => assert_eq!(code, Some(NO_SPACE)),
+            DiskFault::None | DiskFault::Slow | DiskFault::Hung => {
+                assert!(code == Some(1) && log.contains("has made no progress"), "{code:?}");
+            }
+        }
+        self.challenge_status().await;
+        self.site.set_disk(victim, DiskFault::None);
+        self.site.restart(victim);
+    }
+
+    /// Returns the exit code and the log of a store.
+    async fn expect_exit(&mut self, victim: usize) -> (Option<i32>, String) {
+        let has_exited = async |run: &mut Run| run.site.exit_status(victim).ok_or_else(String::new);
+        let status = self.until("the store exits", has_exited).await;
+        (status.code(), self.site.cluster.take_store(victim).log())
+    }
+
+    async fn fill_disk(&mut self, victim: usize) {
+        self.site.is_faulty[victim] = true;
+        // A store is almost full below 64 MiB, and full below 32 MiB.
+        let free_mib = *self.rng.pick(&[24, 48]).unwrap();
+        let filler = self.site.small_disk.as_ref().unwrap().fill_up_to(free_mib << 20);
+        self.endure(Duration::ZERO).await;
+        fs::remove_file(filler).unwrap();
+        // A flush or a compaction may have needed more than was left.
+        if self.site.cluster.store(victim).log().contains("No space left on device") {
+            self.expect_exit(victim).await;
+            self.site.restart(victim);
+        }
+        self.site.is_faulty[victim] = false;
+    }
+
+    async fn restore_old_directory(&mut self, victim: usize) {
+        let dir = self.site.cluster.data_of(victim);
+        let old = dir.with_extension("old");
+        let current = dir.with_extension("current");
+        self.site.cluster.copy_data(victim, &old);
+        self.let_pass(STATUS_DELAY).await;
+        self.site.kill(victim);
+        // The start renews the epoch, however little the store has done since the copy.
+        self.site.restart(victim);
+        self.site.kill(victim);
+        fs::rename(&dir, &current).unwrap();
+        fs::rename(&old, &dir).unwrap();
+        // A supervisor tries more than once.
+        for _ in 0..2 {
+            self.expect_rejection(&dir, self.site.cluster.store_address(victim));
+        }
+        self.endure(Duration::ZERO).await;
+        fs::remove_dir_all(&dir).unwrap();
+        fs::rename(&current, &dir).unwrap();
+        self.site.restart(victim);
+    }
+
+    async fn start_clone(&mut self, victim: usize) {
+        let clone = self.site.cluster.home().join("clone");
+        self.site.cluster.copy_data(victim, &clone);
+        self.expect_rejection(&clone, "127.0.0.1:0");
+        fs::remove_dir_all(clone).unwrap();
+        self.expect_writes().await;
+    }
+
+    fn expect_rejection(&self, dir: &Path, address: &str) {
+        let reason = self.site.cluster.start_rejected_store(dir, address);
+        assert!(reason.contains("older copy") || reason.contains("is a clone"), "{reason}");
+    }
+
+    async fn trim_storm(&mut self) {
+        const DELETES: u32 = 20_000;
+        const AT_ONCE: u32 = 200;
+        let raw = self.site.client.raw();
+        for first in (0..DELETES).step_by(AT_ONCE as usize) {
+            let trim = |end| raw.delete_range("storm/", format!("storm/{end:08}"));
+            join_all((first..first + AT_ONCE).map(trim)).await;
+            self.site.check_stores();
+        }
+    }
+
+    async fn kill_while_idle(&mut self, victim: usize) {
+        self.load.set_phase(Phase::Idle);
+        self.let_pass(STATUS_DELAY).await;
+        self.site.count_hibernated();
+        self.kill(victim, Duration::ZERO).await;
+        self.load.set_phase(Phase::Running);
+    }
+}

@@ -1,0 +1,151 @@
+//! The tasks that run during all faults: the workloads, and an operator who moves replicas.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use sim::store::Registers;
+use test_cluster::eventually;
+use tinykv_client::Client;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use util::Rng;
+
+use crate::site::Site;
+use crate::workloads::{self, History, Queue};
+
+const REPLICAS: usize = 3;
+
+/// What the tasks do.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Phase {
+    Running,
+    Idle,
+    Over,
+}
+
+/// What one task needs.
+pub(crate) struct Task {
+    pub(crate) client: Client,
+    pub(crate) rng: Rng,
+    phase: watch::Receiver<Phase>,
+    successes: Arc<AtomicU64>,
+}
+
+impl Task {
+    /// Waits until the next operation is due. Returns `false` at the end of the run. Without a pause, the clients would
+    /// starve the servers on a small machine.
+    pub(crate) async fn pace(&mut self, milliseconds: u64) -> bool {
+        tokio::time::sleep(Duration::from_millis(milliseconds)).await;
+        let phase = self.phase.wait_for(|phase| *phase != Phase::Idle).await;
+        phase.is_ok_and(|phase| *phase == Phase::Running)
+    }
+
+    pub(crate) fn count_success(&self) {
+        self.successes.fetch_add(1, SeqCst);
+    }
+}
+
+/// All tasks.
+pub(crate) struct Load {
+    tasks: JoinSet<()>,
+    phase: watch::Sender<Phase>,
+    /// The name of each task, and its number of successful operations.
+    successes: Vec<(String, Arc<AtomicU64>)>,
+    history: Arc<History>,
+}
+
+impl Load {
+    pub(crate) async fn start(site: &Site, rng: &Rng) -> Self {
+        let client = &site.client;
+        eventually("three voters", async || {
+            let found = client.scheduler().region(b"").await.ok()??;
+            (found.region.voters().count() >= REPLICAS).then_some(())
+        })
+        .await;
+        workloads::open_accounts(client).await;
+        let history =
+            History { clock: AtomicU64::new(0), registers: Mutex::new(Registers::default()) };
+        let mut load = Load {
+            tasks: JoinSet::new(),
+            phase: watch::Sender::new(Phase::Running),
+            successes: Vec::new(),
+            history: Arc::new(history),
+        };
+        let source = (client, rng);
+        for number in 0..4 {
+            let history = Arc::clone(&load.history);
+            load.spawn(source, format!("registers{number}"), |task| {
+                workloads::registers(task, history)
+            });
+            load.spawn(source, format!("rows{number}"), |task| workloads::rows(task, number));
+        }
+        for number in 0..2 {
+            load.spawn(source, format!("bank{number}"), workloads::bank);
+        }
+        for queue in Queue::ALL {
+            load.spawn(source, queue.name.to_owned(), |task| queue.run(task));
+        }
+        load.spawn(source, "moves".to_owned(), move_replicas);
+        load
+    }
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        (client, rng): (&Client, &Rng),
+        name: String,
+        work: impl FnOnce(Task) -> F,
+    ) {
+        let task = Task {
+            client: client.clone(),
+            rng: rng.fork(&name),
+            phase: self.phase.subscribe(),
+            successes: Arc::default(),
+        };
+        self.successes.push((name, Arc::clone(&task.successes)));
+        self.tasks.spawn(work(task));
+    }
+
+    pub(crate) fn set_phase(&self, phase: Phase) {
+        self.phase.send_replace(phase);
+    }
+
+    /// Returns the number of successful operations of each task.
+    pub(crate) fn successes(&self) -> Vec<(String, u64)> {
+        self.successes.iter().map(|(name, count)| (name.clone(), count.load(SeqCst))).collect()
+    }
+
+    /// Fails if a task has failed. Returns whether all tasks have ended.
+    pub(crate) fn check(&mut self) -> bool {
+        while let Some(outcome) = self.tasks.try_join_next() {
+            outcome.expect("safety: a task has found a violation");
+        }
+        self.tasks.is_empty()
+    }
+
+    /// Checks the history of the registers, after all tasks have ended.
+    pub(crate) fn check_history(&self) {
+        let verdict = self.history.registers.lock().verify();
+        assert_eq!(verdict.map_err(|violation| violation.detail), Ok(()), "safety");
+    }
+}
+
+/// Moves random replicas to random stores, and checks that neither a move nor a repair reduces the voters of a region.
+async fn move_replicas(mut task: Task) {
+    let client = task.client.clone();
+    let scheduler = client.scheduler();
+    while task.pace(100).await {
+        let Ok(regions) = scheduler.scan_regions(b"", b"", 0).await else { continue };
+        let Ok(stores) = scheduler.stores(false).await else { continue };
+        for region in regions.iter().map(|found| &found.region) {
+            assert!(region.voters().count() >= REPLICAS, "safety: too few voters: {region:?}");
+        }
+        let Some(found) = task.rng.pick(&regions) else { continue };
+        let from = task.rng.pick(&found.region.peers).unwrap().store_id;
+        let to = task.rng.pick(&stores).unwrap().id;
+        if scheduler.move_peer(found.region.id, from, to).await.is_ok() {
+            task.count_success();
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! The processes of a run, with their disks.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use test_cluster::{Cluster, DiskFault, Settings, SmallDisk, program, status_page};
+use tinykv_client::Client;
+use util::Rng;
+use util::clock::{Clock, Instant, SystemClock};
+
+/// The zone of each store, in runs with zones.
+pub(crate) const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
+
+pub(crate) const STORES: usize = ZONES.len();
+
+/// The index of the store whose disk can be filled. That needs root.
+pub(crate) const ON_SMALL_DISK: usize = 3;
+
+/// The setting `memory`.
+const MEMORY_MIB: u64 = 512;
+
+/// The setting `schedule.max-store-down-time`.
+pub(crate) const DOWN_TIME: Duration = Duration::from_secs(8);
+
+const SCHEDULER: [&str; 7] = [
+    "gc.life-time=5s",
+    "gc.period=2s",
+    "schedule.max-interval=200ms",
+    "schedule.max-store-disconnect-time=3s",
+    "schedule.max-store-down-time=8s",
+    "schedule.split-merge-interval=3s",
+    "engine.block-cache=8MiB",
+];
+
+const STORE: [&str; 14] = [
+    "memory=512MiB",
+    "reserve=16MiB",
+    "watchdog-timeout=20s",
+    "raftstore.leader-missing-period=5s",
+    "raftstore.log-gc-count=2000",
+    "raftstore.log-gc-period=1s",
+    "raftstore.region-heartbeat-period=500ms",
+    "raftstore.region-size-max=384KiB",
+    "raftstore.region-size-split=256KiB",
+    "raftstore.sleep-after=500ms",
+    "raftstore.snapshot-gc-period=2s",
+    "raftstore.snapshot-period-max=5s",
+    "raftstore.split-check-period=500ms",
+    "raftstore.store-heartbeat-period=500ms",
+];
+
+/// A seed takes one setting of each row. Frequent flushes provoke races, and rare ones let memtables grow.
+const VARIANTS: [&[&str]; 3] = [
+    &["reclaim-period=1s", "reclaim-period=1s", "reclaim-period=20s"],
+    &["engine.kv.write-buffer=2MiB", "engine.kv.write-buffer=64MiB"],
+    &["engine.raft.write-buffer=2MiB", "engine.raft.write-buffer=16MiB"],
+];
+
+/// A cluster with its client. After a panic, dropping it saves the evidence.
+pub(crate) struct Site {
+    /// Unmounted before the directory of the cluster is deleted.
+    pub(crate) small_disk: Option<SmallDisk>,
+    pub(crate) cluster: Cluster,
+    pub(crate) client: Client,
+    pub(crate) has_zones: bool,
+    /// The stores that a fault may have stopped or blocked.
+    pub(crate) is_faulty: [bool; STORES],
+    /// The highest values that [`Site::check_stores`] has seen.
+    pub(crate) peak_memory_mib: u64,
+    pub(crate) peak_hibernated: u64,
+    library: PathBuf,
+    _library_dir: TempDir,
+    seed: u64,
+    started: Instant,
+}
+
+impl Site {
+    pub(crate) async fn start(seed: u64, rng: &mut Rng) -> Self {
+        let variants = VARIANTS.map(|choices| *rng.pick(choices).unwrap());
+        let has_zones = rng.chance(1, 2);
+        let settings = Settings {
+            scheduler: SCHEDULER.to_vec(),
+            store: [&STORE[..], &variants[..]].concat(),
+            ..Settings::default()
+        };
+        let cluster = Cluster::start(0, &settings);
+        let library_dir = TempDir::new().unwrap();
+        let mut site = Site {
+            small_disk: SmallDisk::mount(
+                cluster.home().join(format!("store{ON_SMALL_DISK}")),
+                "1g",
+            ),
+            client: Client::connect(cluster.address()).await.unwrap(),
+            cluster,
+            has_zones,
+            is_faulty: [false; STORES],
+            peak_memory_mib: 0,
+            peak_hibernated: 0,
+            library: DiskFault::library(library_dir.path()),
+            _library_dir: library_dir,
+            seed,
+            started: SystemClock.now(),
+        };
+        site.note(&format!("zones={has_zones} {}", variants.join(" ")));
+        for index in 0..STORES {
+            site.set_disk(index, DiskFault::None);
+            site.set_environment(index);
+            site.cluster.add_store();
+        }
+        site
+    }
+
+    pub(crate) fn note(&self, text: &str) {
+        println!("{:7.1} s  {text}", SystemClock.now().since(self.started).as_secs_f64());
+    }
+
+    /// Prepares the start of a store.
+    pub(crate) fn set_environment(&mut self, index: usize) {
+        let mut environment = vec![("LD_PRELOAD", self.library.clone())];
+        if self.has_zones {
+            environment.push(("TINYKV_LABELS", format!("zone={}", ZONES[index]).into()));
+        }
+        self.cluster.set_environment(environment);
+    }
+
+    pub(crate) fn kill(&mut self, index: usize) {
+        self.is_faulty[index] = true;
+        self.cluster.kill_store(index);
+    }
+
+    pub(crate) fn restart(&mut self, index: usize) {
+        self.set_environment(index);
+        self.cluster.start_store(index);
+        self.is_faulty[index] = false;
+    }
+
+    pub(crate) fn set_disk(&self, index: usize, fault: DiskFault) {
+        fault.inject(&self.cluster.home().join(format!("store{index}")));
+    }
+
+    pub(crate) async fn set_cut_off(&self, index: usize, is_cut_off: bool) {
+        let address = self.cluster.store_address(index);
+        let value = is_cut_off.to_string();
+        self.client.admin().change_setting(address, "cut-off", &value).await.unwrap();
+    }
+
+    /// Runs `tinykv-ctl`. Returns its output, or its error.
+    pub(crate) fn ctl(&self, line: &str) -> Result<Value, String> {
+        let mut command = Command::new(program("tinykv-ctl"));
+        command.args(["--output=json", "--scheduler", self.cluster.address()]);
+        command.args(line.split_whitespace()).current_dir(self.cluster.home());
+        let output = command.output().unwrap();
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        }
+        Ok(serde_json::from_slice(&output.stdout).unwrap())
+    }
+
+    fn page(&self, index: usize, path: &str) -> std::io::Result<String> {
+        status_page(self.cluster.status_addresses()[1 + index], path)
+    }
+
+    pub(crate) fn exit_status(&mut self, index: usize) -> Option<ExitStatus> {
+        self.cluster.store(index).exit_status()
+    }
+
+    /// Checks that all stores are within their memory, and that those without a fault are alive.
+    pub(crate) fn check_stores(&mut self) {
+        for (name, id) in self.cluster.process_ids() {
+            let mib = peak_memory_mib(id).unwrap_or(0);
+            assert!(mib <= MEMORY_MIB, "bounds: {name} has used {mib} MiB");
+            self.peak_memory_mib = self.peak_memory_mib.max(mib);
+        }
+        for index in 0..STORES {
+            if self.is_faulty[index] {
+                continue;
+            }
+            assert_eq!(self.exit_status(index), None, "liveness: store{index} has exited");
+            let live = self.page(index, "/livez").unwrap();
+            assert!(live.ends_with("ok\n"), "liveness: store{index} has failed: {live}");
+        }
+    }
+
+    /// Updates [`Site::peak_hibernated`]. No store may be faulty.
+    pub(crate) fn count_hibernated(&mut self) {
+        let metrics = self.page(0, "/metrics").unwrap();
+        let count = number_after(&metrics, "tinykv_raftstore_regions_sleeping ").unwrap();
+        self.peak_hibernated = self.peak_hibernated.max(count);
+    }
+
+    fn save_evidence(&self, dir: &Path) -> std::io::Result<()> {
+        fs::create_dir_all(dir)?;
+        fs::write(
+            dir.join("status.json"),
+            format!("{:#?}", self.ctl("status").map(|it| it.to_string())),
+        )?;
+        for (name, log) in self.cluster.logs() {
+            fs::write(dir.join(format!("{name}.log")), log)?;
+        }
+        for (name, id) in self.cluster.process_ids() {
+            let stacks = File::create(dir.join(format!("{name}.stacks")))?;
+            let mut gdb = Command::new("gdb");
+            gdb.args(["--batch", "-ex", "thread apply all backtrace", "--pid", &id.to_string()]);
+            gdb.stderr(stacks.try_clone()?).stdout(stacks).status()?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        let seed = self.seed;
+        let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("chaos-{seed}"));
+        match self.save_evidence(&dir) {
+            Ok(()) => self.note(&format!("logs and stacks are in {}", dir.display())),
+            Err(error) => self.note(&format!("{} is incomplete: {error}", dir.display())),
+        }
+        println!("replay with: make chaos SEED={seed}");
+    }
+}
+
+/// Returns the peak resident memory of a process, without the pages of its binary.
+fn peak_memory_mib(id: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
+    let kib = number_after(&status, "VmHWM:")?.saturating_sub(number_after(&status, "RssFile:")?);
+    Some(kib >> 10)
+}
+
+/// Returns the number in the line that starts with `name`.
+fn number_after(text: &str, name: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+    rest.split_whitespace().next()?.parse().ok()
+}

@@ -1,0 +1,230 @@
+//! Clients that check what they read. Any request may fail during a fault, but none may return a wrong result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use sim::store::{Moment, Registers};
+use tinykv_client::{Client, Result, Transaction};
+use util::Rng;
+
+use crate::load::Task;
+
+/// The first letters of keys. The workloads share them, so that each has keys in many regions.
+const PREFIXES: [&str; 4] = ["b", "h", "n", "t"];
+
+const ACCOUNTS: usize = 8;
+const BALANCE: u64 = 100;
+const ROWS_PER_WRITER: u64 = 500;
+const ROW_BYTES: usize = 1024;
+
+/// Returns a value that begins with its number. The rest follows from the number, and cannot be compressed.
+fn value(number: u64, bytes: usize) -> Bytes {
+    let mut rng = Rng::new(number);
+    let words = std::iter::once(number).chain(std::iter::repeat_with(|| rng.next_u64()));
+    words.take(bytes / 8).flat_map(u64::to_be_bytes).collect()
+}
+
+/// Returns the number of a [`value`], or zero if there is none.
+fn number_of(found: Option<&Bytes>) -> u64 {
+    let Some(found) = found else { return 0 };
+    let number = u64::from_be_bytes(*found.first_chunk().unwrap());
+    assert!(*found == value(number, found.len()), "the value {number} is damaged");
+    number
+}
+
+/// All operations on the registers.
+pub(crate) struct History {
+    pub(crate) clock: AtomicU64,
+    pub(crate) registers: Mutex<Registers>,
+}
+
+impl History {
+    fn now(&self) -> Moment {
+        self.clock.fetch_add(1, SeqCst) + 1
+    }
+}
+
+/// Reads and writes a few raw keys, beside other clients. Each key must be a linearizable register.
+pub(crate) async fn registers(mut task: Task, history: Arc<History>) {
+    let raw = task.client.raw();
+    while task.pace(10).await {
+        let index = usize::try_from(task.rng.below(PREFIXES.len() as u64)).unwrap();
+        let key = format!("{}/register", PREFIXES[index]);
+        let begun = history.now();
+        if task.rng.chance(1, 2) {
+            let Ok(found) = raw.get(key).await else { continue };
+            let number = number_of(found.as_ref());
+            let verdict = history.registers.lock().read(index, number, begun, history.now());
+            assert_eq!(verdict.map_err(|violation| violation.detail), Ok(()));
+            continue;
+        }
+        // No other write has begun at the same moment, so the value is unique.
+        history.registers.lock().begin(index, begun, begun);
+        match raw.put(key, value(begun, 8)).await {
+            Ok(()) => {
+                history.registers.lock().written(index, begun, history.now());
+                task.count_success();
+            }
+            Err(error) if error.is_undetermined() => {}
+            Err(_) => history.registers.lock().refused(index, begun),
+        }
+    }
+}
+
+/// Overwrites its own rows in transactions. Each first reads its row, which must be as this writer has left it.
+pub(crate) async fn rows(mut task: Task, writer: u64) {
+    // The last acknowledged value of each row, and the later ones with an unknown outcome.
+    let mut possible: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    let mut number = 0;
+    while task.pace(5).await {
+        let prefix = task.rng.pick(&PREFIXES).unwrap();
+        let row = task.rng.below(ROWS_PER_WRITER / PREFIXES.len() as u64);
+        let key = format!("{prefix}/row/{row:03}/{writer}");
+        let values = possible.entry(key.clone()).or_insert_with(|| vec![0]);
+        let Ok(mut txn) = task.client.begin().await else { continue };
+        let Ok(found) = txn.get(key.clone()).await else { continue };
+        let found = number_of(found.as_ref());
+        assert!(values.contains(&found), "{key} is {found}, and not one of {values:?}");
+        number += 1;
+        txn.put(key, value(number, ROW_BYTES)).unwrap();
+        match txn.commit().await {
+            Ok(_) => {
+                *values = vec![number];
+                task.count_success();
+            }
+            Err(error) if error.is_undetermined() => values.push(number),
+            Err(_) => {}
+        }
+    }
+    for (key, values) in possible {
+        let txn = task.client.begin().await.expect("the faults are over");
+        let found = number_of(txn.get(key.clone()).await.expect("the faults are over").as_ref());
+        assert!(values.contains(&found), "{key} is {found}, and not one of {values:?}");
+    }
+}
+
+fn account(index: usize) -> String {
+    format!("{}/account/{index}", PREFIXES[index % PREFIXES.len()])
+}
+
+pub(crate) async fn open_accounts(client: &Client) {
+    let open = client.transact(async |txn| {
+        (0..ACCOUNTS).try_for_each(|index| txn.put(account(index), value(BALANCE, 8)))
+    });
+    open.await.unwrap();
+}
+
+/// Moves money between accounts in different regions. Each snapshot must have the same sum.
+pub(crate) async fn bank(mut task: Task) {
+    while task.pace(20).await {
+        let mut accounts: [usize; ACCOUNTS] = std::array::from_fn(|index| index);
+        task.rng.shuffle(&mut accounts);
+        let Ok(txn) = task.client.begin().await else { continue };
+        if transfer(txn, accounts[0], accounts[1]).await.is_ok() {
+            task.count_success();
+        }
+    }
+}
+
+async fn transfer(mut txn: Transaction, from: usize, to: usize) -> Result<()> {
+    let mut balances = Vec::new();
+    for index in 0..ACCOUNTS {
+        balances.push(number_of(txn.get(account(index)).await?.as_ref()));
+    }
+    let sum: u64 = balances.iter().sum();
+    assert_eq!(sum, BALANCE * ACCOUNTS as u64, "{balances:?} at {}", txn.start());
+    let amount = balances[from].min(7);
+    txn.put(account(from), value(balances[from] - amount, 8))?;
+    txn.put(account(to), value(balances[to] + amount, 8))?;
+    txn.commit().await.map(drop)
+}
+
+/// Appends items at one end, and deletes the range at the other. Regions of large items split and merge all the time.
+#[derive(Clone, Copy)]
+pub(crate) struct Queue {
+    pub(crate) name: &'static str,
+    is_raw: bool,
+    item_bytes: usize,
+    pause_milliseconds: u64,
+}
+
+impl Queue {
+    pub(crate) const ALL: [Queue; 3] = [
+        Queue { name: "small-queue", is_raw: true, item_bytes: 64, pause_milliseconds: 10 },
+        Queue {
+            name: "large-queue",
+            is_raw: true,
+            item_bytes: 512 << 10,
+            pause_milliseconds: 1500,
+        },
+        Queue { name: "txn-queue", is_raw: false, item_bytes: 32 << 10, pause_milliseconds: 200 },
+    ];
+
+    /// The number of items that a trim leaves.
+    const LENGTH: u64 = 6;
+
+    pub(crate) async fn run(self, mut task: Task) {
+        let mut acknowledged = BTreeSet::new();
+        // These items may appear at any time, even after a trim.
+        let mut undetermined = BTreeSet::new();
+        // Items before the first number are certainly deleted, and those before the second one perhaps.
+        let mut trimmed = 0;
+        let mut maybe_trimmed = 0;
+        let mut last = 0;
+        while task.pace(self.pause_milliseconds).await {
+            last += 1;
+            match self.put(&task.client, last).await {
+                Ok(()) => drop(acknowledged.insert(last)),
+                Err(error) if error.is_undetermined() => drop(undetermined.insert(last)),
+                Err(_) => {}
+            }
+            if task.rng.chance(1, 2) {
+                maybe_trimmed = last.saturating_sub(Self::LENGTH).max(1);
+                if self.trim(&task.client, maybe_trimmed).await.is_ok() {
+                    trimmed = maybe_trimmed;
+                }
+            }
+            let item = last - task.rng.below(last.min(2 * Self::LENGTH));
+            let Ok(found) = self.get(&task.client, item).await else { continue };
+            let must_exist = item >= maybe_trimmed && acknowledged.contains(&item);
+            let may_exist =
+                undetermined.contains(&item) || (item >= trimmed && acknowledged.contains(&item));
+            match number_of(found.as_ref()) {
+                0 => assert!(!must_exist, "{} is lost", self.key(item)),
+                number => assert!(number == item && may_exist, "{} is {number}", self.key(item)),
+            }
+            task.count_success();
+        }
+    }
+
+    fn key(self, item: u64) -> String {
+        format!("{}/{item:08}", self.name)
+    }
+
+    async fn put(self, client: &Client, item: u64) -> Result<()> {
+        let value = value(item, self.item_bytes);
+        if self.is_raw {
+            return client.raw().put(self.key(item), value).await;
+        }
+        let mut txn = client.begin().await?;
+        txn.put(self.key(item), value)?;
+        txn.commit().await.map(drop)
+    }
+
+    async fn get(self, client: &Client, item: u64) -> Result<Option<Bytes>> {
+        if self.is_raw {
+            return client.raw().get(self.key(item)).await;
+        }
+        client.begin().await?.get(self.key(item)).await
+    }
+
+    async fn trim(self, client: &Client, end: u64) -> Result<()> {
+        if self.is_raw {
+            return client.raw().delete_range(self.key(0), self.key(end)).await;
+        }
+        client.delete_range(self.key(0), self.key(end)).await
+    }
+}

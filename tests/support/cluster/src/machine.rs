@@ -1,0 +1,100 @@
+//! Changes what a server sees of its machine: the size of its disk, and the calls of its C library.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+/// A file system in memory. It is unmounted when this value is dropped.
+pub struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// Mounts a disk of a size such as `48m`. Returns `None` if this user may not mount.
+    pub fn mount(path: PathBuf, size: &str) -> Option<Self> {
+        std::fs::create_dir_all(&path).expect("the mount point can be created");
+        let options = format!("size={size},mode=700");
+        mount(&["-t", "tmpfs", "-o", &options, "none"], &path).then(|| SmallDisk(path))
+    }
+
+    /// Returns the mount point.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Changes the size.
+    pub fn resize(&self, size: &str) {
+        assert!(mount(&["-o", &format!("remount,size={size}")], &self.0));
+    }
+
+    /// Returns the free bytes.
+    pub fn free(&self) -> u64 {
+        let disk = statvfs(&self.0).expect("the disk is mounted");
+        disk.f_bavail * disk.f_frsize
+    }
+
+    /// Creates a file that leaves about so many bytes free, and returns its path.
+    pub fn fill_up_to(&self, free: u64) -> PathBuf {
+        const STEP: u64 = 1 << 20;
+        let path = self.0.join("filler");
+        let file = File::create(&path).expect("the disk is not full yet");
+        // In steps, because a server writes and deletes files at the same time.
+        for offset in (0..).map(|step| step * STEP).take_while(|_| self.free() > free) {
+            fallocate(&file, FallocateFlags::empty(), offset, STEP).expect("there is space");
+        }
+        path
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // A lazy unmount also works while a store still runs.
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+fn mount(arguments: &[&str], path: &Path) -> bool {
+    let mut command = Command::new("mount");
+    let status = command.args(arguments).arg(path).stderr(Stdio::null()).status();
+    status.is_ok_and(|status| status.success())
+}
+
+/// Compiles a C file of the repository into `dir`, and returns the value for `LD_PRELOAD`. Cargo runs a test in the root
+/// of its package, which `source` is relative to.
+pub fn preload_library(source: &str, dir: &Path) -> PathBuf {
+    let library = dir.join("preload.so");
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "-O1", source, "-o"]).arg(&library);
+    assert!(compiler.status().expect("Rust needs a C compiler, too").success());
+    library
+}
+
+/// What happens to the writes and syncs of a store that has preloaded [`DiskFault::library`].
+#[derive(Clone, Copy, Debug)]
+pub enum DiskFault {
+    /// They succeed.
+    None,
+    /// A sync takes 200 ms.
+    Slow,
+    /// They block.
+    Hung,
+    /// They fail with `ENOSPC`.
+    NoSpace,
+}
+
+impl DiskFault {
+    /// Compiles the library into `dir`, and returns the value for `LD_PRELOAD`.
+    pub fn library(dir: &Path) -> PathBuf {
+        preload_library("tests/support/cluster/disk.c", dir)
+    }
+
+    /// Sets the fault of the store with this data directory. The first call must precede the start of the store.
+    pub fn inject(self, data: &Path) {
+        // The store has mapped the file, so it must not be truncated.
+        let mut options = File::options();
+        let file =
+            options.write(true).create(true).truncate(false).open(data.with_extension("fault"));
+        file.and_then(|file| file.write_all_at(&[self as u8], 0)).expect("the file can be written");
+    }
+}
