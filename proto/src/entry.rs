@@ -5,7 +5,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::eraftpb::{
-    ConfChange, ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata,
+    ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata,
 };
 
 impl Entry {
@@ -51,10 +51,17 @@ impl HardState {
     }
 }
 
+impl ConfChange {
+    /// Creates a change of one node, without a context.
+    pub fn new(kind: ConfChangeType, node_id: u64) -> Self {
+        Self { change_type: kind.into(), node_id, ..Self::default() }
+    }
+}
+
 impl ConfState {
     /// Creates the list of voters with these ids.
     pub fn new(nodes: impl IntoIterator<Item = u64>) -> Self {
-        Self { nodes: nodes.into_iter().collect(), learners: Vec::new() }
+        Self { nodes: nodes.into_iter().collect(), learners: Vec::new(), joint: None }
     }
 
     /// Returns whether the list is empty. This is the case for a peer that waits for its first
@@ -124,7 +131,7 @@ mod tests {
     #[test]
     fn a_conf_change_comes_out_of_its_entry_as_it_went_in() {
         let change_type = ConfChangeType::RemoveNode.into();
-        let change = ConfChange { change_type, node_id: 4, context: "ctx".into() };
+        let change = ConfChange { change_type, node_id: 4, context: "ctx".into(), replaces: 0 };
         let entry = Entry::conf_change(2, 7, &change);
         assert!(entry.is_conf_change() && !Entry::normal(2, 7, "x").is_conf_change());
         assert_eq!(ConfChange::decode(entry.data).expect("our own bytes"), change);

@@ -72,6 +72,7 @@ pub mod entry;
 pub mod ids;
 pub mod lists;
 pub mod region;
+pub mod replacement;
 #[cfg(feature = "grpc")]
 pub mod rpc;
 

@@ -52,6 +52,7 @@ impl Region {
             peers: Vec::new(),
             merge: None,
             learners: Vec::new(),
+            replacement: None,
         }
     }
 
@@ -112,15 +113,20 @@ impl Region {
         self.learners.contains(&peer)
     }
 
-    /// Returns the peers that count in majorities.
+    /// Returns the peers that vote. Do not count them for a majority: see [`Region::has_majority`].
     pub fn voters(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter().filter(|peer| !self.is_learner(peer.id))
+    }
+
+    /// Returns whether the leader has still to promote, demote or remove a peer.
+    pub fn is_changing_peers(&self) -> bool {
+        !self.learners.is_empty() || self.replacement.is_some()
     }
 
     /// Returns the peers as Raft knows them.
     pub fn conf_state(&self) -> ConfState {
         let nodes = self.voters().map(|peer| peer.id).collect();
-        ConfState { nodes, learners: self.learners.clone() }
+        ConfState { nodes, learners: self.learners.clone(), joint: self.joint() }
     }
 }
 

@@ -123,7 +123,7 @@ impl World<'_> {
             return Err(format!("the scheduler knows only {regions:?}").into());
         }
         let (admin, running) = (self.main.client.admin(), self.stores_in(State::Running));
-        if regions.iter().any(|region| region.merge.is_some() || !region.learners.is_empty()) {
+        if regions.iter().any(|region| region.merge.is_some() || region.is_changing_peers()) {
             return Err(format!("a merge or a promotion has not ended: {regions:?}").into());
         }
         // `recover` may bring a merged region back.

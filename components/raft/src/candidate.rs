@@ -30,7 +30,7 @@ pub enum Stage {
 
 impl Stage {
     /// Returns what follows when a candidate has won this stage.
-    fn won(self) -> Transition {
+    pub(crate) fn won(self) -> Transition {
         match self {
             Stage::PreVote => Transition::Campaign(CampaignReason::Election),
             Stage::Vote => Transition::Lead,
@@ -85,14 +85,14 @@ impl Candidate {
         match body {
             Body::VoteResponse { granted } if self.stage == Stage::Vote => {
                 self.record(from, granted);
-                return Ok(self.tally(core));
+                return Ok(self.count_votes(core));
             }
             // A granted pre-vote carries the requested term, which is the next one.
             Body::PreVoteResponse { granted } if self.stage == Stage::PreVote => {
                 if granted == (term == core.term + 1) {
                     self.record(from, granted);
                 }
-                return Ok(self.tally(core));
+                return Ok(self.count_votes(core));
             }
             // Another candidate has won this term. `Raft::step` has already changed the role in
             // that case.

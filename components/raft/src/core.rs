@@ -2,7 +2,7 @@
 //! messages to send. The transitions between roles are here as well, because every role returns
 //! them.
 
-use proto::eraftpb::{ConfState, EntryType, HardState};
+use proto::eraftpb::{ConfState, EntryType, HardState, Joint};
 use slog::Logger;
 use util_core::{Rng, mark};
 
@@ -26,6 +26,8 @@ pub struct Core<S> {
     pub(crate) members: Vec<NodeId>,
     /// The [learners](crate::learners) as of the same change. They are not members.
     pub(crate) learners: Vec<NodeId>,
+    /// The [joint configuration](crate::joint) as of the same change.
+    pub(crate) joint: Option<Joint>,
     /// The latest term that this node knows.
     pub(crate) term: Term,
     /// The candidate that this node has voted for in `term`.
@@ -100,6 +102,7 @@ impl<S: Storage> Core<S> {
             id: config.id,
             members: Vec::new(),
             learners: conf_state.learners,
+            joint: conf_state.joint,
             term,
             vote,
             log: RaftLog::new(storage, committed, &config),
@@ -136,13 +139,18 @@ impl<S: Storage> Core<S> {
     }
 
     pub(crate) fn conf_state(&self) -> ConfState {
-        ConfState { nodes: self.members.clone(), learners: self.learners.clone() }
+        ConfState {
+            nodes: self.members.clone(),
+            learners: self.learners.clone(),
+            joint: self.joint,
+        }
     }
 
     /// Takes the group from a snapshot.
     pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
         self.set_members(conf_state.nodes);
         self.learners = conf_state.learners;
+        self.joint = conf_state.joint;
     }
 
     /// Returns all members except this node.

@@ -51,7 +51,7 @@ pub struct Leader {
     /// Ticks since the last check of the quorum.
     quorum_elapsed: u32,
     /// A follower may need an append.
-    is_dirty: bool,
+    pub(crate) is_dirty: bool,
 }
 
 /// A leader transfer in progress.
@@ -106,7 +106,7 @@ impl Leader {
         self.quorum_elapsed += 1;
         if self.quorum_elapsed >= core.config.election_ticks {
             self.quorum_elapsed = 0;
-            if core.config.check_quorum && !self.check_quorum(core.id) {
+            if core.config.check_quorum && !self.check_quorum(core) {
                 mark!("leader without a quorum");
                 return Transition::Follow { term: core.term, leader: None };
             }
@@ -203,7 +203,7 @@ impl Leader {
             self.update_own_match(core, position.index);
             // The leader's own copy is the longest, so it decides only in a group of one.
             if core.members.len() == 1 {
-                self.maybe_commit(core);
+                self.advance_commit(core);
             }
         }
         position
@@ -213,7 +213,7 @@ impl Leader {
     pub(crate) fn on_persisted(&mut self, core: &mut Core<impl Storage>) {
         let stabled = core.log.stabled();
         self.update_own_match(core, stabled);
-        self.maybe_commit(core);
+        self.advance_commit(core);
     }
 
     fn update_own_match(&mut self, core: &Core<impl Storage>, index: Index) {
@@ -227,7 +227,7 @@ impl Leader {
     /// A majority of copies is not sufficient for an entry of an earlier term: a leader that is
     /// elected later may still overwrite the entry (paper, Figure 8). When an entry of this term is
     /// on a majority, all entries before it are safe as well.
-    fn maybe_commit(&mut self, core: &mut Core<impl Storage>) {
+    pub(crate) fn maybe_commit(&mut self, core: &mut Core<impl Storage>) {
         let mut few = [0; 8];
         let mut many = Vec::new();
         let matches = if let Some(matches) = few.get_mut(..self.progress.len()) {
@@ -261,7 +261,7 @@ impl Leader {
         let is_news = progress.accepted(match_index);
         self.is_dirty = true;
         if is_news {
-            self.maybe_commit(core);
+            self.advance_commit(core);
         }
         Ok(is_news)
     }
@@ -365,7 +365,7 @@ impl Leader {
     }
 
     fn answer_reads(&mut self, core: &mut Core<impl Storage>) {
-        let round = self.confirmed_round(core.id);
+        let round = self.confirmed_round(core);
         for read in self.reads.take_confirmed(round) {
             let (index, context) = (read.index, read.context);
             if read.from == core.id {
@@ -377,11 +377,11 @@ impl Leader {
     }
 
     /// Returns the latest round that a majority has answered.
-    fn confirmed_round(&self, own: NodeId) -> u64 {
+    fn confirmed_round(&self, core: &Core<impl Storage>) -> u64 {
         let round = |progress: &Progress| {
-            if progress.id == own { self.reads.round } else { progress.round }
+            (progress.id, if progress.id == core.id { self.reads.round } else { progress.round })
         };
-        quorum::quorum_value(&mut self.progress.iter().map(round).collect::<Vec<_>>())
+        core.quorum_value(self.progress.iter().map(round))
     }
 
     /// Returns the latest round that the leader has sent.
@@ -397,7 +397,7 @@ impl Leader {
     pub(crate) fn lease_round(&self, core: &Core<impl Storage>) -> Option<u64> {
         let is_settled = core.log.applied >= self.term_start;
         let is_staying = self.transfer.is_none() && !self.has_given_up_lease;
-        let round = self.confirmed_round(core.id);
+        let round = self.confirmed_round(core);
         (core.config.check_quorum && is_settled && is_staying && round > 0).then_some(round)
     }
 
@@ -465,13 +465,13 @@ impl Leader {
     }
 
     /// Returns whether the leader has received messages from a majority since the last call.
-    fn check_quorum(&mut self, own: NodeId) -> bool {
-        let mut active = 0;
+    fn check_quorum(&mut self, core: &Core<impl Storage>) -> bool {
+        let is_active = |id| self.progress.iter().any(|it| it.id == id && it.is_active);
+        let has_quorum = core.is_quorum(|id| id == core.id || is_active(id));
         for progress in &mut self.progress {
-            active += usize::from(progress.is_active || progress.id == own);
             progress.is_active = false;
         }
-        active >= quorum::majority(self.progress.len())
+        has_quorum
     }
 
     /// Updates the progress after a membership change.
@@ -492,7 +492,7 @@ impl Leader {
             self.transfer = None;
         }
         // The remaining members may already be a majority for more entries and reads.
-        self.maybe_commit(core);
+        self.advance_commit(core);
         self.answer_reads(core);
         self.is_dirty = true;
     }

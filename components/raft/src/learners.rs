@@ -6,7 +6,7 @@
 //!
 //! A learner is a follower that is not among the *members*. So the code that counts votes, copies
 //! and heartbeat responses never sees it, and it does not campaign. The driver decides when to
-//! promote it. A member never becomes a learner again.
+//! promote it. A member becomes a learner again only when it is [replaced](crate::joint).
 //!
 //! A learner may be promoted without knowing it. Therefore it answers requests for votes, and
 //! respects leases, like any follower. That is not enough if it has the longest log:
@@ -18,6 +18,7 @@
 //! ```
 //!
 //! So a learner that is asked for a vote asks the candidate what is committed ([`Body::Commit`]).
+//! The same message tells a candidate in a joint configuration that the learner has been demoted.
 
 use proto::eraftpb::{ConfChange, ConfChangeType};
 use util_core::mark;
@@ -74,14 +75,20 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// Lets a learner find out from a candidate that it was promoted.
+    /// Lets a learner and a candidate find out which of them has missed a membership change.
     pub(crate) fn exchange_commit(&mut self, message: &Message) -> Result<()> {
         let is_learner = self.core.learners.contains(&self.core.id);
         let index = self.core.log.committed;
         let must_send = if let Body::Commit { position } = message.body {
             // Logs with a common position are equal up to it.
-            if is_learner && position.index > index && self.core.log.matches(position)? {
+            let is_news = position.index > index && self.core.log.matches(position)?;
+            if is_news && is_learner {
                 mark!("a learner gets the commit index from a candidate");
+                self.core.log.commit_to(position.index);
+            } else if is_news && self.core.joint.is_some() && !self.is_leader() {
+                mark!("a candidate gets the commit index from a demoted voter");
+                // The members must not change during a campaign.
+                self.become_follower(self.core.term, self.leader());
                 self.core.log.commit_to(position.index);
             }
             position.index < index

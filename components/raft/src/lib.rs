@@ -200,8 +200,8 @@
 //!
 //! # What is left out
 //!
-//! - *Joint consensus* (paper, section 6). A store moves the replicas of its regions one at a time, so
-//!   changes of one member are sufficient. They are much easier to implement correctly.
+//! - *Changes of several members at once.* A change adds or removes one member, or
+//!   [replaces one by another](joint).
 //! - *Proposals through a follower.* A follower refuses a proposal and names the leader. If a follower
 //!   forwarded proposals, a client could not know whether its command was executed.
 //! - *Byzantine members.* Each node trusts the senders of its messages to be members that follow the
@@ -231,6 +231,7 @@ pub mod reads;
 mod replicate;
 
 mod deferred;
+pub mod joint;
 pub mod learners;
 
 pub mod log;

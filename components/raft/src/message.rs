@@ -322,6 +322,9 @@ fn describe_conf_change(data: &Bytes) -> String {
     use proto::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
     match <ConfChange as prost::Message>::decode(data.clone()) {
         Ok(change) => match change.change_type() {
+            AddNode if change.replaces != 0 => {
+                format!("replace {} by {}", change.replaces, change.node_id)
+            }
             AddNode => format!("add {}", change.node_id),
             AddLearnerNode => format!("add learner {}", change.node_id),
             RemoveNode => format!("remove {}", change.node_id),

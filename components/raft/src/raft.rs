@@ -247,7 +247,7 @@ impl<S: Storage> Raft<S> {
     fn tally(&mut self) -> Result<()> {
         match &self.role {
             Role::Candidate(candidate) => {
-                let next = candidate.tally(&self.core);
+                let next = candidate.count_votes(&self.core);
                 self.change_role(next)
             }
             Role::Follower(_) | Role::Leader(_) => Ok(()),
@@ -283,13 +283,18 @@ impl<S: Storage> Raft<S> {
             // has been removed since.
             return Ok(self.core.conf_state());
         }
-        self.change_learners(change);
-        self.change_members(change)?;
+        if self.core.joint.is_none() {
+            self.core.enter_joint(change);
+            self.change_learners(change);
+            self.change_members(change)?;
+        } else if self.core.accepts_change(change) {
+            self.leave_joint(change.node_id)?;
+        }
         Ok(self.core.conf_state())
     }
 
     /// Adds or removes a member. A leader that is removed becomes a follower.
-    fn change_members(&mut self, change: &ConfChange) -> Result<()> {
+    pub(crate) fn change_members(&mut self, change: &ConfChange) -> Result<()> {
         let mut members = self.core.members.clone();
         match change.change_type() {
             ConfChangeType::AddNode => members.push(change.node_id),

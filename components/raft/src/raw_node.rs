@@ -184,14 +184,17 @@ impl<S: Storage> RawNode<S> {
         self.raft.propose(EntryType::EntryNormal, data.into())
     }
 
-    /// Proposes to add or remove one member. The node refuses an unknown type of change, because it
-    /// would be decoded as another type.
+    /// Proposes to add, remove or [replace](crate::joint) one member. The node refuses an unknown
+    /// type of change, because it would be decoded as another type.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<Position> {
         if change.node_id == 0 {
             return Err(Error::Malformed("a membership change without a node id"));
         }
         if ConfChangeType::try_from(change.change_type).is_err() {
             return Err(Error::Malformed("unknown type of membership change"));
+        }
+        if self.raft.is_leader() && !self.raft.core.accepts_change(change) {
+            return Err(Error::ConfChangePending { index: self.raft.log().applied() });
         }
         self.raft.propose(EntryType::EntryConfChange, change.encode_to_vec().into())
     }

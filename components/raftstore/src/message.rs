@@ -60,6 +60,13 @@ pub enum Admin {
         /// The peer.
         peer: Peer,
     },
+    /// Adds a learner that will replace a voter. The leader does the rest.
+    ReplacePeer {
+        /// The voter.
+        old: Peer,
+        /// The new peer.
+        new: Peer,
+    },
     /// Splits the region in two. The left part keeps the id.
     Split {
         /// The first key of the right part.

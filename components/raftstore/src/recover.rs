@@ -285,6 +285,7 @@ impl<'a> Kept<'a> {
             region_epoch: Some(epoch),
             merge: None,
             learners: Vec::new(),
+            replacement: None,
             ..part.clone()
         }
     }
@@ -436,16 +437,16 @@ impl<'a> Survivors<'a> {
     /// Returns whether the region can elect a leader with its members on surviving stores. A member without data counts,
     /// because it votes as soon as it is asked.
     fn has_majority(&self, region: &Region) -> bool {
-        let is_here = |peer: &&Peer| {
+        let is_here = |peer: &Peer| {
             let key = (region.region_id(), peer.on_store());
             let tombstone = self.tombstones.get(&key);
             let is_broken =
                 |it: &Install| it.marker.is_damaged && (it.region.region_id(), it.store) == key;
             self.stores.contains_key(&key.1)
                 && !self.installs.iter().any(is_broken)
-                && tombstone.is_none_or(|gone| stale::is_newer_peer(**peer, region.epoch(), gone))
+                && tombstone.is_none_or(|gone| stale::is_newer_peer(*peer, region.epoch(), gone))
         };
-        region.voters().filter(is_here).count() > region.voters().count() / 2
+        region.has_majority(is_here)
     }
 
     fn describe(&self, kept: &Kept<'_>, part: &Region, epoch: RegionEpoch) -> Recovered {

@@ -258,6 +258,7 @@ pub(crate) fn tombstone_region(
     if known.conf_ver < epoch.conf_ver {
         region.peers.clear();
         region.learners.clear();
+        region.replacement = None;
     }
     if region.peer_on_store(StoreId::new(peer.store_id)).is_none() {
         region.peers.push(peer);

@@ -183,10 +183,8 @@ fn check_majorities(mut replicas: Vec<&Region>, present: &BTreeSet<u64>) -> Resu
     for region in replicas {
         regions.put(Arc::new(RegionInfo::new(region.clone(), None)));
     }
-    let has_majority = |region: &Region| {
-        let left = region.voters().filter(|peer| present.contains(&peer.store_id));
-        left.count() > region.voters().count() / 2
-    };
+    let has_majority =
+        |region: &Region| region.has_majority(|peer| present.contains(&peer.store_id));
     if regions.covers_all_keys() && regions.iter().all(|region| has_majority(&region.meta)) {
         return Ok(());
     }

@@ -274,7 +274,10 @@ fn execute(router: &Mutex<Option<Router>>, command: &RegionHeartbeatResponse) {
         else {
             return;
         };
-        Admin::ChangePeer { change: kind, peer }
+        match change.replaces {
+            Some(old) => Admin::ReplacePeer { old, new: peer },
+            None => Admin::ChangePeer { change: kind, peer },
+        }
     } else if let Some(transfer) = &command.transfer_leader {
         let Some(to) = transfer.peer else { return };
         Admin::TransferLeader { to }

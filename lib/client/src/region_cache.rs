@@ -221,6 +221,7 @@ mod tests {
             peers: (1..=3).map(|store| Peer { id: id * 10 + store, store_id: store }).collect(),
             merge: None,
             learners: Vec::new(),
+            replacement: None,
         }
     }
 

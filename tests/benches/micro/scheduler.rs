@@ -47,6 +47,7 @@ fn region(id: u64) -> RegionInfo {
         peers: (0..3).map(peer).collect(),
         merge: None,
         learners: Vec::new(),
+        replacement: None,
     };
     let leader = meta.peers.first().copied();
     RegionInfo { size_mib: 96, ..RegionInfo::new(meta, leader) }

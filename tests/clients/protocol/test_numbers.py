@@ -16,6 +16,7 @@ KNOWN = {
     # Our own, and stored on disk with these numbers.
     "metapb.Region.merge = 100: unused",
     "metapb.Region.learners = 101: unused",
+    "metapb.Region.replacement = 102: unused",
     "metapb.Store.is_drained = 100: unused",
     "metapb.Store.format = 101: unused",
     "metapb.Store.zone = 120: unused",

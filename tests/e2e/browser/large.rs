@@ -119,6 +119,7 @@ fn region(number: u64, stores: &[u64]) -> Region {
         peers: (0..3).map(peer).collect(),
         merge: None,
         learners: Vec::new(),
+        replacement: None,
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use proto::eraftpb::ConfChangeType;
+use proto::eraftpb::{ConfChange, ConfChangeType};
 use proto::metapb::{self, Peer, Region, RegionEpoch};
 use proto::schedulerpb::StoreStats;
 use scheduler::cluster::region::RegionInfo;
@@ -186,6 +186,14 @@ impl World {
         for id in self.snapshots.remove(&self.tick).unwrap_or_default() {
             let mut region = self.region(id);
             region.meta.learners.clear();
+            if let Some(replacement) = region.meta.replacement.take() {
+                region.meta.peers.retain(|peer| peer.id != replacement.outgoing);
+                region.meta.region_epoch.get_or_insert_default().conf_ver += 2;
+                // The stores would transfer the leadership first.
+                if region.leader.is_some_and(|leader| leader.id == replacement.outgoing) {
+                    region.leader = region.meta.peers.last().copied();
+                }
+            }
             region.meta.region_epoch.get_or_insert_default().conf_ver += 1;
             self.report(region);
         }
@@ -207,7 +215,11 @@ impl World {
             region.meta.peers.retain(|other| *other != peer);
             if change.change_type() != ConfChangeType::RemoveNode {
                 region.meta.peers.push(peer);
-                region.meta.learners.push(peer.id);
+                let replaces = change.replaces.unwrap_or_default().id;
+                region.meta.change_roles(&ConfChange {
+                    replaces,
+                    ..ConfChange::new(change.change_type(), peer.id)
+                });
                 self.send_snapshot(&region, *store, peer.store_id);
             }
         }

@@ -3,17 +3,17 @@
 use super::*;
 use crate::RawNode;
 
-type Node = RawNode<MemoryStorage>;
+pub(super) type Node = RawNode<MemoryStorage>;
 
 /// Creates a node of a group whose learner is node 4.
-fn node(id: NodeId, members: &[NodeId]) -> Node {
+pub(super) fn node(id: NodeId, members: &[NodeId]) -> Node {
     let mut storage = MemoryStorage::new();
-    storage.set_conf_state(ConfState { nodes: members.to_vec(), learners: vec![4] });
+    storage.set_conf_state(ConfState { nodes: members.to_vec(), learners: vec![4], joint: None });
     RawNode::new(test_config(id, &[], 10, 1), storage, quiet()).unwrap()
 }
 
 /// Writes and applies everything, and returns the messages.
-fn work(node: &mut Node) -> Vec<Message> {
+pub(super) fn work(node: &mut Node) -> Vec<Message> {
     let mut sent = Vec::new();
     while node.has_ready() {
         let ready = node.ready().unwrap();
@@ -29,7 +29,7 @@ fn work(node: &mut Node) -> Vec<Message> {
 }
 
 /// Delivers all messages between these nodes. Messages to other nodes are lost.
-fn settle(nodes: &mut [Node]) {
+pub(super) fn settle(nodes: &mut [Node]) {
     while nodes.iter().any(Node::has_ready) {
         let sent: Vec<Message> = nodes.iter_mut().flat_map(work).collect();
         for message in sent {

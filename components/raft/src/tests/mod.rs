@@ -6,6 +6,7 @@
 
 mod cluster;
 mod found;
+mod joint;
 mod learners;
 mod limits;
 mod mistakes;

@@ -10,7 +10,7 @@ use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::raft_cmdpb::RaftCmdRequest;
 use proto::{PeerId, StoreId};
 
-use super::{Applier, ApplyContext, Executed, malformed};
+use super::{Applier, ApplyContext, Executed, malformed, replacement};
 use crate::error::RegionError;
 use crate::message::{AdminResponse, Effect};
 use crate::{keys, state};
@@ -25,7 +25,7 @@ impl Applier {
         let (change, peer, epoch) = decode(entry).ok_or_else(malformed)?;
         self.check_epoch(epoch)?;
         let kind = change.change_type();
-        let region = changed(&self.region, kind, peer)?;
+        let region = changed(&self.region, &change, peer)?;
         context.must_sync = true;
         let removes_itself = kind == ConfChangeType::RemoveNode && peer == self.peer;
         self.effects.push(Effect::PeersChanged {
@@ -69,18 +69,20 @@ fn decode(entry: &Entry) -> Option<(ConfChange, Peer, RegionEpoch)> {
 /// Returns the region after a change of its peers, or the reason to refuse the change.
 pub(crate) fn changed(
     region: &Region,
-    kind: ConfChangeType,
+    change: &ConfChange,
     peer: Peer,
 ) -> Result<Region, RegionError> {
+    replacement::check(region, change, peer)?;
     let mut after = region.clone();
-    match kind {
+    match change.change_type() {
+        // A demotion.
+        ConfChangeType::AddLearnerNode if region.joint().is_some() => {}
         // A promotion.
         ConfChangeType::AddNode if region.peers.contains(&peer) && region.is_learner(peer.id) => {}
         ConfChangeType::AddNode | ConfChangeType::AddLearnerNode => add_peer(&mut after, peer)?,
         ConfChangeType::RemoveNode => remove_peer(&mut after, peer)?,
     }
-    after.learners.retain(|id| *id != peer.id);
-    after.learners.extend((kind == ConfChangeType::AddLearnerNode).then_some(peer.id));
+    after.change_roles(change);
     after.region_epoch = Some(region.epoch().after_peer_change());
     Ok(after)
 }

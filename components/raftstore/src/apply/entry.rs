@@ -84,7 +84,9 @@ pub(crate) fn encode_admin(header: &Header, peer: Peer, admin: &Admin) -> Option
                 Some(CompactLogRequest { compact_index: *index, compact_term: *term });
         }
         Admin::ComputeHash => request.cmd_type = AdminCmdType::ComputeHash.into(),
-        Admin::ChangePeer { .. } | Admin::TransferLeader { .. } => return None,
+        Admin::ChangePeer { .. } | Admin::ReplacePeer { .. } | Admin::TransferLeader { .. } => {
+            return None;
+        }
     }
     let mut data = vec![ADMIN];
     data.extend(command(header, peer, request).encode_to_vec());
@@ -104,7 +106,7 @@ pub(crate) fn encode_change_peer(
         ..AdminRequest::default()
     };
     let context = command(header, own, request).encode_to_vec().into();
-    ConfChange { change_type: change.into(), node_id: peer.id, context }
+    ConfChange { context, ..ConfChange::new(change, peer.id) }
 }
 
 fn command(header: &Header, peer: Peer, request: AdminRequest) -> RaftCmdRequest {

@@ -146,8 +146,8 @@ fn check_pair(target: &Region, source: &Region) -> Result<(), RegionError> {
     if target.end_key.is_empty() || target.end_key != source.start_key {
         return Err(RegionError::Refused("a region merges only into its left neighbour"));
     }
-    if !target.learners.is_empty() || !source.learners.is_empty() {
-        return Err(RegionError::Busy("a merge waits until all learners are promoted"));
+    if target.is_changing_peers() || source.is_changing_peers() {
+        return Err(RegionError::Busy("a merge waits until all peers are added or replaced"));
     }
     if !target.is_on_same_stores_as(source) {
         return Err(RegionError::Refused("the regions are on different stores; move them first"));

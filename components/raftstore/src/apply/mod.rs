@@ -20,6 +20,7 @@ mod conf_change;
 mod entry;
 mod merge;
 mod read;
+mod replacement;
 mod split;
 mod write;
 

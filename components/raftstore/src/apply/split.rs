@@ -11,7 +11,7 @@
 
 use engine::Engine;
 use proto::RegionId;
-use proto::metapb::{Peer, Region, RegionEpoch};
+use proto::metapb::{Peer, Region, RegionEpoch, Replacement};
 use proto::raft_cmdpb::SplitRequest;
 
 use super::{Applier, ApplyContext, Executed, KEY_TOO_LONG};
@@ -85,7 +85,7 @@ fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), Re
         region.end_key.clone(),
     );
     right.peers = peers.map(|(peer, id)| Peer { id: *id, store_id: peer.store_id }).collect();
-    right.learners = new_learners(region, request);
+    inherit_roles(&mut right, region);
     right.region_epoch = epoch;
     Ok((left, right))
 }
@@ -107,9 +107,12 @@ fn check_request(region: &Region, request: &SplitRequest) -> Result<(), RegionEr
     Ok(())
 }
 
-/// Returns the learners of the right part, which are on the same stores as those of the region.
-fn new_learners(region: &Region, request: &SplitRequest) -> Vec<u64> {
-    let peers = region.peers.iter().zip(&request.new_peer_ids);
-    let learners = peers.filter(|(peer, _)| region.is_learner(peer.id));
-    learners.map(|(_, id)| *id).collect()
+/// Gives the peers of the right part the roles of the region's peers, which are in the same order.
+fn inherit_roles(right: &mut Region, region: &Region) {
+    let pairs = || region.peers.iter().zip(&right.peers);
+    let new_id = |id: u64| pairs().find(|(old, _)| old.id == id).map(|(_, new)| new.id);
+    right.learners = region.learners.iter().filter_map(|id| new_id(*id)).collect();
+    right.replacement = region.replacement.and_then(|it| {
+        Some(Replacement { outgoing: new_id(it.outgoing)?, incoming: new_id(it.incoming)? })
+    });
 }

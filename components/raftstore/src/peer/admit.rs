@@ -5,7 +5,8 @@
 //! earlier in the log.
 
 use engine::{Cf, Op, WriteBatch};
-use proto::metapb::{Region, RegionEpoch};
+use proto::eraftpb::{ConfChange, ConfChangeType};
+use proto::metapb::{Peer as PeerRecord, Region, RegionEpoch};
 use raft::Storage as _;
 
 use super::Peer;
@@ -57,6 +58,7 @@ impl Peer {
             Command::Admin(Admin::CompactLog { .. }) => true,
             Command::Admin(
                 Admin::ChangePeer { .. }
+                | Admin::ReplacePeer { .. }
                 | Admin::Split { .. }
                 | Admin::PrepareMerge { .. }
                 | Admin::ContinueMerge(_)
@@ -70,11 +72,26 @@ impl Peer {
         Err(RegionError::EpochNotMatch { regions: vec![self.region().clone()] })
     }
 
+    fn admit_change(
+        &self,
+        kind: ConfChangeType,
+        peer: PeerRecord,
+        replaces: u64,
+    ) -> Result<(), RegionError> {
+        let change = ConfChange { replaces, ..ConfChange::new(kind, peer.id) };
+        apply::changed(self.region(), &change, peer).map(drop)
+    }
+
     fn admit_admin(&self, admin: &Admin) -> Result<(), RegionError> {
         match admin {
             Admin::ChangePeer { change, peer } => {
-                apply::changed(self.region(), *change, *peer).map(drop)
+                let replaces = self.voter_replaced_by(*change, *peer);
+                self.admit_change(*change, *peer, replaces)
             }
+            Admin::ReplacePeer { old, new } if self.region().peers.contains(old) => {
+                self.admit_change(ConfChangeType::AddLearnerNode, *new, old.id)
+            }
+            Admin::ReplacePeer { .. } => Err(RegionError::Refused("the region has no such peer")),
             Admin::Split { key, .. } => {
                 if !self.region().contains_inside(key) {
                     return Err(RegionError::key_not_in_region(key, self.region()));

@@ -4,11 +4,8 @@
 //! answer to the next heartbeat, which shows whether the snapshot is installed. A learner that reaches a goal within an
 //! election timeout is promoted. Otherwise it gets a new goal (thesis, section 4.2.1).
 
-use proto::eraftpb::ConfChangeType;
-
 use super::Peer;
 use crate::context::Context;
-use crate::message::Admin;
 
 /// What a learner must reach.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +21,10 @@ impl Peer {
     /// Counts a tick for the goals, and proposes the promotion of a learner that has reached its goal.
     pub(super) fn tick_learners(&mut self, context: &Context) {
         let goals = std::mem::take(&mut self.goals);
-        if self.region().learners.is_empty() || !self.is_leader() {
+        if !self.is_leader()
+            || self.finish_replacement(context)
+            || self.region().learners.is_empty()
+        {
             return;
         }
         let status = self.node.status();
@@ -47,10 +47,7 @@ impl Peer {
                 && let Some(peer) = self.find(learner.id)
             {
                 util::mark!("a learner has caught up");
-                self.propose_own(
-                    context,
-                    Admin::ChangePeer { change: ConfChangeType::AddNode, peer },
-                );
+                self.promote(context, peer);
             }
         }
     }

@@ -17,6 +17,8 @@
 //! | [`stale`] | outdated messages |
 //! | [`last_member`] | responses of a removed peer |
 //! | [`learners`] | promoting learners |
+//! | [`replacement`] | replacing a voter by joint consensus |
+//! | [`lag`] | followers that lag too far for a leader transfer |
 //! | [`duties`] | periodic work |
 //! | [`log_gc`] | how much of the log is kept |
 //! | [`merge`] | the part of a peer in a merge |
@@ -32,6 +34,7 @@ pub(crate) mod admit;
 pub(crate) mod applied;
 pub(crate) mod duties;
 pub(crate) mod install;
+pub(crate) mod lag;
 pub(crate) mod last_member;
 pub(crate) mod learners;
 pub(crate) mod log_gc;
@@ -42,6 +45,7 @@ pub(crate) mod proposals;
 pub(crate) mod propose;
 pub(crate) mod read;
 pub(crate) mod ready;
+pub(crate) mod replacement;
 pub(crate) mod sleep;
 pub(crate) mod stage;
 pub(crate) mod stale;
@@ -84,6 +88,8 @@ pub(crate) struct Peer {
     reads: Reads,
     leases: Leases,
     goals: Vec<learners::Goal>,
+    transfer_attempt: replacement::TransferAttempt,
+    recent_commits: lag::RecentCommits,
     duties: PeerDuties,
     sleep: Sleep,
     pub(crate) log_gc: LogGc,
@@ -130,6 +136,8 @@ impl Peer {
             reads: Reads::default(),
             leases: Leases::default(),
             goals: Vec::new(),
+            transfer_attempt: replacement::TransferAttempt::default(),
+            recent_commits: lag::RecentCommits::default(),
             duties: PeerDuties::new(&context.ticks, region),
             sleep: Sleep::new(context.liveness.now()),
             log_gc: LogGc::default(),
@@ -239,6 +247,8 @@ impl Peer {
         if self.stage.takes_messages() && !self.waits_for_own_vote(out) {
             self.node.tick().map_err(at(self.region_id()))?;
         }
+        let committed = self.node.raft().log().committed();
+        self.recent_commits.tick(committed, context.config.heartbeat_ticks);
         self.do_duties(context, out);
         self.tick_learners(context);
         Ok(())

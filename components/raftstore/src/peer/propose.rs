@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use engine::WriteBatch;
 use proto::RegionId;
-use proto::eraftpb::ConfChangeType;
+use proto::eraftpb::{ConfChange, ConfChangeType};
 use proto::metapb::Peer as PeerRecord;
 use raft::progress::ProgressState;
 use raft::{FollowerStatus, Position};
@@ -130,7 +130,12 @@ impl Peer {
     ) -> Result<Position, RegionError> {
         assert!(self.proposal_batch.is_none(), "B4: no admin command overtakes a write");
         if let Admin::ChangePeer { change, peer } = admin {
-            return self.propose_change(context, header, *change, *peer);
+            let replaces = self.voter_replaced_by(*change, *peer);
+            return self.propose_change(context, header, *change, *peer, replaces);
+        }
+        if let Admin::ReplacePeer { old, new } = admin {
+            let change = ConfChangeType::AddLearnerNode;
+            return self.propose_change(context, header, change, *new, old.id);
         }
         if let Admin::PrepareMerge { target } = admin {
             self.check_prepare_merge(context, target)?;
@@ -159,6 +164,7 @@ impl Peer {
         header: &Header,
         change: ConfChangeType,
         peer: PeerRecord,
+        replaces: u64,
     ) -> Result<Position, RegionError> {
         if change == ConfChangeType::RemoveNode && peer == self.own {
             // If the leader removed itself, its last follower might never learn that it is the only member.
@@ -170,20 +176,20 @@ impl Peer {
             ));
         }
         let change = apply::encode_change_peer(header, self.own, change, peer);
+        let change = ConfChange { replaces, ..change };
         self.node.propose_conf_change(&change).map_err(|error| self.refusal(&error))
     }
 
-    /// Returns the responsive follower with the longest log. A follower that needs or installs a snapshot is not
+    /// Returns the responsive follower with the longest log. A follower that lags or installs a snapshot is not
     /// considered, because it could not lead.
     pub(crate) fn best_transferee(
         &self,
         context: &Context,
         is_suitable: impl Fn(PeerRecord) -> bool,
     ) -> Option<PeerRecord> {
-        let truncated = self.storage().truncated().index;
         let status = self.node.status();
         let transferees = status.followers.iter().filter(|follower| {
-            follower.match_index >= truncated
+            !self.is_lagging(follower)
                 && is_responsive(context, follower)
                 && !follower.is_installing
                 && !follower.is_learner
@@ -213,6 +219,10 @@ impl Peer {
         }
         if self.region().is_learner(to.id) {
             return Err(RegionError::Busy("the transferee is still a learner"));
+        }
+        if transferee.is_some_and(|transferee| self.is_lagging(transferee)) {
+            util::mark!("a transferee that lags");
+            return Err(RegionError::Busy("the transferee lags behind"));
         }
         info!(self.log, "leader transfer started"; "to" => to.id);
         self.node.transfer_leader(to.id).map_err(|error| self.refusal(&error))

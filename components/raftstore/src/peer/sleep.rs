@@ -68,7 +68,7 @@ impl Peer {
         self.sleep.used_at = context.liveness.now();
     }
 
-    /// Returns the last index of the log, if the peer has no work in progress. A learner waits for its promotion.
+    /// Returns the last index of the log, if the peer has no work in progress. Promotions and replacements need ticks.
     pub(crate) fn idle_index(&self, context: &Context) -> Option<u64> {
         let log = self.node.raft().log();
         let is_idle = context.ticks.sleep_after.is_some()
@@ -76,7 +76,7 @@ impl Peer {
             && log.applied().min(log.stabled()) == log.last_index()
             && self.waiting() == 0
             && self.region().merge.is_none()
-            && self.region().learners.is_empty()
+            && !self.region().is_changing_peers()
             && !self.storage().has_snapshot();
         is_idle.then(|| log.last_index())
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::eraftpb::ConfChange;
 use proto::eraftpb::ConfChangeType::{AddLearnerNode, RemoveNode};
 use proto::metapb::RegionEpoch;
 use proto::raft_cmdpb::MergeStep;
@@ -81,7 +82,7 @@ fn both_parts_of_a_split_have_the_learner_and_do_not_merge_before_its_promotion(
 #[test]
 fn a_removed_voter_answers_the_last_voter_also_beside_a_learner() {
     let before = half_filled(&[1, 2]).region(1, FIRST);
-    let after = apply::changed(&before, RemoveNode, peer(1)).unwrap();
+    let after = apply::changed(&before, &ConfChange::new(RemoveNode, 1), peer(1)).unwrap();
     let tombstone = state::tombstone_region(&after, peer(1), RegionEpoch::default());
     let message = RaftMessage {
         from_peer: Some(peer(2)),

@@ -26,6 +26,7 @@ mod net;
 mod range_deletes;
 mod recover;
 mod repair;
+mod replacement;
 mod replies;
 mod safe_point;
 mod scheduler;

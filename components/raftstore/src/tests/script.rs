@@ -214,6 +214,7 @@ fn change(cluster: &mut Cluster, name: &str, args: &mut ArgumentConsumer<'_>) ->
         Admin::ChangePeer { change, peer } => cluster.change(region, change, peer),
         Admin::TransferLeader { to } => cluster.lead(region, to.store_id),
         Admin::CompactLog { .. }
+        | Admin::ReplacePeer { .. }
         | Admin::ComputeHash
         | Admin::PrepareMerge { .. }
         | Admin::ContinueMerge(_) => {}

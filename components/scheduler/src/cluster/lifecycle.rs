@@ -156,7 +156,7 @@ impl Cluster {
         for region in self.regions.on_store(id) {
             let mut left = self.reliable_stores(region, now);
             left.retain(|&other| other != id);
-            if left.len() <= region.meta.voters().count() / 2 {
+            if !region.meta.has_majority(|peer| left.contains(&peer.store_id)) {
                 let drained =
                     region.stores().find(|id| self.stores.get(*id).is_some_and(Store::is_drained));
                 let drained = drained.map(|id| format!("; store {id} is drained: resume it first"));

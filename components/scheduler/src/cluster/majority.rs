@@ -45,4 +45,14 @@ impl Cluster {
             || peers.is_multiple_of(2)
             || self.reliable_stores(region, now).len() >= increased_majority
     }
+
+    /// Returns whether the peer on `store` may be replaced.
+    ///
+    /// The replacement of an unreliable peer takes nothing from a region that works without it.
+    pub fn may_replace_peer(&self, region: &RegionInfo, store: u64, now: Instant) -> bool {
+        let reliable = self.reliable_stores(region, now);
+        let works_without_it = !reliable.contains(&store)
+            && region.meta.has_majority(|peer| reliable.contains(&peer.store_id));
+        works_without_it || self.may_add_peer(region, now)
+    }
 }

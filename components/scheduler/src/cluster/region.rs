@@ -113,7 +113,7 @@ impl RegionInfo {
 
     /// Returns whether all peers are healthy.
     pub fn is_healthy(&self) -> bool {
-        self.pending.is_empty() && self.down.is_empty() && self.meta.learners.is_empty()
+        self.pending.is_empty() && self.down.is_empty() && !self.meta.is_changing_peers()
     }
 }
 

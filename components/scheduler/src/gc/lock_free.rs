@@ -18,8 +18,7 @@ pub struct LockFree(pub BTreeMap<u64, Vec<LockFreeReplica>>);
 impl LockFree {
     /// Returns the first user key behind a region, if the round may continue there.
     pub fn skip(&self, region: &Region) -> Option<Bytes> {
-        let listed = region.voters().filter(|peer| self.lists(region, peer)).count();
-        let is_majority = listed > region.voters().count() / 2;
+        let is_majority = region.has_majority(|peer| self.lists(region, peer));
         is_majority.then(|| codec::border::first_key(&region.end_key).into())
     }
 

@@ -57,7 +57,7 @@ impl ClusterView<'_> {
         Some(Operator::new(desc, region, kind.union(moves_leader).union(Kind::REGION), steps))
     }
 
-    /// Moves a peer of a region to another store: adds the new peer, and then removes the old one.
+    /// Moves a peer of a region to another store: the new peer replaces the old one when it has the data.
     pub fn move_peer(
         self,
         desc: &'static str,
@@ -69,8 +69,7 @@ impl ClusterView<'_> {
         let (transfer, moves_leader) = self.transfer_before_removal(region, from, Some(to))?;
         let mut steps = vec![Step::AddPeer { store: to, peer }];
         if let Some(transfer) = transfer {
-            // The transfer comes first if it can, so that the removal follows the promotion at once. Between the two,
-            // half of the voters may be in one zone.
+            // The transfer comes first if it can, because a leader cannot complete its own replacement.
             let needs_new_peer = transfer == Step::TransferLeader { from, to };
             steps.insert(usize::from(needs_new_peer), transfer);
         }
@@ -124,6 +123,11 @@ impl ClusterView<'_> {
         self.cluster.may_add_peer(region, self.now)
     }
 
+    /// Returns whether the peer on `store` may be replaced.
+    pub fn may_replace_peer(self, region: &RegionInfo, store: u64) -> bool {
+        self.cluster.may_replace_peer(region, store, self.now)
+    }
+
     /// Returns whether an administrator removes or drains a store.
     pub fn is_leaving(self, store: u64) -> bool {
         self.cluster.stores.get(store).is_some_and(|store| !store.is_up() || store.is_drained())
@@ -132,13 +136,6 @@ impl ClusterView<'_> {
     /// Returns whether a store has been removed. Its peers never get data.
     pub fn is_removed(self, store: u64) -> bool {
         self.cluster.stores.get(store).is_some_and(Store::is_tombstone)
-    }
-
-    /// Returns whether a peer of the region has not answered for minutes, although its store sends heartbeats.
-    pub fn has_silent_peer(self, region: &RegionInfo) -> bool {
-        let peers = region.down.iter().filter_map(|down| down.peer.as_ref());
-        let mut stores = peers.filter_map(|peer| self.cluster.stores.get(peer.store_id));
-        stores.any(|store| store.has_recent_heartbeat(self.now))
     }
 
     /// Returns whether a store of the region is drained.

@@ -10,8 +10,8 @@
 //! - O3: a peer is removed only if a majority of the remaining peers is reliable. Otherwise the operator waits,
 //!   until its timeout.
 //! - O4: a peer is added only if the region keeps its majority without the vote of the new peer, also if all
-//!   drained stores stop. Otherwise the operator waits. The exception is a region with a peer that has been silent
-//!   for minutes on a store that works: it would wait forever.
+//!   drained stores stop. Otherwise the operator waits. The exception is the replacement of an unreliable peer,
+//!   which the region does not need.
 //! - O5: a peer is added only on a store that stays. The operator ends if an administrator removes or drains the store,
 //!   and also if the store is forgotten, or the [learner](super::learners) fails.
 
@@ -231,9 +231,12 @@ impl Controller {
             self.end(region.id(), OperatorStatus::Success, view.now);
             return None;
         };
+        let replaced = running.operator.replaced_store();
+        // An earlier replacement has removed the same peer.
+        let is_gone = replaced.is_some_and(|store| region.peer_on(store).is_none());
         // O5
         if let Step::AddPeer { store, .. } = step
-            && (region.peer_on(store).is_none() && view.is_leaving(store)
+            && (region.peer_on(store).is_none() && (view.is_leaving(store) || is_gone)
                 || view.is_removed(store)
                 || view.failed_learner(region).is_some())
         {
@@ -249,7 +252,7 @@ impl Controller {
             Step::AddPeer { .. } | Step::RemovePeer { .. } => REPEAT_CHANGE,
         };
         running.resend_at = view.now + pause;
-        command(view, region, step)
+        command(view, region, step, replaced)
     }
 
     fn end(&mut self, region: u64, status: OperatorStatus, now: Instant) -> bool {
@@ -273,11 +276,18 @@ impl Controller {
     }
 }
 
-/// Converts a step to a command. Returns `None` while the step has to wait.
-fn command(view: ClusterView<'_>, region: &RegionInfo, step: Step) -> Option<Command> {
+/// Converts a step to a command. Returns `None` while the step has to wait. A new peer replaces the one on the store
+/// `replaced`.
+fn command(
+    view: ClusterView<'_>,
+    region: &RegionInfo,
+    step: Step,
+    replaced: Option<u64>,
+) -> Option<Command> {
     let leader = region.leader?;
+    let replaces = replaced.and_then(|store| region.peer_on(store)).copied();
     let change = |kind: ConfChangeType, peer: Peer| RegionHeartbeatResponse {
-        change_peer: Some(ChangePeer { peer: Some(peer), change_type: kind.into() }),
+        change_peer: Some(ChangePeer { peer: Some(peer), change_type: kind.into(), replaces }),
         ..RegionHeartbeatResponse::default()
     };
     let transfer = |to: u64| {
@@ -285,20 +295,21 @@ fn command(view: ClusterView<'_>, region: &RegionInfo, step: Step) -> Option<Com
         let transfer_leader = Some(TransferLeader { peer });
         Some(RegionHeartbeatResponse { transfer_leader, ..RegionHeartbeatResponse::default() })
     };
+    let may_add = || match replaced {
+        Some(store) => view.may_replace_peer(region, store),
+        None => view.may_add_peer(region),
+    };
     let message = match step {
         Step::TransferLeader { to, .. } => transfer(to)?,
         // The learner exists. The leader promotes it when it has caught up.
         Step::AddPeer { store, .. } if region.peer_on(store).is_some() => return None,
         // O4
-        Step::AddPeer { .. }
-            if !view.may_add_peer(region)
-                && (!view.has_silent_peer(region) || view.has_drained_store(region)) =>
-        {
-            return None;
-        }
+        Step::AddPeer { .. } if !may_add() => return None,
         Step::AddPeer { store, peer } => {
             change(ConfChangeType::AddLearnerNode, Peer { id: peer, store_id: store })
         }
+        // The leader completes a replacement by itself.
+        Step::RemovePeer { .. } if region.meta.next_replacement_change().is_some() => return None,
         // O3: a surplus peer is better than a region without a majority.
         Step::RemovePeer { store } if !view.keeps_majority_without(region, store) => return None,
         // The peer became the leader after the operator was created. A leader cannot complete its own removal.

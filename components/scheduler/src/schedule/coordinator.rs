@@ -170,6 +170,7 @@ impl Coordinator {
     pub fn tick(&mut self, mut tick: TickContext<'_>, now: Instant) -> Vec<Command> {
         let view = ClusterView { cluster: tick.cluster, now };
         let mut commands = tick.controller.resend(view);
+        tick.cancel_obsolete_repairs(now, &mut commands);
         if now >= self.patrol_due {
             self.patrol_due = now + tick.config.patrol_region_interval.get();
             self.patrol(&mut tick, now, &mut commands);
@@ -213,7 +214,7 @@ impl Coordinator {
             // O4 holds a move back while a peer is lost, so the move must not hold the repair back.
             let is_stuck = |operator: &Operator| {
                 operator.priority == Priority::Normal
-                    && region.meta.learners.is_empty()
+                    && !region.meta.is_changing_peers()
                     && !cluster.may_add_peer(region, now)
             };
             if limit > 0 && current.is_none_or(|it| it.allows_next_peer(region) || is_stuck(it)) {
@@ -232,6 +233,19 @@ impl TickContext<'_> {
         let view = ClusterView { cluster: self.cluster, now };
         let operators = &*self.controller;
         Context { view, operators, config: self.config, ids: self.ids, rng: self.rng }
+    }
+
+    /// Keeps the peers that have returned. The patrol would come too late, and pauses while many repairs run.
+    fn cancel_obsolete_repairs(&mut self, now: Instant, commands: &mut Vec<Command>) {
+        let cluster = self.cluster;
+        let context = self.context(now);
+        let obsolete = context.operators.iter().filter(|it| context.is_repair_obsolete(it));
+        let regions: Vec<_> = obsolete.filter_map(|it| cluster.regions.get(it.region)).collect();
+        for region in regions {
+            self.controller.cancel(region.id(), now);
+            let operator = self.context(now).repair(region);
+            self.start(operator, now, commands);
+        }
     }
 
     fn start(&mut self, operator: Option<Operator>, now: Instant, commands: &mut Vec<Command>) {

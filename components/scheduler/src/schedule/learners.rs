@@ -38,7 +38,8 @@ impl ClusterView<'_> {
 
     /// Returns the store of a learner that has failed or is surplus. A voter must never go in its place.
     pub(super) fn needless_learner(self, region: &RegionInfo) -> Option<u64> {
-        let has_surplus = region.meta.peers.len() > self.cluster.replicas();
+        let has_surplus =
+            region.meta.replacement.is_some() || region.meta.peers.len() > self.cluster.replicas();
         let surplus = learners(region).last().filter(|_| has_surplus);
         self.failed_learner(region).or(surplus.map(|peer| peer.store_id))
     }

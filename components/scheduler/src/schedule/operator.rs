@@ -6,14 +6,18 @@
 //! `conf_ver` has grown by more, another membership change has happened, and the scheduler cancels the
 //! operator.
 //!
+//! A step that adds a peer and the removal that follows it are one [replacement](proto::replacement). So no
+//! operator can move a peer through an even number of votes.
+//!
 //! ```text
 //! move the peer of region 1 from store 4 to store 1, created at conf_ver 5
 //!
 //! step             heartbeat                            response
-//! add 9 on 1       leader 2, peers 2 3 4     conf 5     add learner 9 on store 1
+//! add 9 on 1       leader 2, peers 2 3 4     conf 5     add learner 9 on store 1, which replaces 4
 //!                  leader 2, peers 2 3 4 1   conf 6     (peer 9 is a learner: none)
-//!                  the leader has promoted 9 conf 7     remove the peer on store 4
-//! remove from 4    leader 2, peers 2 3 1     conf 8     (complete: none)
+//! remove from 4    the region is joint       conf 7     (the leader continues: none)
+//!                  4 is a learner            conf 8     (the leader continues: none)
+//!                  leader 2, peers 2 3 1     conf 9     (complete: none)
 //! ```
 
 use std::collections::BTreeMap;
@@ -22,6 +26,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use proto::metapb::RegionEpoch;
+use proto::replacement::Stage;
 use util::clock::Instant;
 
 use crate::cluster::region::RegionInfo;
@@ -221,8 +226,8 @@ pub struct Operator {
     pub priority: Priority,
     steps: Vec<Step>,
     current: usize,
-    /// The number of learners at `epoch`.
-    learners: u64,
+    /// The [changes that the leader had still to make](due_changes) at `epoch`.
+    due_changes: u64,
     started: Option<Instant>,
 }
 
@@ -230,9 +235,19 @@ impl Operator {
     /// Creates an operator for the region in its present state.
     pub fn new(desc: &'static str, region: &RegionInfo, kind: Kind, steps: Vec<Step>) -> Self {
         let priority = if kind.intersects(Kind::ADMIN) { Priority::High } else { Priority::Normal };
-        let learners = region.meta.learners.len() as u64;
+        let due_changes = due_changes(region);
         let (epoch, region) = (region.epoch(), region.id());
-        Operator { desc, region, epoch, kind, priority, steps, current: 0, learners, started: None }
+        Operator {
+            desc,
+            region,
+            epoch,
+            kind,
+            priority,
+            steps,
+            current: 0,
+            due_changes,
+            started: None,
+        }
     }
 
     /// Returns the operator with a high priority.
@@ -290,21 +305,41 @@ impl Operator {
         self.step()
     }
 
-    /// Counts all membership changes since the operator was created. If the operator adds peers, a promotion counts
-    /// from the moment at which its learner is added, because the leader may promote at any time.
+    /// Counts all membership changes since the operator was created. If the operator adds peers, the leader's own
+    /// changes count from the moment at which the learner is added, because the leader may make them at any time.
     pub fn changes_since_start(&self, region: &RegionInfo) -> u64 {
         let changes = region.epoch().conf_ver.saturating_sub(self.epoch.conf_ver);
         if !self.steps.iter().any(|step| matches!(step, Step::AddPeer { .. })) {
             return changes;
         }
-        changes.saturating_add(region.meta.learners.len() as u64).saturating_sub(self.learners)
+        changes.saturating_add(due_changes(region)).saturating_sub(self.due_changes)
     }
 
-    /// Counts the membership changes of this operator that the region shows. A new peer needs two.
+    /// Counts the membership changes of this operator that the region shows. A new peer needs two, and a
+    /// replacement four, which all count for its first step.
     pub fn conf_changes(&self, region: &RegionInfo) -> u64 {
-        let so_far = &self.steps[..(self.current + 1).min(self.steps.len())];
-        let applied = so_far.iter().filter(|step| step.is_applied(region));
-        applied.map(|step| 1 + u64::from(matches!(step, Step::AddPeer { .. }))).sum()
+        let so_far = self.steps.iter().enumerate().take(self.current + 1);
+        let changes = |(position, step): (usize, &Step)| match *step {
+            Step::AddPeer { .. } if self.replaced_at(position).is_some() => 4,
+            Step::AddPeer { .. } => 2,
+            Step::RemovePeer { store } => {
+                u64::from((0..position).all(|earlier| self.replaced_at(earlier) != Some(store)))
+            }
+            Step::TransferLeader { .. } | Step::Merge { .. } => 0,
+        };
+        so_far.filter(|(_, step)| step.is_applied(region)).map(changes).sum()
+    }
+
+    /// Returns the store whose peer the current step replaces.
+    pub fn replaced_store(&self) -> Option<u64> {
+        self.replaced_at(self.current)
+    }
+
+    fn replaced_at(&self, position: usize) -> Option<u64> {
+        let [Step::AddPeer { .. }, later @ ..] = self.steps.get(position..)? else { return None };
+        let next = later.iter().find(|step| !matches!(step, Step::TransferLeader { .. }))?;
+        let Step::RemovePeer { store } = next else { return None };
+        Some(*store)
     }
 
     /// Returns whether all steps are complete.
@@ -320,6 +355,17 @@ impl Operator {
             LEADER_OPERATOR_TIMEOUT
         };
         !self.is_done() && self.started.is_some_and(|started| now.since(started) > limit)
+    }
+}
+
+/// Counts the membership changes that the leader of a region will make by itself.
+fn due_changes(region: &RegionInfo) -> u64 {
+    // Each learner is promoted or removed.
+    let learners = region.meta.learners.len() as u64;
+    match region.meta.replacement_stage() {
+        // The old peer is demoted and removed.
+        Some(Stage::Filling | Stage::Joint) => learners + 2,
+        Some(Stage::Demoted) | None => learners,
     }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! | problem | repair |
 //! |---|---|
+//! | the leader completes a replacement, or fills one that is still necessary | none |
 //! | a [learner](super::learners) has failed, or is surplus | remove the learner |
 //! | a peer or its store has been down for long | replace the peer, or remove it if there are too many |
 //! | a store leaves the cluster | the same |
@@ -11,14 +12,17 @@
 //! | too many peers | remove an unhealthy peer, or one that is close to another, or the one on the fullest store |
 //! | two peers share a zone or a host | move one of them, if a store is farther away |
 //!
-//! A new peer is added before the old one is removed. So a region with three peers has four for a while, and
-//! never two of which one is empty. But a peer on a lost store is removed first if the region needs all others: it
-//! counts as a member and confirms nothing, so the region would depend on a fourth voter as well.
+//! The old peer remains a voter until its replacement has the data, because a store that is down may return. If it
+//! returns before that, the replacement is canceled. Only the peer of a removed store, which never returns, goes
+//! without a replacement if no store can take one.
+
+use proto::replacement::Stage;
+use proto::schedulerpb::OperatorStatus;
 
 use super::Context;
 use super::builder;
 use super::fullness::Fullness;
-use super::operator::{Kind, Operator};
+use super::operator::{Kind, Operator, Priority};
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 
@@ -40,6 +44,9 @@ impl Context<'_> {
         // The health of a peer on an unknown store is unknown.
         let is_known = |store: u64| self.view.cluster.stores.get(store).is_some();
         if !region.stores().all(is_known) {
+            return None;
+        }
+        if self.awaits_replacement(region) {
             return None;
         }
         if let Some(store) = self.view.needless_learner(region) {
@@ -65,24 +72,59 @@ impl Context<'_> {
         self.separate(region)
     }
 
-    fn bad_peer(&self, region: &RegionInfo) -> Option<(u64, Problem)> {
-        let most = self.config.max_store_down_time.get();
-        let problem = |store: &Store| {
-            // A store can send heartbeats while one of its peers is damaged and does not answer.
-            let peer = region.peer_on(store.id());
-            let is_peer_down =
-                peer.and_then(|peer| region.peer_down_time(peer.id)).is_some_and(|t| t > most);
-            if store.is_tombstone() || store.down_time(self.view.now) > most {
-                Some(Problem::Lost)
-            } else if is_peer_down {
-                Some(Problem::Silent)
-            } else if !store.is_up() {
-                Some(Problem::Offline)
-            } else {
-                None
+    /// Returns whether the leader should continue the region's replacement. It needs no operator for that, so a
+    /// repair survives a split and a restart of the scheduler.
+    fn awaits_replacement(&self, region: &RegionInfo) -> bool {
+        match region.meta.replacement_stage() {
+            None => false,
+            Some(Stage::Joint | Stage::Demoted) => true,
+            Some(Stage::Filling) => {
+                let outgoing = region.meta.outgoing_peer();
+                let latest = self.operators.status(region.id(), self.view.now);
+                latest.is_none_or(|(_, status)| status != OperatorStatus::Timeout)
+                    && self.view.failed_learner(region).is_none()
+                    && outgoing.is_some_and(|peer| !self.is_sound(region, peer.store_id))
             }
+        }
+    }
+
+    /// Returns whether an operator replaces a peer that has returned in time.
+    pub(super) fn is_repair_obsolete(&self, operator: &Operator) -> bool {
+        let Some(region) = self.view.cluster.regions.get(operator.region) else { return false };
+        operator.kind.contains(Kind::REPLICA)
+            && operator.priority == Priority::High
+            && region.meta.next_replacement_change().is_none()
+            && operator.replaced_store().is_some_and(|store| self.is_sound(region, store))
+    }
+
+    /// Returns whether the peer on a store works, has its data, and may stay.
+    fn is_sound(&self, region: &RegionInfo, store: u64) -> bool {
+        let is_store_sound = |store: &Store| {
+            store.has_recent_heartbeat(self.view.now) && self.problem(region, store).is_none()
         };
-        let of = |id: u64| Some((id, problem(self.view.cluster.stores.get(id)?)?));
+        region.peer_on(store).is_some_and(|peer| region.is_peer_healthy(peer.id))
+            && self.view.cluster.stores.get(store).is_some_and(is_store_sound)
+    }
+
+    fn problem(&self, region: &RegionInfo, store: &Store) -> Option<Problem> {
+        let most = self.config.max_store_down_time.get();
+        // A store can send heartbeats while one of its peers is damaged and does not answer.
+        let peer = region.peer_on(store.id());
+        let is_peer_down =
+            peer.and_then(|peer| region.peer_down_time(peer.id)).is_some_and(|t| t > most);
+        if store.is_tombstone() || store.down_time(self.view.now) > most {
+            Some(Problem::Lost)
+        } else if is_peer_down {
+            Some(Problem::Silent)
+        } else if !store.is_up() {
+            Some(Problem::Offline)
+        } else {
+            None
+        }
+    }
+
+    fn bad_peer(&self, region: &RegionInfo) -> Option<(u64, Problem)> {
+        let of = |id: u64| Some((id, self.problem(region, self.view.cluster.stores.get(id)?)?));
         region.stores().filter_map(of).min_by_key(|(_, problem)| *problem)
     }
 
@@ -94,28 +136,16 @@ impl Context<'_> {
             };
             return self.view.remove_peer(desc, region, from, Kind::REPLICA);
         }
-        if !self.view.may_add_peer(region) {
-            match problem {
-                Problem::Lost => {
-                    // An operator that has to wait would take the place of a repair that is possible.
-                    if !self.view.keeps_majority_without(region, from) {
-                        return None;
-                    }
-                    // A store that is only down may return. Its data is worth more than no replica in its place.
-                    if self.view.cluster.stores.get(from).is_some_and(|store| !store.is_tombstone())
-                    {
-                        self.target_for_new_peer(region, Some(from))?;
-                    }
-                    let desc = "remove-lost-replica";
-                    return self.view.remove_peer(desc, region, from, Kind::REPLICA);
-                }
-                // Another peer does not work. The one on this store is necessary until the other one is back.
-                Problem::Offline => return None,
-                // A new peer must be on another store, because the fault may be in this one.
-                Problem::Silent => {}
-            }
+        // An operator that has to wait would take the place of a repair that is possible.
+        if !self.view.may_replace_peer(region, from) {
+            return None;
         }
-        let to = self.target_for_new_peer(region, Some(from))?;
+        let Some(to) = self.target_for_new_peer(region, Some(from)) else {
+            if self.view.is_removed(from) && self.view.keeps_majority_without(region, from) {
+                return self.view.remove_peer("remove-lost-replica", region, from, Kind::REPLICA);
+            }
+            return None;
+        };
         let peer = self.ids.take()?;
         let desc = match problem {
             Problem::Lost | Problem::Silent => "replace-down-replica",

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use proto::eraftpb::ConfChangeType;
+use proto::eraftpb::{ConfChange, ConfChangeType};
 use proto::metapb::{self, Peer, Region, RegionEpoch};
 use proto::schedulerpb::{PeerStats, StoreStats};
 use proto::tinykvext::StoreChange;
@@ -16,6 +16,7 @@ use util::Rng;
 use util::clock::Instant;
 use util::units::Period;
 
+use super::fixture::{change_peer, conf_change};
 use crate::cluster::region::RegionInfo;
 use crate::core::Core;
 use crate::schedule::config::Config;
@@ -35,8 +36,6 @@ pub(super) struct World {
     pub(super) regions: BTreeMap<u64, RegionInfo>,
     /// The second at which a pending peer will have caught up, by peer.
     lags: BTreeMap<u64, u64>,
-    /// The peers that were never promoted.
-    learners: BTreeSet<u64>,
     pub(super) alive: BTreeSet<u64>,
     /// Number of ticks of the core in a second.
     ticks: u32,
@@ -72,37 +71,26 @@ impl World {
                 peers: peers.clone(),
                 merge: None,
                 learners: Vec::new(),
+                replacement: None,
             };
             let info = RegionInfo::new(meta, Some(peers[0]));
             (info.id(), RegionInfo { size_mib: SIZE_MIB, ..info })
         };
         let regions = (0..regions).map(region).collect();
         let (alive, lags) = ((1..=stores).collect(), BTreeMap::new());
-        World {
-            core,
-            now,
-            second: 0,
-            rng,
-            regions,
-            lags,
-            alive,
-            learners: BTreeSet::new(),
-            ticks: 1,
-            commands: 0,
-        }
+        World { core, now, second: 0, rng, regions, lags, alive, ticks: 1, commands: 0 }
     }
 
-    fn is_peer_healthy(&self, peer: &Peer) -> bool {
-        self.has_caught_up(peer) && !self.learners.contains(&peer.id)
+    fn is_peer_healthy(&self, region: &RegionInfo, peer: &Peer) -> bool {
+        self.has_caught_up(peer) && !region.meta.is_learner(peer.id)
     }
 
     fn has_caught_up(&self, peer: &Peer) -> bool {
         self.alive.contains(&peer.store_id) && !self.lags.contains_key(&peer.id)
     }
 
-    pub(super) fn has_majority(&self, peers: &[Peer]) -> bool {
-        let voters = peers.iter().filter(|peer| !self.learners.contains(&peer.id)).count();
-        peers.iter().filter(|peer| self.is_peer_healthy(peer)).count() > voters / 2
+    pub(super) fn has_majority(&self, region: &Region) -> bool {
+        region.has_majority(|peer| self.has_caught_up(peer))
     }
 
     /// Simulates one second.
@@ -136,24 +124,32 @@ impl World {
         }
     }
 
-    /// Promotes a learner that has caught up.
+    /// Makes the leader's own next change: continues a replacement, or promotes a learner that has caught up.
     fn promote(&mut self, id: u64) {
-        let meta = &self.regions[&id].meta;
+        let mut region = self.regions[&id].clone();
+        let meta = &region.meta;
         let ready = meta.peers.iter().find(|it| meta.is_learner(it.id) && self.has_caught_up(it));
-        let Some(&peer) = ready.filter(|_| self.has_majority(&meta.peers)) else { return };
-        self.learners.remove(&peer.id);
-        let meta = &mut self.regions.get_mut(&id).unwrap().meta;
-        meta.learners.retain(|learner| *learner != peer.id);
-        meta.region_epoch = Some(meta.epoch().after_peer_change());
+        let promotion = ready.map(|peer| (ConfChangeType::AddNode, *peer));
+        let Some((kind, peer)) = meta.next_replacement_change().or(promotion) else { return };
+        if !self.has_majority(meta) {
+            return;
+        }
+        if region.leader == Some(peer) {
+            let other = meta.voters().find(|it| **it != peer && self.has_caught_up(it));
+            region.leader = other.copied();
+        } else {
+            change_peer(&mut region.meta, &ConfChange::new(kind, peer.id), peer);
+        }
+        self.regions.insert(id, region);
     }
 
     /// Elects a new leader if the store of the present one is down and the region has a majority.
     fn elect(&mut self, id: u64) {
         let region = &self.regions[&id];
         let peers = region.meta.peers.clone();
-        if !self.is_peer_healthy(&region.leader.unwrap()) && self.has_majority(&peers) {
+        if !self.has_caught_up(&region.leader.unwrap()) && self.has_majority(&region.meta) {
             let well: Vec<Peer> =
-                peers.into_iter().filter(|peer| self.is_peer_healthy(peer)).collect();
+                peers.into_iter().filter(|peer| self.is_peer_healthy(region, peer)).collect();
             let leader = self.rng.pick(&well).copied();
             self.regions.get_mut(&id).unwrap().leader = leader;
             self.report_election(id);
@@ -203,11 +199,12 @@ impl World {
     fn report(&mut self, id: u64) {
         let mut region = self.regions[&id].clone();
         let peers = region.meta.peers.clone();
-        if !self.has_majority(&peers) || !self.is_peer_healthy(&region.leader.unwrap()) {
+        if !self.has_majority(&region.meta) || !self.has_caught_up(&region.leader.unwrap()) {
             return;
         }
         // The leader has removed the entries that a silent peer needs, and after a while calls it down.
-        region.pending = peers.iter().filter(|peer| !self.is_peer_healthy(peer)).copied().collect();
+        region.pending =
+            peers.iter().filter(|peer| !self.is_peer_healthy(&region, peer)).copied().collect();
         let silent = peers.into_iter().filter(|peer| !self.alive.contains(&peer.store_id));
         region.down = silent.filter_map(|peer| self.down(peer)).collect();
         let (_, command) = self.core.region_heartbeat(region, self.now).unwrap();
@@ -223,18 +220,16 @@ impl World {
         let region = self.regions[&message.region_id].clone();
         let is_lost = self.rng.chance(1, 5);
         let leader = region.leader.unwrap();
-        if is_lost || leader.store_id != command.store || !self.is_peer_healthy(&leader) {
+        if is_lost || leader.store_id != command.store || !self.has_caught_up(&leader) {
             return;
         }
-        if message.region_epoch != region.meta.region_epoch
-            || !self.has_majority(&region.meta.peers)
-        {
+        if message.region_epoch != region.meta.region_epoch || !self.has_majority(&region.meta) {
             return;
         }
         let mut changed = region;
         if let Some(transfer) = &message.transfer_leader {
             let to = transfer.peer.unwrap();
-            if self.is_peer_healthy(&to) {
+            if self.is_peer_healthy(&changed, &to) {
                 changed.leader = Some(to);
                 self.regions.insert(changed.id(), changed);
                 self.report_election(message.region_id);
@@ -243,23 +238,23 @@ impl World {
         }
         if let Some(change) = &message.change_peer {
             let peer = change.peer.unwrap();
-            changed.meta.region_epoch.as_mut().unwrap().conf_ver += 1;
+            assert!(changed.meta.joint().is_none(), "only a leader changes a joint region");
             match change.change_type() {
                 ConfChangeType::AddNode => unreachable!("only a leader adds voters"),
                 ConfChangeType::AddLearnerNode => {
                     assert!(changed.peer_on(peer.store_id).is_none(), "two peers on one store");
-                    changed.meta.peers.push(peer);
-                    changed.meta.learners.push(peer.id);
-                    self.learners.insert(peer.id);
                     self.lags.insert(peer.id, self.second + self.rng.below(30));
                 }
                 ConfChangeType::RemoveNode => {
                     assert_ne!(peer, leader, "a leader must not remove itself");
-                    changed.meta.peers.retain(|known| known.id != peer.id);
-                    changed.meta.learners.retain(|learner| *learner != peer.id);
-                    assert!(self.has_majority(&changed.meta.peers), "a removal cost the majority");
+                    let is_learner = changed.meta.is_learner(peer.id);
+                    let is_forgotten =
+                        self.core.cluster.stores.get(peer.store_id).unwrap().is_tombstone();
+                    assert!(is_learner || is_forgotten, "a voter goes without a replacement");
                 }
             }
+            change_peer(&mut changed.meta, &conf_change(change), peer);
+            assert!(self.has_majority(&changed.meta), "a change cost the majority");
         }
         self.regions.insert(changed.id(), changed);
     }
@@ -279,7 +274,10 @@ impl World {
     pub(super) fn assert_whole(&self, stores: &[u64]) {
         for region in self.regions.values() {
             assert_eq!(region.meta.peers.len(), 3, "{region:?}");
-            assert!(region.meta.peers.iter().all(|peer| self.is_peer_healthy(peer)), "{region:?}");
+            assert!(
+                region.meta.peers.iter().all(|peer| self.is_peer_healthy(region, peer)),
+                "{region:?}"
+            );
             assert!(region.stores().all(|store| stores.contains(&store)), "{region:?}");
         }
         let (peers, leaders) = self.differences(stores);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::eraftpb::ConfChange;
 use proto::metapb::{self, Peer, Region, RegionEpoch, StoreState};
 use proto::schedulerpb::RegionHeartbeatResponse;
 use util::Rng;
@@ -136,6 +137,7 @@ impl World {
             peers,
             merge: None,
             learners: Vec::new(),
+            replacement: None,
         };
         RegionInfo { size_mib: SIZE, ..RegionInfo::new(meta, None) }
     }
@@ -208,6 +210,23 @@ pub(super) fn done(region: &RegionInfo, message: &RegionHeartbeatResponse) -> Re
     }
     region.meta.region_epoch = Some(epoch);
     region
+}
+
+/// Returns the membership change that a leader proposes for a command.
+pub(super) fn conf_change(command: &proto::schedulerpb::ChangePeer) -> ConfChange {
+    let replaces = command.replaces.unwrap_or_default().id;
+    ConfChange { replaces, ..ConfChange::new(command.change_type(), command.peer.unwrap().id) }
+}
+
+/// Applies a membership change, as a store does.
+pub(super) fn change_peer(region: &mut Region, change: &ConfChange, peer: Peer) {
+    if change.change_type() == proto::eraftpb::ConfChangeType::RemoveNode {
+        region.peers.retain(|known| *known != peer);
+    } else if !region.peers.contains(&peer) {
+        region.peers.push(peer);
+    }
+    region.change_roles(change);
+    region.region_epoch = Some(region.epoch().after_peer_change());
 }
 
 pub(super) fn is_add_on(command: &Command, store: u64) -> bool {

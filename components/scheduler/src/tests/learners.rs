@@ -2,11 +2,21 @@
 
 use std::time::Duration;
 
-use proto::schedulerpb::PeerStats;
+use proto::eraftpb::{ConfChange, ConfChangeType};
+use proto::schedulerpb::{OperatorStatus, PeerStats};
 
-use super::fixture::{World, assert_removes, done, is_remove_from};
+use super::fixture::{World, assert_removes, change_peer, conf_change, is_remove_from};
 use crate::cluster::region::RegionInfo;
+use crate::schedule::controller::Command;
 use crate::schedule::operator::{Kind, Step};
+
+/// Executes a command, which must start the replacement of the peer on `store`.
+fn start_replacement(mut region: RegionInfo, command: &Command, store: u64) -> RegionInfo {
+    let change = command.message.change_peer.as_ref().unwrap();
+    assert_eq!(change.replaces.as_ref(), region.peer_on(store), "{command:?}");
+    change_peer(&mut region.meta, &conf_change(change), change.peer.unwrap());
+    region
+}
 
 /// A peer moves from store 3 to store 4, and is still a learner.
 fn moving() -> (World, RegionInfo) {
@@ -18,18 +28,54 @@ fn moving() -> (World, RegionInfo) {
     let region = world.known(1);
     let operator = world.view().move_peer("test", &region, 3, (4, 9), Kind::BALANCE).unwrap();
     assert!(world.add(operator));
-    let mut region = done(&region, &world.dispatch(&region).unwrap().message);
-    region.meta.learners.push(9);
+    let command = world.dispatch(&region).unwrap();
+    let region = start_replacement(region, &command, 3);
     assert_eq!(world.dispatch(&region), None);
     (world, region)
 }
 
 #[test]
-fn the_old_peer_is_removed_after_the_promotion() {
+fn leader_completes_a_move_without_further_commands() {
     let (mut world, mut region) = moving();
-    region.meta.learners.clear();
-    region.meta.region_epoch = Some(region.epoch().after_peer_change());
-    assert!(is_remove_from(&world.dispatch(&region).unwrap(), 3));
+    let mut next = Some((ConfChangeType::AddNode, *region.peer_on(4).unwrap()));
+    while let Some((kind, peer)) = next {
+        assert!(world.core.controller.get(1).is_some());
+        change_peer(&mut region.meta, &ConfChange::new(kind, peer.id), peer);
+        assert_eq!(world.dispatch(&region), None);
+        assert!(world.repair(&region).is_none());
+        next = region.meta.next_replacement_change();
+    }
+    let (_, status) = world.core.controller.status(1, world.now).unwrap();
+    assert_eq!(status, OperatorStatus::Success);
+}
+
+/// Store 3 has been down for long, and a learner on store 4 is being filled.
+fn repairing() -> (World, RegionInfo) {
+    let mut world = World::new(3);
+    (1..=4).for_each(|store| world.holds(store, 1));
+    world.put_new(1, &[1, 2, 3]);
+    world.silence(3, Duration::from_hours(1));
+    let command = world.tick().remove(0);
+    let region = start_replacement(world.known(1), &command, 3);
+    assert_eq!(world.dispatch(&region), None);
+    assert_eq!(world.tick(), []);
+    (world, region)
+}
+
+#[test]
+fn down_replica_that_returns_in_time_is_kept() {
+    let (mut world, _) = repairing();
+    world.holds(3, 1);
+    assert!(is_remove_from(&world.tick()[0], 4));
+}
+
+#[test]
+fn replacement_of_a_down_replica_continues_without_its_operator() {
+    let (mut world, region) = repairing();
+    world.core.controller.cancel(1, world.now);
+    assert!(world.repair(&region).is_none());
+    world.holds(3, 1);
+    assert_removes(world.repair(&region), Kind::REPLICA, 4);
 }
 
 #[test]
@@ -53,6 +99,9 @@ fn a_learner_that_dies_is_removed_within_seconds() {
 fn no_voter_is_removed_in_favour_of_a_learner() {
     let (mut world, region) = moving();
     world.state(3, proto::metapb::StoreState::Offline);
+    assert!(world.repair(&region).is_none(), "the learner replaces that peer");
+    world.state(3, proto::metapb::StoreState::Up);
+    world.state(2, proto::metapb::StoreState::Offline);
     assert_removes(world.repair(&region), Kind::REPLICA, 4);
 }
 

@@ -58,7 +58,7 @@ impl Trial {
             self.world.pass(1);
             for region in self.world.regions.values() {
                 assert!(
-                    self.world.has_majority(&region.meta.peers),
+                    self.world.has_majority(&region.meta),
                     "{region:?} has no majority; stopped {:?}, lost {:?}",
                     self.stopped,
                     self.lost
@@ -117,7 +117,7 @@ impl Trial {
         let stores = self.world.core.cluster.stores.iter().filter(|store| store.is_up());
         let left = stores.filter(|store| self.world.alive.contains(&store.id())).count();
         let mut regions = self.world.regions.values();
-        if left >= 4 && regions.all(|region| self.world.has_majority(&region.meta.peers)) {
+        if left >= 4 && regions.all(|region| self.world.has_majority(&region.meta)) {
             self.lost.insert(store);
             let silence = DISCONNECTED_AFTER + Duration::from_secs(1);
             let now = self.world.now.since(Instant::default());

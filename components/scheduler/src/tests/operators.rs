@@ -266,5 +266,6 @@ fn a_repair_replaces_a_move_that_waits_for_a_lost_peer() {
     world.down(3);
     let operator = world.view().move_peer("test", &world.known(1), 2, (4, 77), Kind::BALANCE);
     assert!(world.add(operator.unwrap()));
-    assert!(world.tick().iter().any(|command| is_remove_from(command, 3)));
+    assert!(world.tick().iter().any(|command| is_add_on(command, 4)));
+    assert_eq!(world.core.controller.get(1).unwrap().replaced_store(), Some(3));
 }

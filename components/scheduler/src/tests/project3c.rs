@@ -34,6 +34,7 @@ mod heartbeats {
                 peers: peers.clone(),
                 merge: None,
                 learners: Vec::new(),
+                replacement: None,
             };
             RegionInfo::new(meta, peers.first().copied())
         };
@@ -232,6 +233,7 @@ mod heartbeats {
             peers: Vec::new(),
             merge: None,
             learners: Vec::new(),
+            replacement: None,
         };
         RegionInfo::new(meta, None)
     }

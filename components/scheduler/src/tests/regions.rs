@@ -120,6 +120,7 @@ fn ten() -> Vec<RegionInfo> {
             peers: peers.clone(),
             merge: None,
             learners: Vec::new(),
+            replacement: None,
         };
         RegionInfo::new(meta, Some(peers[0]))
     };
@@ -216,7 +217,7 @@ proptest! {
                 start_key: vec![start].into(),
                 end_key: vec![start + length].into(),
                 region_epoch: Some(RegionEpoch { conf_ver, version }),
-                peers: vec![Peer { id, store_id: id % 3 }; 1 + usize::from(start % 2)], merge: None, learners: Vec::new() };
+                peers: vec![Peer { id, store_id: id % 3 }; 1 + usize::from(start % 2)], merge: None, learners: Vec::new(), replacement: None };
             let region = RegionInfo::new(meta, None);
             let overlaps = |other: &RegionInfo| {
                 other.meta.overlaps(&region.meta.start_key, &region.meta.end_key)

@@ -197,8 +197,8 @@ mod replica_checker {
         without_majority.down(3);
         assert!(without_majority.repair(&region).is_none(), "its repair would only wait");
         let operator = world.repair(&region).unwrap();
-        assert_eq!(operator.desc, "remove-lost-replica");
-        assert_removes(Some(operator), REPLICA, 2);
+        assert_eq!(operator.desc, "replace-down-replica");
+        assert_moves(Some(operator), REPLICA, 2, 4);
         let region = world.region(1, &[1, 2, 4, 5]);
         assert_removes(world.repair(&region), REPLICA, 2);
         let region = world.region(1, &[3]);

@@ -359,7 +359,16 @@ fn region(id: u64, stores: &[u64], (start, end): (&str, &str)) -> RegionInfo {
     let (start_key, end_key) = (key(start), key(end));
     let region_epoch = Some(RegionEpoch { conf_ver: 1, version: 1 });
     RegionInfo::new(
-        Region { id, start_key, end_key, region_epoch, peers, merge: None, learners: Vec::new() },
+        Region {
+            id,
+            start_key,
+            end_key,
+            region_epoch,
+            peers,
+            merge: None,
+            learners: Vec::new(),
+            replacement: None,
+        },
         leader,
     )
 }

@@ -239,6 +239,7 @@ pub(crate) fn region(id: u64, start: &[u8], end: &[u8], stores: &[u64]) -> Regio
         peers: stores.iter().map(peer).collect(),
         merge: None,
         learners: Vec::new(),
+        replacement: None,
     }
 }
 

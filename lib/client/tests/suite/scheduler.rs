@@ -26,6 +26,7 @@ fn region(id: u64, start: &'static str, end: &'static str) -> Region {
         peers: vec![Peer { id: id * 10, store_id: 1 }],
         merge: None,
         learners: Vec::new(),
+        replacement: None,
     }
 }
 

@@ -94,6 +94,7 @@ fn eraftpb_states_and_changes() {
             change_type: ConfChangeType::RemoveNode.into(),
             node_id: 4,
             context: Bytes::new(),
+            replaces: 0,
         },
         &[b"\x08\x01", b"\x10\x04"],
     );

@@ -53,8 +53,8 @@ fn the_check_sees_every_package_whole() {
     let document = table::facts(DOCUMENT).expect("docs/wire.md should be readable");
     assert_eq!(count(&document, "package", ""), 15);
     for (package, enums, messages) in [
-        ("metapb.", 2, 6),
-        ("eraftpb.", 3, 7),
+        ("metapb.", 2, 7),
+        ("eraftpb.", 3, 8),
         ("errorpb.", 0, 7),
         ("kvrpcpb.", 3, 33),
         ("tikvpb.", 5, 48),

@@ -87,10 +87,12 @@ pub struct Limits {
 /// A membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Adds this node as a learner.
+    /// Adds this node as a learner, or demotes it and so leaves a joint configuration.
     AddLearner(NodeId),
     /// Adds or promotes this node.
     Add(NodeId),
+    /// Enters a joint configuration, in which the second node replaces the first one.
+    Replace(NodeId, NodeId),
     /// Removes this node.
     Remove(NodeId),
 }
@@ -113,7 +115,7 @@ const ELECTIONS: Scope = Scope {
 };
 
 /// All scopes, in the order in which they are searched.
-pub const SCOPES: [Scope; 11] = [
+pub const SCOPES: [Scope; 14] = [
     ELECTIONS,
     Scope {
         name: "old-entries",
@@ -165,6 +167,36 @@ pub const SCOPES: [Scope; 11] = [
         terms: 1,
         limits: Limits { crashes: 0, compactions: 1, ..ELECTIONS.limits },
         changes: &[Change::AddLearner(4), Change::Add(4)],
+        async_persist: true,
+        pre_vote: true,
+        ..ELECTIONS
+    },
+    Scope {
+        name: "enter-joint",
+        about: "a learner replaces a follower by joint consensus, and a node campaigns",
+        machines: 4,
+        start: Start::Joined,
+        terms: 1,
+        changes: &[Change::AddLearner(4), Change::Replace(3, 4), Change::AddLearner(3)],
+        ..ELECTIONS
+    },
+    Scope {
+        name: "leave-joint",
+        about: "only the leader knows of the joint configuration, leaves it, and removes the old voter",
+        machines: 4,
+        start: Start::Joined,
+        terms: 1,
+        changes: &[Change::Replace(3, 4), Change::AddLearner(3), Change::Remove(3)],
+        ..ELECTIONS
+    },
+    Scope {
+        name: "joint-leader",
+        about: "the leader is replaced, with snapshots, and the pre-votes and late writes of a store",
+        machines: 4,
+        start: Start::Joined,
+        terms: 1,
+        limits: Limits { crashes: 0, compactions: 1, ..ELECTIONS.limits },
+        changes: &[Change::Replace(1, 4), Change::AddLearner(1)],
         async_persist: true,
         pre_vote: true,
         ..ELECTIONS
@@ -233,6 +265,7 @@ impl fmt::Display for Change {
         match self {
             Change::AddLearner(id) => write!(f, "add learner {id}"),
             Change::Add(id) => write!(f, "add {id}"),
+            Change::Replace(old, new) => write!(f, "replace {old} by {new}"),
             Change::Remove(id) => write!(f, "remove {id}"),
         }
     }
@@ -240,11 +273,13 @@ impl fmt::Display for Change {
 
 impl Change {
     pub(crate) fn to_record(self) -> ConfChange {
-        let (change_type, node_id) = match self {
-            Change::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
-            Change::Add(id) => (ConfChangeType::AddNode, id),
-            Change::Remove(id) => (ConfChangeType::RemoveNode, id),
-        };
-        ConfChange { change_type: change_type.into(), node_id, ..ConfChange::default() }
+        match self {
+            Change::AddLearner(id) => ConfChange::new(ConfChangeType::AddLearnerNode, id),
+            Change::Add(id) => ConfChange::new(ConfChangeType::AddNode, id),
+            Change::Replace(old, new) => {
+                ConfChange { replaces: old, ..Change::Add(new).to_record() }
+            }
+            Change::Remove(id) => ConfChange::new(ConfChangeType::RemoveNode, id),
+        }
     }
 }

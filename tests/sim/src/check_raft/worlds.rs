@@ -237,7 +237,7 @@ impl Worlds {
         let machine = self.machines.get(machine);
         let history = self.histories.get(situation.history);
         let Some(committed) = history.committed.at(machine.state.index) else { return Ok(()) };
-        quorum_holds::check(machine.id(), committed, machine.state.members, |id| {
+        quorum_holds::check(machine.id(), committed, machine.state.voters(), |id| {
             self.machines.get(situation.machines[slot(id)]).node.storage().holds(committed)
         })
     }

@@ -20,6 +20,8 @@ pub struct Counts {
     pub snapshots: u64,
     /// Members that were added or removed.
     pub changes: u64,
+    /// Joint configurations that were entered.
+    pub joints: u64,
     /// Leader transfers for which the leader has sent a timeout-now message.
     pub transfers: u64,
     /// Entries that were applied, counted on each machine.
@@ -42,6 +44,7 @@ impl Counts {
             (self.crashes, "crashes"),
             (self.snapshots, "snapshots"),
             (self.changes, "membership changes"),
+            (self.joints, "joint configurations"),
             (self.transfers, "transfers"),
             (self.applied, "applied entries"),
             (self.reads, "reads"),
@@ -65,6 +68,7 @@ impl AddAssign for Counts {
             crashes,
             snapshots,
             changes,
+            joints,
             transfers,
             applied,
             reads,
@@ -79,6 +83,7 @@ impl AddAssign for Counts {
         self.crashes += crashes;
         self.snapshots += snapshots;
         self.changes += changes;
+        self.joints += joints;
         self.transfers += transfers;
         self.applied += applied;
         self.reads += reads;
@@ -93,8 +98,8 @@ impl fmt::Display for Counts {
         write!(
             f,
             "{} seeds, {} steps, {} messages, {} elections, {} crashes, {} snapshots, {} membership changes, \
-             {} transfers, {} entries applied, {} reads, {} reads under a lease, {} compactions, \
-             {} network changes",
+             {} joint configurations, {} transfers, {} entries applied, {} reads, {} reads under a lease, \
+             {} compactions, {} network changes",
             self.seeds,
             self.steps,
             self.messages,
@@ -102,6 +107,7 @@ impl fmt::Display for Counts {
             self.crashes,
             self.snapshots,
             self.changes,
+            self.joints,
             self.transfers,
             self.applied,
             self.reads,

@@ -178,6 +178,7 @@ impl World {
             })?;
             if is_first {
                 self.counts.changes += 1;
+                self.counts.joints += u64::from(state.joint.is_some());
                 self.start_new_members(state.group())?;
             }
         }
@@ -204,7 +205,7 @@ impl World {
         let Some(committed) = self.checks.committed.at(machine.state.index) else {
             return Ok(());
         };
-        quorum_holds::check(machine.id, committed, machine.state.members, |id| {
+        quorum_holds::check(machine.id, committed, machine.state.voters(), |id| {
             self.machines[slot(id)].disk().holds(committed)
         })
     }

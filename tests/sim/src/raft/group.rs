@@ -13,7 +13,7 @@ use super::world::World;
 const MEMBERS_MAX: usize = 7;
 
 impl World {
-    /// Asks a leader to add, promote or remove a node.
+    /// Asks a leader to add, promote, replace or remove a node.
     pub(crate) fn change_members(&mut self) -> Verdict {
         self.stop_removed_members();
         let Some(place) = self.some_machine(Machine::leads) else { return self.deliver() };
@@ -23,7 +23,9 @@ impl World {
         let fresh = self.machines.iter().find(|machine| machine.phase == Phase::Absent);
         let fresh = fresh.map(|machine| machine.id).filter(|_| members.len() < MEMBERS_MAX);
         let learner = self.machines[place].state.learners.iter().next();
+        let joint = self.machines[place].state.joint.filter(|_| self.rng.chance(3, 4));
         let (change_type, node_id) = match (learner, fresh) {
+            _ if let Some(joint) = joint => (ConfChangeType::AddLearnerNode, joint.outgoing),
             (Some(learner), _) if self.rng.chance(1, 2) => (ConfChangeType::AddNode, learner),
             (Some(learner), _) if self.rng.chance(1, 4) => (ConfChangeType::RemoveNode, learner),
             (_, Some(fresh)) if self.rng.chance(1, 3) => (ConfChangeType::AddLearnerNode, fresh),
@@ -40,10 +42,12 @@ impl World {
                 (ConfChangeType::RemoveNode, gone)
             }
         };
-        let mut change = ConfChange { node_id, ..ConfChange::default() };
-        change.set_change_type(change_type);
+        let mut change = ConfChange::new(change_type, node_id);
+        if change_type == ConfChangeType::AddNode && self.rng.chance(1, 2) {
+            change.replaces = *self.rng.pick(&members.to_vec()).unwrap_or(&id);
+        }
         let position = self.call(place, |node| node.propose_conf_change(&change))?;
-        self.trace.event(node_id, || format!("node {id}: {change_type:?} {node_id}: {position:?}"));
+        self.trace.event(node_id, || format!("node {id}: {change:?}: {position:?}"));
         self.after_input(place)
     }
 

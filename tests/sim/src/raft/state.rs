@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use proto::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, Snapshot};
+use proto::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, Joint, Snapshot};
 use raft::{Index, NodeId, Position, Term};
 
 /// A set of machines, as bits.
@@ -55,6 +55,7 @@ pub(crate) struct State {
     /// The members of the group.
     pub(crate) members: Members,
     pub(crate) learners: Members,
+    pub(crate) joint: Option<Joint>,
 }
 
 impl State {
@@ -63,13 +64,30 @@ impl State {
         self.index = entry.index;
         self.hash = chain(self.hash, entry);
         match change {
-            Some(change) => {
-                let (id, kind) = (change.node_id, change.change_type());
-                self.members = self.members.with(id, kind == ConfChangeType::AddNode);
-                self.learners = self.learners.with(id, kind == ConfChangeType::AddLearnerNode);
-            }
+            Some(change) => self.change_members(change),
             None => self.register = name(&entry.data).unwrap_or(self.register),
         }
+    }
+
+    fn change_members(&mut self, change: &ConfChange) {
+        let id = change.node_id;
+        let kind = change.change_type();
+        let is_demotion = kind == ConfChangeType::AddLearnerNode && self.members.contains(id);
+        if is_demotion && self.joint.take().is_none() {
+            // The change that should have entered the joint configuration was lost.
+            return;
+        }
+        if self.members.contains(change.replaces) && !self.members.contains(id) {
+            self.joint = Some(Joint { outgoing: change.replaces, incoming: id });
+        }
+        self.members = self.members.with(id, kind == ConfChangeType::AddNode);
+        self.learners = self.learners.with(id, kind == ConfChangeType::AddLearnerNode);
+    }
+
+    /// Returns the old and the new voters. They differ only in a joint configuration.
+    pub(crate) fn voters(self) -> [Members; 2] {
+        let Some(Joint { outgoing, incoming }) = self.joint else { return [self.members; 2] };
+        [incoming, outgoing].map(|absent| self.members.with(absent, false))
     }
 
     /// Returns the members and the learners.
@@ -78,7 +96,11 @@ impl State {
     }
 
     pub(crate) fn conf_state(self) -> ConfState {
-        ConfState { nodes: self.members.to_vec(), learners: self.learners.to_vec() }
+        ConfState {
+            nodes: self.members.to_vec(),
+            learners: self.learners.to_vec(),
+            joint: self.joint,
+        }
     }
 
     /// Returns a snapshot of this state. `term` is the term of the last applied entry.
@@ -97,6 +119,7 @@ impl State {
             register: name(snapshot.data.get(8..).unwrap_or_default()).unwrap_or_default(),
             members: Members::of(members.into_iter().flat_map(|state| state.nodes.iter().copied())),
             learners: Members::of(members.into_iter().flat_map(|it| it.learners.iter().copied())),
+            joint: members.and_then(|it| it.joint),
         }
     }
 }

@@ -66,6 +66,8 @@ counts! {
     changes: "membership changes",
     /// Replicas that have applied their own promotion.
     promotions: "learners promoted",
+    /// Replicas that have entered a joint configuration.
+    joints: "joint configurations",
     /// Crashes of a store that has received a part of a snapshot.
     crashed_receivers: "crashes while a snapshot arrives",
     /// New records of regions on a disk.
@@ -106,7 +108,9 @@ impl Counts {
         let wanted = |name: &str| {
             let seeds = match name {
                 "snapshots damaged on disk" | "silent peers removed" | "merges missed" => 50,
-                "crashes while a snapshot arrives" | "learners promoted" => 20,
+                "crashes while a snapshot arrives"
+                | "learners promoted"
+                | "joint configurations" => 20,
                 "snapshots damaged" | "merges" | "sources rolled back" => 5,
                 _ => 2,
             };

@@ -185,7 +185,11 @@ impl Simulation {
         if let Some((change, peer)) = change {
             let epoch = region.epoch();
             let header = Header { region: id, peer: Some(leader.peer), epoch, term: 0 };
-            let admin = Admin::ChangePeer { change, peer };
+            let replaces = change == ConfChangeType::AddLearnerNode && hard.rng.chance(1, 2);
+            let admin = match hard.rng.pick(peers).filter(|_| replaces) {
+                Some(old) => Admin::ReplacePeer { old: *old, new: peer },
+                None => Admin::ChangePeer { change, peer },
+            };
             self.workload.change(&mut self.world, leader.peer.store_id, header, admin);
         }
         if hard.rng.chance(1, hard.calm) {

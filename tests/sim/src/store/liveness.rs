@@ -111,8 +111,8 @@ impl Simulation {
     /// Returns what a region lacks: all its peers must exist, know the same region and follow the
     /// same leader.
     fn missing_of(&self, region: &Region) -> Option<String> {
-        if !region.learners.is_empty() {
-            return Some(format!("a learner of {region:?} is not promoted"));
+        if region.is_changing_peers() {
+            return Some(format!("a promotion or a replacement in {region:?} has not ended"));
         }
         if region.merge.is_some() {
             return Some(format!("the merge of {region:?} has not ended"));

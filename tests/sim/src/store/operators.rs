@@ -1,4 +1,4 @@
-//! Random operators: they add and remove peers, transfer leaders and split regions.
+//! Random operators: they add, replace and remove peers, transfer leaders and split regions.
 
 use bytes::Bytes;
 use proto::StoreId;
@@ -55,11 +55,14 @@ impl Simulation {
             return None;
         }
         let peer = Peer { id: self.world.scheduler().next_id(), store_id };
-        if self.rng.chance(1, 2) {
+        if self.rng.chance(1, 3) {
             return Some(Operator::AddPeer(peer));
         }
         self.world.scheduler().expect_learners();
-        Some(Operator::AddLearner(peer))
+        if self.rng.chance(1, 2) {
+            return Some(Operator::AddLearner(peer));
+        }
+        Some(Operator::ReplacePeer { old: *self.rng.pick(&region.peers)?, new: peer })
     }
 
     fn remove_peer(&mut self, region: &Region) -> Option<Operator> {

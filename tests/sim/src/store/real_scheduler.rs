@@ -39,7 +39,7 @@ use util::clock::Instant;
 use util::units::Period;
 
 use super::check::majority::Majority;
-use super::check::{STORES, Verdict, emptied};
+use super::check::{STORES, Verdict, emptied, votes};
 use super::nemesis::Fault;
 use super::params::Params;
 use super::settings::whole_micros;
@@ -228,7 +228,10 @@ fn config(merges: u64) -> Config {
 /// Converts a command of the scheduler to a command for a store.
 fn admin(command: &RegionHeartbeatResponse) -> Option<(Header, Admin)> {
     let admin = if let Some(change) = &command.change_peer {
-        Admin::ChangePeer { change: change.change_type(), peer: change.peer? }
+        match change.replaces {
+            Some(old) => Admin::ReplacePeer { old, new: change.peer? },
+            None => Admin::ChangePeer { change: change.change_type(), peer: change.peer? },
+        }
     } else if let Some(merge) = &command.merge {
         Admin::PrepareMerge { target: Box::new(merge.target.clone()?) }
     } else {
@@ -289,8 +292,12 @@ impl Simulation {
     /// with faults.
     fn send(&mut self, real_scheduler: &mut RealScheduler, command: &Command) -> Verdict {
         let Some((header, admin)) = admin(&command.message) else { return Ok(()) };
+        if let Some(region) = real_scheduler.core.cluster.regions.get(header.region.get()) {
+            votes::check(&region.meta, &admin, REPLICAS)?;
+        }
         let kind = match &admin {
-            Admin::ChangePeer { change: ConfChangeType::AddLearnerNode, .. } => {
+            Admin::ChangePeer { change: ConfChangeType::AddLearnerNode, .. }
+            | Admin::ReplacePeer { .. } => {
                 self.world.scheduler().expect_learners();
                 0
             }

@@ -204,10 +204,8 @@ impl Simulation {
                 well.push((*peer, known));
             }
         }
-        let is_majority = |of: &Region| {
-            let here = of.voters().filter(|peer| well.iter().any(|(other, _)| other == *peer));
-            here.count() > of.voters().count() / 2
-        };
+        let is_majority =
+            |of: &Region| of.has_majority(|peer| well.iter().any(|(other, _)| other == peer));
         Ok(is_majority(region) && well.iter().all(|(_, known)| is_majority(known)))
     }
 

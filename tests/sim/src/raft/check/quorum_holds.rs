@@ -16,17 +16,23 @@ pub(crate) static PROPERTY: Property = Property {
     source: "Raft paper, section 5.4.3",
 };
 
-/// Checks that enough of `members` have the entry `committed`, which node `id` knows to be
+/// Checks that enough of the old or of the new `voters` have the entry `committed`, which node `id` knows to be
 /// committed. `holds` returns whether the disk of a member has it.
 pub(crate) fn check(
     id: NodeId,
     committed: Position,
-    members: Members,
+    voters: [Members; 2],
     holds: impl Fn(NodeId) -> bool,
 ) -> Verdict {
-    let lacking = members.iter().filter(|member| !holds(*member)).count();
-    PROPERTY.require(lacking < raft::quorum::majority(members.len()), || {
-        format!("{lacking} of {members} lack {committed}, which node {id} knows to be committed")
+    let may_elect_without = |members: &Members| {
+        let lacking = members.iter().filter(|member| !holds(*member)).count();
+        lacking >= raft::quorum::majority(members.len())
+    };
+    PROPERTY.require(!voters.iter().all(may_elect_without), || {
+        let [old, new] = voters;
+        format!(
+            "most of {old} and of {new} lack {committed}, which node {id} knows to be committed"
+        )
     })
 }
 
@@ -36,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_majority_without_the_entry_is_noticed() {
-        let members = Members::of([1, 2, 3]);
+        let members = [Members::of([1, 2, 3]); 2];
         let committed = Position { term: 6, index: 9 };
         assert!(check(1, committed, members, |id| id != 3).is_ok());
         assert!(check(1, committed, members, |id| id == 1).is_err());

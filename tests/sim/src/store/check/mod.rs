@@ -15,6 +15,7 @@
 //! | each key is a linearizable register | `zones` | at the end |
 //! | appended values remain, once, in the same order for all readers | `lists` | at each read, and at the end |
 //! | no removal of a peer costs a region its majority | `majority` | at each removal by the real scheduler |
+//! | no move changes the number of votes | `votes` | at each command of the real scheduler |
 //! | a tombstone has no replica | `emptied` | when the real scheduler declares a tombstone |
 //! | the cluster works again after all faults are repaired | `liveness` | at the end |
 
@@ -29,6 +30,7 @@ pub(crate) mod merges;
 pub(crate) mod records;
 pub(crate) mod replicas;
 pub(crate) mod shown;
+pub(crate) mod votes;
 pub(crate) mod zones;
 
 pub use crate::raft::{Property, Violation};

@@ -110,6 +110,9 @@ impl Records {
             let before = self.seen.get(&(store, region)).and_then(is_learner);
             counts.promotions +=
                 u64::from(before == Some(true) && is_learner(&state) == Some(false));
+            let joint = |state: &RegionLocalState| state.region.as_ref()?.joint();
+            let before = self.seen.get(&(store, region)).and_then(joint);
+            counts.joints += u64::from(before.is_none() && joint(&state).is_some());
             self.seen.insert((store, region), state);
         }
         Ok(())

@@ -14,6 +14,13 @@ pub enum Operator {
     AddPeer(Peer),
     /// Adds this peer as a learner. The leader does the rest.
     AddLearner(Peer),
+    /// Adds a learner that replaces a voter. The leader does the rest.
+    ReplacePeer {
+        /// The voter.
+        old: Peer,
+        /// The new peer.
+        new: Peer,
+    },
     /// Removes this peer.
     RemovePeer(Peer),
     /// Transfers the leadership to this peer.
@@ -27,6 +34,7 @@ impl Operator {
         match self {
             Operator::AddPeer(peer) => has(peer) && !pending.iter().any(|other| other == peer),
             Operator::AddLearner(peer) => has(peer),
+            Operator::ReplacePeer { old, new } => has(new) || !has(old),
             Operator::RemovePeer(peer) => !has(peer),
             Operator::TransferLeader(peer) => leader.id == peer.id,
         }
@@ -42,6 +50,7 @@ impl Operator {
             Operator::AddLearner(peer) => {
                 Some(Admin::ChangePeer { change: ConfChangeType::AddLearnerNode, peer })
             }
+            Operator::ReplacePeer { old, new } => Some(Admin::ReplacePeer { old, new }),
             Operator::RemovePeer(peer) => {
                 Some(Admin::ChangePeer { change: ConfChangeType::RemoveNode, peer })
             }
@@ -55,6 +64,7 @@ impl fmt::Display for Operator {
         let (what, peer) = match self {
             Operator::AddPeer(peer) => ("add", peer),
             Operator::AddLearner(peer) => ("add as a learner", peer),
+            Operator::ReplacePeer { old, .. } => ("replace", old),
             Operator::RemovePeer(peer) => ("remove", peer),
             Operator::TransferLeader(peer) => ("let lead", peer),
         };
