@@ -58,7 +58,7 @@ pub trait Environment: Send + Sync + 'static {
         context: Context,
     ) -> impl Future<Output = Result<R::Response, Failure>> + Send;
 
-    /// Forgets the address of a store that has moved or does not respond.
+    /// Forgets the connection to a store that has moved or does not respond.
     fn forget_store(&self, store: u64);
 }
 
@@ -119,6 +119,9 @@ impl Environment for Network {
     async fn region(&self, key: &[u8]) -> Result<Option<(Region, Option<Peer>)>> {
         // This call is rare, and would be a large part of the future of every request.
         let found = Box::pin(self.scheduler.region(key)).await?;
+        if let Some(found) = &found {
+            self.stores.addresses.prefetch(&found.region);
+        }
         Ok(found.map(|found| (found.region, found.leader)))
     }
 

@@ -6,17 +6,17 @@
 //! |---|---|---|---|
 //! | `not_leader`, with the leader | no | sets the leader | 1 to 10 ms |
 //! | `not_leader`, without | no | selects the next peer | 2 to 500 ms |
-//! | `region_not_found` | no | removes the region | 2 to 500 ms |
-//! | `key_not_in_region` | no | removes the region | 2 to 500 ms |
+//! | `region_not_found` | no | looks the region up again | 2 to 500 ms |
+//! | `key_not_in_region` | no | looks the region up again | 2 to 500 ms |
 //! | `epoch_not_match`, with regions | no | inserts the regions that are newer | 2 to 500 ms |
-//! | `epoch_not_match`, without | no | removes the region | 2 to 500 ms |
+//! | `epoch_not_match`, without | no | looks the region up again | 2 to 500 ms |
 //! | `stale_command`, or for a commit the status `ABORTED` | **unknown** | none | 2 to 500 ms |
-//! | `store_not_match` | no | removes the store's address | 20 ms to 2 s |
+//! | `store_not_match` | no | reconnects | 20 ms to 2 s |
 //! | a region error with only a message: busy | no | none | 2 to 500 ms |
 //! | a status with the mark [`NOT_DONE`](proto::NOT_DONE): the store has no memory for the request | no | none | 2 to 500 ms |
-//! | connection refused | no | removes the store's address, selects the next peer | 20 ms to 2 s |
-//! | broken connection, timeout, or a status for an internal error | **unknown** | removes the store's address, selects the next peer | 20 ms to 2 s |
-//! | the scheduler does not know the region or the store | no | removes the region | 20 ms to 1 s |
+//! | connection refused, or no address while the scheduler is unreachable | no | reconnects, selects the next peer | 20 ms to 2 s |
+//! | broken connection, timeout, or a status for an internal error | **unknown** | reconnects, selects the next peer | 20 ms to 2 s |
+//! | the scheduler does not know the region or the store | no | looks the region up again | 20 ms to 1 s |
 //! | a status for an invalid request | no | none | no further attempt |
 //! | a status for a damaged record | **unknown** | none | no further attempt |
 //!
@@ -75,7 +75,7 @@ pub enum Failure {
     /// The client sent the request, and received no response.
     #[error("{0}")]
     NoResponse(String),
-    /// The scheduler did not return the region or the address of the store.
+    /// The scheduler does not know the region or the store.
     #[error("{0}")]
     NotLocated(String),
     /// The request is invalid.

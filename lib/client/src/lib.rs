@@ -64,6 +64,7 @@
 //!
 //! Reads from followers.
 
+mod addresses;
 pub mod admin;
 mod backoff;
 mod batch;

@@ -13,6 +13,9 @@
 //! Entries never overlap (C1): a new region removes those that overlap with it. A region with an older epoch
 //! does not replace a newer entry of the same region (C2).
 //!
+//! An entry that has failed becomes *suspect*, and the next request asks the scheduler. The entry stays until a better
+//! one arrives, because it may still work while the scheduler is unreachable.
+//!
 //! Keys have the encoding in which regions order them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,21 +59,35 @@ struct Entry {
     peer_index: usize,
     /// The stores of the peers that have failed to respond since the region was cached.
     silent: BTreeSet<u64>,
+    is_suspect: bool,
 }
 
 impl RegionCache {
-    /// Returns the target of requests for a key.
+    /// Returns the target of requests for a key, unless it is suspect.
     pub(crate) fn find(&self, key: &[u8]) -> Option<Route> {
-        let known = self.known();
-        let upto = (Bound::Unbounded, Bound::Included(key));
-        let (_, entry) = known.entries.range::<[u8], _>(upto).next_back()?;
-        entry.region.contains(key).then(|| entry.route())
+        self.known().at(key).filter(|entry| !entry.is_suspect).map(|entry| entry.route())
+    }
+
+    /// Whether the cache has a region for a key, even a suspect one.
+    pub(crate) fn has(&self, key: &[u8]) -> bool {
+        self.known().at(key).is_some()
+    }
+
+    /// Trusts the region of a key again, because the scheduler has no better one. Selects its next peer.
+    pub(crate) fn reinstate(&self, key: &[u8]) -> Option<Route> {
+        let mut known = self.known();
+        let entry = known.at(key)?;
+        if std::mem::take(&mut entry.is_suspect) {
+            entry.silent.clear();
+            entry.peer_index = (entry.peer_index + 1) % entry.region.peers.len();
+        }
+        Some(entry.route())
     }
 
     /// Inserts a region. Returns the target of its requests, or `None` if the region has no peers.
     pub(crate) fn insert(&self, region: Region, leader: Option<Peer>) -> Option<Route> {
         let peer_index = leader.and_then(|leader| index_of(&region, &leader)).unwrap_or_default();
-        let entry = Entry { region: Arc::new(region), peer_index, silent: BTreeSet::new() };
+        let entry = Entry::new(region, peer_index);
         entry.region.peers.first()?;
         let route = entry.route();
         self.known().put(entry);
@@ -87,27 +104,27 @@ impl RegionCache {
         for region in regions.into_iter().filter(|region| !region.peers.is_empty()) {
             let on_store = |peer: &Peer| peer.store_id == route.peer.store_id;
             let peer_index = region.peers.iter().position(on_store).unwrap_or_default();
-            known.put(Entry { region: Arc::new(region), peer_index, silent: BTreeSet::new() });
+            known.put(Entry::new(region, peer_index));
         }
     }
 
     /// Sets the leader of a region. If the cached region does not contain this peer, its members have
-    /// changed, and the region is removed.
+    /// changed, and the region becomes suspect.
     pub(crate) fn set_leader(&self, route: &Route, leader: &Peer) {
         let mut known = self.known();
         let Some(entry) = known.entry(route) else { return };
         match index_of(&entry.region, leader) {
             Some(peer_index) => entry.peer_index = peer_index,
-            None => known.forget(route.region.id),
+            None => entry.is_suspect = true,
         }
     }
 
-    /// Selects the next peer, unless another caller has already changed the peer. Removes a region that had only one
+    /// Selects the next peer, unless another caller has already changed the peer. Suspects a region that had only one
     /// peer when it was cached, because it may have more peers now.
     pub(crate) fn next_peer(&self, route: &Route) {
         let mut known = self.known();
         match known.entry(route) {
-            Some(entry) if entry.region.peers.len() == 1 => known.forget(route.region.id),
+            Some(entry) if entry.region.peers.len() == 1 => entry.is_suspect = true,
             Some(entry) if entry.peer() == route.peer => {
                 entry.peer_index = (entry.peer_index + 1) % entry.region.peers.len();
             }
@@ -115,22 +132,21 @@ impl RegionCache {
         }
     }
 
-    /// Notes that a peer does not respond. Removes the region when this has happened to all its peers: the region may
+    /// Notes that a peer does not respond. Suspects the region when this has happened to all its peers: the region may
     /// have moved, and then no store is left to say so.
     pub(crate) fn note_silence(&self, route: &Route) {
         let mut known = self.known();
         let Some(entry) = known.entry(route) else { return };
         entry.silent.insert(route.peer.store_id);
         if entry.silent.len() >= entry.region.peers.len() {
-            known.forget(route.region.id);
+            entry.is_suspect = true;
         }
     }
 
-    /// Removes a region, unless it is newer than the route.
-    pub(crate) fn forget(&self, route: &Route) {
-        let mut known = self.known();
-        if known.entry(route).is_some() {
-            known.forget(route.region.id);
+    /// Suspects a region, unless it is newer than the route.
+    pub(crate) fn suspect(&self, route: &Route) {
+        if let Some(entry) = self.known().entry(route) {
+            entry.is_suspect = true;
         }
     }
 
@@ -141,6 +157,12 @@ impl RegionCache {
 }
 
 impl Known {
+    fn at(&mut self, key: &[u8]) -> Option<&mut Entry> {
+        let upto = (Bound::Unbounded, Bound::Included(key));
+        let (_, entry) = self.entries.range_mut::<[u8], _>(upto).next_back()?;
+        entry.region.contains(key).then_some(entry)
+    }
+
     /// Returns the entry of a route, unless the region has changed since.
     fn entry(&mut self, route: &Route) -> Option<&mut Entry> {
         let start = self.starts.get(&route.region.id)?;
@@ -151,6 +173,7 @@ impl Known {
     fn put(&mut self, entry: Entry) {
         let region = &entry.region;
         if let Some(start) = self.starts.get(&region.id)
+            && !self.entries[start].is_suspect
             && is_older(region, &self.entries[start].region)
         {
             return; // C2
@@ -187,6 +210,10 @@ impl Known {
 }
 
 impl Entry {
+    fn new(region: Region, peer_index: usize) -> Self {
+        Entry { region: Arc::new(region), peer_index, silent: BTreeSet::new(), is_suspect: false }
+    }
+
     fn peer(&self) -> Peer {
         self.region.peers[self.peer_index]
     }
@@ -250,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_region_is_removed_when_all_its_peers_are_silent() {
+    fn a_region_is_suspect_when_all_its_peers_are_silent() {
         let cache = RegionCache::default();
         cache.insert(region(2, "", "", 1), None);
         for _ in 0..3 {
@@ -260,6 +287,9 @@ mod tests {
             cache.next_peer(&route);
         }
         assert_eq!(at(&cache, "a"), None);
+        assert!(cache.reinstate(b"a").is_some());
+        cache.note_silence(&cache.find(b"a").unwrap());
+        assert!(at(&cache, "a").is_some(), "the other peers get another chance");
     }
 
     #[test]
@@ -276,7 +306,7 @@ mod tests {
         cache
             .update(&cache.find(b"a").unwrap(), vec![region(2, "m", "", 2), region(4, "", "m", 2)]);
         assert_eq!((at(&cache, "a"), at(&cache, "z")), (Some((4, 3)), Some((2, 3))));
-        cache.forget(&old);
+        cache.suspect(&old);
         cache.set_leader(&old, &Peer { id: 21, store_id: 1 });
         assert_eq!(at(&cache, "z"), Some((2, 3)), "the route has another epoch");
         let new = cache.find(b"z").unwrap();

@@ -29,6 +29,7 @@ use futures_util::future::{Either, select};
 use parking_lot::Mutex;
 use proto::calls::Effect;
 use proto::kvrpcpb::Context;
+use proto::metapb::{Peer, Region};
 use util::Rng;
 use util::clock::Clock;
 
@@ -42,6 +43,10 @@ use crate::rpc::Rpc;
 use crate::txn::lease::Leases;
 use crate::txn::outcomes::TxnOutcomes;
 
+/// How long an operation first waits for the scheduler if it has a suspect route. The wait doubles each time, in case the
+/// scheduler is only slow.
+const SCHEDULER_WAIT: Duration = Duration::from_millis(250);
+
 /// One operation of a caller, with all its attempts.
 pub(crate) struct Operation {
     name: &'static str,
@@ -49,6 +54,7 @@ pub(crate) struct Operation {
     attempts_max: u32,
     attempts: Attempts,
     backoff: Backoff,
+    scheduler_wait: Duration,
     /// A request that decides the outcome was sent, and its outcome is unknown.
     is_unknown: bool,
     /// Such a request is in flight. If the operation times out now, its outcome is unknown.
@@ -158,6 +164,7 @@ impl<E: Environment> Requests<E> {
             attempts_max: self.config.attempts_max,
             attempts: Attempts::default(),
             backoff: Backoff::new(self.new_rng()),
+            scheduler_wait: SCHEDULER_WAIT,
             is_unknown: false,
             is_in_flight: false,
         }
@@ -202,7 +209,7 @@ impl<E: Environment> Requests<E> {
         operation: &mut Operation,
         key: &[u8],
         request: &R,
-    ) -> Result<(R::Response, Arc<proto::metapb::Region>), Cause> {
+    ) -> Result<(R::Response, Arc<Region>), Cause> {
         loop {
             let route = self.locate(operation, key).await?;
             operation.set_in_flight(R::EFFECT.decides_outcome());
@@ -281,20 +288,43 @@ impl<E: Environment> Requests<E> {
             if let Some(route) = self.regions.find(key) {
                 return Ok(route);
             }
-            let failure = match self.environment.region(key).await {
-                Ok(Some((region, leader))) if region.contains(key) => {
+            let failure = match self.look_up(operation, key).await {
+                Some(Ok(Some((region, leader)))) if region.contains(key) => {
                     match self.regions.insert(region, leader) {
                         Some(route) => return Ok(route),
                         None => "the region has no peers".to_owned(),
                     }
                 }
-                Ok(Some((region, _))) => format!("region {} does not have the key", region.id),
-                Ok(None) => "no region is known there".to_owned(),
-                Err(error) if error.is_retryable() => error.to_string(),
-                Err(error) => return Err(error.cause().clone()),
+                Some(Ok(Some((region, _)))) => {
+                    format!("region {} does not have the key", region.id)
+                }
+                Some(Ok(None)) => "no region is known there".to_owned(),
+                Some(Err(error)) if error.is_retryable() => error.to_string(),
+                Some(Err(error)) => return Err(error.cause().clone()),
+                None => {
+                    operation.scheduler_wait = operation.scheduler_wait.saturating_mul(2);
+                    "no response in time".to_owned()
+                }
             };
             operation.record_failure("the scheduler", &failure);
+            if let Some(route) = self.regions.reinstate(key) {
+                return Ok(route);
+            }
             self.pause(operation, Reason::Scheduler).await?;
+        }
+    }
+
+    /// Asks the scheduler for the region of a key. Returns `None` if it takes long, and a suspect route is left to try.
+    async fn look_up(
+        &self,
+        operation: &Operation,
+        key: &[u8],
+    ) -> Option<Result<Option<(Region, Option<Peer>)>>> {
+        let lookup = pin!(self.environment.region(key));
+        if self.regions.has(key) {
+            self.within(operation.scheduler_wait, lookup).await
+        } else {
+            Some(lookup.await)
         }
     }
 
@@ -343,7 +373,7 @@ impl<E: Environment> Requests<E> {
             CacheUpdate::Nothing => {}
             CacheUpdate::Leader(leader) => self.regions.set_leader(route, &leader),
             CacheUpdate::NextPeer => self.regions.next_peer(route),
-            CacheUpdate::ForgetRegion => self.regions.forget(route),
+            CacheUpdate::ForgetRegion => self.regions.suspect(route),
             CacheUpdate::Regions(regions) => self.regions.update(route, regions),
             CacheUpdate::ForgetStore => self.environment.forget_store(route.peer.store_id),
             CacheUpdate::ForgetStoreAndNextPeer => {

@@ -1,18 +1,17 @@
 //! A cache of the connections to stores, by store id.
 //!
-//! The scheduler knows the address of each store. The client connects when it sends the first request, and
-//! keeps the connection. If a store does not respond, the client removes the connection and the address,
-//! because the store may have restarted elsewhere.
+//! The client connects when it sends the first request, and keeps the connection. If a store does not respond, the
+//! client removes the connection, because the store may have restarted at another [address](crate::addresses).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use proto::metapb::StoreState;
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use tokio::sync::OnceCell;
 
+use crate::addresses::Addresses;
 use crate::batch::Batches;
 use crate::config::Config;
 use crate::dial::{dial, url};
@@ -44,14 +43,14 @@ impl Stub {
 
 /// The cache.
 pub(crate) struct Stores {
-    scheduler: SchedulerClient,
+    pub(crate) addresses: Addresses,
     config: Config,
     known: Mutex<BTreeMap<u64, Arc<OnceCell<Arc<Stub>>>>>,
 }
 
 impl Stores {
     pub(crate) fn new(scheduler: SchedulerClient, config: Config) -> Self {
-        Stores { scheduler, config, known: Mutex::default() }
+        Stores { addresses: Addresses::new(scheduler), config, known: Mutex::default() }
     }
 
     /// Returns the stubs of a store, and connects if necessary. Concurrent callers share one attempt to
@@ -64,17 +63,13 @@ impl Stores {
         cell.get_or_try_init(|| self.connect(id)).await.cloned()
     }
 
-    /// Removes a store that has moved or does not respond.
+    /// Removes the connection to a store that has moved or does not respond.
     pub(crate) fn forget(&self, id: u64) {
         self.known.lock().remove(&id);
     }
 
     async fn connect(&self, id: u64) -> Result<Arc<Stub>, Failure> {
-        let found = self.scheduler.store(id).await;
-        let store = found.map_err(|error| Failure::NotLocated(error.to_string()))?;
-        let store = store.filter(|store| store.state() != StoreState::Tombstone);
-        let store = store.ok_or_else(|| Failure::NotLocated(format!("there is no store {id}")))?;
-        let url = url(&store.address)?;
+        let url = url(&self.addresses.get(id).await?)?;
         let channel = dial(&url, &self.config).await?;
         let tikv = TikvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
         let ext = TinyKvExtClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);

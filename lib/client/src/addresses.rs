@@ -1,0 +1,85 @@
+//! The addresses of the stores, which outlast an outage of the scheduler.
+//!
+//! A store may restart elsewhere, so the client asks the scheduler before it connects. But it waits only briefly if it
+//! knows an earlier address, and it learns the addresses of a region's followers before it needs them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use proto::metapb::{Region, StoreState};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+use crate::scheduler::SchedulerClient;
+
+/// How long a connection waits for the scheduler if an earlier address is known. A later response serves the next one.
+const REFRESH_WAIT: Duration = Duration::from_millis(250);
+
+/// The cache. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Addresses {
+    scheduler: SchedulerClient,
+    known: Arc<Mutex<BTreeMap<u64, Entry>>>,
+}
+
+#[derive(Default)]
+struct Entry {
+    address: Option<String>,
+    is_refreshing: bool,
+}
+
+impl Addresses {
+    pub(crate) fn new(scheduler: SchedulerClient) -> Self {
+        Addresses { scheduler, known: Arc::default() }
+    }
+
+    /// Returns the address of a store: the present one, or else the last known one.
+    pub(crate) async fn get(&self, id: u64) -> Result<String, Failure> {
+        if self.cached(id).is_some()
+            && let Some(refresh) = self.refresh(id)
+        {
+            drop(timeout(REFRESH_WAIT, refresh).await);
+        }
+        match self.cached(id) {
+            Some(address) => Ok(address),
+            None => self.ask(id).await,
+        }
+    }
+
+    /// Begins to ask for the unknown addresses of a region's stores.
+    pub(crate) fn prefetch(&self, region: &Region) {
+        for peer in region.peers.iter().filter(|peer| self.cached(peer.store_id).is_none()) {
+            self.refresh(peer.store_id);
+        }
+    }
+
+    fn cached(&self, id: u64) -> Option<String> {
+        self.known.lock().get(&id)?.address.clone()
+    }
+
+    /// Asks for an address in the background, unless that is in progress.
+    fn refresh(&self, id: u64) -> Option<JoinHandle<()>> {
+        if std::mem::replace(&mut self.known.lock().entry(id).or_default().is_refreshing, true) {
+            return None;
+        }
+        let addresses = self.clone();
+        Some(tokio::spawn(async move {
+            // After a failure, the last known address stays.
+            drop(addresses.ask(id).await);
+            addresses.known.lock().entry(id).or_default().is_refreshing = false;
+        }))
+    }
+
+    async fn ask(&self, id: u64) -> Result<String, Failure> {
+        // The failure says nothing about the region, whose other stores may be known.
+        let found = Box::pin(self.scheduler.store(id)).await;
+        let store = found.map_err(|error| Failure::Unreachable(error.to_string()))?;
+        let store = store.filter(|store| store.state() != StoreState::Tombstone);
+        let address = store.map(|store| store.address);
+        self.known.lock().entry(id).or_default().address.clone_from(&address);
+        address.ok_or_else(|| Failure::NotLocated(format!("there is no store {id}")))
+    }
+}
