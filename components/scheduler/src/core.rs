@@ -93,6 +93,7 @@ impl Core {
         check(&region)?;
         region.reported = Some(now);
         region.stable_since = merge_checker::stable_since(&self.cluster, &region).or(Some(now));
+        region.failed_merges = merge_checker::failed_merges(&self.cluster, &region);
         let reported = self.cluster.region_heartbeat(region)?;
         for evicted in &reported.evicted {
             self.controller.finish_merge(evicted.id(), reported.region.id(), now);

@@ -17,7 +17,7 @@ pub struct RegionInfo {
     pub meta: Region,
     /// The leader. `None` until the first heartbeat after a start of the scheduler.
     pub leader: Option<Peer>,
-    /// Peers that lag so far behind that they need a snapshot.
+    /// Peers that lag by more than an election timeout, or need a snapshot.
     pub pending: Vec<Peer>,
     /// Peers that do not answer the leader, although their stores may send heartbeats.
     pub down: Vec<PeerStats>,
@@ -31,6 +31,8 @@ pub struct RegionInfo {
     pub is_asleep: bool,
     /// The time of the first heartbeat, of the last split, or of the last attempt to merge the region into another.
     pub stable_since: Option<Instant>,
+    /// The number of merges that the region has rolled back since its range last changed.
+    pub failed_merges: u32,
     /// The time of the heartbeat. `None` until the first heartbeat after a start of the scheduler.
     pub reported: Option<Instant>,
 }
@@ -57,6 +59,7 @@ impl RegionInfo {
             split_size: heartbeat.split_size,
             is_asleep: heartbeat.is_asleep,
             stable_since: None,
+            failed_merges: 0,
             reported: None,
         }
     }
@@ -95,7 +98,7 @@ impl RegionInfo {
         stores
     }
 
-    /// Returns whether a peer is a learner, or lags so far behind that it needs a snapshot.
+    /// Returns whether a peer is a learner, or lags.
     pub fn is_pending(&self, peer: u64) -> bool {
         self.meta.is_learner(peer) || self.pending.iter().any(|pending| pending.id == peer)
     }
@@ -106,7 +109,7 @@ impl RegionInfo {
         self.down.iter().find(of).map(|stats| Duration::from_secs(stats.down_seconds))
     }
 
-    /// Returns whether a peer answers the leader and does not need a snapshot.
+    /// Returns whether a peer answers the leader and does not lag.
     pub fn is_peer_healthy(&self, peer: u64) -> bool {
         !self.is_pending(peer) && self.peer_down_time(peer).is_none()
     }

@@ -10,6 +10,11 @@
 //!
 //! Merges and splits do not undo each other: a merged region has at most half the size that a split leaves, and a region
 //! is not merged for `split-merge-interval` after a split.
+//!
+//! A merge needs all its stores, and the source serves nothing until the merge ends. So none starts while one of the
+//! stores is slow, and after each rollback the region waits twice as long.
+
+use std::time::Duration;
 
 use proto::region::ends_within;
 use util::clock::Instant;
@@ -18,6 +23,29 @@ use super::operator::{Kind, Operator, Step};
 use super::{ClusterView, Context};
 use crate::cluster::Cluster;
 use crate::cluster::region::RegionInfo;
+
+/// The pause after the first rollback of a merge, unless `split-merge-interval` is longer.
+const BACKOFF_MIN: Duration = Duration::from_secs(30);
+
+/// How often further rollbacks double the pause.
+const BACKOFF_DOUBLINGS_MAX: u32 = 8;
+
+/// Returns the [`RegionInfo::failed_merges`] of a reported region.
+pub fn failed_merges(cluster: &Cluster, region: &RegionInfo) -> u32 {
+    let known = cluster.regions.get(region.id());
+    known.filter(|known| known.meta.end_key == region.meta.end_key).map_or(0, |known| {
+        // The heartbeat of the frozen region may be lost, but the version shows the attempt.
+        let has_rolled_back =
+            region.epoch().version > known.epoch().version && region.meta.merge.is_none();
+        known.failed_merges.saturating_add(has_rolled_back.into())
+    })
+}
+
+/// Returns how long a region waits after its last rollback.
+fn backoff(region: &RegionInfo) -> Duration {
+    let doublings = region.failed_merges.checked_sub(1);
+    doublings.map_or(Duration::ZERO, |count| BACKOFF_MIN * (1 << count.min(BACKOFF_DOUBLINGS_MAX)))
+}
 
 /// Returns the known [`RegionInfo::stable_since`] of a reported region, or `None` if its pause begins now. A region
 /// that has grown may merge again at once.
@@ -35,8 +63,8 @@ impl Context<'_> {
             return None;
         }
         let target = cluster.regions.before(&source.meta.start_key)?;
-        let pause = self.config.split_merge_interval.get();
         let may_merge = |region: &RegionInfo| {
+            let pause = self.config.split_merge_interval.get().max(backoff(region));
             source.size.saturating_add(target.size) < region.split_size / 2
                 && region.stable_since.is_some_and(|since| now.since(since) >= pause)
                 && region.is_healthy()
@@ -108,6 +136,12 @@ impl<'a> ClusterView<'a> {
             return Err(
                 "a store of the two regions is down, drained or leaving; a merge needs all of them",
             );
+        }
+        let keeps_up = |id: u64| {
+            self.cluster.stores.get(id).is_some_and(|store| !store.is_slow() && store.has_space())
+        };
+        if !source.stores().chain(target.stores()).all(keeps_up) {
+            return Err("a store of the two regions is slow or full; a merge needs all of them");
         }
         Ok(target)
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::metapb::{MergeState, RegionEpoch};
-use proto::schedulerpb::OperatorStatus;
+use proto::schedulerpb::{OperatorStatus, StoreStats};
 
 use super::fixture::{World, done};
 use crate::cluster::region::RegionInfo;
@@ -176,4 +176,33 @@ fn a_hot_region_is_not_merged() {
     let stats = world.core.cluster.stores.get_mut(1).unwrap().stats.get_or_insert_default();
     stats.hot_regions.push(proto::schedulerpb::HotRegion { region_id: 2, calls: 1000 });
     assert_eq!(merges(&mut world), [(3, 4)]);
+}
+
+#[test]
+fn no_merge_starts_while_a_store_is_slow_or_full() {
+    let slow = StoreStats { is_slow: true, ..StoreStats::default() };
+    let full = StoreStats { capacity: 1 << 40, available: 0, ..StoreStats::default() };
+    for stats in [slow, full] {
+        let mut world = small_regions(2);
+        world.core.cluster.stores.get_mut(3).unwrap().stats = Some(stats);
+        assert!(merges(&mut world).is_empty());
+        assert!(world.core.merge(2, world.now).is_err());
+        world.core.cluster.stores.get_mut(3).unwrap().stats = None;
+        assert_eq!(merges(&mut world), [(1, 2)]);
+    }
+}
+
+#[test]
+fn the_pause_grows_with_each_rollback() {
+    let mut world = small_regions(2);
+    for (attempt, minutes) in (1..).zip([10, 10, 10, 10, 10, 16, 32, 64, 128, 128]) {
+        assert_eq!(merges(&mut world), [(1, 2)]);
+        let epoch = RegionEpoch::new(1, 1 + 2 * attempt);
+        report(&mut world, 2, |source| source.meta.region_epoch = Some(epoch));
+        for _ in 1..minutes {
+            world.pass(Duration::from_mins(1));
+        }
+        assert!(merges(&mut world).is_empty(), "attempt {attempt}");
+        world.pass(Duration::from_mins(1));
+    }
 }
