@@ -8,6 +8,7 @@
 //! | gets a peer | no | no | no | no | no | no | no | |
 //!
 //! A store with a slow disk gets no leader. It still gets peers, or repairs would stop when all disks are slow.
+//! An almost full store gets neither.
 
 use std::time::Duration;
 
@@ -37,7 +38,9 @@ impl StoreRole {
             !is_dead && !is_leaving && store.has_recent_heartbeat(now) && !store.is_busy();
         match self {
             StoreRole::LeaderSource => !is_dead && !store.is_disconnected(now) && !store.is_blocked,
-            StoreRole::LeaderTarget => can_get && !store.is_blocked && !store.is_slow(),
+            StoreRole::LeaderTarget => {
+                can_get && !store.is_blocked && !store.is_slow() && store.has_space()
+            }
             StoreRole::PeerSource => !is_dead && !store.is_busy(),
             // A store stops when its disk is full.
             StoreRole::PeerTarget => can_get && store.has_space(),
@@ -72,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_with_a_full_disk_gets_no_peer() {
+    fn a_store_with_a_full_disk_gets_no_peer_and_no_leader() {
         let now = Instant::from_start(Duration::from_hours(1));
         let mut store = Store::new(metapb::Store::default(), now);
         store.last_heartbeat = Some(now);
@@ -84,8 +87,10 @@ mod tests {
         ];
         for (capacity, available, may_get) in cases {
             store.stats = Some(StoreStats { capacity, available, ..StoreStats::default() });
-            let may = StoreRole::PeerTarget.allows(&store, now, Duration::from_hours(1));
-            assert_eq!(may, may_get, "{available} of {capacity}");
+            for role in [StoreRole::PeerTarget, StoreRole::LeaderTarget] {
+                let may = role.allows(&store, now, Duration::from_hours(1));
+                assert_eq!(may, may_get, "{available} of {capacity}");
+            }
         }
     }
 }

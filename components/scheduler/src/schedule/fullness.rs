@@ -14,7 +14,8 @@ const REGION_MIB: u64 = 16;
 /// A store with less free space gets peers only from stores that have no more, or for a repair that has no choice.
 const AMPLE_PERCENT: u64 = 20;
 
-/// A store with less free space gives peers to stores with ample space, however few it has.
+/// A store with less free space gives peers to stores with more than twice as much, however few peers it has. With a
+/// smaller difference they would come back. An almost full store gives them to every store that accepts them.
 const SHORT_PERCENT: u64 = 10;
 
 /// Two stores are balanced if each is within one part in this many of their mean. Sizes change all the time.
@@ -40,7 +41,9 @@ impl Fullness<'_> {
 
     /// Returns whether the move of a region of this size evens the stores out, so that it would not be moved back.
     pub(super) fn should_give(&self, mib: u64, target: &Self) -> bool {
-        if self.free_percent < SHORT_PERCENT && target.free_percent == AMPLE_PERCENT {
+        let is_short =
+            self.free_percent < SHORT_PERCENT && target.free_percent > 2 * self.free_percent;
+        if is_short || !self.store.has_space() {
             return true;
         }
         let moved = (mib + REGION_MIB).max(self.weight.min(target.weight) / TOLERANCE_PARTS);
