@@ -38,6 +38,12 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "The disk of a store is almost full."}
 
+      - alert: TinyKVGarbageCollectionStuck
+        expr: tinyscheduler_gc_stuck > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "Garbage collection makes no progress, so old versions fill the disks."}
+
       - alert: TinyKVDiskSlow
         expr: avg_over_time(tinykv_raftstore_slow[5m]) > 0.5
         for: 1m

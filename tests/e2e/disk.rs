@@ -1,6 +1,6 @@
-//! Fills the disk of a store. The store stops and reports the reason, and the other stores serve. The store can start
-//! with its reserve. With free space, the store works again, and has a new reserve. A disk that is only almost full
-//! stops nothing but new data.
+//! Fills the disk of a store. A majority with space keeps writing, and the full store catches up when space returns. A
+//! region that depends on an almost full disk accepts nothing but deletes. If even these find no space, the store stops
+//! and reports the reason. It can start with its reserve, and with free space it works again and has a new reserve.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -44,16 +44,11 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
         Disk::new(home.path().join("disk"), "48m").expect("only root can mount a file system");
     let mut settings = quick();
     settings.store.push("reserve=16MiB");
-    let mut world = World::with(Cluster::start(2, &settings)).await;
+    // Only a store that its regions depend on writes to a full disk.
+    let mut world = World::with(Cluster::start(0, &settings)).await;
     let index = world.cluster.add_store_in(disk.0.join("data"));
     let reserve = disk.0.join("data/RESERVE");
     eventually("a reserve", async || reserve.exists().then_some(())).await;
-    world.wait_for_replicas().await;
-    // A store that is full before its snapshot arrives refuses it, and has nothing to write.
-    eventually("data on the disk", async || {
-        world.cluster.store(index).log().contains("snapshot installed").then_some(())
-    })
-    .await;
     let rows = world.fill(500).await;
     // Clients cannot fill the disk, but another program can.
     let mut other = std::fs::File::create(disk.0.join("other")).unwrap();
@@ -61,7 +56,9 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
         std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
         // The log must use up the space that it has allocated in advance.
         for _ in 0..100 {
-            drop(world.client.raw().delete(vec![b'k'; 8000]).await);
+            if world.client.raw().delete(vec![b'k'; 8000]).await.is_err() {
+                break;
+            }
         }
         world.cluster.store(index).exit_status()
     })
@@ -70,7 +67,6 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     assert_eq!(status.code(), Some(28), "{log:?}");
     let has_reason = log.iter().any(|line| line.contains("No space left on device"));
     assert!(has_reason, "{:?}", log.last());
-    world.expect(&rows).await;
 
     world.cluster.start_store(index);
     assert!(world.cluster.store(index).log().contains("the store starts with its reserve"));
@@ -79,9 +75,6 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     disk.grow("1g");
     world.cluster.start_store(index);
     eventually("a new reserve", async || reserve.exists().then_some(())).await;
-    // Without another store, a majority needs this one.
-    world.wait_for_replicas().await;
-    world.cluster.kill_store(0);
     world.expect(&rows).await;
     eventually("writes", async || {
         let mut txn = world.client.begin().await.ok()?;
@@ -104,10 +97,9 @@ async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
         "engine.raft.write-buffer=1MiB",
         "engine.kv.write-buffer=4MiB",
     ]);
-    // The third store joins as a follower.
-    let mut world = World::with(Cluster::start(2, &settings)).await;
+    // The region has a single replica, so it depends on this disk.
+    let mut world = World::with(Cluster::start(0, &settings)).await;
     let index = world.cluster.add_store_in(disk.0.join("data"));
-    world.wait_for_replicas().await;
     let (raw, mut random) = (world.client.raw(), util::Rng::new(1));
     let value: Vec<u8> = (0..1 << 17).flat_map(|_| random.next_u64().to_le_bytes()).collect();
     let before = free();
@@ -134,4 +126,44 @@ async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
     eventually("new data", async || raw.put("k", "v").await.ok()).await;
     assert!(world.cluster.store(index).exit_status().is_none());
     assert!(world.cluster.store(index).log().contains("the disk has space again"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
+    let home = tempfile::tempdir().unwrap();
+    let disk =
+        Disk::new(home.path().join("disk"), "256m").expect("only root can mount a file system");
+    let free = || rustix::fs::statvfs(&disk.0).map(|it| it.f_bavail * it.f_frsize).unwrap();
+    let mut settings = quick();
+    settings.store.retain(|setting| !setting.contains("region-size"));
+    settings.store.extend([
+        "reserve=16MiB",
+        "engine.raft.write-buffer=1MiB",
+        "engine.kv.write-buffer=4MiB",
+    ]);
+    // The first store leads.
+    let mut world = World::with(Cluster::start(0, &settings)).await;
+    let index = world.cluster.add_store_in(disk.0.join("data"));
+    let others = [(); 2].map(|()| world.cluster.add_store());
+    let client = world.client.clone();
+    let survives = async || gateway::assess_cluster(client.clone()).await.survives_store_loss;
+    eventually("health", async || survives().await.then_some(())).await;
+
+    let other = usize::try_from(free() - (20 << 20)).unwrap();
+    std::fs::write(disk.0.join("other"), vec![0; other]).unwrap();
+    eventually("a warning", async || (!survives().await).then_some(())).await;
+    let (raw, mut random) = (client.raw(), util::Rng::new(1));
+    let value: Vec<u8> = (0..1 << 15).flat_map(|_| random.next_u64().to_le_bytes()).collect();
+    // This is twice the free space, and so many entries that the store will need a snapshot.
+    for number in 0..160 {
+        raw.put(key(number), value.clone()).await.unwrap();
+    }
+    assert!(world.cluster.store(index).exit_status().is_none());
+    assert!(!survives().await);
+
+    std::fs::remove_file(disk.0.join("other")).unwrap();
+    disk.grow("1g");
+    eventually("health", async || survives().await.then_some(())).await;
+    world.cluster.kill_store(others[0]);
+    eventually("writes", async || raw.put("k", "v").await.ok()).await;
 }

@@ -54,6 +54,9 @@ pub const RECORDS_COPY: &[u8] = b"\x01records-copy";
 /// The epoch of the data directory.
 pub const STORE_EPOCH: &[u8] = b"\x01store-epoch";
 
+/// The key that a probe of the disks deletes in both engines. It never has a value.
+pub const PROBE: &[u8] = b"\x01probe";
+
 fn region_key(kind: u8, region: RegionId, suffix: u8) -> Vec<u8> {
     let mut key = Vec::with_capacity(19);
     key.extend([LOCAL, kind]);

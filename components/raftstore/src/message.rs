@@ -246,6 +246,26 @@ impl Abandoned for PeerStatusResult {
     }
 }
 
+/// Whether a probe has passed both disks of the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Probed(pub bool);
+
+impl Abandoned for Probed {
+    fn abandoned() -> Self {
+        Probed(false)
+    }
+}
+
+/// A page of the replicas of a store; `None` if the store is overloaded or stopping.
+#[derive(Debug)]
+pub struct ReplicaPage(pub Option<proto::tinykvext::ListReplicasResponse>);
+
+impl Abandoned for ReplicaPage {
+    fn abandoned() -> Self {
+        ReplicaPage(None)
+    }
+}
+
 /// The status of a peer at one moment, for tools.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
@@ -281,6 +301,10 @@ pub struct StateHash {
 pub enum StoreMsg {
     /// A Raft message for a region that this store does not have.
     Raft(Box<RaftMessage>),
+    /// A request for a probe of the disks.
+    Probe(Reply<Probed>),
+    /// A request for the progress of the replicas, from this region on.
+    ListReplicas(RegionId, Reply<ReplicaPage>),
     /// The store is going to stop. It reports itself as busy, so that the scheduler gives it no leaders and no peers.
     PrepareToStop,
     /// The store stops after this turn.
@@ -292,6 +316,8 @@ pub enum StoreMsg {
 pub enum Completion {
     /// The [log write](crate::LogWrite) in progress is synced.
     Persisted,
+    /// The apply worker has synced a probe.
+    Probed,
     /// Entries are applied and written. One report covers all regions of a batch.
     Applied(Vec<Applied>),
     /// The apply worker has written the install marker of a snapshot, and applies no more entries of the region.

@@ -46,7 +46,7 @@ pub struct RegionHeartbeat {
     pub term: u64,
     /// Peers that have not responded for a long time, even if their stores report to the scheduler.
     pub down_peers: Vec<PeerStats>,
-    /// Peers that need a snapshot.
+    /// Learners, and peers that lag or need a snapshot.
     pub pending_peers: Vec<Peer>,
     /// The approximate size of the region in bytes.
     pub approximate_size: u64,

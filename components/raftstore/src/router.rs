@@ -35,8 +35,8 @@ use util::worker::Tasks;
 
 use crate::error::RegionError;
 use crate::message::{
-    Command, CommandResponse, CommandResult, Header, PeerMsg, PeerStatusResult, RegionSnapshot,
-    SnapshotAccepted, StoreMsg,
+    Command, CommandResponse, CommandResult, Header, PeerMsg, PeerStatusResult, Probed,
+    RegionSnapshot, ReplicaPage, SnapshotAccepted, StoreMsg,
 };
 use crate::snapshot::SnapKey;
 use crate::traffic::{RegionTraffic, Traffic};
@@ -95,6 +95,7 @@ struct Shared {
     slots: RwLock<BTreeMap<RegionId, Arc<Slot>>>,
     is_caught_up: AtomicBool,
     has_lost_reports: AtomicBool,
+    is_almost_full: Arc<AtomicBool>,
     safe_point: AtomicU64,
 }
 
@@ -133,6 +134,7 @@ impl Router {
             slots,
             is_caught_up,
             has_lost_reports: AtomicBool::new(false),
+            is_almost_full: Arc::default(),
             safe_point,
         }))
     }
@@ -255,6 +257,21 @@ impl Router {
         if self.slot(region).is_some() {
             drop(self.0.inbox.try_send(Inbound::Peer(region, PeerMsg::Status(reply))));
         }
+    }
+
+    /// Requests a synced write through the Raft log and the apply worker. If a disk hangs, so does the reply.
+    pub fn probe(&self, reply: Reply<Probed>) {
+        drop(self.0.inbox.try_send(Inbound::Store(StoreMsg::Probe(reply))));
+    }
+
+    /// Requests the progress of the replicas, from the region `start` on.
+    pub fn list_replicas(&self, start: RegionId, reply: Reply<ReplicaPage>) {
+        drop(self.0.inbox.try_send(Inbound::Store(StoreMsg::ListReplicas(start, reply))));
+    }
+
+    /// Returns the flag with which the driver says that the disk is almost full. The store then gives its leaders away.
+    pub fn almost_full(&self) -> &Arc<AtomicBool> {
+        &self.0.is_almost_full
     }
 
     /// Returns the published state of a region, if this store has the region.

@@ -54,6 +54,8 @@ pub enum ApplyTask {
         /// The region as the tombstone records it.
         tombstone: Region,
     },
+    /// Writes and syncs without an effect, to show that the worker and its disk make progress.
+    Probe,
 }
 
 /// A slow task on the data or the log of a region.

@@ -23,6 +23,8 @@ pub(crate) struct AfterWrite {
     pub(crate) messages: Vec<RaftMessage>,
     /// Installs of snapshots whose logs the write replaces.
     pub(crate) tasks: Vec<RegionTask>,
+    /// The write contains a probe, which continues at the apply worker.
+    pub(crate) has_probe: bool,
 }
 
 /// The writes that are not synced yet.

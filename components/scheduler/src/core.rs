@@ -135,18 +135,6 @@ impl Core {
         Some(format!("region {} is getting a new replica", growing.id()))
     }
 
-    /// Returns the regions whose peer on a store does not have all data yet, or is silent although the store runs. A
-    /// new leader reports all followers as pending for a moment, so only those count that an operator has added.
-    pub fn unusable(&self, store: &Store, now: Instant) -> Vec<u64> {
-        let is_unusable = |region: &&RegionInfo| {
-            let Some(peer) = region.peer_on(store.id()) else { return false };
-            let is_filling = region.is_pending(peer.id)
-                && self.controller.get(region.id()).is_some_and(Operator::adds_peer);
-            is_filling || (region.peer_down_time(peer.id).is_some() && !store.is_disconnected(now))
-        };
-        self.cluster.regions.on_store(store.id()).filter(is_unusable).map(RegionInfo::id).collect()
-    }
-
     /// Runs the schedulers that are due, and returns the commands for the leaders.
     pub fn tick(&mut self, now: Instant) -> Vec<Command> {
         if self.cluster.meta.is_none() || !self.cluster.is_prepared(now) {

@@ -27,6 +27,8 @@ pub struct Meters {
     pub stores_down: Gauge,
     /// Stores whose disk is almost full.
     pub stores_full: Gauge,
+    /// 1 while garbage collection is stuck.
+    pub gc_stuck: Gauge,
     /// Replicas that the region with the fewest lacks.
     pub replicas_missing: Gauge,
     /// Operators in progress.
@@ -54,6 +56,7 @@ impl Meters {
             leader: gauge("leader", "1 while this scheduler is the leader"),
             stores_down: gauge("stores_down", "Stores that send no heartbeats"),
             stores_full: gauge("stores_full", "Stores whose disk is almost full"),
+            gc_stuck: gauge("gc_stuck", "1 while garbage collection is stuck"),
             replicas_missing: gauge(
                 "replicas_missing",
                 "Replicas that the region with the fewest lacks",

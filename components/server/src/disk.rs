@@ -1,18 +1,25 @@
 //! Keeps the disk from running full.
 //!
-//! A store stops when a write fails, and deleting data needs space, too. So a node refuses new values while its disk is
-//! *almost full*. It still serves reads, deletes, commits and rollbacks, and its engines free the space of deleted keys.
+//! A store stops when a write fails, and deleting data needs space, too. So it acts in two steps before that:
 //!
-//! A follower cannot refuse entries. So each Raft message says whether the disk of its sender is almost full, and the
-//! leader then refuses new values for the regions with a peer on that store.
+//! | the disk is | free space | the store |
+//! |---|---|---|
+//! | *almost full* | below the limit | gives its leaders away; the scheduler moves its replicas |
+//! | *full* | below half the limit | also drops snapshots and entries, so its replicas lag until space returns |
+//!
+//! Each Raft message has the state of its sender's disk. A leader accepts new values while a majority of its region is
+//! not almost full. It always accepts reads, deletes, commits and rollbacks, and the engines free the space of deleted
+//! keys. So that these can be committed, a full store still appends the newest entries if its region needs that.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use engine::Engine;
+use proto::eraftpb::Message;
+use proto::metapb::Region;
 use proto::raft_serverpb::{DiskUsage, RaftMessage};
 use slog::{Logger, error, info, warn};
 use tokio::task::spawn_blocking;
@@ -26,12 +33,18 @@ const CHECK_PERIOD: Duration = Duration::from_millis(250);
 /// Number of checks for which the report of another store holds. A store that has stopped holds up no writes.
 const REPORT_CHECKS: u32 = 12;
 
-/// Why a write is refused.
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "the disk of {0} is almost full, so new data is refused; delete data, or free space on that disk"
-)]
-pub(crate) struct AlmostFull(String);
+/// Why a write is rejected.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum NoSpace {
+    /// The write fails until an administrator acts.
+    #[error(
+        "the disk of {0} is almost full, so new data is refused; delete data, or free space on that disk"
+    )]
+    AlmostFull(String),
+    /// The next leader will accept the write.
+    #[error("the disk of the leader is full")]
+    LeaderFull,
+}
 
 /// What a node knows about its own disk, and about those of other stores.
 #[derive(Debug, Default)]
@@ -39,8 +52,11 @@ pub(crate) struct Disk {
     path: PathBuf,
     reserve: u64,
     is_almost_full: AtomicBool,
-    /// The other stores that are almost full, each with the number of checks until it is forgotten.
-    others: Mutex<BTreeMap<u64, u32>>,
+    is_full: AtomicBool,
+    /// The copy of `is_almost_full` that the raft thread reads.
+    shared: OnceLock<Arc<AtomicBool>>,
+    /// The other stores that lack space, each with the number of checks until it is forgotten.
+    others: Mutex<BTreeMap<u64, (DiskUsage, u32)>>,
 }
 
 impl Disk {
@@ -61,37 +77,92 @@ impl Disk {
         self.is_almost_full.load(Ordering::Relaxed)
     }
 
-    fn others(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
+    pub(crate) fn usage(&self) -> DiskUsage {
+        if self.is_full.load(Ordering::Relaxed) {
+            DiskUsage::AlreadyFull
+        } else if self.is_almost_full() {
+            DiskUsage::AlmostFull
+        } else {
+            DiskUsage::Enough
+        }
+    }
+
+    /// Lets each check set this flag to whether the disk is almost full.
+    pub(crate) fn report_to(&self, flag: &Arc<AtomicBool>) {
+        self.shared.get_or_init(|| Arc::clone(flag));
+    }
+
+    fn others(&self) -> MutexGuard<'_, BTreeMap<u64, (DiskUsage, u32)>> {
         self.others.lock().expect("no thread panics while it holds the reports")
     }
 
     /// Notes what a message says about the disk of its sender.
     pub(crate) fn on_message(&self, message: &RaftMessage) {
-        if message.disk_usage() == DiskUsage::AlmostFull {
-            self.others().insert(message.from_peer.unwrap_or_default().store_id, REPORT_CHECKS);
+        let usage = message.disk_usage();
+        if usage != DiskUsage::Enough {
+            let store = message.from_peer.unwrap_or_default().store_id;
+            self.others().insert(store, (usage, REPORT_CHECKS));
         }
     }
 
-    /// Checks that new data has space. `own` is `None` on a standalone node; `gets_it` says whether a store would get
-    /// the data.
+    /// Returns a store whose disk is at least as full as `usage`, if a region has no majority without such stores.
+    fn indispensable(&self, own: u64, region: &Region, usage: DiskUsage) -> Option<u64> {
+        let others = self.others();
+        let lacks_space = |store: u64| {
+            let reported = others.get(&store).map(|(reported, _)| *reported);
+            let found = if store == own { Some(self.usage()) } else { reported };
+            found.is_some_and(|found| found >= usage)
+        };
+        let with_space = region.voters().filter(|peer| !lacks_space(peer.store_id)).count();
+        if with_space > region.voters().count() / 2 {
+            return None;
+        }
+        region.voters().map(|peer| peer.store_id).find(|store| lacks_space(*store))
+    }
+
+    /// Checks that new data has space. `own` is `None` on a standalone node; `region` returns the region of the data.
     pub(crate) fn admit(
         &self,
         own: Option<u64>,
-        gets_it: impl Fn(u64) -> bool,
-    ) -> Result<(), AlmostFull> {
-        let is_almost_full = self.is_almost_full();
-        if is_almost_full && own.is_none() {
-            return Err(AlmostFull("the node".to_owned()));
+        region: impl FnOnce() -> Option<Arc<Region>>,
+    ) -> Result<(), NoSpace> {
+        let usage = self.usage();
+        if usage == DiskUsage::Enough && self.others().is_empty() {
+            return Ok(());
         }
-        let others = self.others();
-        let mut full = others.keys().copied().chain(own.filter(|_| is_almost_full));
-        full.find(|store| gets_it(*store))
-            .map_or(Ok(()), |store| Err(AlmostFull(format!("store {store}"))))
+        let Some(own) = own else { return Err(NoSpace::AlmostFull("the node".to_owned())) };
+        let Some(region) = region() else { return Ok(()) };
+        match self.indispensable(own, &region, DiskUsage::AlmostFull) {
+            Some(store) => Err(NoSpace::AlmostFull(format!("store {store}"))),
+            None if usage == DiskUsage::AlreadyFull => Err(NoSpace::LeaderFull),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the store has no space for the entries of a message. The leader will send them again.
+    pub(crate) fn drops(
+        &self,
+        own: u64,
+        message: &Message,
+        region: impl FnOnce() -> Option<Arc<Region>>,
+    ) -> bool {
+        // A new leader serves no reads until its empty entry is committed.
+        if self.usage() != DiskUsage::AlreadyFull
+            || message.entries.iter().all(|entry| entry.data.is_empty())
+        {
+            return false;
+        }
+        // Committed entries may contain any amount of data, from the time when the other stores had space.
+        let is_backlog = message.index < message.commit;
+        is_backlog
+            || region()
+                .and_then(|region| self.indispensable(own, &region, DiskUsage::AlreadyFull))
+                .is_none()
     }
 
     /// Takes the result of a check.
     fn update(&self, capacity: u64, free: u64, log: &Logger) {
-        self.others().retain(|_, checks| {
+        self.others().retain(|_, (_, checks)| {
             *checks -= 1;
             *checks > 0
         });
@@ -103,7 +174,13 @@ impl Disk {
             info!(log, "the disk has space again"; "free" => free);
         } else if !self.is_almost_full() && free < limit {
             self.is_almost_full.store(true, Ordering::Relaxed);
-            error!(log, "the disk is almost full, and new data is refused"; "free" => free, "needed" => needed);
+            error!(log, "the disk is almost full"; "free" => free, "needed" => needed);
+        }
+        let was_full = self.is_full.load(Ordering::Relaxed);
+        let is_full = free < if was_full { needed / 2 } else { limit / 2 };
+        self.is_full.store(is_full, Ordering::Relaxed);
+        if let Some(shared) = self.shared.get() {
+            shared.store(self.is_almost_full(), Ordering::Relaxed);
         }
     }
 
@@ -140,6 +217,7 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
+    use proto::eraftpb::Entry;
     use proto::metapb::Peer;
 
     use super::*;
@@ -161,25 +239,58 @@ mod tests {
         ] {
             check(&disk, capacity, free);
             for own in [None, Some(1)] {
-                assert_eq!(disk.admit(own, |_| true).is_ok(), admits, "{free} of {capacity}");
+                assert_eq!(
+                    disk.admit(own, || Some(region(&[1]))).is_ok(),
+                    admits,
+                    "{free} of {capacity}"
+                );
             }
         }
     }
 
+    fn region(stores: &[u64]) -> Arc<Region> {
+        let peers = stores.iter().map(|&id| Peer { id, store_id: id }).collect();
+        Arc::new(Region { peers, ..Region::default() })
+    }
+
+    fn hear(disk: &Disk, store_id: u64, usage: DiskUsage) {
+        let from_peer = Some(Peer { id: 9, store_id });
+        disk.on_message(&RaftMessage { from_peer, disk_usage: usage.into(), ..Default::default() });
+    }
+
     #[test]
-    fn an_almost_full_follower_holds_up_only_its_regions_and_only_while_it_says_so() {
+    fn a_leader_accepts_data_while_a_majority_has_space() {
         let disk = Disk::new(&Config::default());
-        let mut message =
-            RaftMessage { from_peer: Some(Peer { id: 9, store_id: 2 }), ..RaftMessage::default() };
-        disk.on_message(&message);
-        assert!(disk.admit(Some(1), |_| true).is_ok());
-        message.set_disk_usage(DiskUsage::AlmostFull);
-        disk.on_message(&message);
+        let admit = |stores: &[u64]| disk.admit(Some(1), || Some(region(stores)));
+        hear(&disk, 2, DiskUsage::AlreadyFull);
+        hear(&disk, 3, DiskUsage::AlmostFull);
         for _ in 0..REPORT_CHECKS {
-            assert_eq!(disk.admit(Some(1), |_| true).unwrap_err().0, "store 2");
-            assert!(disk.admit(Some(1), |store| store != 2).is_ok());
+            assert_eq!(admit(&[1, 2, 4]), Ok(()));
+            assert_eq!(admit(&[1, 2, 3]), Err(NoSpace::AlmostFull("store 2".to_owned())));
             check(&disk, 9000, 9000);
         }
-        assert!(disk.admit(Some(1), |_| true).is_ok());
+        assert_eq!(admit(&[1, 2, 3]), Ok(()), "the reports have expired");
+        check(&disk, 9000, 1000);
+        assert_eq!(admit(&[1, 2, 3]), Ok(()));
+        check(&disk, 9000, 500);
+        assert_eq!(admit(&[1, 2, 3]), Err(NoSpace::LeaderFull));
+    }
+
+    #[test]
+    fn a_full_store_appends_only_what_its_region_cannot_commit_without_it() {
+        let disk = Disk::new(&Config::default());
+        let drops = |index: u64, data: &'static str| {
+            let entries = vec![Entry { data: data.into(), ..Entry::default() }];
+            let append = Message { index, commit: 7, entries, ..Message::default() };
+            disk.drops(1, &append, || Some(region(&[1, 2, 3])))
+        };
+        for (free, is_full) in [(512, false), (511, true), (639, true), (640, false), (100, true)] {
+            check(&disk, 9000, free);
+            assert_eq!([drops(7, "data"), drops(7, "")], [is_full, false], "{free}");
+        }
+        hear(&disk, 2, DiskUsage::AlmostFull);
+        assert!(drops(7, "data"));
+        hear(&disk, 2, DiskUsage::AlreadyFull);
+        assert_eq!([drops(7, "data"), drops(6, "data")], [false, true]);
     }
 }

@@ -118,6 +118,7 @@ impl Member {
         };
         let node = Node::start(setup, alarm, metrics)?;
         transport.set_router(node.router().clone());
+        scheduler.disk.report_to(node.router().almost_full());
         scheduler.set_router(node.router().clone());
         let (storage, responses) = Replicated::new(node.router().clone()).for_runtime();
         runtime.spawn(responses);

@@ -197,6 +197,11 @@ pub fn failure(status: &Status) -> tikvpb::Failure {
     tikvpb::Failure { code, message: status.message().to_owned() }
 }
 
+/// Returns the status for a request that the raft thread has dropped.
+pub(crate) fn overloaded() -> Status {
+    Status::unavailable("the store is overloaded or stopping")
+}
+
 /// A record of a region cannot be decoded.
 pub fn data_loss(error: &raftstore::Error) -> Status {
     Status::data_loss(error.to_string())

@@ -12,6 +12,7 @@ const ACTIONS = {
   up: OF_RUNNING,
   leaving: OF_RUNNING,
   unheard: OF_RUNNING,
+  stalled: OF_RUNNING,
   slow: [["kill", "Kill"], ["speed-up", "Speed up"]],
   "cut-off": [["kill", "Kill"], ["connect", "Connect"]],
   silent: [["kill", "Kill"], ["resume", "Resume"]],

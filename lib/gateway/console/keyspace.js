@@ -20,7 +20,7 @@ const HINT = "a column is a region, in key order";
 const HINT_OF_SPANS = "a column is several regions; the more of them a store leads, the darker";
 
 /** Returns whether a store takes no part in the cluster. */
-const isAbsent = ({ state }) => state === "silent" || state === "stopped" || state === "cut-off";
+const isAbsent = ({ state }) => ["silent", "stopped", "cut-off", "stalled"].includes(state);
 
 /** Returns the address to which a region or a span leads. */
 export function linkOf({ id, from, to }) {

@@ -67,6 +67,7 @@ const STATES = {
   slow: "slow",
   unheard: "not heard",
   "cut-off": "cut off",
+  stalled: "no progress",
   silent: "no response",
   stopped: "stopped",
   leaving: "being emptied",

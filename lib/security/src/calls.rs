@@ -69,7 +69,7 @@ fn tikv(method: &str) -> Option<Class> {
 fn store_extension(method: &str) -> Option<Class> {
     Some(match method {
         "ScanChanges" | "CountRangeDeletes" => Class::Data,
-        "RegionState" | "RaftState" | "StoreLoad" => Class::Status,
+        "RegionState" | "RaftState" | "StoreLoad" | "Probe" | "ListReplicas" => Class::Status,
         "BatchRaft" => Class::Raft,
         "ListLockFree" => Class::Locks,
         // ComputeHash changes nothing, but reads all data of a region on each of its stores.

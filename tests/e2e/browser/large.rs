@@ -168,7 +168,7 @@ async fn a_hundred_thousand_regions_are_no_burden() {
     for _ in 0..3 {
         browser.open(&format!("http://{address}"));
         shown("50 stores, 100,000 regions with 3 replicas each").await;
-        shown("Healthy.").await;
+        shown("does not report its progress.").await;
         let first = "return performance.getEntriesByName('first-contentful-paint')[0].startTime";
         painted = painted.min(browser.run(first).as_f64().unwrap());
     }

@@ -148,6 +148,8 @@ fn regions(playground: &Playground) {
     let status = playground.until("status", |status| status["status"] == "healthy");
     let summary = "Healthy. The cluster survives the loss of any one store.";
     assert_eq!((&status["summary"], &status["advice"]), (&summary.into(), &Value::Null));
+    assert_eq!(status["survives_store_loss"], true);
+    assert_eq!(status["problems"], Value::Array(Vec::new()));
     let parts = playground.json("split m");
     assert_eq!((&parts[0]["end"], &parts[1]["start"]), (&"m".into(), &"m".into()));
     let all = playground.until("regions", |all| {

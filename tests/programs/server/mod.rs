@@ -5,6 +5,7 @@ mod coprocessor;
 mod delete_range;
 mod identity;
 mod ops;
+mod outages;
 mod placement;
 mod standalone;
 mod watchdog;

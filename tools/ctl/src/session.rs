@@ -11,7 +11,7 @@ use tinykv_client::{Client, Config};
 use crate::args::{Command, CommandLine, Files, Options};
 use crate::error::CtlError;
 use crate::form::Form;
-use crate::output::Output;
+use crate::output::{Output, Style};
 use crate::{
     Progress, Result, backup, certificates, change, check, data, export, garbage, hold, inventory,
     offline, proxy, recover, rolling_restart, settings, show, store, token,
@@ -30,6 +30,7 @@ pub type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a
 pub struct Session {
     pub(crate) client: Client,
     pub(crate) form: Form,
+    pub(crate) style: Style,
     pub(crate) files: Files,
 }
 
@@ -60,7 +61,7 @@ impl Session {
                 options.scheduler
             ))
         })?;
-        Ok(Session { client, form: options.form, files })
+        Ok(Session { client, form: options.form, style: options.output, files })
     }
 
     /// Runs a command. `progress` gets lines about the progress of long commands.

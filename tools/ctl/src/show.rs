@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gateway::Level;
+use gateway::{Level, Problem};
 use proto::metapb::{Peer, Region as RegionRecord, StoreState};
 use proto::schedulerpb::{GetOperatorResponse, OperatorStatus, StoreStats};
 use proto::tinykvext::{ProgressState, RaftStateResponse, Role};
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::args::{Region, Regions};
 use crate::error::CtlError;
 use crate::form::{Form, region_key};
-use crate::output::{Cell, Output, Table};
+use crate::output::{Cell, Output, Style, Table};
 use crate::store::describe;
 use crate::{Result, Session};
 
@@ -238,6 +238,14 @@ pub(crate) async fn status(session: &Session) -> Result<Output> {
         ("summary", Cell::Text(format!("{} {}", found.title, found.text))),
         ("advice", advice),
     ];
+    // People get the same in the summary, one problem at a time.
+    if session.style == Style::Json {
+        let row =
+            |problem: Problem| vec![Cell::Text(problem.kind.to_owned()), Cell::Text(problem.text)];
+        let rows = found.problems.into_iter().map(row).collect();
+        record.push(("survives_store_loss", Cell::Flag(found.survives_store_loss)));
+        record.push(("problems", Cell::Table(Table { columns: &["kind", "text"], rows })));
+    }
     if let Ok(Ok(gc)) = timeout(DETAIL_MAX, session.client.scheduler().gc_status()).await {
         record.push(("gc", Cell::Text(gateway::describe_garbage(&gc))));
     }

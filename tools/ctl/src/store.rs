@@ -1,21 +1,20 @@
 //! The life of a store: removal, maintenance, and the loss of its machine.
 //!
 //! The scheduler decides what is safe, and remembers the change. These commands only ask for it and wait for its end,
-//! so a command can be interrupted and repeated at any time.
+//! so a command can be interrupted and repeated at any time. Whether a store may stop, and whether it is back, follows
+//! from the verdict of `status`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Subcommand;
-use proto::metapb::{Region, StoreState};
-use proto::tinykvext::{RegionStateResponse, Role, StoreChange, StoreStatus};
-use tinykv_client::scheduler::RegionAndLeader;
+use proto::metapb::StoreState;
+use proto::tinykvext::{StoreChange, StoreStatus};
 use tokio::time::sleep;
 use util::units::Period;
 
 use crate::error::CtlError;
 use crate::output::{Cell, Output};
-use crate::{Progress, Report, Result, Session, show};
+use crate::{Progress, Report, Result, Session};
 
 /// The pause between two checks of the progress.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -124,85 +123,33 @@ async fn drain(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Res
         if !status.store.as_ref().is_some_and(|store| store.is_drained) {
             return Err(interfered(id));
         }
-        if status.leaders == 0 && status.obstacle.is_empty() {
-            return Ok(output(&status));
-        }
         if status.leaders > 0 {
             progress.update(format!("store {id}: leaders left: {}", status.leaders));
         } else {
-            progress.update(format!("store {id} must not be stopped yet: {}", status.obstacle));
+            let obstacle = if status.obstacle.is_empty() {
+                gateway::obstacle_to_stop(session.client.clone(), id).await
+            } else {
+                Some(status.obstacle.clone())
+            };
+            let Some(obstacle) = obstacle else { return Ok(output(&status)) };
+            progress.update(format!("store {id} must not be stopped yet: {obstacle}"));
         }
         sleep(PAUSE).await;
     }
 }
 
-/// Waits until a store runs, and has every entry that was committed in its regions when this function began.
+/// Waits until a store makes progress, and all its replicas count.
 async fn wait(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Result<Output> {
-    // By id and version, so that both parts of a split are checked again.
-    let mut done = BTreeSet::new();
     loop {
+        let obstacle = gateway::obstacle_to_serve(session.client.clone(), id).await;
         let status = status(session, id).await?;
         if state(&status) == StoreState::Tombstone {
             return Err(CtlError::failed(format!("store {id} has been removed")));
         }
-        if let Some(regions) = regions_on(session, id).await? {
-            let mut left = 0_usize;
-            for found in regions {
-                let key = (found.region.id, found.region.epoch().version);
-                if done.contains(&key) || has_caught_up(session, id, &found).await {
-                    done.insert(key);
-                } else {
-                    left += 1;
-                }
-            }
-            if left == 0 && status.silent_seconds == 0 {
-                return Ok(output(&status));
-            }
-            progress.update(match left {
-                0 => format!("store {id} sends no heartbeats"),
-                count => format!("store {id}: replicas that are not up to date: {count}"),
-            });
-        } else {
-            progress.update("the scheduler does not know all regions yet".to_owned());
-        }
+        let Some(obstacle) = obstacle else { return Ok(output(&status)) };
+        progress.update(format!("store {id} is not back yet: {obstacle}"));
         sleep(PAUSE).await;
     }
-}
-
-/// Returns the regions with a peer on a store, or `None` while the scheduler does not know all regions.
-async fn regions_on(session: &Session, id: u64) -> Result<Option<Vec<RegionAndLeader>>> {
-    let all = show::scan(session, b"", u32::MAX).await?;
-    let begins = all.first().is_some_and(|first| first.region.start_key.is_empty());
-    let ends = all.last().is_some_and(|last| last.region.end_key.is_empty());
-    let is_joined = |pair: &[RegionAndLeader]| pair[0].region.end_key == pair[1].region.start_key;
-    if !begins || !ends || !all.windows(2).all(is_joined) {
-        return Ok(None);
-    }
-    let is_on_store =
-        |found: &RegionAndLeader| found.region.peers.iter().any(|peer| peer.store_id == id);
-    Ok(Some(all.into_iter().filter(is_on_store).collect()))
-}
-
-/// Returns whether the peer on a store runs, and has confirmed all entries that its leader has committed.
-async fn has_caught_up(session: &Session, store: u64, found: &RegionAndLeader) -> bool {
-    let RegionAndLeader { region, leader: Some(leader) } = found else { return false };
-    let admin = session.client.admin();
-    let Ok(own) = admin.raft_state(store, region.id).await else { return false };
-    let Ok(leading) = admin.raft_state(leader.store_id, region.id).await else { return false };
-    let committed = leading.hard_state.unwrap_or_default().commit;
-    let peer = own.peer.unwrap_or_default();
-    let confirmed = leading.progress.iter().find(|progress| progress.peer_id == peer.id);
-    let Ok(state) = admin.region_state(leader.store_id, region.id).await else { return false };
-    leading.role() == Role::Leader
-        && (peer == *leader || confirmed.is_some_and(|progress| progress.match_index >= committed))
-        && is_unsplit(region, &state, committed)
-}
-
-/// Returns whether the leader's state shows that no entry up to `committed` has split the region. The scheduler learns of
-/// a split only later, and the store may lack the new part.
-fn is_unsplit(region: &Region, leader: &RegionStateResponse, committed: u64) -> bool {
-    leader.applied_index >= committed
-        && leader.region.as_ref().is_some_and(|own| own.epoch().is_same_range_as(&region.epoch()))
 }
 
 pub(crate) async fn status(session: &Session, id: u64) -> Result<StoreStatus> {
@@ -253,22 +200,6 @@ mod tests {
     use proto::metapb::Store;
 
     use super::*;
-
-    #[test]
-    fn a_split_that_the_scheduler_does_not_know_yet_is_noticed() {
-        let known = Region::default();
-        let split = Region { region_epoch: Some(known.epoch().after_split()), ..known.clone() };
-        for (region, applied_index, expected) in
-            [(&known, 9, true), (&known, 8, false), (&split, 9, false)]
-        {
-            let leader = RegionStateResponse {
-                region: Some(region.clone()),
-                applied_index,
-                ..Default::default()
-            };
-            assert_eq!(is_unsplit(&known, &leader, 9), expected, "{leader:?}");
-        }
-    }
 
     #[test]
     fn a_state_says_whether_the_store_belongs_to_the_cluster_and_whether_it_runs() {

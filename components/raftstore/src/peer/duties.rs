@@ -331,13 +331,13 @@ impl Peer {
         down.collect()
     }
 
-    /// Returns the learners, and the voters that need a snapshot.
+    /// Returns the learners, and the voters that lag or need a snapshot.
     fn pending_peers(&self) -> Vec<PeerRecord> {
-        let truncated = self.storage().truncated().index;
+        let needed = self.storage().truncated().index.max(self.due_index());
         let followers = self.node.status().followers;
         let behind = followers
             .iter()
-            .filter(|follower| follower.is_learner || follower.match_index < truncated);
+            .filter(|follower| follower.is_learner || follower.match_index < needed);
         behind.filter_map(|follower| self.find(follower.id)).collect()
     }
 }

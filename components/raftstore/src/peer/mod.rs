@@ -20,6 +20,7 @@
 //! | [`replacement`] | replacing a voter by joint consensus |
 //! | [`lag`] | followers that lag too far for a leader transfer |
 //! | [`duties`] | periodic work |
+//! | [`progress`] | whether the replicas keep up with the log |
 //! | [`log_gc`] | how much of the log is kept |
 //! | [`merge`] | the part of a peer in a merge |
 //! | [`sleep`] | when a peer needs no ticks |
@@ -39,7 +40,8 @@ pub(crate) mod last_member;
 pub(crate) mod learners;
 pub(crate) mod log_gc;
 pub(crate) mod lost_entries;
-mod merge;
+pub(crate) mod merge;
+pub(crate) mod progress;
 pub(crate) mod proposal_batch;
 pub(crate) mod proposals;
 pub(crate) mod propose;
@@ -66,6 +68,7 @@ use crate::message::StateHash;
 use crate::peer::duties::PeerDuties;
 use crate::peer::log_gc::LogGc;
 use crate::peer::merge::MergeProgress;
+use crate::peer::progress::LogHistory;
 use crate::peer::proposal_batch::ProposalBatch;
 use crate::peer::proposals::Proposals;
 use crate::peer::read::{Leases, Reads};
@@ -92,6 +95,7 @@ pub(crate) struct Peer {
     recent_commits: lag::RecentCommits,
     duties: PeerDuties,
     sleep: Sleep,
+    log_history: LogHistory,
     pub(crate) log_gc: LogGc,
     pub(crate) merge: MergeProgress,
     /// The region in the message that created this peer, until the peer has data.
@@ -126,6 +130,7 @@ impl Peer {
         let may_have_promised = is_restarted && (others || !storage.is_initialized());
         let mut config = raft_config(context, own, &storage, may_have_promised);
         config.is_installing = matches!(stage, Stage::Installing);
+        let log_history = LogHistory::new(storage.applied_index());
         let node = RawNode::new(config, storage, log.clone()).map_err(at(region))?;
         Ok(Peer {
             own,
@@ -140,6 +145,7 @@ impl Peer {
             recent_commits: lag::RecentCommits::default(),
             duties: PeerDuties::new(&context.ticks, region),
             sleep: Sleep::new(context.liveness.now()),
+            log_history,
             log_gc: LogGc::default(),
             merge: MergeProgress::default(),
             created_at: Region::default(),
@@ -249,6 +255,8 @@ impl Peer {
         }
         let committed = self.node.raft().log().committed();
         self.recent_commits.tick(committed, context.config.heartbeat_ticks);
+        let last_index = self.node.raft().log().last_index();
+        self.log_history.tick(last_index, context.config.election_ticks);
         self.do_duties(context, out);
         self.tick_learners(context);
         Ok(())

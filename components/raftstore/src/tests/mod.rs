@@ -23,6 +23,7 @@ mod lost_entries;
 mod machine;
 mod merges;
 mod net;
+mod progress;
 mod range_deletes;
 mod recover;
 mod repair;

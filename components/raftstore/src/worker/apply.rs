@@ -121,6 +121,12 @@ impl ApplyWorker {
                 self.destroy(*region, tombstone)?;
                 self.report(Completion::Destroyed { region: *region, peer: *peer });
             }
+            ApplyTask::Probe => {
+                let mut batch = WriteBatch::new();
+                batch.delete(Cf::Local, keys::PROBE);
+                self.kv.write(&batch, Durability::Synced)?;
+                self.report(Completion::Probed);
+            }
         }
         Ok(())
     }

@@ -18,6 +18,7 @@
 //! | `store` | messages for regions that this store does not have |
 //! | `persist` | the end of a turn, and the writes of the log |
 //! | `slow_disk` | what a store does while one of its disks is slow |
+//! | `probe` | what a store shows to prove that it makes progress |
 //! | `merge` | the steps of merges, which depend on two peers |
 //! | `sleep` | ticks for the peers that are awake, and waking the others |
 //! | `entry_memory` | the memory for log entries, which all regions share |
@@ -29,6 +30,7 @@ mod entry_memory;
 mod merge;
 mod pending_votes;
 pub(crate) mod persist;
+mod probe;
 pub mod raft;
 pub mod region;
 mod reports;

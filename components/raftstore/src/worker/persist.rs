@@ -14,6 +14,7 @@ use util::worker::Tasks;
 use super::raft::RaftWorker;
 use crate::error::Result;
 use crate::message::Completion;
+use crate::task::ApplyTask;
 use crate::{peer, state};
 
 /// One synced write to the raft engine, for all regions.
@@ -109,6 +110,9 @@ impl RaftWorker {
         self.meters.ended(&self.meters.sync, self.meters.write_began);
         self.meters.log_steps.advance();
         self.out.region.extend(done.tasks);
+        if done.has_probe {
+            self.out.apply.push(ApplyTask::Probe);
+        }
         for (id, number) in done.readies {
             let Some(peer) = self.peers.get_mut(&id) else { continue };
             peer.node.on_persisted(number).map_err(peer::at(id))?;
@@ -140,7 +144,7 @@ impl RaftWorker {
             return;
         }
         for mut message in messages {
-            message.is_from_slow_store = self.slow_disk.is_slow;
+            message.is_from_slow_store = self.slow_disk.wants_no_leaders();
             let (region, to) =
                 (RegionId::new(message.region_id), message.to_peer.unwrap_or_default());
             let is_snapshot =

@@ -27,6 +27,7 @@ use util::ticker::Duties;
 use util::worker::{Queue, Tasks};
 
 use super::pending_votes::PendingVotes;
+use super::probe::Probes;
 use super::reports::Reports;
 use super::sleep::Sleepers;
 use super::slow_disk::SlowDisk;
@@ -34,7 +35,7 @@ use super::sweep::Sweeps;
 use crate::context::{Context, Outgoing};
 use crate::error::{Error, RegionError, Result};
 use crate::message::{
-    Applied, Command, CommandResult, Completion, Header, PeerMsg, PeerStatusResult,
+    Applied, Command, CommandResult, Completion, Header, PeerMsg, PeerStatusResult, ReplicaPage,
     SnapshotAccepted, StoreMsg,
 };
 use crate::meters::{RaftMeters, number};
@@ -95,6 +96,7 @@ pub struct RaftWorker {
     /// The time when the commands of this turn were admitted, until the batch is written.
     pub(super) admitted: Option<Instant>,
     pub(super) slow_disk: SlowDisk,
+    pub(super) probes: Probes,
     /// The region worker is computing a hash.
     is_hashing: bool,
     /// The number of ticks until the last promise under earlier settings ends.
@@ -138,6 +140,7 @@ impl RaftWorker {
             meters,
             admitted: None,
             slow_disk: SlowDisk::default(),
+            probes: Probes::default(),
             is_hashing: false,
             old_restart_wait_ticks: 0,
             is_busy: false,
@@ -194,6 +197,10 @@ impl RaftWorker {
             match inbound {
                 Inbound::Peer(region, message) => self.on_peer_message(region, message)?,
                 Inbound::Store(StoreMsg::Raft(message)) => self.on_raft_message(*message)?,
+                Inbound::Store(StoreMsg::Probe(reply)) => self.probes.request(reply),
+                Inbound::Store(StoreMsg::ListReplicas(start, reply)) => {
+                    reply.answer(ReplicaPage(Some(self.list_replicas(start))));
+                }
                 Inbound::Store(StoreMsg::PrepareToStop) => {
                     self.is_busy = true;
                     self.report();
@@ -213,6 +220,7 @@ impl RaftWorker {
         self.out.now = now;
         self.tick_peers()?;
         self.watch_disks();
+        self.begin_probe();
         self.tick_merges();
         self.sweep();
         self.share_entry_memory();
@@ -650,10 +658,9 @@ impl RaftWorker {
     fn on_completion(&mut self, completion: Completion) -> Result<()> {
         match completion {
             Completion::Persisted => self.on_persisted()?,
+            Completion::Probed => self.probes.finish(),
             Completion::Applied(reports) => {
-                for applied in reports {
-                    self.on_applied(applied)?;
-                }
+                reports.into_iter().try_for_each(|applied| self.on_applied(applied))?;
             }
             Completion::ApplierStopped { region, marker } => {
                 if let Some(peer) = self.peers.get_mut(&region) {

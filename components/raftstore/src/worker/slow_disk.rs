@@ -10,8 +10,10 @@
 //! |---|---|---|
 //! | *stalled* | one step has taken half an election timeout | refuses writes as busy |
 //! | *slow* | more than a fifth of the ticks have been stuck for a while | transfers its leaders, and gets no others |
+//! | *almost full* | the driver says so | transfers its leaders, also the hibernated ones, and gets no others |
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use proto::RegionId;
 use proto::metapb::Peer as PeerRecord;
@@ -44,7 +46,8 @@ pub(super) struct SlowDisk {
     score: u32,
     is_stalled: bool,
     pub(super) is_slow: bool,
-    /// Other stores that are slow. If all are, leaders stay where they are.
+    is_almost_full: bool,
+    /// Other stores that are slow or almost full. If all are, leaders stay where they are.
     slow_stores: BTreeSet<u64>,
     /// The regions with a recent transfer. One that fails stops writes, so the next one must not follow at once.
     transferred: BTreeSet<RegionId>,
@@ -66,6 +69,10 @@ impl SlowDisk {
         }
     }
 
+    pub(super) fn wants_no_leaders(&self) -> bool {
+        self.is_slow || self.is_almost_full
+    }
+
     /// Records what a message says about its store.
     pub(super) fn heard(&mut self, store: u64, is_slow: bool) {
         if is_slow {
@@ -81,6 +88,13 @@ impl SlowDisk {
         if must_wait && matches!(command, Command::Write(_)) {
             util::mark!("a write is refused because a disk stalls");
             return Err(RegionError::Busy("a disk of the store does not keep up"));
+        }
+        // A merge waits for all its stores while the source serves nothing. The scheduler's knowledge may be old.
+        if let Command::Admin(Admin::PrepareMerge { target }) = command {
+            let is_slow = |peer: &PeerRecord| self.slow_stores.contains(&peer.store_id);
+            if must_wait || self.wants_no_leaders() || target.peers.iter().any(is_slow) {
+                return Err(RegionError::Busy("a merge needs all stores, and one is slow or full"));
+            }
         }
         Ok(())
     }
@@ -104,28 +118,39 @@ impl RaftWorker {
             self.meters.gauges.slow.set(i64::from(is_slow));
             self.report();
         }
-        if is_slow {
+        let is_almost_full = self.context.router.almost_full().load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.slow_disk.is_almost_full, is_almost_full) != is_almost_full {
+            self.report();
+        }
+        if self.slow_disk.wants_no_leaders() {
             self.give_leaders_away();
         }
     }
 
-    /// Transfers the leaders that have ticked. The others need no disk.
+    /// Transfers the leaders that have ticked. The others need no disk, but a full store rejects the writes that
+    /// would wake them.
     fn give_leaders_away(&mut self) {
+        let leaders =
+            if self.slow_disk.is_almost_full { &self.sleepers.leaders } else { &self.dirty };
+        let mut woken = Vec::new();
         let SlowDisk { log, slow_stores, transferred, .. } = &mut self.slow_disk;
         // A follower that responds is better than a log that hangs, even if it is slow.
         let hangs = log.ticks() >= self.context.config.election_ticks;
         let is_faster = |to: PeerRecord| hangs || !slow_stores.contains(&to.store_id);
         let limit = transferred.len() + TRANSFERS_MAX;
-        for id in &self.dirty {
+        for id in leaders {
             if transferred.len() < limit
                 && let Some(peer) = self.peers.get_mut(id).filter(|peer| peer.is_leader())
                 && let Some(to) = peer.best_transferee(&self.context, is_faster)
                 && transferred.insert(*id)
             {
                 util::mark!("a slow store gives a leader away");
+                peer.stay_awake(&self.context);
                 peer.propose_own(&self.context, Admin::TransferLeader { to });
+                woken.push(*id);
             }
         }
+        self.dirty.extend(woken);
     }
 
     /// Whether a message has entries for which there is no room. The leader will send them again.

@@ -130,9 +130,10 @@ impl Driver {
                 break wanted;
             }
         };
+        let before = self.state.core().cluster.safe_point;
         let safe_point =
             record(&self.recorder, |reply| Task::UpdateSafePoint(wanted, reply)).await?;
-        self.state.core().cluster.gc.error.clear();
+        self.state.core().cluster.gc.finished(safe_point > before);
         debug!(self.logger, "round finished"; "safe-point" => safe_point);
         let (key, value) = (TINYSQL_KEY.into(), safe_point.to_string().into());
         let put = self.etcd.put(Request::new(PutRequest { key, value, ..PutRequest::default() }));

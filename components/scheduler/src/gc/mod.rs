@@ -12,6 +12,7 @@
 pub(crate) mod driver;
 mod lock_free;
 mod round;
+mod stall;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use util::units::Period;
 
 pub use self::lock_free::LockFree;
 pub use self::round::{Progress, Round, Step};
+use self::stall::Stalls;
 use crate::cluster::Cluster;
 use crate::tso::{LOGICAL_BITS, Time, ms};
 
@@ -66,6 +68,7 @@ pub struct Rounds {
     leap: Option<Instant>,
     progress: Progress,
     error: String,
+    stalls: Stalls,
     stores: BTreeMap<u64, (Instant, GcStats)>,
 }
 
@@ -95,14 +98,27 @@ impl Rounds {
         self.is_serving = std::mem::take(&mut self.is_asked);
         if config.enabled && is_steady && now.since(self.last) >= config.period.get() {
             self.last = now;
+            self.stalls.round_began(now);
             let aged = physical.saturating_sub(ms(life_time)) << LOGICAL_BITS;
             return Some(aged.max(self.requested));
+        }
+        if self.is_serving {
+            self.stalls.round_began(now);
         }
         self.is_serving.then_some(self.requested)
     }
 
+    /// Records the end of a round.
+    fn finished(&mut self, has_advanced: bool) {
+        self.error.clear();
+        if has_advanced || self.progress.living.is_none() {
+            self.stalls.round_succeeded();
+        }
+    }
+
     /// Keeps the figures of a store.
     pub fn report(&mut self, stats: GcStats, now: Instant) {
+        self.stalls.report(self.stats(stats.store_id, now), &stats, now);
         self.stores.insert(stats.store_id, (now, stats));
     }
 
@@ -145,6 +161,7 @@ impl Cluster {
             scans: gc.progress.scans,
             locks: gc.progress.locks,
             error: gc.error.clone(),
+            stuck: self.gc_stall(config, time.now).unwrap_or_default(),
             live_bytes: sum(|stats| stats.live_bytes),
             garbage_bytes: sum(|stats| stats.garbage_bytes),
             stores,

@@ -19,7 +19,6 @@ use util::worker::Tasks;
 use super::record;
 use super::respond::{self, Answer};
 use crate::cluster::stores::Store;
-use crate::core::Core;
 use crate::error::Error;
 use crate::recorder::Task;
 use crate::state::State;
@@ -54,12 +53,12 @@ impl SchedulerExt for Extension {
             core.cluster.meta()?;
             let stores = &core.cluster.stores;
             if request.store_id == 0 {
-                return Ok(stores.iter().map(|store| status(core, store, now)).collect());
+                return Ok(stores.iter().map(|store| status(store, now)).collect());
             }
             let store = stores.get(request.store_id);
             let store = store.ok_or(Error::StoreNotFound(request.store_id))?;
             let obstacle = core.obstacle(store, now).unwrap_or_default();
-            Ok(vec![StoreStatus { obstacle, ..status(core, store, now) }])
+            Ok(vec![StoreStatus { obstacle, ..status(store, now) }])
         });
         let stores = found.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ListStoresResponse { header: self.state.header(), stores }))
@@ -204,7 +203,7 @@ pub(super) fn caller<T>(
     caller.map(|caller| caller.name().to_owned())
 }
 
-fn status(core: &Core, store: &Store, now: Instant) -> StoreStatus {
+fn status(store: &Store, now: Instant) -> StoreStatus {
     let silence = store.down_time(now).as_secs();
     StoreStatus {
         store: Some(store.meta.clone()),
@@ -213,6 +212,5 @@ fn status(core: &Core, store: &Store, now: Instant) -> StoreStatus {
         regions: store.load.regions,
         leaders: store.load.leaders,
         obstacle: String::new(),
-        unusable: core.unusable(store, now),
     }
 }

@@ -34,6 +34,7 @@ impl SchedulerStatus {
 fn measure_cluster(state: &State) {
     let (meters, now) = (&state.meters, state.clock.now());
     meters.leader.set(i64::from(state.membership.is_leader(now)));
+    let gc_config = *state.gc_config();
     let core = state.core();
     let cluster = &core.cluster;
     let members = || cluster.stores.iter().filter(|store| !store.is_tombstone());
@@ -45,6 +46,7 @@ fn measure_cluster(state: &State) {
         (&meters.stores, cluster.stores.len()),
         (&meters.stores_down, members().filter(|store| store.is_disconnected(now)).count()),
         (&meters.stores_full, members().filter(|store| !store.has_space()).count()),
+        (&meters.gc_stuck, usize::from(cluster.gc_stall(&gc_config, now).is_some())),
         (&meters.replicas_missing, cluster.replicas().saturating_sub(fewest)),
         (&meters.operators, core.controller.iter().count()),
     ] {

@@ -130,13 +130,3 @@ fn a_repair_avoids_a_store_whose_learner_was_silent() {
     world.pass(Duration::from_mins(10));
     assert_eq!(target(&mut world), 4);
 }
-
-#[test]
-fn a_silent_voter_on_a_running_store_is_unusable() {
-    let mut world = World::new(3);
-    (1..=3).for_each(|store| world.holds(store, 1));
-    let region = world.region(1, &[1, 2, 3]);
-    report_silent(&mut world, region, 3);
-    let unusable = |id| world.core.unusable(world.core.cluster.stores.get(id).unwrap(), world.now);
-    assert_eq!([2, 3].map(unusable), [vec![], vec![1]]);
-}

@@ -6,7 +6,7 @@ use storage::{Error, RegionError};
 use tonic::Status;
 
 use super::{abort, for_tikv, key_error, region_error};
-use crate::disk::AlmostFull;
+use crate::disk::NoSpace;
 
 /// The service at which a request has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,9 +40,12 @@ impl From<RegionError> for CallError {
     }
 }
 
-impl From<AlmostFull> for CallError {
-    fn from(error: AlmostFull) -> Self {
-        CallError::Refused(error.to_string())
+impl From<NoSpace> for CallError {
+    fn from(error: NoSpace) -> Self {
+        match error {
+            NoSpace::AlmostFull(_) => CallError::Refused(error.to_string()),
+            NoSpace::LeaderFull => RegionError::Busy("the disk of the leader is full").into(),
+        }
     }
 }
 

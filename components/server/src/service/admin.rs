@@ -21,16 +21,17 @@ use proto::tinykvext::tiny_kv_ext_server::{TinyKvExt, TinyKvExtServer};
 use proto::tinykvext::{
     BatchRaftMessage, ChangePeerRequest, ChangePeerResponse, ComputeHashRequest,
     ComputeHashResponse, CountRangeDeletesRequest, CountRangeDeletesResponse, KeyChange,
-    ListLockFreeRequest, ListLockFreeResponse, Progress, ProgressState, RaftStateRequest,
-    RaftStateResponse, RegionLoad, RegionStateRequest, RegionStateResponse, Role,
-    ScanChangesRequest, ScanChangesResponse, StoreLoadRequest, StoreLoadResponse,
-    TransferLeaderRequest, TransferLeaderResponse,
+    ListLockFreeRequest, ListLockFreeResponse, ListReplicasRequest, ListReplicasResponse,
+    ProbeRequest, ProbeResponse, Progress, ProgressState, RaftStateRequest, RaftStateResponse,
+    RegionLoad, RegionStateRequest, RegionStateResponse, Role, ScanChangesRequest,
+    ScanChangesResponse, StoreLoadRequest, StoreLoadResponse, TransferLeaderRequest,
+    TransferLeaderResponse,
 };
 use raft::StateRole;
 use raft::progress::ProgressState as FollowerState;
 use raftstore::{
     Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, PeerStatus,
-    PeerStatusResult, RegionError, RegionTraffic, StateHash,
+    PeerStatusResult, Probed, RegionError, RegionTraffic, ReplicaPage, StateHash,
 };
 use server_common::limiter::{Bounded, Permit};
 use storage::RequestContext;
@@ -43,7 +44,7 @@ use super::limiter::bounded;
 use super::{CallResult, Service, TOO_MANY_CALLS, context};
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::respond::{
-    CallError, ErrorResponse, Protocol, busy, data_loss, lock_info, region_error,
+    CallError, ErrorResponse, Protocol, busy, data_loss, lock_info, overloaded, region_error,
 };
 
 /// Maximum number of regions whose load a response has.
@@ -272,6 +273,24 @@ impl TinyKvExt for Service {
 
     async fn batch_raft(&self, request: Request<Streaming<BatchRaftMessage>>) -> CallResult<Done> {
         self.store()?.raft(request, |batch| batch.msgs, &self.disk).await.map(Response::new)
+    }
+
+    async fn probe(&self, _: Request<ProbeRequest>) -> CallResult<ProbeResponse> {
+        let (reply, probed) = Reply::new();
+        self.store()?.router.probe(reply);
+        let Probed(has_passed) = probed.await;
+        let response = ProbeResponse { is_almost_full: self.disk.is_almost_full() };
+        has_passed.then(|| Response::new(response)).ok_or_else(overloaded)
+    }
+
+    async fn list_replicas(
+        &self,
+        request: Request<ListReplicasRequest>,
+    ) -> CallResult<ListReplicasResponse> {
+        let (reply, page) = Reply::new();
+        self.store()?.router.list_replicas(RegionId::new(request.into_inner().start_id), reply);
+        let ReplicaPage(page) = page.await;
+        page.map(Response::new).ok_or_else(overloaded)
     }
 
     async fn list_lock_free(

@@ -46,7 +46,7 @@ use util::metrics::{Labelled, Latency, Metrics};
 use util::shutdown::Stop;
 
 use crate::config::MESSAGE_BYTES_MAX;
-use crate::disk::{AlmostFull, Disk};
+use crate::disk::{Disk, NoSpace};
 use crate::respond::{CallError, ErrorResponse, Protocol, busy, standalone};
 
 use self::batch::Responses;
@@ -103,12 +103,13 @@ impl Service {
         Service { disk, ..self }
     }
 
-    /// Checks that all stores of a request's region have space for new data.
-    fn check_space(&self, context: &Context) -> Result<(), AlmostFull> {
+    /// Checks that a majority of a request's region has space for new data.
+    fn check_space(&self, context: &Context) -> Result<(), NoSpace> {
         let router = self.store.as_ref().map(|store| &store.router);
-        self.disk.admit(router.map(|router| router.store().get()), |store| {
-            let view = router.and_then(|router| router.view(RegionId::new(context.region_id)));
-            view.is_some_and(|view| view.region.peers.iter().any(|peer| peer.store_id == store))
+        self.disk.admit(router.map(|router| router.store().get()), || {
+            let view = router?.view(RegionId::new(context.region_id))?;
+            // A follower must respond with the leader.
+            (view.leader == Some(view.peer)).then_some(view.region)
         })
     }
 
@@ -385,7 +386,7 @@ macro_rules! serve_course {
                 &self,
                 request: Request<Streaming<SnapshotChunk>>,
             ) -> CallResult<Done> {
-                self.store()?.snapshot(request).await.map(Response::new)
+                self.store()?.snapshot(request, &self.disk).await.map(Response::new)
             }
         }
     };

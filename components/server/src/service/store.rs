@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::Engine;
 use prost::Message as _;
-use proto::raft_serverpb::{Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
+use proto::raft_serverpb::{DiskUsage, Done, RaftMessage, RaftSnapshotData, SnapshotChunk};
 use raftstore::snapshot::{Incoming, SnapGuard, SnapKey, SnapManager};
 use raftstore::{Router, SchedulerClient, SnapshotAccepted};
 use server_common::limiter::Permit;
@@ -95,7 +95,9 @@ impl StoreHandle {
             for message in unpack(message) {
                 disk.on_message(&message);
                 let bytes = message.encoded_len();
-                if waiting.as_mut().is_some_and(|all| !all.add(bytes, self.router.waiting())) {
+                if self.has_no_space_for(&message, disk)
+                    || waiting.as_mut().is_some_and(|all| !all.add(bytes, self.router.waiting()))
+                {
                     // Raft sends the message again.
                     self.meters.messages_dropped.inc();
                     continue;
@@ -106,12 +108,22 @@ impl StoreHandle {
         }
     }
 
+    fn has_no_space_for(&self, envelope: &RaftMessage, disk: &Disk) -> bool {
+        let region = || Some(self.router.view(proto::RegionId::new(envelope.region_id))?.region);
+        let own = self.router.store().get();
+        envelope.message.as_ref().is_some_and(|message| disk.drops(own, message, region))
+    }
+
     /// Receives a snapshot, and passes it to its region once all files are on disk.
     pub(super) async fn snapshot(
         &self,
         mut request: Request<Streaming<SnapshotChunk>>,
+        disk: &Disk,
     ) -> Result<Done, Status> {
         self.check_cluster(&request)?;
+        if disk.usage() == DiskUsage::AlreadyFull {
+            return Err(snapshot_refused("the disk is full"));
+        }
         if self.cut_off.is_on() {
             return Err(snapshot_refused("the store is cut off"));
         }

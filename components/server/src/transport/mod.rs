@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use proto::StoreId;
-use proto::raft_serverpb::{DiskUsage, RaftMessage};
+use proto::raft_serverpb::RaftMessage;
 use raftstore::snapshot::SnapManager;
 use raftstore::{Router, Transport, Unsent};
 use security::Security;
@@ -177,9 +177,7 @@ impl Transport for GrpcTransport {
         if self.cut_off.is_on() {
             return Err(Unsent { why: "the store is cut off" });
         }
-        if self.disk.is_almost_full() {
-            message.set_disk_usage(DiskUsage::AlmostFull);
-        }
+        message.set_disk_usage(self.disk.usage());
         self.record.add(&message);
         let store = StoreId::new(message.to_peer.unwrap_or_default().store_id);
         let has_snapshot = message.message.as_ref().is_some_and(|inner| inner.snapshot.is_some());

@@ -8,6 +8,7 @@
 //! id, and regions are never merged.
 
 mod locks;
+mod progress;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,9 @@
 //! Says in a sentence how a cluster is, and what to do.
 //!
-//! The most urgent matter comes first, and hides the others: once it is solved, the next one appears.
+//! The sentence is about the most urgent problem; a list names all of them. [`progress`](super::progress) has decided
+//! which replicas count.
+
+use std::collections::BTreeSet;
 
 use serde::Serialize;
 
@@ -22,7 +25,40 @@ pub struct Assessment {
     pub text: String,
     /// What to do. Empty if there is nothing to do.
     pub advice: String,
+    /// Whether every region is known to go on if any one store fails now.
+    pub survives_store_loss: bool,
+    /// All problems, the most urgent first. Empty if the cluster is healthy.
+    pub problems: Vec<Problem>,
 }
+
+/// Something that is wrong with a cluster.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Problem {
+    /// A name for scripts, such as `stores-absent`.
+    pub kind: &'static str,
+    /// A sentence for people.
+    pub text: String,
+}
+
+/// Looks for one kind of problem. The second argument has the absent stores.
+type Check = fn(&Cluster, &[u64]) -> Option<Assessment>;
+
+/// The kinds of problems, the most urgent first.
+const CHECKS: [(&str, Check); 13] = [
+    ("no-scheduler", no_scheduler),
+    ("no-store", no_store),
+    ("no-majority", no_majority),
+    ("unreported", unreported),
+    ("stores-absent", absent_stores),
+    ("stores-unheard", unheard_stores),
+    ("stores-unverified", unverified_stores),
+    ("elections", elections),
+    ("disks-full", full_disks),
+    ("replicas-lagging", lagging_replicas),
+    ("replicas-missing", few_replicas),
+    ("gc-stuck", stuck_gc),
+    ("regions-changing", changing_regions),
+];
 
 /// Who has to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -39,40 +75,41 @@ pub enum Level {
 /// Assesses a cluster.
 pub(super) fn assess(cluster: &Cluster) -> Assessment {
     let absent = cluster.absent();
-    let checks = [
-        no_scheduler,
-        no_store,
-        no_majority,
-        unreported,
-        absent_stores,
-        unheard_stores,
-        elections,
-        full_disks,
-        few_replicas,
-    ];
-    let found = checks.iter().find_map(|check| check(cluster, &absent));
-    let mut found = found.unwrap_or_else(|| {
-        let text = outlook(spare(cluster, &absent));
-        let leaving = cluster.stores_that(|state| state == StoreState::Leaving);
-        let drained = cluster.stores.iter().find(|store| store.is_drained).map(|store| store.id);
-        let advice = match leaving.as_slice() {
-            [] => drained.map_or_else(String::new, |id| {
-                format!(
-                    "Store {id} is drained. After the maintenance, run `tinykv-ctl store resume {id}`: until then, its \
-                     regions are not repaired."
-                )
-            }),
-            [_] => format!("{} is being emptied; let it run until then.", stores(&leaving)),
-            _ => format!("{} are being emptied; let them run until then.", stores(&leaving)),
-        };
-        zones::assess(cluster, assessment(Level::Healthy, "Healthy.", text, advice))
-    });
+    let mut problems = Vec::new();
+    let mut urgent = None;
+    for (kind, check) in CHECKS {
+        if let Some(found) = check(cluster, &absent) {
+            problems.push(Problem { kind, text: found.title.clone() });
+            urgent.get_or_insert(found);
+        }
+    }
+    let mut found = urgent.unwrap_or_else(|| zones::assess(cluster, healthy(cluster)));
+    if problems.is_empty() && found.level != Level::Healthy {
+        problems.push(Problem { kind: "zones", text: found.title.clone() });
+    }
     if !cluster.is_complete && !cluster.regions.is_empty() {
         let known = cluster.regions.len();
         let text = found.text;
         found.text = format!("{text} This is known only of the first {known} regions.");
     }
-    found
+    let survives_store_loss = cluster.is_complete && spare(cluster) > 0;
+    Assessment { survives_store_loss, problems, ..found }
+}
+
+fn healthy(cluster: &Cluster) -> Assessment {
+    let leaving = cluster.stores_that(|state| state == StoreState::Leaving);
+    let drained = cluster.stores.iter().find(|store| store.is_drained).map(|store| store.id);
+    let advice = match leaving.as_slice() {
+        [] => drained.map_or_else(String::new, |id| {
+            format!(
+                "Store {id} is drained. After the maintenance, run `tinykv-ctl store resume {id}`: until then, its \
+                 regions are not repaired."
+            )
+        }),
+        [_] => format!("{} is being emptied; let it run until then.", stores(&leaving)),
+        _ => format!("{} are being emptied; let them run until then.", stores(&leaving)),
+    };
+    assessment(Level::Healthy, "Healthy.", outlook(cluster), advice)
 }
 
 fn no_scheduler(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
@@ -91,7 +128,11 @@ fn no_store(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
 }
 
 fn no_majority(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
-    let lost = |region: &&Region| region.spare(absent) < 0;
+    // A region whose stores are all present is a matter for `elections` or `lagging_replicas`.
+    let lost = |region: &&Region| {
+        let is_hit = region.voters().any(|store| absent.contains(store));
+        region.spare(absent) < 0 && is_hit
+    };
     let lost: Vec<&Region> = cluster.regions.iter().filter(lost).collect();
     let mut needed: Vec<u64> = absent.to_vec();
     needed.retain(|store| lost.iter().any(|region| region.stores.contains(store)));
@@ -124,7 +165,7 @@ fn unreported(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
     Some(assessment(Level::Action, title, text, restart(cluster, absent)))
 }
 
-fn unheard_stores(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
+fn unheard_stores(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     let unheard = cluster.stores_that(|state| state == StoreState::Unheard);
     if unheard.is_empty() {
         return None;
@@ -135,7 +176,7 @@ fn unheard_stores(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
     let advice = format!(
         "Check the network between {names} and the scheduler. If this lasts, the scheduler replaces the replicas of {names}."
     );
-    Some(assessment(Level::Action, title, outlook(spare(cluster, absent)), advice))
+    Some(assessment(Level::Action, title, outlook(cluster), advice))
 }
 
 fn absent_stores(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
@@ -143,11 +184,12 @@ fn absent_stores(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
         return None;
     }
     let waiting = leaderless(cluster);
-    let text = match (waiting, spare(cluster, absent)) {
+    let text = match (waiting, spare(cluster)) {
         (1.., _) => {
             let elects = count(waiting, "elects");
             format!("{elects} a new leader; reads and writes there wait for a moment.")
         }
+        (0, 0) if !is_available(cluster) => outlook(cluster),
         (0, 0) => "All data is available, but no further store may fail.".to_owned(),
         (0, more) => format!("All data is available, also after the loss of {}.", any(more)),
     };
@@ -163,6 +205,13 @@ fn absent_stores(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
     Some(assessment(Level::Action, absence(cluster, absent) + ".", text, advice))
 }
 
+fn unverified_stores(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+    let store = cluster.stores.iter().find(|store| store.is_unverified)?;
+    let title = format!("Store {} does not report its progress.", store.id);
+    let advice = "Run the same version on all machines.";
+    Some(assessment(Level::Action, title, outlook(cluster), advice))
+}
+
 fn elections(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     let waiting = leaderless(cluster);
     (waiting > 0).then(|| {
@@ -173,20 +222,55 @@ fn elections(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
 }
 
 fn full_disks(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
-    let is_full = |store: &&Store| store.available < store.capacity / DISK_PARTS;
+    let is_full =
+        |store: &&Store| store.is_almost_full || store.available < store.capacity / DISK_PARTS;
     let store = cluster.stores.iter().find(is_full)?;
     let title = format!("The disk of store {} is almost full.", store.id);
-    let text = "When no space is available, its regions refuse new data.";
+    let text =
+        format!("{} A region accepts new data while a majority has space.", outlook(cluster));
     let advice = "Delete data, free space on this disk, or add a store.";
     Some(assessment(Level::Action, title, text, advice))
 }
 
-fn few_replicas(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
+fn lagging_replicas(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+    // Other problems name these stores, and the regions without a leader.
+    let unreliable = cluster.unreliable();
+    let mut behind = BTreeSet::new();
+    let mut regions = Vec::new();
+    for region in cluster.regions.iter().filter(|region| region.leader.is_some()) {
+        let mut lagging = region.lagging_voters().filter(|it| !unreliable.contains(it)).peekable();
+        regions.extend(lagging.peek().map(|_| region.id));
+        behind.extend(lagging);
+    }
+    let first = regions.first()?;
+    let names = stores(&Vec::from_iter(behind)).to_lowercase();
+    let title = format!("{} for replicas on {names}.", count(regions.len(), "waits"));
+    let advice = format!(
+        "If this lasts, check the network and the log of {names}. `tinykv-ctl region {first}` shows how far the replicas are."
+    );
+    Some(assessment(Level::Repairing, title, outlook(cluster), advice))
+}
+
+fn stuck_gc(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+    (!cluster.gc_stall.is_empty()).then(|| {
+        let title = format!("Garbage collection is stuck: {}.", cluster.gc_stall);
+        let advice =
+            "Old versions fill the disks until the cause is removed. Then run `tinykv-ctl gc`.";
+        assessment(Level::Action, title, outlook(cluster), advice)
+    })
+}
+
+fn changing_regions(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+    cluster.is_changing.then(|| {
+        let text = "The scheduler learns of the new ranges in a moment.";
+        assessment(Level::Repairing, "Regions have just been split or merged.", text, "")
+    })
+}
+
+fn few_replicas(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     let wanted = cluster.replicas;
-    let is_growing =
-        |region: &&Region| region.voters().count() < wanted || !region.useless.is_empty();
-    let few = cluster.regions.iter().filter(is_growing).count();
-    let text = outlook(spare(cluster, absent));
+    let few = cluster.regions.iter().filter(|region| region.voters().count() < wanted).count();
+    let text = outlook(cluster);
     let missing = wanted.saturating_sub(cluster.stores.len());
     match (few, missing) {
         (0, _) => None,
@@ -212,17 +296,34 @@ fn assessment(
     text: impl Into<String>,
     advice: impl Into<String>,
 ) -> Assessment {
-    Assessment { level, title: title.into(), text: text.into(), advice: advice.into() }
+    Assessment {
+        level,
+        title: title.into(),
+        text: text.into(),
+        advice: advice.into(),
+        survives_store_loss: false,
+        problems: Vec::new(),
+    }
 }
 
-/// Returns how many more stores may fail, whichever they are, until a region has no majority.
-fn spare(cluster: &Cluster, absent: &[u64]) -> usize {
-    let spare = cluster.regions.iter().map(|region| region.spare(absent)).min();
+/// Returns whether every region is known to have a leader, and a majority that makes progress.
+fn is_available(cluster: &Cluster) -> bool {
+    let absent = cluster.absent();
+    let works = |region: &Region| region.leader.is_some() && region.spare(&absent) >= 0;
+    cluster.is_verified() && cluster.regions.iter().all(works)
+}
+
+/// Returns how many more stores are known to be dispensable, whichever they are.
+fn spare(cluster: &Cluster) -> usize {
+    let unreliable = cluster.unreliable();
+    let spare = cluster.regions.iter().map(|region| region.spare(&unreliable)).min();
+    let spare = spare.filter(|_| is_available(cluster));
     usize::try_from(spare.unwrap_or_default()).unwrap_or_default()
 }
 
-fn outlook(spare: usize) -> String {
-    match spare {
+fn outlook(cluster: &Cluster) -> String {
+    match spare(cluster) {
+        0 if !is_available(cluster) => "Some data may be unavailable.".to_owned(),
         0 => "All data is available, but no store may fail.".to_owned(),
         some => format!("The cluster survives the loss of {}.", any(some)),
     }
@@ -236,6 +337,8 @@ fn leaderless(cluster: &Cluster) -> usize {
 fn absence(cluster: &Cluster, absent: &[u64]) -> String {
     let what = if all_are(cluster, absent, StoreState::CutOff) {
         plural(absent.len(), "is cut off", "are cut off")
+    } else if all_are(cluster, absent, StoreState::Stalled) {
+        plural(absent.len(), "makes no progress", "make no progress")
     } else {
         plural(absent.len(), "does not respond", "do not respond")
     };
@@ -254,6 +357,8 @@ fn restart(cluster: &Cluster, absent: &[u64]) -> String {
         format!("Start {names} again.")
     } else if all_are(cluster, absent, StoreState::CutOff) {
         format!("Check the network between {names} and the rest of the cluster.")
+    } else if all_are(cluster, absent, StoreState::Stalled) {
+        format!("Check the disk and the log of {names}.")
     } else {
         format!("Check {names}: paused, overloaded, or out of reach?")
     }
@@ -283,7 +388,7 @@ mod tests {
             stores: stores.iter().map(store).collect(),
             regions: Arc::new((1..).zip(regions).map(region).collect()),
             is_complete: true,
-            has_gaps: false,
+            ..Cluster::default()
         }
     }
 
@@ -303,6 +408,9 @@ mod tests {
         let found = assess(cluster);
         let text = format!("{} {} {}", found.title, found.text, found.advice);
         assert_eq!((found.level, text.trim_end()), (level, expected));
+        assert_eq!(found.problems.is_empty(), level == Level::Healthy);
+        let says_so = text.contains("survives the loss") || text.contains("also after the loss");
+        assert_eq!(found.survives_store_loss, says_so, "{text}");
     }
 
     const ALL: &[u64] = &[1, 4, 5];
@@ -314,10 +422,12 @@ mod tests {
             cluster.stores[3].state = StoreState::Leaving;
         });
         let filling =
-            but(cluster(ALL, &[], &[ALL, ALL]), |cluster| change(cluster).useless = vec![5]);
+            but(cluster(ALL, &[], &[ALL, ALL]), |cluster| change(cluster).lagging = vec![5]);
         let drained = but(cluster(ALL, &[], &[ALL]), |cluster| cluster.stores[1].is_drained = true);
-        let electing =
-            but(cluster(ALL, &[], &[ALL, ALL]), |cluster| change(cluster).is_electing = true);
+        let electing = but(cluster(ALL, &[], &[ALL, ALL]), |cluster| {
+            change(cluster).leader = None;
+            change(cluster).is_electing = true;
+        });
         let unknown = but(cluster(ALL, &[], &[ALL, ALL]), |cluster| change(cluster).leader = None);
         let growing = cluster(ALL, &[], &[&[1], &[1, 4]]);
         let cases = [
@@ -340,7 +450,9 @@ mod tests {
             (
                 filling,
                 Level::Repairing,
-                "One region gets more replicas. All data is available, but no store may fail.",
+                "One region waits for replicas on store 5. All data is available, but no store may fail. If \
+                 this lasts, check the network and the log of store 5. `tinykv-ctl region 2` shows how far \
+                 the replicas are.",
             ),
             (
                 drained,
@@ -473,8 +585,8 @@ mod tests {
             ),
             (
                 full,
-                "The disk of store 4 is almost full. When no space is available, its regions \
-                 refuse new data. Delete data, free space on this disk, or add a store.",
+                "The disk of store 4 is almost full. The cluster survives the loss of any one store. A region \
+                 accepts new data while a majority has space. Delete data, free space on this disk, or add a store.",
             ),
             (
                 cluster(&[1], &[], &[&[1]]),
@@ -485,5 +597,38 @@ mod tests {
         for (cluster, expected) in cases {
             check(&cluster, Level::Action, expected);
         }
+    }
+
+    #[test]
+    fn health_needs_progress_and_each_sentence_has_its_names() {
+        type Fault = fn(&mut Cluster);
+        let cases: [(Fault, &str, &str, bool); 6] = [
+            (
+                |it| it.stores[1].state = StoreState::Stalled,
+                "stores-absent",
+                "Store 4 makes no",
+                false,
+            ),
+            (|it| it.stores[1].is_almost_full = true, "disks-full", "of store 4", false),
+            (|it| it.stores[1].is_unverified = true, "stores-unverified", "Store 4 does", false),
+            (|it| change(it).lagging = vec![4, 5], "replicas-lagging", "stores 4 and 5", false),
+            (|it| it.is_changing = true, "regions-changing", "split or merged", false),
+            (|it| it.gc_stall = "a lock".to_owned(), "gc-stuck", "stuck: a lock.", true),
+        ];
+        for (fault, kind, words, survives) in cases {
+            let found = assess(&but(cluster(ALL, &[], &[ALL, ALL]), fault));
+            let kinds: Vec<&str> = found.problems.iter().map(|problem| problem.kind).collect();
+            assert_eq!((kinds, found.survives_store_loss), (vec![kind], survives));
+            assert!(found.level != Level::Healthy && found.title.contains(words), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_learner_that_is_being_filled_is_no_problem() {
+        let moving = but(cluster(&[1, 4, 5, 6], &[], &[ALL, &[1, 4, 5, 6]]), |cluster| {
+            change(cluster).learners = vec![6];
+            change(cluster).lagging = vec![6];
+        });
+        check(&moving, Level::Healthy, "Healthy. The cluster survives the loss of any one store.");
     }
 }

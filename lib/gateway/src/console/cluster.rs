@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proto::metapb;
 use serde::Serialize;
 
 /// A cluster, as the scheduler and the stores describe it.
+#[expect(clippy::struct_excessive_bools, reason = "any of them may go with any other")]
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Cluster {
     /// Whether the scheduler responds. If it does not, everything else is older.
@@ -20,6 +22,10 @@ pub(super) struct Cluster {
     pub(super) is_complete: bool,
     /// Whether some keys are in none of these regions. The scheduler knows a region only after its first report.
     pub(super) has_gaps: bool,
+    /// Whether a split or a merge has happened that the scheduler does not know completely yet.
+    pub(super) is_changing: bool,
+    /// Why garbage collection is stuck. Empty if it is not.
+    pub(super) gc_stall: String,
 }
 
 /// A store.
@@ -34,6 +40,12 @@ pub(super) struct Store {
     /// Whether an administrator keeps leaders away from the store.
     #[serde(skip)]
     pub(super) is_drained: bool,
+    /// Whether the store may soon stop persisting entries.
+    #[serde(skip)]
+    pub(super) is_almost_full: bool,
+    /// Whether the store has rejected the probe, as older versions do.
+    #[serde(skip)]
+    pub(super) is_unverified: bool,
     /// Bytes of the store's disk; zero is not known yet.
     pub(super) capacity: u64,
     /// Free bytes of the store's disk.
@@ -57,6 +69,8 @@ pub(super) enum StoreState {
     Unheard,
     /// The store responds, but neither the scheduler nor the other stores reach it.
     CutOff,
+    /// The store responds, but its disk or its apply thread makes no progress.
+    Stalled,
     /// The store accepts connections at most, and does not respond.
     Silent,
     /// No process listens at the store's address.
@@ -81,9 +95,12 @@ pub(super) struct Region {
     /// Those of the stores whose replica does not vote yet.
     #[serde(skip)]
     pub(super) learners: Vec<u64>,
-    /// Those of the stores whose replica is of no use: it does not have all data yet, it is silent, or the store was removed.
+    /// Those of the stores whose replica does not count, by the rules of [`progress`](super::progress).
     #[serde(skip)]
-    pub(super) useless: Vec<u64>,
+    pub(super) lagging: Vec<u64>,
+    /// The version of the range, as the scheduler knows it.
+    #[serde(skip)]
+    pub(super) version: u64,
     /// The store that leads. `None` during an election, and before the first report to a new scheduler.
     pub(super) leader: Option<u64>,
     /// Whether the last leader is gone.
@@ -94,6 +111,21 @@ impl Cluster {
     /// Returns the stores that take no part in the cluster.
     pub(super) fn absent(&self) -> Vec<u64> {
         self.stores_that(StoreState::is_absent)
+    }
+
+    /// Returns the stores whose replicas do not count.
+    pub(super) fn unreliable(&self) -> Vec<u64> {
+        let is_unreliable = |store: &&Store| store.state.is_absent() || store.is_almost_full;
+        self.stores.iter().filter(is_unreliable).map(|store| store.id).collect()
+    }
+
+    /// Returns whether the regions cover the keys, and all stores that respond have reported their progress.
+    pub(super) fn is_verified(&self) -> bool {
+        self.has_scheduler
+            && !self.regions.is_empty()
+            && !self.has_gaps
+            && !self.is_changing
+            && !self.stores.iter().any(|store| store.is_unverified)
     }
 
     /// Returns the stores that do not respond to the console.
@@ -135,11 +167,24 @@ impl StoreState {
 
     /// Returns whether the store takes no part in the cluster.
     pub(super) fn is_absent(self) -> bool {
-        self.is_silent() || self == StoreState::CutOff
+        self.is_silent() || matches!(self, StoreState::CutOff | StoreState::Stalled)
     }
 }
 
 impl Region {
+    /// Takes the members from a record of the region.
+    pub(super) fn set_members(&mut self, region: &metapb::Region) {
+        self.stores = region.peers.iter().map(|peer| peer.store_id).collect();
+        self.peers = region.peers.iter().map(|peer| peer.id).collect();
+        let learners = region.peers.iter().filter(|peer| region.is_learner(peer.id));
+        self.learners = learners.map(|peer| peer.store_id).collect();
+    }
+
+    /// Returns the stores whose replicas vote, and do not count.
+    pub(super) fn lagging_voters(&self) -> impl Iterator<Item = u64> {
+        self.voters().copied().filter(|store| self.lagging.contains(store))
+    }
+
     /// Returns the stores whose replicas vote.
     pub(super) fn voters(&self) -> impl Iterator<Item = &u64> {
         self.stores.iter().filter(|store| !self.learners.contains(store))
@@ -154,7 +199,7 @@ impl Region {
     /// none now.
     pub(super) fn spare(&self, absent: &[u64]) -> isize {
         let all = self.voters().count().cast_signed();
-        let is_useful = |store: &&u64| !absent.contains(store) && !self.useless.contains(store);
+        let is_useful = |store: &&u64| !absent.contains(store) && !self.lagging.contains(store);
         let responding = self.voters().filter(is_useful).count();
         responding.cast_signed() - (all / 2 + 1)
     }

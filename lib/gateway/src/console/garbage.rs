@@ -16,8 +16,10 @@ pub fn describe_garbage(gc: &GcStatusResponse) -> String {
     if !gc.held_by.is_empty() {
         sentences.push(format!("Collection waits for {}.", gc.held_by));
     }
-    if !gc.error.is_empty() {
-        sentences.push(format!("Collection is stuck: {}.", gc.error));
+    if !gc.stuck.is_empty() {
+        sentences.push(format!("Collection is stuck: {}.", gc.stuck));
+    } else if !gc.error.is_empty() {
+        sentences.push(format!("The last attempt has failed: {}.", gc.error));
     }
     if !gc.is_enabled {
         sentences.push("Automatic collection is off.".to_owned());

@@ -24,11 +24,13 @@ mod guard;
 mod heat;
 mod heat_map;
 mod load;
+mod maintenance;
 mod messages;
 mod observer;
 mod pages;
 mod parts;
 mod peers;
+mod progress;
 mod recorder;
 mod view;
 mod words;
@@ -78,6 +80,16 @@ pub(crate) fn routes(client: Client) -> Router {
 /// Samples a cluster, and says in a sentence how it is.
 pub async fn assess_cluster(client: Client) -> assess::Assessment {
     Observer::new(client).assess().await
+}
+
+/// Samples a cluster, and returns why a store must not be stopped now.
+pub async fn obstacle_to_stop(client: Client, store: u64) -> Option<String> {
+    maintenance::obstacle_to_stop(&Observer::new(client).cluster().await, store)
+}
+
+/// Samples a cluster, and returns why a store, or one of its replicas, does not count yet.
+pub async fn obstacle_to_serve(client: Client, store: u64) -> Option<String> {
+    maintenance::obstacle_to_serve(&Observer::new(client).cluster().await, store)
 }
 
 #[derive(Deserialize)]

@@ -1,6 +1,6 @@
 //! Samples a cluster, and remembers what has changed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use proto::tinykvext::StoreStatus;
 use serde::Serialize;
 use tinykv_client::scheduler::RegionAndLeader;
 use tinykv_client::{Client, Result};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use util::clock::{Clock as _, Instant, SystemClock};
 
 use super::actions::{Actions, Fault};
@@ -23,13 +23,14 @@ use super::garbage::describe_garbage;
 use super::groups::Groups;
 use super::parts::Parts;
 use super::peers::peers;
+use super::progress;
 use super::recorder::{Recorder, SharedHeat};
 use super::view::ClusterSample;
 
 /// How long the scheduler may take for a request.
 pub(super) const SCHEDULER_MAX: Duration = Duration::from_secs(2);
 
-/// How long a store may take. A store that is late twice in a row does not respond.
+/// How long a store may take. A store that is late, and then also misses its probe, does not respond.
 pub(super) const STORE_MAX: Duration = Duration::from_millis(700);
 
 /// The number of regions in one response of the scheduler.
@@ -42,6 +43,10 @@ const REGIONS_MAX: usize = 200_000;
 /// large cluster are some seconds old, and cost the scheduler little.
 const SCAN_PAUSES: u32 = 9;
 
+/// How often `status` repeats a sample that may have met a short transition, and the pause before that.
+const REPEATS_MAX: u32 = 2;
+const REPEAT_PAUSE: Duration = Duration::from_millis(200);
+
 /// Maximum number of sentences about changes.
 const ACTIVITY_MAX: usize = 50;
 
@@ -52,6 +57,8 @@ pub(super) struct Observer {
     actions: Option<Arc<dyn Actions>>,
     /// The cluster at the last sample.
     last: Option<Cluster>,
+    /// The sentences about garbage collection at the last sample.
+    garbage: Option<String>,
     /// The last scan of the regions.
     scan: Option<Scan>,
     /// Regions that pages show, and that the last scan has not found.
@@ -75,6 +82,8 @@ struct Scan {
     is_complete: bool,
     /// The number of scans in a row that have found keys without a region. After a split, one may.
     gaps: u32,
+    /// Whether the leaders have confirmed the ranges.
+    is_current: bool,
     ended: Instant,
     took: Duration,
 }
@@ -94,6 +103,7 @@ impl Observer {
             client,
             actions: None,
             last: None,
+            garbage: None,
             scan: None,
             others: Vec::new(),
             late: BTreeSet::new(),
@@ -117,12 +127,18 @@ impl Observer {
         self
     }
 
-    /// Assesses the cluster. A store that is late once may only be busy, and a region may just have split, so there is a
-    /// second sample.
+    /// Assesses the cluster. A single sample may meet a leader transfer or a split, which end within moments.
     pub(super) async fn assess(&mut self) -> Assessment {
         let mut cluster = self.cluster().await;
-        let has_gaps = self.scan.as_ref().is_some_and(|scan| scan.gaps > 0);
-        if !self.late.is_empty() || has_gaps {
+        for _ in 0..REPEATS_MAX {
+            let is_calm = |region: &Region| {
+                region.leader.is_some() && region.lagging_voters().next().is_none()
+            };
+            let is_settled = cluster.is_verified() && cluster.regions.iter().all(is_calm);
+            if is_settled || !cluster.has_scheduler || !cluster.absent().is_empty() {
+                break;
+            }
+            sleep(REPEAT_PAUSE).await;
             cluster = self.cluster().await;
         }
         assess(&cluster)
@@ -141,10 +157,8 @@ impl Observer {
             self.activity.pop_front();
         }
         let mut parts = parts(&cluster);
-        if cluster.has_scheduler
-            && let Some(gc) = soon(self.client.scheduler().gc_status()).await
-        {
-            parts.put("garbage", &describe_garbage(&gc));
+        if let Some(garbage) = &self.garbage {
+            parts.put("garbage", garbage);
         }
         parts.put("actions", &self.actions.is_some());
         parts.put("has_load", &self.actions.as_ref().is_some_and(|actions| actions.has_load()));
@@ -179,12 +193,63 @@ impl Observer {
     }
 
     /// Returns the cluster now. If the scheduler does not respond, its part is that of the last sample.
-    async fn cluster(&mut self) -> Cluster {
-        let described = describe(&self.client, &mut self.scan).await;
-        let mut cluster = described.unwrap_or_else(|| Cluster {
+    pub(super) async fn cluster(&mut self) -> Cluster {
+        self.garbage = None;
+        let mut cluster = self.describe().await.unwrap_or_else(|| Cluster {
             has_scheduler: false,
             ..self.last.clone().unwrap_or_default()
         });
+        self.check_stores(&mut cluster).await;
+        let has_regions = cluster.has_scheduler && !cluster.stores.is_empty();
+        if has_regions && self.add_regions(&mut cluster).await.is_none() {
+            cluster.has_scheduler = false;
+            cluster.regions =
+                self.last.as_ref().map(|last| Arc::clone(&last.regions)).unwrap_or_default();
+        }
+        cluster.update_leaders();
+        cluster
+    }
+
+    /// Asks the scheduler for everything but the regions.
+    async fn describe(&mut self) -> Option<Cluster> {
+        let scheduler = self.client.scheduler();
+        let mut cluster = Cluster { has_scheduler: true, is_complete: true, ..Cluster::default() };
+        if !soon(scheduler.is_bootstrapped()).await? {
+            // No store has joined yet.
+            return Some(cluster);
+        }
+        let statuses = soon(scheduler.store_statuses()).await?;
+        cluster.stores = statuses.into_iter().filter_map(store).collect();
+        cluster.stores.sort_by_key(|store| store.id);
+        let replicas = soon(scheduler.cluster_config()).await?.max_peer_count;
+        cluster.replicas = usize::try_from(replicas).unwrap_or_default();
+        let gc = soon(scheduler.gc_status()).await?;
+        self.garbage = Some(describe_garbage(&gc));
+        cluster.gc_stall = gc.stuck;
+        Some(cluster)
+    }
+
+    /// Adds the regions of the last scan, after a new scan if that is due.
+    async fn add_regions(&mut self, cluster: &mut Cluster) -> Option<()> {
+        let is_old = |last: &Scan| {
+            let is_small = last.regions.len() < PAGE as usize;
+            is_small || SystemClock.now().since(last.ended) >= SCAN_PAUSES * last.took
+        };
+        if self.scan.as_ref().is_none_or(is_old) {
+            let before = self.scan.as_ref().map_or(0, |last| last.gaps);
+            let found = scan_regions(&self.client, cluster).await?;
+            self.scan = Some(Scan { gaps: if found.gaps > 0 { before + 1 } else { 0 }, ..found });
+        }
+        let scan = self.scan.as_ref()?;
+        cluster.regions = Arc::clone(&scan.regions);
+        cluster.is_complete = scan.is_complete;
+        cluster.has_gaps = scan.gaps > 1;
+        cluster.is_changing = scan.gaps == 1 || !scan.is_current;
+        Some(())
+    }
+
+    /// Finds out which stores respond, and which of these make progress.
+    async fn check_stores(&mut self, cluster: &mut Cluster) {
         let admin = self.client.admin();
         let answers =
             cluster.stores.iter().map(|store| timeout(STORE_MAX, admin.responds(store.id)));
@@ -196,13 +261,19 @@ impl Observer {
                 Err(_) if self.late.contains(&store.id) || store.state == StoreState::Unheard => {
                     store.state = StoreState::Silent;
                 }
-                Ok(true) | Err(_) if store.state.is_silent() => store.state = StoreState::Up,
+                Ok(true) | Err(_) if store.state.is_absent() => store.state = StoreState::Up,
                 Ok(true) | Err(_) => {}
             }
             if answer.is_err() {
                 late.insert(store.id);
             }
         }
+        let responding = cluster.stores.iter_mut().filter(|store| !store.state.is_silent());
+        let probes = responding.map(|store| {
+            let is_late = late.contains(&store.id);
+            progress::probe(&admin, store, is_late)
+        });
+        join_all(probes).await;
         self.late = late;
         let faults = self.actions.as_ref().map(|actions| actions.faults()).unwrap_or_default();
         for store in cluster.stores.iter_mut().filter(|store| !store.state.is_silent()) {
@@ -212,8 +283,6 @@ impl Observer {
                 None => store.state,
             };
         }
-        cluster.update_leaders();
-        cluster
     }
 }
 
@@ -237,59 +306,21 @@ async fn soon<T>(answer: impl Future<Output = Result<T>>) -> Option<T> {
     timeout(SCHEDULER_MAX, answer).await.ok()?.ok()
 }
 
-/// Asks the scheduler.
-async fn describe(client: &Client, scan: &mut Option<Scan>) -> Option<Cluster> {
-    let scheduler = client.scheduler();
-    if !soon(scheduler.is_bootstrapped()).await? {
-        // No store has joined yet.
-        return Some(Cluster { has_scheduler: true, is_complete: true, ..Cluster::default() });
-    }
-    let (removed, stores): (Vec<StoreStatus>, Vec<StoreStatus>) =
-        soon(scheduler.store_statuses()).await?.into_iter().partition(is_removed);
-    let removed: BTreeSet<u64> = removed.iter().map(id_of).collect();
-    let unusable = |status: &StoreStatus| {
-        let store = id_of(status);
-        status.unusable.iter().map(|region| (*region, store)).collect::<Vec<_>>()
+/// Returns a store as the scheduler describes it, unless it has been removed.
+fn store(status: StoreStatus) -> Option<Store> {
+    let store = status.store?;
+    let StoreStats { capacity, available, .. } = status.stats.unwrap_or_default();
+    let state = match store.state() {
+        // This remains so only if the console reaches the store.
+        metapb::StoreState::Up if status.silent_seconds > 0 => StoreState::Unheard,
+        metapb::StoreState::Up => StoreState::Up,
+        metapb::StoreState::Offline => StoreState::Leaving,
+        metapb::StoreState::Tombstone => return None,
     };
-    let unusable: BTreeSet<(u64, u64)> = stores.iter().flat_map(unusable).collect();
-    let stores = stores.into_iter().map(|StoreStatus { store, stats, silent_seconds, .. }| {
-        let store = store.unwrap_or_default();
-        let StoreStats { capacity, available, .. } = stats.unwrap_or_default();
-        let state = match store.state() {
-            // This remains so only if the console reaches the store.
-            metapb::StoreState::Up if silent_seconds > 0 => StoreState::Unheard,
-            metapb::StoreState::Up => StoreState::Up,
-            metapb::StoreState::Offline | metapb::StoreState::Tombstone => StoreState::Leaving,
-        };
-        // The free space changes all the time, and a page needs no more digits than this.
-        let available = available - available % (capacity / 1000).max(1);
-        let metapb::Store { id, address, zone, is_drained, .. } = store;
-        Store { id, address, zone, state, is_drained, capacity, available, ..Store::default() }
-    });
-    let by_id: BTreeMap<u64, Store> = stores.map(|store| (store.id, store)).collect();
-    let is_useless = |region: &Region, store: &u64| {
-        removed.contains(store) || unusable.contains(&(region.id, *store))
-    };
-    let now = SystemClock.now();
-    let is_old = |last: &Scan| {
-        let is_small = last.regions.len() < PAGE as usize;
-        is_small || now.since(last.ended) >= SCAN_PAUSES * last.took
-    };
-    if scan.as_ref().is_none_or(is_old) {
-        let before = scan.as_ref().map_or(0, |last| last.gaps);
-        let found = scan_regions(client, now, is_useless).await?;
-        *scan = Some(Scan { gaps: if found.gaps > 0 { before + 1 } else { 0 }, ..found });
-    }
-    let Scan { regions, is_complete, gaps, .. } = scan.as_ref()?;
-    let replicas = usize::try_from(soon(scheduler.cluster_config()).await?.max_peer_count);
-    Some(Cluster {
-        has_scheduler: true,
-        replicas: replicas.unwrap_or_default(),
-        stores: by_id.into_values().collect(),
-        regions: Arc::clone(regions),
-        is_complete: *is_complete,
-        has_gaps: *gaps > 1,
-    })
+    // The free space changes all the time, and a page needs no more digits than this.
+    let available = available - available % (capacity / 1000).max(1);
+    let metapb::Store { id, address, zone, is_drained, .. } = store;
+    Some(Store { id, address, zone, state, is_drained, capacity, available, ..Store::default() })
 }
 
 /// Returns those of the `watched` regions that are not in the last scan. They may be new.
@@ -301,12 +332,9 @@ async fn others(client: &Client, cluster: &Cluster, watched: &[u64]) -> Vec<Regi
     others
 }
 
-/// Asks the scheduler for all regions. `is_useless` tells whether a replica is of no use.
-async fn scan_regions(
-    client: &Client,
-    began: Instant,
-    is_useless: impl Fn(&Region, &u64) -> bool,
-) -> Option<Scan> {
+/// Asks the scheduler for all regions, and the stores for the progress of their replicas.
+async fn scan_regions(client: &Client, cluster: &Cluster) -> Option<Scan> {
+    let began = SystemClock.now();
     let mut regions: Vec<Region> = Vec::new();
     let mut start = Vec::new();
     let (mut is_complete, mut gaps) = (false, 0);
@@ -324,41 +352,29 @@ async fn scan_regions(
         if let Some(merged) = regions.iter().position(|region| Some(region.id) == first) {
             regions.truncate(merged);
         }
-        regions.extend(page.into_iter().map(|found| {
-            let region = region(found);
-            let stores = region.stores.iter().copied();
-            let useless = stores.filter(|store| is_useless(&region, store)).collect();
-            Region { useless, ..region }
-        }));
+        regions.extend(page.into_iter().map(region));
     }
+    let present = cluster.stores_that(|state| !state.is_absent());
+    let is_current = cluster.stores.iter().any(|store| store.is_unverified)
+        || progress::confirm(&client.admin(), &present, &mut regions).await;
     let ended = SystemClock.now();
     let took = ended.since(began);
     let gaps = u32::try_from(gaps).unwrap_or(u32::MAX);
-    Some(Scan { regions: Arc::new(regions), is_complete, gaps, ended, took })
-}
-
-fn id_of(status: &StoreStatus) -> u64 {
-    status.store.as_ref().map_or(0, |store| store.id)
-}
-
-fn is_removed(status: &StoreStatus) -> bool {
-    status.store.as_ref().is_some_and(|store| store.state() == metapb::StoreState::Tombstone)
+    Some(Scan { regions: Arc::new(regions), is_complete, gaps, is_current, ended, took })
 }
 
 fn region(found: RegionAndLeader) -> Region {
-    let RegionAndLeader { region, leader } = found;
-    let learners = region.peers.iter().filter(|peer| region.is_learner(peer.id));
-    Region {
-        id: region.id,
-        start: boundary(&region.start_key),
-        end: boundary(&region.end_key),
-        stores: region.peers.iter().map(|peer| peer.store_id).collect(),
-        peers: region.peers.iter().map(|peer| peer.id).collect(),
+    let RegionAndLeader { region: known, leader } = found;
+    let mut region = Region {
+        id: known.id,
+        start: boundary(&known.start_key),
+        end: boundary(&known.end_key),
+        version: known.epoch().version,
         leader: leader.map(|leader| leader.store_id),
-        is_electing: false,
-        learners: learners.map(|peer| peer.store_id).collect(),
-        useless: Vec::new(),
-    }
+        ..Region::default()
+    };
+    region.set_members(&known);
+    region
 }
 
 fn boundary(key: &[u8]) -> String {

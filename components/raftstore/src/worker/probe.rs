@@ -1,0 +1,69 @@
+//! What a store shows to prove that it makes progress.
+//!
+//! Heartbeats need no disk, and an idle store writes nothing. So nothing would reveal a hung disk until a region
+//! depends on it. A *probe* is a write without effect that takes the way of every entry:
+//!
+//! ```text
+//!   tick ──► synced write of the Raft log ──► apply worker: synced write of the kv engine ──► response
+//! ```
+//!
+//! All waiting requests share one probe, and at most one begins at a tick. So clients cannot keep the disks busy.
+
+use std::collections::VecDeque;
+
+use engine::Cf;
+use proto::RegionId;
+use proto::tinykvext::ListReplicasResponse;
+use util::reply::Reply;
+
+use super::raft::RaftWorker;
+use crate::keys;
+use crate::message::Probed;
+
+/// Maximum number of requests that wait for the next probe. Beyond it the oldest one fails, whose client has probably
+/// given up.
+const WAITING_MAX: usize = 256;
+
+/// Maximum number of replicas in a response. The raft thread does nothing else while it lists them.
+const PAGE: usize = 2048;
+
+/// The requests for probes. One that arrives during a probe waits for the next, because the disk may have failed since.
+#[derive(Debug, Default)]
+pub(super) struct Probes {
+    waiting: VecDeque<Reply<Probed>>,
+    running: VecDeque<Reply<Probed>>,
+}
+
+impl Probes {
+    pub(super) fn request(&mut self, reply: Reply<Probed>) {
+        if self.waiting.len() >= WAITING_MAX {
+            self.waiting.pop_front();
+        }
+        self.waiting.push_back(reply);
+    }
+
+    pub(super) fn finish(&mut self) {
+        for reply in self.running.drain(..) {
+            reply.answer(Probed(true));
+        }
+    }
+}
+
+impl RaftWorker {
+    /// Begins a probe, if one is requested and none is in progress.
+    pub(super) fn begin_probe(&mut self) {
+        if self.probes.running.is_empty() && !self.probes.waiting.is_empty() {
+            self.probes.running = std::mem::take(&mut self.probes.waiting);
+            self.out.batch.delete(Cf::Local, keys::PROBE);
+            self.out.unpersisted.next.has_probe = true;
+        }
+    }
+
+    /// Returns a page of the replicas, from the region `start` on.
+    pub(super) fn list_replicas(&self, start: RegionId) -> ListReplicasResponse {
+        let mut peers = self.peers.range(start..);
+        let page = peers.by_ref().take(PAGE);
+        let replicas = page.filter_map(|(_, peer)| peer.progress(&self.context)).collect();
+        ListReplicasResponse { replicas, next_id: peers.next().map_or(0, |(id, _)| id.get()) }
+    }
+}

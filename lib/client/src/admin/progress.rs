@@ -1,0 +1,25 @@
+//! The requests with which tools find out whether stores and replicas make progress. The client tries each only once.
+
+use proto::tinykvext::{ListReplicasRequest, ListReplicasResponse, ProbeRequest, ProbeResponse};
+
+use super::{Admin, at, error};
+use crate::error::Result;
+
+impl Admin {
+    /// Waits until a store has synced a write to its Raft log and another one to its data.
+    pub async fn probe(&self, store: u64) -> Result<ProbeResponse> {
+        let ask = self
+            .requests
+            .environment
+            .call_store(store, |mut stub| async move { stub.ext.probe(ProbeRequest {}).await });
+        ask.await.map_err(|failure| error("probe the disks", at(store), &failure))
+    }
+
+    /// Returns a page of the replicas of a store, from the region `start_id` on.
+    pub async fn list_replicas(&self, store: u64, start_id: u64) -> Result<ListReplicasResponse> {
+        let ask = self.requests.environment.call_store(store, move |mut stub| async move {
+            stub.ext.list_replicas(ListReplicasRequest { start_id }).await
+        });
+        ask.await.map_err(|failure| error("list the replicas", at(store), &failure))
+    }
+}

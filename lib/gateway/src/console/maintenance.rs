@@ -1,0 +1,74 @@
+//! What the verdict on a cluster means for the maintenance of one store.
+
+use super::cluster::{Cluster, Region, StoreState};
+
+/// Returns why a store must not be stopped now. All drained stores may stop together with it.
+pub(super) fn obstacle_to_stop(cluster: &Cluster, id: u64) -> Option<String> {
+    let mut lost = cluster.unreliable();
+    let stopping = cluster.stores.iter().filter(|store| store.is_drained || store.id == id);
+    lost.extend(stopping.map(|store| store.id));
+    obstacle(cluster, id, |region| {
+        (region.spare(&lost) < 0).then(|| format!("region {} would lose its majority", region.id))
+    })
+}
+
+/// Returns why a store is not back in service.
+pub(super) fn obstacle_to_serve(cluster: &Cluster, id: u64) -> Option<String> {
+    let store = cluster.stores.iter().find(|store| store.id == id);
+    if store.is_none_or(|store| store.state == StoreState::Unheard) {
+        return Some("it sends no heartbeats".to_owned());
+    }
+    if cluster.unreliable().contains(&id) {
+        return Some("it does not respond, or cannot write".to_owned());
+    }
+    obstacle(cluster, id, |region| {
+        let lags = region.lagging_voters().any(|store| store == id);
+        lags.then(|| format!("its replica of region {} is not up to date", region.id))
+    })
+}
+
+/// Returns the first obstacle in the regions of a store, or why they are not known.
+fn obstacle(cluster: &Cluster, id: u64, of: impl Fn(&Region) -> Option<String>) -> Option<String> {
+    if !cluster.is_verified() {
+        return Some("the state of some regions is not known yet".to_owned());
+    }
+    let mut regions = cluster.regions.iter().filter(|region| region.stores.contains(&id));
+    regions.find_map(|region| match region.leader {
+        None => Some(format!("region {} has no known leader", region.id)),
+        Some(_) => of(region),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::super::cluster::Store;
+    use super::*;
+
+    #[test]
+    fn a_store_may_stop_only_while_the_others_make_progress() {
+        type Fault = fn(&mut Store, &mut Region);
+        let cases: [(Fault, [bool; 2]); 6] = [
+            (|_, _| (), [true, true]),
+            (|store, _| store.is_drained = true, [false, true]),
+            (|store, _| store.state = StoreState::Stalled, [false, false]),
+            (|store, _| store.is_almost_full = true, [false, false]),
+            (|_, region| region.lagging = vec![3], [false, false]),
+            (|_, region| region.leader = None, [false, false]),
+        ];
+        for (case, (fault, expected)) in cases.into_iter().enumerate() {
+            let mut stores = [1, 2, 3].map(|id| Store { id, ..Store::default() });
+            let mut region = Region { stores: vec![1, 2, 3], leader: Some(2), ..Region::default() };
+            fault(&mut stores[2], &mut region);
+            let cluster = Cluster {
+                has_scheduler: true,
+                stores: stores.into(),
+                regions: Arc::new(vec![region]),
+                ..Cluster::default()
+            };
+            let obstacles = [obstacle_to_stop(&cluster, 1), obstacle_to_serve(&cluster, 3)];
+            assert_eq!(obstacles.map(|obstacle| obstacle.is_none()), expected, "case {case}");
+        }
+    }
+}

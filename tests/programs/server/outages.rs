@@ -1,0 +1,47 @@
+//! What clients and `status` make of servers that are gone.
+
+use test_cluster::{Cluster, Settings, eventually};
+use tinykv_client::Client;
+
+async fn healthy() -> (Cluster, Client) {
+    let store = vec!["raftstore.region-heartbeat-period=200ms"];
+    let cluster = Cluster::start(3, &Settings { store, ..Settings::default() });
+    let client = Client::connect(cluster.address()).await.unwrap();
+    eventually("health", async || survives(&client).await.then_some(())).await;
+    (cluster, client)
+}
+
+async fn survives(client: &Client) -> bool {
+    gateway::assess_cluster(client.clone()).await.survives_store_loss
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn raw_puts_go_on_without_the_scheduler_and_the_leader() {
+    let (mut cluster, observer) = healthy().await;
+    // This client has no connection to the followers.
+    let client = Client::connect(cluster.address()).await.unwrap();
+    client.raw().put("apple", "red").await.unwrap();
+    let leader = observer.scheduler().region(b"apple").await.unwrap().unwrap().leader.unwrap();
+    let leader = observer.scheduler().store(leader.store_id).await.unwrap().unwrap();
+    cluster.kill_scheduler();
+    cluster.kill_store(cluster.index_of(&leader.address));
+    // Unlike a put, a read is repeated if it meets the broken connection.
+    assert_eq!(client.raw().get("apple").await.unwrap().unwrap(), "red");
+    for number in 0..100 {
+        client.raw().put("apple", number.to_string()).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_verdict_follows_a_store_at_once_and_without_heartbeats() {
+    let (mut cluster, client) = healthy().await;
+    let stores = client.scheduler().stores(false).await.unwrap();
+    let index = cluster.index_of(&stores[0].address);
+    assert_eq!(gateway::obstacle_to_stop(client.clone(), stores[1].id).await, None);
+    cluster.kill_store(index);
+    assert!(!survives(&client).await);
+    assert!(gateway::obstacle_to_stop(client.clone(), stores[1].id).await.is_some());
+    assert!(gateway::obstacle_to_serve(client.clone(), stores[0].id).await.is_some());
+    cluster.start_store(index);
+    eventually("health", async || survives(&client).await.then_some(())).await;
+}
