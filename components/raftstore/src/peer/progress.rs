@@ -36,7 +36,7 @@ impl Peer {
     pub(super) fn due_index(&self) -> u64 {
         let last_index = self.node.raft().log().last_index();
         // A hibernated peer gets no ticks. And the log may have become shorter while the peer was a follower.
-        if self.is_asleep() { last_index } else { self.log_history.older.min(last_index) }
+        self.hibernated_index().unwrap_or(self.log_history.older).min(last_index)
     }
 
     /// Returns how far this replica is, or `None` if it does not apply entries.

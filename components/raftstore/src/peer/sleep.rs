@@ -51,6 +51,11 @@ impl Peer {
         self.sleep.is_asleep
     }
 
+    /// Returns the last index of the log if the peer hibernates, and nothing has woken it since the last tick.
+    pub(super) fn hibernated_index(&self) -> Option<u64> {
+        self.sleep.index.filter(|_| self.sleep.is_asleep)
+    }
+
     /// Returns the number of ticks that the peer has missed.
     pub(crate) fn slept_ticks(&self, context: &Context) -> u64 {
         context.liveness.now().saturating_sub(self.sleep.active_at)

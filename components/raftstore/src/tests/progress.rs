@@ -19,6 +19,8 @@ fn hibernated() -> Cluster {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
+    // Only the next tick records that the write has woken the peers.
+    cluster.tick(1);
     cluster.tick_until("hibernation", is_hibernated);
     cluster
 }
@@ -76,9 +78,8 @@ fn a_follower_that_responds_to_heartbeats_but_appends_nothing_lags() {
         let due_index = progress(cluster, 1).due_index;
         [1, 2, 3].map(|store| progress(cluster, store).applied_index < due_index)
     };
-    cluster.tick(2);
     assert_eq!(lagging(&mut cluster), [false; 3], "a new entry is not due");
-    cluster.tick(20);
+    cluster.tick(21);
     assert_eq!(lagging(&mut cluster), [false, false, true]);
     assert!(progress(&mut cluster, 1).unreachable_stores.is_empty());
     cluster.net.heal();
