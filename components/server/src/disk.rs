@@ -113,8 +113,7 @@ impl Disk {
             let found = if store == own { Some(self.usage()) } else { reported };
             found.is_some_and(|found| found >= usage)
         };
-        let with_space = region.voters().filter(|peer| !lacks_space(peer.store_id)).count();
-        if with_space > region.voters().count() / 2 {
+        if region.has_majority(|peer| !lacks_space(peer.store_id)) {
             return None;
         }
         region.voters().map(|peer| peer.store_id).find(|store| lacks_space(*store))

@@ -7,20 +7,28 @@ use raft::FollowerStatus;
 
 use super::Peer;
 
-/// The commit index at the two latest heartbeat intervals.
-#[derive(Debug, Default)]
-pub(super) struct RecentCommits {
+/// The value that an index had one to two periods ago.
+#[derive(Debug)]
+pub(super) struct DelayedIndex {
     older: u64,
     newer: u64,
     ticks: u32,
 }
 
-impl RecentCommits {
-    pub(super) fn tick(&mut self, committed: u64, heartbeat_ticks: u32) {
+impl DelayedIndex {
+    pub(super) fn new(index: u64) -> Self {
+        DelayedIndex { older: index, newer: index, ticks: 0 }
+    }
+
+    pub(super) fn tick(&mut self, index: u64, period_ticks: u32) {
         self.ticks += 1;
-        if self.ticks >= heartbeat_ticks {
-            *self = RecentCommits { older: self.newer, newer: committed, ticks: 0 };
+        if self.ticks >= period_ticks {
+            *self = DelayedIndex { older: self.newer, newer: index, ticks: 0 };
         }
+    }
+
+    pub(super) fn get(&self) -> u64 {
+        self.older
     }
 }
 
@@ -28,6 +36,6 @@ impl Peer {
     /// Returns whether a follower needs a snapshot, or lacks an entry that was committed one to two heartbeat
     /// intervals ago.
     pub(super) fn is_lagging(&self, follower: &FollowerStatus) -> bool {
-        follower.match_index < self.recent_commits.older.max(self.storage().truncated().index)
+        follower.match_index < self.earlier_commit.get().max(self.storage().truncated().index)
     }
 }

@@ -15,6 +15,7 @@
 //! | [`applied`] | the effects of applied entries |
 //! | [`install`] | installing a snapshot |
 //! | [`stale`] | outdated messages |
+//! | [`lost_entries`] | a log that has lost acknowledged entries |
 //! | [`last_member`] | responses of a removed peer |
 //! | [`learners`] | promoting learners |
 //! | [`replacement`] | replacing a voter by joint consensus |
@@ -66,9 +67,9 @@ use crate::context::{Context, Outgoing};
 use crate::error::{Error, Result};
 use crate::message::StateHash;
 use crate::peer::duties::PeerDuties;
+use crate::peer::lag::DelayedIndex;
 use crate::peer::log_gc::LogGc;
 use crate::peer::merge::MergeProgress;
-use crate::peer::progress::LogHistory;
 use crate::peer::proposal_batch::ProposalBatch;
 use crate::peer::proposals::Proposals;
 use crate::peer::read::{Leases, Reads};
@@ -92,10 +93,10 @@ pub(crate) struct Peer {
     leases: Leases,
     goals: Vec<learners::Goal>,
     transfer_attempt: replacement::TransferAttempt,
-    recent_commits: lag::RecentCommits,
+    earlier_commit: DelayedIndex,
     duties: PeerDuties,
     sleep: Sleep,
-    log_history: LogHistory,
+    earlier_last_index: DelayedIndex,
     pub(crate) log_gc: LogGc,
     pub(crate) merge: MergeProgress,
     /// The region in the message that created this peer, until the peer has data.
@@ -130,7 +131,7 @@ impl Peer {
         let may_have_promised = is_restarted && (others || !storage.is_initialized());
         let mut config = raft_config(context, own, &storage, may_have_promised);
         config.is_installing = matches!(stage, Stage::Installing);
-        let log_history = LogHistory::new(storage.applied_index());
+        let earlier_last_index = DelayedIndex::new(storage.applied_index());
         let node = RawNode::new(config, storage, log.clone()).map_err(at(region))?;
         Ok(Peer {
             own,
@@ -142,10 +143,10 @@ impl Peer {
             leases: Leases::default(),
             goals: Vec::new(),
             transfer_attempt: replacement::TransferAttempt::default(),
-            recent_commits: lag::RecentCommits::default(),
+            earlier_commit: DelayedIndex::new(0),
             duties: PeerDuties::new(&context.ticks, region),
             sleep: Sleep::new(context.liveness.now()),
-            log_history,
+            earlier_last_index,
             log_gc: LogGc::default(),
             merge: MergeProgress::default(),
             created_at: Region::default(),
@@ -254,9 +255,9 @@ impl Peer {
             self.node.tick().map_err(at(self.region_id()))?;
         }
         let committed = self.node.raft().log().committed();
-        self.recent_commits.tick(committed, context.config.heartbeat_ticks);
+        self.earlier_commit.tick(committed, context.config.heartbeat_ticks);
         let last_index = self.node.raft().log().last_index();
-        self.log_history.tick(last_index, context.config.election_ticks);
+        self.earlier_last_index.tick(last_index, context.config.election_ticks);
         self.do_duties(context, out);
         self.tick_learners(context);
         Ok(())

@@ -10,33 +10,12 @@ use proto::tinykvext::ReplicaProgress;
 use super::Peer;
 use crate::context::Context;
 
-/// The last index of the log at the two latest multiples of the election timeout.
-#[derive(Debug)]
-pub(super) struct LogHistory {
-    older: u64,
-    newer: u64,
-    ticks: u32,
-}
-
-impl LogHistory {
-    pub(super) fn new(index: u64) -> Self {
-        LogHistory { older: index, newer: index, ticks: 0 }
-    }
-
-    pub(super) fn tick(&mut self, last_index: u64, election_ticks: u32) {
-        self.ticks += 1;
-        if self.ticks >= election_ticks {
-            *self = LogHistory { older: self.newer, newer: last_index, ticks: 0 };
-        }
-    }
-}
-
 impl Peer {
     /// Returns the last entry that is due.
     pub(super) fn due_index(&self) -> u64 {
         let last_index = self.node.raft().log().last_index();
         // A hibernated peer gets no ticks. And the log may have become shorter while the peer was a follower.
-        self.hibernated_index().unwrap_or(self.log_history.older).min(last_index)
+        self.hibernated_index().unwrap_or(self.earlier_last_index.get()).min(last_index)
     }
 
     /// Returns how far this replica is, or `None` if it does not apply entries.

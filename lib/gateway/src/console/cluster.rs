@@ -95,6 +95,9 @@ pub(super) struct Region {
     /// Those of the stores whose replica does not vote yet.
     #[serde(skip)]
     pub(super) learners: Vec<u64>,
+    /// The stores of the outgoing and the incoming voter, while the region is in a joint configuration.
+    #[serde(skip)]
+    pub(super) joint: Option<[u64; 2]>,
     /// Those of the stores whose replica does not count, by the rules of [`progress`](super::progress).
     #[serde(skip)]
     pub(super) lagging: Vec<u64>,
@@ -178,6 +181,8 @@ impl Region {
         self.peers = region.peers.iter().map(|peer| peer.id).collect();
         let learners = region.peers.iter().filter(|peer| region.is_learner(peer.id));
         self.learners = learners.map(|peer| peer.store_id).collect();
+        let store_of = |id: u64| region.peer(id.into()).map_or(0, |peer| peer.store_id);
+        self.joint = region.joint().map(|joint| [joint.outgoing, joint.incoming].map(store_of));
     }
 
     /// Returns the stores whose replicas vote, and do not count.
@@ -198,9 +203,17 @@ impl Region {
     /// Returns how many more stores may fail before the region has no majority. A negative number means that it has
     /// none now.
     pub(super) fn spare(&self, absent: &[u64]) -> isize {
-        let all = self.voters().count().cast_signed();
         let is_useful = |store: &&u64| !absent.contains(store) && !self.lagging.contains(store);
-        let responding = self.voters().filter(is_useful).count();
-        responding.cast_signed() - (all / 2 + 1)
+        let spare_without = |other: Option<u64>| {
+            let voters = || self.voters().filter(|store| Some(**store) != other);
+            let majority = voters().count() / 2 + 1;
+            voters().filter(is_useful).count().cast_signed() - majority.cast_signed()
+        };
+        match self.joint {
+            Some([outgoing, incoming]) => {
+                spare_without(Some(outgoing)).min(spare_without(Some(incoming)))
+            }
+            None => spare_without(None),
+        }
     }
 }
