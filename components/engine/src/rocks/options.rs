@@ -112,10 +112,17 @@ pub(super) fn column_family(config: &Config, cache: &Cache, layout: Layout, cf: 
         options.set_memtable_prefix_bloom_ratio(BUFFER_FILTER_RATIO);
         options.set_memtable_whole_key_filtering(true);
     }
-    if cf == Cf::Lock {
+    match cf {
         // There are only few locks at any time, so compacting them is cheap. A compaction to the
         // last level removes the tombstones of deleted locks.
-        options.set_level_zero_file_num_compaction_trigger(1);
+        Cf::Lock => options.set_level_zero_file_num_compaction_trigger(1),
+        // Small memtables make small files, so more of them are needed to justify a compaction or a write stall.
+        Cf::Default | Cf::Raw => {
+            options.set_level_zero_file_num_compaction_trigger(16);
+            options.set_level_zero_slowdown_writes_trigger(64);
+            options.set_level_zero_stop_writes_trigger(96);
+        }
+        Cf::Write | Cf::Local => {}
     }
     let mut tables = tables(has_point_reads(cf));
     tables.set_block_cache(cache);
@@ -129,7 +136,10 @@ fn memtables_per_write_buffer(cf: Cf) -> u16 {
         // Every transaction writes and deletes locks, and a memtable keeps the tombstone of each
         // deleted lock. In a small memtable a cursor has to skip fewer of them.
         Cf::Lock => 128,
-        Cf::Default | Cf::Raw | Cf::Write | Cf::Local => 1,
+        // A put searches for its position in one memtable, and a small one fits into the CPU's cache.
+        Cf::Default | Cf::Raw => 8,
+        // Cursors read the records of commits, and must merge all memtables and all files of the first level.
+        Cf::Write | Cf::Local => 1,
     }
 }
 
