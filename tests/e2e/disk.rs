@@ -2,56 +2,25 @@
 //! region that depends on an almost full disk accepts nothing but deletes. If even these find no space, the store stops
 //! and reports the reason. It can start with its reserve, and with free space it works again and has a new reserve.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-
-use test_cluster::Cluster;
-use test_cluster::eventually;
+use test_cluster::{Cluster, SmallDisk, eventually};
 
 use crate::world::{World, key, quick};
-
-/// A small disk: a file system in memory.
-struct Disk(PathBuf);
-
-impl Disk {
-    fn new(path: PathBuf, size: &str) -> Option<Self> {
-        std::fs::create_dir_all(&path).unwrap();
-        mount(&["-t", "tmpfs", "-o", &format!("size={size}"), "none"], &path).then_some(Disk(path))
-    }
-
-    fn grow(&self, size: &str) {
-        assert!(mount(&["-o", &format!("remount,size={size}")], &self.0));
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // A lazy unmount also works while a store still runs, when the test fails.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
-    }
-}
-
-fn mount(arguments: &[&str], path: &Path) -> bool {
-    let mut command = Command::new("mount");
-    let status = command.args(arguments).arg(path).stderr(Stdio::null()).status();
-    status.is_ok_and(|status| status.success())
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     let home = tempfile::tempdir().unwrap();
-    let disk =
-        Disk::new(home.path().join("disk"), "48m").expect("only root can mount a file system");
+    let disk = SmallDisk::mount(home.path().join("disk"), "48m")
+        .expect("only root can mount a file system");
     let mut settings = quick();
     settings.store.push("reserve=16MiB");
     // Only a store that its regions depend on writes to a full disk.
     let mut world = World::with(Cluster::start(0, &settings)).await;
-    let index = world.cluster.add_store_in(disk.0.join("data"));
-    let reserve = disk.0.join("data/RESERVE");
+    let index = world.cluster.add_store_in(disk.path().join("data"));
+    let reserve = disk.path().join("data/RESERVE");
     eventually("a reserve", async || reserve.exists().then_some(())).await;
     let rows = world.fill(500).await;
     // Clients cannot fill the disk, but another program can.
-    let mut other = std::fs::File::create(disk.0.join("other")).unwrap();
+    let mut other = std::fs::File::create(disk.path().join("other")).unwrap();
     eventually("the store stops", async || {
         std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
         // The log must use up the space that it has allocated in advance.
@@ -72,7 +41,7 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     assert!(world.cluster.store(index).log().contains("the store starts with its reserve"));
     assert!(!reserve.exists());
     world.cluster.kill_store(index);
-    disk.grow("1g");
+    disk.resize("1g");
     world.cluster.start_store(index);
     eventually("a new reserve", async || reserve.exists().then_some(())).await;
     world.expect(&rows).await;
@@ -87,9 +56,8 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
     let home = tempfile::tempdir().unwrap();
-    let disk =
-        Disk::new(home.path().join("disk"), "256m").expect("only root can mount a file system");
-    let free = || rustix::fs::statvfs(&disk.0).map(|it| it.f_bavail * it.f_frsize).unwrap();
+    let disk = SmallDisk::mount(home.path().join("disk"), "256m")
+        .expect("only root can mount a file system");
     let mut settings = quick();
     settings.store.retain(|setting| !setting.contains("region-size"));
     settings.store.extend([
@@ -99,17 +67,17 @@ async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
     ]);
     // The region has a single replica, so it depends on this disk.
     let mut world = World::with(Cluster::start(0, &settings)).await;
-    let index = world.cluster.add_store_in(disk.0.join("data"));
+    let index = world.cluster.add_store_in(disk.path().join("data"));
     let (raw, mut random) = (world.client.raw(), util::Rng::new(1));
     let value: Vec<u8> = (0..1 << 17).flat_map(|_| random.next_u64().to_le_bytes()).collect();
-    let before = free();
+    let before = disk.free();
     for number in 0..32 {
         raw.put(key(number), value.clone()).await.unwrap();
     }
     // Only without these values is there enough space: 80 MiB.
     let other = before - (90 << 20);
-    eventually("short logs", async || (free() > other + (40 << 20)).then_some(())).await;
-    std::fs::write(disk.0.join("other"), vec![0; usize::try_from(other).unwrap()]).unwrap();
+    eventually("short logs", async || (disk.free() > other + (40 << 20)).then_some(())).await;
+    std::fs::write(disk.path().join("other"), vec![0; usize::try_from(other).unwrap()]).unwrap();
     let refusal = format!("the disk of store {} is almost full", world.store_id(index).await);
     let error = eventually("a refusal", async || raw.put("k", "v").await.err()).await;
     assert!(error.to_string().contains(&refusal) && !error.is_undetermined(), "{error}");
@@ -131,9 +99,8 @@ async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     let home = tempfile::tempdir().unwrap();
-    let disk =
-        Disk::new(home.path().join("disk"), "256m").expect("only root can mount a file system");
-    let free = || rustix::fs::statvfs(&disk.0).map(|it| it.f_bavail * it.f_frsize).unwrap();
+    let disk = SmallDisk::mount(home.path().join("disk"), "256m")
+        .expect("only root can mount a file system");
     let mut settings = quick();
     settings.store.retain(|setting| !setting.contains("region-size"));
     settings.store.extend([
@@ -143,14 +110,14 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     ]);
     // The first store leads.
     let mut world = World::with(Cluster::start(0, &settings)).await;
-    let index = world.cluster.add_store_in(disk.0.join("data"));
+    let index = world.cluster.add_store_in(disk.path().join("data"));
     let others = [(); 2].map(|()| world.cluster.add_store());
     let client = world.client.clone();
     let survives = async || gateway::assess_cluster(client.clone()).await.survives_store_loss;
     eventually("health", async || survives().await.then_some(())).await;
 
-    let other = usize::try_from(free() - (20 << 20)).unwrap();
-    std::fs::write(disk.0.join("other"), vec![0; other]).unwrap();
+    let other = usize::try_from(disk.free() - (20 << 20)).unwrap();
+    std::fs::write(disk.path().join("other"), vec![0; other]).unwrap();
     eventually("a warning", async || (!survives().await).then_some(())).await;
     let (raw, mut random) = (client.raw(), util::Rng::new(1));
     let value: Vec<u8> = (0..1 << 15).flat_map(|_| random.next_u64().to_le_bytes()).collect();
@@ -161,8 +128,8 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     assert!(world.cluster.store(index).exit_status().is_none());
     assert!(!survives().await);
 
-    std::fs::remove_file(disk.0.join("other")).unwrap();
-    disk.grow("1g");
+    std::fs::remove_file(disk.path().join("other")).unwrap();
+    disk.resize("1g");
     eventually("health", async || survives().await.then_some(())).await;
     world.cluster.kill_store(others[0]);
     eventually("writes", async || raw.put("k", "v").await.ok()).await;
