@@ -72,7 +72,6 @@
 //!
 //! # What is left out
 //!
-//! - *Joint consensus*, as in [`raft`].
 //! - *Reads from followers.* Each would need a message to the leader.
 
 pub mod bootstrap;
