@@ -194,10 +194,10 @@ impl Site {
 
     fn save_evidence(&self, dir: &Path) -> std::io::Result<()> {
         fs::create_dir_all(dir)?;
-        fs::write(
-            dir.join("status.json"),
-            format!("{:#?}", self.ctl("status").map(|it| it.to_string())),
-        )?;
+        for command in ["status", "stores", "regions", "operators"] {
+            let output = self.ctl(command).map_or_else(|error| error, |output| output.to_string());
+            fs::write(dir.join(format!("{command}.json")), output)?;
+        }
         for (name, log) in self.cluster.logs() {
             fs::write(dir.join(format!("{name}.log")), log)?;
         }
