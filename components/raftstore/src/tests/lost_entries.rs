@@ -23,6 +23,7 @@ fn copy_of(engine: &dyn Engine) -> WriteBatch {
 #[test]
 fn a_store_that_has_lost_acknowledged_entries_stops() {
     let mut cluster = Cluster::three();
+    cluster.lead(FIRST, 1);
     cluster.put("a", "before the copy");
     cluster.converge(FIRST);
     let engines = cluster.at(3).engines();

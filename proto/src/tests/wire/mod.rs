@@ -53,7 +53,7 @@ fn the_check_sees_every_package_whole() {
     let document = table::facts(DOCUMENT).expect("docs/wire.md should be readable");
     assert_eq!(count(&document, "package", ""), 15);
     for (package, enums, messages) in [
-        ("metapb.", 2, 7),
+        ("metapb.", 2, 8),
         ("eraftpb.", 3, 8),
         ("errorpb.", 0, 7),
         ("kvrpcpb.", 3, 33),
@@ -67,7 +67,7 @@ fn the_check_sees_every_package_whole() {
         ("tipb.", 8, 43),
         ("etcdserverpb.", 5, 43),
         ("mvccpb.", 1, 2),
-        ("tinykvext.", 3, 57),
+        ("tinykvext.", 3, 62),
     ] {
         assert_eq!(count(&document, "enum", package), enums, "enums of {package}");
         assert_eq!(count(&document, "message", package), messages, "messages of {package}");
@@ -78,7 +78,7 @@ fn the_check_sees_every_package_whole() {
         ("/tinykvpb.TinyKv/", 14),
         ("/tikvpb.Tikv/", 29),
         ("/etcdserverpb.", 17),
-        ("/tinykvext.TinyKvExt/", 11),
+        ("/tinykvext.TinyKvExt/", 13),
         ("/tinykvext.SchedulerExt/", 11),
         ("/tinykvext.Settings/", 2),
     ] {
