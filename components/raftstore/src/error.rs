@@ -143,8 +143,8 @@ pub enum Error {
     /// The log of a peer ends before entries that the peer has acknowledged.
     #[error(
         "the log of region {region} ends at entry {last_index}, but this store has acknowledged entry {acknowledged}, so \
-         its data directory is an older copy; start the store on its current directory, or if that is lost, run \
-         `tinykv-ctl store forget` and start on an empty directory (see docs/operations/recover.md)"
+         its data directory is an older copy; run `tinykv-ctl store forget` for this store, and start it \
+         on an empty directory (see docs/operations/recover.md)"
     )]
     LostEntries {
         /// The region.

@@ -3,7 +3,7 @@
 //! An older copy of a directory, such as a restored virtual machine, has forgotten votes and acknowledged entries. A
 //! clone would vote a second time. Either can lose committed writes, so both must stop before their peers start.
 //!
-//! The directory has an *epoch*, which the store renews at its start and then periodically. The store syncs the new
+//! The directory has an *epoch*, which the store renews at its start, periodically, and at a graceful stop. The store syncs the new
 //! epoch, and then registers with it. The scheduler records it, and from then on rejects every copy that lacks it:
 //!
 //! ```text
@@ -12,7 +12,7 @@
 //! ```
 //!
 //! A copy that is younger than one period still passes. As a clone it is rejected because the original responds. As a
-//! restored directory it is stopped by the first leader that misses an acknowledged entry (`raftstore`).
+//! restored directory it is stopped by a leader that misses an acknowledged entry (`raftstore`), if that still leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,9 @@ use tinykv_client::error::Cause;
 
 use crate::error::NodeError;
 use crate::scheduler_adapter::SchedulerAdapter;
+
+/// Time limit of the last renewal. The scheduler may be stopping, too.
+const LAST_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Fails if the store of this directory is running at another address.
 pub(crate) fn reject_clone(
@@ -69,12 +72,20 @@ impl Renewer {
     }
 
     /// Renews the epoch until the future is dropped. A write may block the thread.
-    pub(crate) async fn run(mut self, period: Duration, scheduler: &SchedulerAdapter) {
+    pub(crate) async fn run(&mut self, period: Duration, scheduler: &SchedulerAdapter) {
         loop {
             tokio::time::sleep(period).await;
             if let Err(error) = self.renew(scheduler).await {
                 return scheduler.failure.report(&error.to_string());
             }
+        }
+    }
+
+    /// Outdates all copies of a store that acknowledges nothing any more.
+    pub(crate) fn close(mut self, scheduler: &SchedulerAdapter) {
+        if scheduler.failure.reason().is_none() {
+            // Without this renewal, the store is as well protected as after a crash.
+            drop(scheduler.run_briefly(LAST_RENEWAL_TIMEOUT, self.renew(scheduler)));
         }
     }
 
@@ -90,6 +101,7 @@ impl Renewer {
             let epoch = StoreEpoch { previous, current: timestamp.get().max(previous) };
             state::save_store_epoch(&*self.raft, epoch)?;
             self.store.epoch = Some(epoch);
+            self.is_recorded = false;
         }
         let registered = scheduler.client.put_store(&scheduler.labelled(&self.store)).await;
         self.is_recorded = registered.is_ok();

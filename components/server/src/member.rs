@@ -269,7 +269,7 @@ struct PeriodicTasks {
 impl PeriodicTasks {
     /// Runs the tasks until `scheduler` is closed.
     fn spawn(
-        self,
+        mut self,
         config: &Config,
         scheduler: Arc<SchedulerAdapter>,
         alarm: &Alarm,
@@ -285,6 +285,7 @@ impl PeriodicTasks {
                     self.renewer.run(period, &scheduler),
                 );
             });
+            self.renewer.close(&scheduler);
         })
     }
 }

@@ -195,6 +195,15 @@ impl SchedulerAdapter {
         })
     }
 
+    /// Runs `work` on the calling thread, also while the store stops. Returns `None` after the time limit.
+    pub(crate) fn run_briefly<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        self.runtime.block_on(async { tokio::time::timeout(limit, work).await.ok() })
+    }
+
     /// Reports the waits for locks, and returns those at other stores. Returns `None` if the scheduler
     /// does not answer, which the heartbeats already log.
     pub(crate) async fn exchange_waits(

@@ -26,9 +26,7 @@ async fn an_older_copy_is_rejected_until_it_is_recovered() {
     let data = cluster.data_of(0);
     let copy = cluster.home().join("copy");
     cluster.copy_data(0, &copy);
-    cluster.kill_store(0);
-    cluster.start_store(0);
-    cluster.kill_store(0);
+    cluster.stop_store(0);
     cluster.replace_machine(0);
     fs::rename(copy, &data).unwrap();
 
