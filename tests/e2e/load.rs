@@ -142,6 +142,12 @@ async fn a_cluster_is_upgraded_and_no_write_fails() {
         load.stop().await
     } else {
         let mut written = load.stop().await;
+        // A rolling upgrade is rejected, and leaves the directory to the earlier version.
+        world.cluster.stop_store(0);
+        let cluster = &mut world.cluster;
+        let reason = cluster.start_rejected_store(&cluster.data_of(0), cluster.store_address(0));
+        assert!(reason.contains("stop all stores and schedulers"), "{reason}");
+        cluster.start_store(0);
         world.cluster.use_programs_in(own);
         restart_together(&mut world.cluster);
         let load = Load::continue_after(&world.client, &written);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Engine, Engines, Metered, OpenMode};
-use proto::metapb::Peer;
+use proto::metapb::{Peer, Store};
 use proto::{RegionId, StoreId};
 use raftstore::snapshot::{Limits, SnapManager};
 use raftstore::{
@@ -80,6 +80,7 @@ impl Member {
         log: &Logger,
     ) -> Result<(Member, Replicated), NodeError> {
         let ClusterContext { address, security, scheduler, runtime } = context;
+        reject_incompatible_stores(address, &scheduler)?;
         let engines = open_engines(config, metrics)?;
         let cluster = scheduler.cluster();
         identity::reject_clone(&*engines.kv, address, &scheduler)?;
@@ -288,6 +289,37 @@ impl PeriodicTasks {
             self.renewer.close(&scheduler);
         })
     }
+}
+
+/// Fails if a store of an incompatible version is running. The scheduler checks this as well, but only after the directory
+/// has been upgraded, and only for the stores that have reported since its own start.
+fn reject_incompatible_stores(
+    address: &str,
+    scheduler: &SchedulerAdapter,
+) -> Result<(), NodeError> {
+    let is_incompatible = |store: &Store| store.format.abs_diff(engine::FORMAT) > 1;
+    let find_running = async {
+        let stores = scheduler.client.stores(false).await.ok()?;
+        for store in stores.iter().filter(|it| is_incompatible(it) && it.address != address) {
+            // The store may have been upgraded meanwhile, so its record is read again.
+            if scheduler.stores.admin().responds(store.id).await
+                && scheduler
+                    .client
+                    .store(store.id)
+                    .await
+                    .ok()?
+                    .as_ref()
+                    .is_some_and(is_incompatible)
+            {
+                return Some(NodeError::IncompatibleStore {
+                    store: store.id,
+                    format: store.format,
+                });
+            }
+        }
+        None
+    };
+    scheduler.run_until_closed(find_running).flatten().map_or(Ok(()), Err)
 }
 
 fn open_engines(config: &Config, metrics: &Metrics) -> Result<Engines, NodeError> {
