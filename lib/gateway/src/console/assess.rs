@@ -189,6 +189,12 @@ fn absent_stores(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
             let elects = count(waiting, "elects");
             format!("{elects} a new leader; reads and writes there wait for a moment.")
         }
+        (0, _) if without_space(cluster) > 0 => {
+            format!(
+                "{} no new data, because another disk is almost full.",
+                count(without_space(cluster), "accepts")
+            )
+        }
         (0, 0) if !is_available(cluster) => outlook(cluster),
         (0, 0) => "All data is available, but no further store may fail.".to_owned(),
         (0, more) => format!("All data is available, also after the loss of {}.", any(more)),
@@ -221,14 +227,35 @@ fn elections(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     })
 }
 
+/// Returns the number of regions that have a majority only with an almost full store.
+fn without_space(cluster: &Cluster) -> usize {
+    let full = cluster.stores.iter().filter(|store| store.is_almost_full).map(|store| store.id);
+    let full: Vec<u64> = full.collect();
+    let unreliable = cluster.unreliable();
+    let needs_space = |region: &&Region| {
+        region.voters().any(|store| full.contains(store)) && region.spare(&unreliable) < 0
+    };
+    cluster.regions.iter().filter(needs_space).count()
+}
+
 fn full_disks(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
     let is_full =
         |store: &&Store| store.is_almost_full || store.available < store.capacity / DISK_PARTS;
-    let store = cluster.stores.iter().find(is_full)?;
-    let title = format!("The disk of store {} is almost full.", store.id);
-    let text =
-        format!("{} A region accepts new data while a majority has space.", outlook(cluster));
-    let advice = "Delete data, free space on this disk, or add a store.";
+    let full: Vec<u64> = cluster.stores.iter().filter(is_full).map(|store| store.id).collect();
+    let names = stores(&full).to_lowercase();
+    let title = match full.len() {
+        0 => return None,
+        1 => format!("The disk of {names} is almost full."),
+        _ => format!("The disks of {names} are almost full."),
+    };
+    let text = match without_space(cluster) {
+        0 => format!("{} A region accepts new data while a majority has space.", outlook(cluster)),
+        regions => {
+            format!("{} no new data, because no majority has space.", count(regions, "accepts"))
+        }
+    };
+    let disks = plural(full.len(), "this disk", "these disks");
+    let advice = format!("Delete data, free space on {disks}, or add a store.");
     Some(assessment(Level::Action, title, text, advice))
 }
 
@@ -369,6 +396,23 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn regions_without_a_majority_of_disks_with_space_are_reported() {
+        let mut two_full = cluster(ALL, &[], &[ALL]);
+        two_full.stores[1..].iter_mut().for_each(|store| store.is_almost_full = true);
+        let found = assess(&two_full);
+        assert_eq!(found.title, "The disks of stores 4 and 5 are almost full.");
+        assert_eq!(found.text, "One region accepts no new data, because no majority has space.");
+
+        let mut full_and_absent = cluster(ALL, &[5], &[ALL]);
+        full_and_absent.stores[1].is_almost_full = true;
+        let found = assess(&full_and_absent);
+        assert_eq!(
+            found.text,
+            "One region accepts no new data, because another disk is almost full."
+        );
+    }
 
     /// Creates a cluster with these stores, of which some are silent. Each region is given by its stores; the first one
     /// leads, unless it is silent.
