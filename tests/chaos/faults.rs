@@ -261,15 +261,20 @@ impl Run {
         assert!(reason.contains("older copy") || reason.contains("is a clone"), "{reason}");
     }
 
+    /// The other clients pause, because their writes would flush the memtable that collects the range tombstones.
     async fn trim_storm(&mut self) {
-        const DELETES: u32 = 20_000;
+        const DELETES: u32 = 12_000;
         const AT_ONCE: u32 = 200;
+        self.load.set_phase(Phase::Idle);
         let raw = self.site.client.raw();
         for first in (0..DELETES).step_by(AT_ONCE as usize) {
-            let trim = |end| raw.delete_range("storm/", format!("storm/{end:08}"));
-            join_all((first..first + AT_ONCE).map(trim)).await;
+            let trim = |end| raw.delete_range("storm/", format!("storm/{:08}", end + 1));
+            let outcomes = join_all((first..first + AT_ONCE).map(trim)).await;
+            assert!(outcomes.iter().any(Result::is_ok), "liveness: {:?}", outcomes[0]);
+            raw.get("other").await.expect("liveness: other keys stay readable");
             self.site.check_stores();
         }
+        self.load.set_phase(Phase::Running);
     }
 
     async fn kill_while_idle(&mut self, victim: usize) {

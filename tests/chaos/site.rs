@@ -55,7 +55,7 @@ const STORE: [&str; 14] = [
 
 /// A seed takes one setting of each row. Frequent flushes provoke races, and rare ones let memtables grow.
 const VARIANTS: [&[&str]; 3] = [
-    &["reclaim-period=1s", "reclaim-period=1s", "reclaim-period=20s"],
+    &["reclaim-period=1s", "reclaim-period=1s", "reclaim-period=5m"],
     &["engine.kv.write-buffer=2MiB", "engine.kv.write-buffer=64MiB"],
     &["engine.raft.write-buffer=2MiB", "engine.raft.write-buffer=16MiB"],
 ];
