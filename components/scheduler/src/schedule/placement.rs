@@ -103,9 +103,13 @@ impl Context<'_> {
         from: Option<u64>,
     ) -> Option<u64> {
         let placement = self.view.placement(region.stores(), from);
-        let free = self.fullness().into_iter().filter(|it| {
-            self.allows(StoreRole::PeerTarget, it.store) && region.peer_on(it.store.id()).is_none()
-        });
+        self.best_target(&placement, |store| region.peer_on(store.id()).is_none())
+    }
+
+    fn best_target(&self, placement: &Placement<'_>, fits: impl Fn(&Store) -> bool) -> Option<u64> {
+        let stores = self.fullness().into_iter();
+        let free =
+            stores.filter(|it| self.allows(StoreRole::PeerTarget, it.store) && fits(it.store));
         let cost = |it: &Fullness<'_>| {
             (it.store.is_suspect(self.view.now), placement.closeness(it.store), it.rank())
         };
@@ -114,22 +118,24 @@ impl Context<'_> {
 
     /// Returns an operator that moves a peer away from the others, if a store is farther from them.
     pub(super) fn separate(&mut self, region: &RegionInfo) -> Option<Operator> {
-        let has_better_place = |&from: &u64| {
+        let better_place = |from: u64| {
             let placement = self.view.placement(region.stores(), Some(from));
-            placement.present > Closeness::default()
-                && self.stores(StoreRole::PeerTarget).any(|store| {
-                    placement.closeness(store) < placement.present
-                        && placement.allows(store)
-                        && !store.is_suspect(self.view.now)
-                })
+            if placement.present == Closeness::default() {
+                return None;
+            }
+            // A suspect store is tried, too. The attempt costs only a learner, and its zone may have no other store.
+            self.best_target(&placement, |store| {
+                placement.closeness(store) < placement.present && placement.allows(store)
+            })
         };
-        let sources: Vec<u64> = region.stores().filter(has_better_place).collect();
+        let sources: Vec<u64> =
+            region.stores().filter(|from| better_place(*from).is_some()).collect();
         if sources.is_empty() || !region.is_healthy() || !self.view.may_add_peer(region) {
             return None;
         }
         let stores = self.fullness().into_iter().filter(|it| sources.contains(&it.store.id()));
         let from = stores.max_by_key(Fullness::rank)?.store.id();
-        let new = (self.target_for_new_peer(region, Some(from))?, self.ids.take()?);
+        let new = (better_place(from)?, self.ids.take()?);
         self.view.move_peer("move-to-better-location", region, from, new, Kind::REPLICA)
     }
 }

@@ -40,6 +40,15 @@ fn repairs_prefer_another_zone_to_an_emptier_store() {
 }
 
 #[test]
+fn suspect_store_is_the_last_choice_but_does_not_leave_its_zone_empty() {
+    let mut world = stores(&[("a", 1), ("a", 2), ("b", 5), ("b", 0), ("c", 0), ("c", 8)]);
+    store(&mut world, 5).learner_silent_at = Some(world.now);
+    assert_moves(repair(&mut world, &[1, 2, 3]), Kind::REPLICA, 2, 6);
+    store(&mut world, 6).learner_silent_at = Some(world.now);
+    assert_moves(repair(&mut world, &[1, 2, 3]), Kind::REPLICA, 2, 5);
+}
+
+#[test]
 fn with_too_few_zones_a_region_gets_all_replicas_on_different_hosts() {
     let mut world = stores(&[("a/1", 1), ("a/1", 0), ("a/2", 9), ("b/1", 5)]);
     assert_adds(repair(&mut world, &[1, 4]), Kind::REPLICA, 3);
