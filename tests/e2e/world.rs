@@ -67,17 +67,6 @@ impl World {
         stores.iter().find(|store| store.address == address).expect("the store has registered").id
     }
 
-    /// Returns the index of the store that leads a key's region.
-    pub(crate) async fn leader_of(&self, key: &[u8]) -> usize {
-        let scheduler = self.client.scheduler();
-        let leader = eventually("a leader", async || {
-            scheduler.region(key).await.unwrap().and_then(|found| found.leader)
-        })
-        .await;
-        let store = scheduler.store(leader.store_id).await.unwrap().expect("the leader's store");
-        self.cluster.index_of(&store.address)
-    }
-
     /// Returns the number of peers of each store, by the id of the store.
     pub(crate) async fn peers(&self) -> BTreeMap<u64, usize> {
         let mut peers = BTreeMap::new();

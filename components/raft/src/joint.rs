@@ -35,7 +35,7 @@ use crate::storage::Storage;
 impl<S: Storage> Core<S> {
     /// Returns the greatest value that a quorum has reached. `values` has one for each member.
     pub(crate) fn quorum_value(&self, values: impl Iterator<Item = (NodeId, u64)> + Clone) -> u64 {
-        let without = |absent: Option<NodeId>| {
+        let without = move |absent: Option<NodeId>| {
             let voters = values.clone().filter(|(id, _)| Some(*id) != absent);
             quorum::quorum_value(&mut voters.map(|(_, value)| value).collect::<Vec<_>>())
         };

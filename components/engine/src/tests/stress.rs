@@ -21,6 +21,9 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// One operation in a directory for its files. The number counts its calls.
 type Operation = fn(&Rocks, &Path, u32);
 
+/// All that one thread does.
+type Work = Box<dyn FnOnce(&Rocks, &Path) + Send>;
+
 const BACKGROUND: [(&str, Operation); 5] = [
     ("write", write),
     ("read", read),
@@ -84,7 +87,7 @@ fn concurrent_operations_do_not_deadlock() {
     let engine = Arc::new(engine.unwrap());
     let is_over = Arc::new(AtomicBool::new(false));
     // The threads are not scoped, because a thread that hangs could not be joined.
-    let spawn = |name: &str, work: Box<dyn FnOnce(&Rocks, &Path) + Send>| {
+    let spawn = |name: &str, work: Work| {
         let engine = Arc::clone(&engine);
         let dir = home.path().to_owned();
         Thread::spawn(name, &Alarm::ignored(), move || work(&engine, &dir)).unwrap()

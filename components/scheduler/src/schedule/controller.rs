@@ -285,9 +285,13 @@ fn command(
     replaced: Option<u64>,
 ) -> Option<Command> {
     let leader = region.leader?;
-    let replaces = replaced.and_then(|store| region.peer_on(store)).copied();
+    let old_peer = replaced.and_then(|store| region.peer_on(store)).copied();
     let change = |kind: ConfChangeType, peer: Peer| RegionHeartbeatResponse {
-        change_peer: Some(ChangePeer { peer: Some(peer), change_type: kind.into(), replaces }),
+        change_peer: Some(ChangePeer {
+            peer: Some(peer),
+            change_type: kind.into(),
+            replaces: old_peer,
+        }),
         ..RegionHeartbeatResponse::default()
     };
     let transfer = |to: u64| {
