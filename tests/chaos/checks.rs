@@ -89,12 +89,26 @@ impl Run {
         .await;
     }
 
-    /// The tasks whose names have this prefix must each complete another operation.
-    pub(crate) async fn expect_progress(&mut self, prefix: &str) {
+    /// Without the scheduler, raw puts must go on. Not every one can: a region that has just moved may have a leader that
+    /// the client has no route to.
+    pub(crate) async fn expect_raw_puts(&mut self) {
+        let puts = |run: &Run| -> u64 {
+            let tasks = run.load.successes().into_iter();
+            tasks.filter(|(name, _)| name.starts_with("registers")).map(|(_, count)| count).sum()
+        };
+        let before = puts(self);
+        self.until("a raw put succeeds", async |run| {
+            if puts(run) > before { Ok(()) } else { Err("all fail".to_owned()) }
+        })
+        .await;
+    }
+
+    /// Each task must complete another operation.
+    async fn expect_progress(&mut self) {
         let before = self.load.successes();
         self.until("the workloads make progress", async |run| {
             let mut stuck = run.load.successes();
-            stuck.retain(|task| task.0.starts_with(prefix) && before.contains(task));
+            stuck.retain(|task| before.contains(task));
             if stuck.is_empty() { Ok(()) } else { Err(format!("{stuck:?}")) }
         })
         .await;
@@ -117,7 +131,7 @@ impl Run {
     /// After a fault the cluster must become healthy, which includes that all replicas have caught up.
     pub(crate) async fn expect_recovery(&mut self) {
         self.expect_health().await;
-        self.expect_progress("").await;
+        self.expect_progress().await;
         self.site.count_hibernated();
     }
 

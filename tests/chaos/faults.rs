@@ -169,7 +169,7 @@ impl Run {
         self.site.cluster.kill_scheduler();
         self.site.kill(victim);
         self.let_pass(STATUS_DELAY).await;
-        self.expect_progress("registers").await;
+        self.expect_raw_puts().await;
         self.site.cluster.start_scheduler();
         self.site.restart(victim);
     }
