@@ -23,12 +23,15 @@ impl Process {
         Ok(Process { child: command.spawn()?, log, begin })
     }
 
-    /// Returns everything that the process has logged.
+    /// Returns the complete lines that the process has logged. It writes a line in several parts, and the start of a line
+    /// could end in the middle of an address.
     pub fn log(&self) -> String {
         let read = || {
             let length = self.log.metadata()?.len().saturating_sub(self.begin);
             let mut bytes = vec![0; usize::try_from(length).expect("a log fits into memory")];
             self.log.read_exact_at(&mut bytes, self.begin)?;
+            let complete = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+            bytes.truncate(complete);
             Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
         // Callers read the log repeatedly, so a failed read has the same effect as an empty log.
@@ -99,6 +102,15 @@ mod tests {
             Process::start(Command::new("sh").args(["-c", "echo a >&2"]), log).unwrap();
         assert!(process.wait().success());
         assert_eq!(process.log(), "a\n");
+    }
+
+    #[test]
+    fn a_log_omits_an_incomplete_line() {
+        let mut command = Command::new("sh");
+        command.args(["-c", "printf 'starting\\nserving, addr: 127.0' >&2"]);
+        let mut process = Process::start(&mut command, tempfile::tempfile().unwrap()).unwrap();
+        assert!(process.wait().success());
+        assert_eq!(process.log(), "starting\n");
     }
 
     #[test]
