@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tinykv_client::Client;
 use util::clock::{Clock, SystemClock};
 
 use crate::Run;
@@ -67,38 +68,31 @@ impl Run {
 
     /// Every region must take a put.
     pub(crate) async fn expect_writes(&mut self) {
-        let mut keys: Vec<Bytes> = self
-            .until("the scheduler knows the regions", async |run| {
-                let regions = run.site.client.scheduler().scan_regions(b"", b"", 0).await;
-                let regions = regions.map_err(|error| error.to_string())?;
-                // No workload uses such a key, and no key lies between it and the start of the region.
-                Ok(regions
-                    .iter()
-                    .map(|it| [&it.region.start_key, &b"\0"[..]].concat().into())
-                    .collect())
-            })
-            .await;
-        self.within(WRITE_TIMEOUT, "every region takes a write", async |run| {
-            let raw = run.site.client.raw();
+        let keys = self.key_of_each_region().await;
+        self.expect_puts(&self.site.client.clone(), keys).await;
+    }
+
+    pub(crate) async fn key_of_each_region(&mut self) -> Vec<Bytes> {
+        self.until("the scheduler knows the regions", async |run| {
+            let regions = run.site.client.scheduler().scan_regions(b"", b"", 0).await;
+            let regions = regions.map_err(|error| error.to_string())?;
+            // No workload uses such a key, and no key lies between it and the start of the region.
+            Ok(regions
+                .iter()
+                .map(|it| [&it.region.start_key, &b"\0"[..]].concat().into())
+                .collect())
+        })
+        .await
+    }
+
+    pub(crate) async fn expect_puts(&mut self, client: &Client, mut keys: Vec<Bytes>) {
+        let raw = client.raw();
+        self.within(WRITE_TIMEOUT, "every region takes a write", async |_| {
             let outcomes = join_all(keys.iter().map(|key| raw.put(key.clone(), "probe"))).await;
             let mut failures = outcomes.iter().map(Result::is_err);
             keys.retain(|_| failures.next().unwrap());
             let first_error = outcomes.into_iter().find_map(Result::err);
             first_error.map_or(Ok(()), |error| Err(format!("{keys:?}: {error}")))
-        })
-        .await;
-    }
-
-    /// Without the scheduler, raw puts must go on. Not every one can: a region that has just moved may have a leader that
-    /// the client has no route to.
-    pub(crate) async fn expect_raw_puts(&mut self) {
-        let puts = |run: &Run| -> u64 {
-            let tasks = run.load.successes().into_iter();
-            tasks.filter(|(name, _)| name.starts_with("registers")).map(|(_, count)| count).sum()
-        };
-        let before = puts(self);
-        self.until("a raw put succeeds", async |run| {
-            if puts(run) > before { Ok(()) } else { Err("all fail".to_owned()) }
         })
         .await;
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use test_cluster::DiskFault;
+use tinykv_client::Client;
 
 use crate::Run;
 use crate::load::Phase;
@@ -166,10 +167,14 @@ impl Run {
 
     /// Transactions need timestamps, but raw requests go on, even if a store dies as well.
     async fn kill_scheduler(&mut self, victim: usize) {
+        // A new client has current routes. In an old route, all replicas but the victim may have moved away.
+        let client = Client::connect(self.site.cluster.address()).await.unwrap();
+        let keys = self.key_of_each_region().await;
+        self.expect_puts(&client, keys.clone()).await;
         self.site.cluster.kill_scheduler();
         self.site.kill(victim);
         self.let_pass(STATUS_DELAY).await;
-        self.expect_raw_puts().await;
+        self.expect_puts(&client, keys).await;
         self.site.cluster.start_scheduler();
         self.site.restart(victim);
     }

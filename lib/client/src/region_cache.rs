@@ -55,6 +55,8 @@ struct Known {
 #[derive(Debug)]
 struct Entry {
     region: Arc<Region>,
+    /// The peers of `region`, and the leaders that stores have named since.
+    peers: Vec<Peer>,
     /// The index of the peer to call.
     peer_index: usize,
     /// The stores of the peers that have failed to respond since the region was cached.
@@ -79,16 +81,16 @@ impl RegionCache {
         let entry = known.at(key)?;
         if std::mem::take(&mut entry.is_suspect) {
             entry.silent.clear();
-            entry.peer_index = (entry.peer_index + 1) % entry.region.peers.len();
+            entry.peer_index = (entry.peer_index + 1) % entry.peers.len();
         }
         Some(entry.route())
     }
 
     /// Inserts a region. Returns the target of its requests, or `None` if the region has no peers.
     pub(crate) fn insert(&self, region: Region, leader: Option<Peer>) -> Option<Route> {
-        let peer_index = leader.and_then(|leader| index_of(&region, &leader)).unwrap_or_default();
+        let peer_index = leader.and_then(|it| index_of(&region.peers, &it)).unwrap_or_default();
         let entry = Entry::new(region, peer_index);
-        entry.region.peers.first()?;
+        entry.peers.first()?;
         let route = entry.route();
         self.known().put(entry);
         Some(route)
@@ -108,14 +110,18 @@ impl RegionCache {
         }
     }
 
-    /// Sets the leader of a region. If the cached region does not contain this peer, its members have
-    /// changed, and the region becomes suspect.
+    /// Sets the leader of a region, even if it has joined since the region was cached. Reads and writes do not depend on
+    /// the membership, so they need no help from the scheduler.
     pub(crate) fn set_leader(&self, route: &Route, leader: &Peer) {
         let mut known = self.known();
         let Some(entry) = known.entry(route) else { return };
-        match index_of(&entry.region, leader) {
-            Some(peer_index) => entry.peer_index = peer_index,
-            None => entry.is_suspect = true,
+        if let Some(index) = index_of(&entry.peers, leader) {
+            // A replica that has left a store and returned has a new id.
+            entry.peers[index] = *leader;
+            entry.peer_index = index;
+        } else {
+            entry.peer_index = entry.peers.len();
+            entry.peers.push(*leader);
         }
     }
 
@@ -124,9 +130,9 @@ impl RegionCache {
     pub(crate) fn next_peer(&self, route: &Route) {
         let mut known = self.known();
         match known.entry(route) {
-            Some(entry) if entry.region.peers.len() == 1 => entry.is_suspect = true,
+            Some(entry) if entry.peers.len() == 1 => entry.is_suspect = true,
             Some(entry) if entry.peer() == route.peer => {
-                entry.peer_index = (entry.peer_index + 1) % entry.region.peers.len();
+                entry.peer_index = (entry.peer_index + 1) % entry.peers.len();
             }
             Some(_) | None => {}
         }
@@ -138,7 +144,7 @@ impl RegionCache {
         let mut known = self.known();
         let Some(entry) = known.entry(route) else { return };
         entry.silent.insert(route.peer.store_id);
-        if entry.silent.len() >= entry.region.peers.len() {
+        if entry.silent.len() >= entry.peers.len() {
             entry.is_suspect = true;
         }
     }
@@ -211,11 +217,17 @@ impl Known {
 
 impl Entry {
     fn new(region: Region, peer_index: usize) -> Self {
-        Entry { region: Arc::new(region), peer_index, silent: BTreeSet::new(), is_suspect: false }
+        Entry {
+            peers: region.peers.clone(),
+            region: Arc::new(region),
+            peer_index,
+            silent: BTreeSet::new(),
+            is_suspect: false,
+        }
     }
 
     fn peer(&self) -> Peer {
-        self.region.peers[self.peer_index]
+        self.peers[self.peer_index]
     }
 
     fn route(&self) -> Route {
@@ -224,8 +236,8 @@ impl Entry {
 }
 
 /// Returns the index of a peer. Only the store id counts, because a region has one peer on each store.
-fn index_of(region: &Region, leader: &Peer) -> Option<usize> {
-    region.peers.iter().position(|peer| peer.store_id == leader.store_id)
+fn index_of(peers: &[Peer], leader: &Peer) -> Option<usize> {
+    peers.iter().position(|peer| peer.store_id == leader.store_id)
 }
 
 /// Returns whether a region is an older version of the other one.
@@ -293,6 +305,16 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_hint_is_followed_after_a_membership_change() {
+        let cache = RegionCache::default();
+        let route = cache.insert(region(2, "", "", 1), None).unwrap();
+        for leader in [Peer { id: 29, store_id: 9 }, Peer { id: 30, store_id: 2 }] {
+            cache.set_leader(&route, &leader);
+            assert_eq!(cache.find(b"a").unwrap().peer, leader);
+        }
+    }
+
+    #[test]
     fn updates_change_no_newer_entry() {
         let cache = RegionCache::default();
         let old = cache.insert(region(2, "", "", 1), None).unwrap();
@@ -312,8 +334,6 @@ mod tests {
         let new = cache.find(b"z").unwrap();
         cache.update(&new, vec![region(2, "", "", 1)]);
         assert_eq!(at(&cache, "z"), Some((2, 3)), "the store is outdated");
-        cache.set_leader(&new, &Peer { id: 29, store_id: 9 });
-        assert_eq!(at(&cache, "z"), None, "its members have changed");
 
         let mut young = region(5, "", "", 3);
         young.peers.truncate(1);
