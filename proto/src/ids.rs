@@ -76,6 +76,11 @@ impl metapb::Region {
 }
 
 impl metapb::Store {
+    /// Returns whether the store can work with one of this format. A rolling upgrade advances by one format at a time.
+    pub fn is_compatible_with(&self, format: u32) -> bool {
+        self.format.abs_diff(format) <= 1
+    }
+
     /// Returns the store's id.
     pub fn store_id(&self) -> StoreId {
         StoreId(self.id)

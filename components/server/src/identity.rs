@@ -71,16 +71,6 @@ impl Renewer {
         Ok(renewer)
     }
 
-    /// Renews the epoch until the future is dropped. A write may block the thread.
-    pub(crate) async fn run(&mut self, period: Duration, scheduler: &SchedulerAdapter) {
-        loop {
-            tokio::time::sleep(period).await;
-            if let Err(error) = self.renew(scheduler).await {
-                return scheduler.failure.report(&error.to_string());
-            }
-        }
-    }
-
     /// Outdates all copies of a store that acknowledges nothing any more.
     pub(crate) fn close(mut self, scheduler: &SchedulerAdapter) {
         if scheduler.failure.reason().is_none() {
@@ -89,8 +79,8 @@ impl Renewer {
         }
     }
 
-    /// An unreachable scheduler is no error. The heartbeats already log it.
-    async fn renew(&mut self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
+    /// The write may block the thread. An unreachable scheduler is no error: the heartbeats already log it.
+    pub(crate) async fn renew(&mut self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
         if scheduler.cut_off().is_on() {
             return Ok(());
         }

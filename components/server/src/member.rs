@@ -282,12 +282,26 @@ impl PeriodicTasks {
                 tokio::join!(
                     crate::collector::run(self.collector, &scheduler, &log),
                     self.watcher.run(&scheduler),
-                    self.copier.run(period, &scheduler),
-                    self.renewer.run(period, &scheduler),
+                    repeat(period, &scheduler, async || self.copier.copy(&scheduler).await),
+                    repeat(period, &scheduler, async || self.renewer.renew(&scheduler).await),
                 );
             });
             self.renewer.close(&scheduler);
         })
+    }
+}
+
+/// Runs a task periodically. Its first error stops the store.
+async fn repeat(
+    period: Duration,
+    scheduler: &SchedulerAdapter,
+    mut task: impl AsyncFnMut() -> Result<(), NodeError>,
+) {
+    loop {
+        tokio::time::sleep(period).await;
+        if let Err(error) = task().await {
+            return scheduler.failure.report(&error.to_string());
+        }
     }
 }
 
@@ -297,24 +311,18 @@ fn reject_incompatible_stores(
     address: &str,
     scheduler: &SchedulerAdapter,
 ) -> Result<(), NodeError> {
-    let is_incompatible = |store: &Store| store.format.abs_diff(engine::FORMAT) > 1;
+    let is_incompatible = |store: &Store| !store.is_compatible_with(engine::FORMAT);
     let find_running = async {
         let stores = scheduler.client.stores(false).await.ok()?;
         for store in stores.iter().filter(|it| is_incompatible(it) && it.address != address) {
+            if !scheduler.stores.admin().responds(store.id).await {
+                continue;
+            }
             // The store may have been upgraded meanwhile, so its record is read again.
-            if scheduler.stores.admin().responds(store.id).await
-                && scheduler
-                    .client
-                    .store(store.id)
-                    .await
-                    .ok()?
-                    .as_ref()
-                    .is_some_and(is_incompatible)
-            {
-                return Some(NodeError::IncompatibleStore {
-                    store: store.id,
-                    format: store.format,
-                });
+            let current = scheduler.client.store(store.id).await;
+            if current.ok().flatten().is_none_or(|store| is_incompatible(&store)) {
+                let format = store.format;
+                return Some(NodeError::IncompatibleStore { store: store.id, format });
             }
         }
         None

@@ -4,7 +4,6 @@
 //! would commit in the past, so the store stops.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use engine::{Cf, Durability, Engine, WriteBatch};
 use prost::Message as _;
@@ -36,18 +35,8 @@ impl Copier {
         Ok(copier)
     }
 
-    /// Renews the copy until the future is dropped. A write may block the thread.
-    pub(crate) async fn run(self, period: Duration, scheduler: &SchedulerAdapter) {
-        loop {
-            tokio::time::sleep(period).await;
-            if let Err(error) = self.copy(scheduler).await {
-                scheduler.failure.report(&error.to_string());
-                return;
-            }
-        }
-    }
-
-    async fn copy(&self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
+    /// Renews the copy. The write may block the thread.
+    pub(crate) async fn copy(&self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
         let Some(mut new) = scheduler.records().await else { return Ok(()) };
         new.schedulers.clone_from(&self.schedulers);
         let old = state::records_copy(&*self.kv)?.unwrap_or_default();

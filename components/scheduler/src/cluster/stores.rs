@@ -313,13 +313,14 @@ fn is_outdated(wanted: &metapb::Store, known: &metapb::Store) -> bool {
     recorded.current > claimed.previous && recorded.current != claimed.current
 }
 
-/// Checks that two stores understand each other's messages. So a cluster can be upgraded store by store, one format at
-/// a time.
+/// Checks that two stores understand each other's messages.
 fn check_format(wanted: &metapb::Store, other: &metapb::Store) -> Result<()> {
-    let (format, id, known) = (wanted.format, other.id, other.format);
-    if format.abs_diff(known) <= 1 {
+    let format = wanted.format;
+    if other.is_compatible_with(format) {
         return Ok(());
     }
+    let id = other.id;
+    let known = other.format;
     Err(Error::invalid(format!(
         "this store has format {format} and store {id} has format {known}, but the formats of two stores may differ by \
          at most 1; install the version of store {id}, or stop all stores and schedulers before you upgrade them"
