@@ -11,6 +11,8 @@
 //! [`separate`](Context::separate) only decreases it, so neither undoes the other. A store without labels is close to
 //! no other store.
 
+use std::collections::BTreeMap;
+
 use proto::metapb;
 
 use super::filter::StoreRole;
@@ -128,14 +130,14 @@ impl Context<'_> {
                 placement.closeness(store) < placement.present && placement.allows(store)
             })
         };
-        let sources: Vec<u64> =
-            region.stores().filter(|from| better_place(*from).is_some()).collect();
-        if sources.is_empty() || !region.is_healthy() || !self.view.may_add_peer(region) {
+        let targets: BTreeMap<u64, u64> =
+            region.stores().filter_map(|from| Some((from, better_place(from)?))).collect();
+        if targets.is_empty() || !region.is_healthy() || !self.view.may_add_peer(region) {
             return None;
         }
-        let stores = self.fullness().into_iter().filter(|it| sources.contains(&it.store.id()));
-        let from = stores.max_by_key(Fullness::rank)?.store.id();
-        let new = (better_place(from)?, self.ids.take()?);
+        let sources = self.fullness().into_iter().filter(|it| targets.contains_key(&it.store.id()));
+        let from = sources.max_by_key(Fullness::rank)?.store.id();
+        let new = (targets[&from], self.ids.take()?);
         self.view.move_peer("move-to-better-location", region, from, new, Kind::REPLICA)
     }
 }
