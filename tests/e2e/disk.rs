@@ -2,9 +2,26 @@
 //! region that depends on an almost full disk accepts nothing but deletes. If even these find no space, the store stops
 //! and reports the reason. It can start with its reserve, and with free space it works again and has a new reserve.
 
-use test_cluster::{Cluster, SmallDisk, eventually};
+use test_cluster::{Cluster, Settings, SmallDisk, eventually};
 
 use crate::world::{World, key, quick};
+
+/// Settings for one large region, whose writes reach their final files early.
+fn small_buffers() -> Settings {
+    let mut settings = quick();
+    settings.store.retain(|setting| !setting.contains("region-size"));
+    settings.store.extend([
+        "reserve=16MiB",
+        "engine.raft.write-buffer=1MiB",
+        "engine.kv.write-buffer=4MiB",
+    ]);
+    settings
+}
+
+fn incompressible(bytes: usize) -> Vec<u8> {
+    let mut rng = util::Rng::new(1);
+    (0..bytes / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect()
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
@@ -58,18 +75,12 @@ async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
     let home = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(home.path().join("disk"), "256m")
         .expect("only root can mount a file system");
-    let mut settings = quick();
-    settings.store.retain(|setting| !setting.contains("region-size"));
-    settings.store.extend([
-        "reserve=16MiB",
-        "engine.raft.write-buffer=1MiB",
-        "engine.kv.write-buffer=4MiB",
-    ]);
+    let settings = small_buffers();
     // The region has a single replica, so it depends on this disk.
     let mut world = World::with(Cluster::start(0, &settings)).await;
     let index = world.cluster.add_store_in(disk.path().join("data"));
-    let (raw, mut random) = (world.client.raw(), util::Rng::new(1));
-    let value: Vec<u8> = (0..1 << 17).flat_map(|_| random.next_u64().to_le_bytes()).collect();
+    let raw = world.client.raw();
+    let value = incompressible(1 << 20);
     let before = disk.free();
     for number in 0..32 {
         raw.put(key(number), value.clone()).await.unwrap();
@@ -101,13 +112,7 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     let home = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(home.path().join("disk"), "256m")
         .expect("only root can mount a file system");
-    let mut settings = quick();
-    settings.store.retain(|setting| !setting.contains("region-size"));
-    settings.store.extend([
-        "reserve=16MiB",
-        "engine.raft.write-buffer=1MiB",
-        "engine.kv.write-buffer=4MiB",
-    ]);
+    let settings = small_buffers();
     // The first store leads.
     let mut world = World::with(Cluster::start(0, &settings)).await;
     let index = world.cluster.add_store_in(disk.path().join("data"));
@@ -119,8 +124,8 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     let other = usize::try_from(disk.free() - (20 << 20)).unwrap();
     std::fs::write(disk.path().join("other"), vec![0; other]).unwrap();
     eventually("a warning", async || (!survives().await).then_some(())).await;
-    let (raw, mut random) = (client.raw(), util::Rng::new(1));
-    let value: Vec<u8> = (0..1 << 15).flat_map(|_| random.next_u64().to_le_bytes()).collect();
+    let raw = client.raw();
+    let value = incompressible(256 << 10);
     // This is twice the free space, and so many entries that the store will need a snapshot.
     for number in 0..160 {
         raw.put(key(number), value.clone()).await.unwrap();

@@ -150,6 +150,9 @@ fn regions(playground: &Playground) {
     assert_eq!((&status["summary"], &status["advice"]), (&summary.into(), &Value::Null));
     assert_eq!(status["survives_store_loss"], true);
     assert_eq!(status["problems"], Value::Array(Vec::new()));
+    // Balancing would undo the leader transfer below.
+    let (code, _, error) = playground.run("config set schedulers schedule.leader-schedule-limit=0");
+    assert_eq!(code, 0, "{error}");
     let parts = playground.json("split m");
     assert_eq!((&parts[0]["end"], &parts[1]["start"]), (&"m".into(), &"m".into()));
     let all = playground.until("regions", |all| {

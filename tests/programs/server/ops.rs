@@ -248,13 +248,18 @@ async fn ten_thousand_calls_at_once_are_answered_or_refused() {
         let mut client = TinyKvClient::new(channels[number % CONNECTIONS].clone());
         calls.spawn(async move {
             let value = Bytes::from(vec![b'v'; 4 << 10]);
-            let answer = client.raw_put(put(format!("key{number}"), value)).await;
-            (number, answer.expect("it is answered").into_inner())
+            (number, client.raw_put(put(format!("key{number}"), value)).await)
         });
     }
     let (mut written, mut refused) = (Vec::new(), 0);
     while let Some(answered) = calls.join_next().await {
         let (number, answer) = answered.expect("no call panics");
+        // On a busy machine this client can send a body so late that the store rejects the request.
+        if answer.as_ref().is_err_and(|status| status.metadata().contains_key(proto::NOT_DONE)) {
+            refused += 1;
+            continue;
+        }
+        let answer = answer.expect("it is answered").into_inner();
         assert_eq!(answer.error, "");
         match answer.region_error {
             None => written.push(number),
