@@ -182,6 +182,11 @@ impl Core {
         if region.peer_on(to).is_some() {
             return Err(Error::invalid(format!("region {id} already has a peer on store {to}")));
         }
+        // The check of the zones below would count a peer that is about to leave.
+        if region.meta.is_changing_peers() {
+            let text = format!("region {id} is in a membership change; try again when it is done");
+            return Err(Error::invalid(text));
+        }
         if !(ClusterView { cluster: &self.cluster, now }).may_add_peer(&region) {
             let text =
                 format!("region {id} is being repaired; wait until all its replicas respond");

@@ -70,6 +70,19 @@ fn no_move_brings_replicas_together() {
 }
 
 #[test]
+fn move_is_rejected_during_a_replacement() {
+    let mut world = stores(&[("a", 0), ("b", 0), ("c", 0), ("b", 0), ("a", 0)]);
+    let mut region = world.region(1, &[1, 2, 3, 4]);
+    let peers = &region.meta.peers;
+    let replacement = metapb::Replacement { outgoing: peers[1].id, incoming: peers[3].id };
+    region.meta.replacement = Some(replacement);
+    world.put(region);
+    // Store 4 shares its zone only until store 2 has left. Store 5 would share zone a for good.
+    let rejection = world.core.move_peer(1, (4, 5), world.now).unwrap_err().to_string();
+    assert!(rejection.contains("membership change"), "{rejection}");
+}
+
+#[test]
 fn a_merge_keeps_the_replicas_apart() {
     let mut world = stores(&[("a", 0), ("b", 0), ("c", 0), ("a", 0), ("b", 0)]);
     world.put_new(1, &[4, 1, 3]);
