@@ -46,7 +46,7 @@ impl Cluster {
         let old = self.regions.get(region.id()).cloned();
         self.check_is_not_stale(&region, old.as_deref())?;
         if old.as_ref().is_none_or(|old| old.leader.is_none()) {
-            self.prepared.collect(&region);
+            self.prepared.collect();
         }
         let region = Arc::new(region);
         let evicted = self.regions.put(Arc::clone(&region));

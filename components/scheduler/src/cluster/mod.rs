@@ -13,7 +13,6 @@ pub mod shortage;
 pub mod stores;
 pub mod tokens;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::metapb::{self, Region, StoreState};
@@ -22,7 +21,6 @@ use util::clock::Instant;
 use crate::error::{Error, Result};
 use crate::gc::Rounds;
 use holds::Holds;
-use region::RegionInfo;
 use regions::Regions;
 use stores::{Store, Stores};
 use tokens::Tokens;
@@ -105,8 +103,9 @@ impl Cluster {
         let is_collected = self.regions.covers_all_keys()
             && enough(prepared.regions, self.regions.len() as u64)
             && self.stores.iter().filter(|store| store.is_up()).all(|store| {
-                let collected = prepared.by_store.get(&store.id()).copied().unwrap_or_default();
-                enough(collected, self.regions.load(store.id()).regions)
+                // Peers move meanwhile, so a count from the first heartbeats might never be enough.
+                let all = self.regions.load(store.id()).regions;
+                enough(all - self.regions.leaderless_on(store.id()), all)
             });
         self.prepared.is_done = is_collected || now.since(prepared.start) > PREPARING_MAX;
         self.prepared.is_done
@@ -148,21 +147,17 @@ impl Cluster {
 pub struct Prepared {
     start: Instant,
     regions: u64,
-    by_store: BTreeMap<u64, u64>,
     is_done: bool,
 }
 
 impl Prepared {
     fn new(start: Instant) -> Self {
-        Prepared { start, regions: 0, by_store: BTreeMap::new(), is_done: false }
+        Prepared { start, regions: 0, is_done: false }
     }
 
     /// Counts a region after its first heartbeat.
-    pub fn collect(&mut self, region: &RegionInfo) {
+    pub fn collect(&mut self) {
         self.regions += 1;
-        for store in region.stores() {
-            *self.by_store.entry(store).or_default() += 1;
-        }
     }
 
     /// Returns the number of regions that have sent a heartbeat.

@@ -50,6 +50,7 @@ struct StoreRegions {
     pending: RegionSet,
     leader_mib: u64,
     follower_mib: u64,
+    leaderless: u64,
 }
 
 /// The load of a store.
@@ -204,6 +205,7 @@ impl Regions {
                 }
             } else if on_store.followers.insert(region.id()) {
                 on_store.follower_mib += region.size_mib;
+                on_store.leaderless += u64::from(region.leader.is_none());
             }
         }
         for peer in &region.pending {
@@ -229,6 +231,7 @@ impl Regions {
             }
             if on_store.followers.remove(id) {
                 on_store.follower_mib -= region.size_mib;
+                on_store.leaderless -= u64::from(region.leader.is_none());
             }
             on_store.pending.remove(id);
             if on_store.is_empty() {
@@ -246,6 +249,11 @@ impl Regions {
             leader_mib: on_store.leader_mib,
             region_mib: on_store.leader_mib + on_store.follower_mib,
         })
+    }
+
+    /// Returns the number of regions on a store whose leader is unknown.
+    pub fn leaderless_on(&self, store: u64) -> u64 {
+        self.stores.get(&store).map_or(0, |on_store| on_store.leaderless)
     }
 
     /// Returns the regions with a peer on a store.

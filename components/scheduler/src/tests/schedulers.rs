@@ -365,6 +365,19 @@ mod coordinator {
     }
 
     #[test]
+    fn peer_that_moves_after_a_restart_does_not_delay_operators() {
+        let mut world = leading([2, 0, 0, 0]);
+        leaderless_regions(&mut world, (1..=2).map(|id| (id, [1, 2, 3])));
+        heartbeat(&mut world, 1);
+        let mut moved = world.known(1);
+        moved.meta.peers[2].store_id = 4;
+        world.core.cluster.region_heartbeat(moved).unwrap();
+        assert!(!world.core.cluster.is_prepared(world.now));
+        heartbeat(&mut world, 2);
+        assert!(world.core.cluster.is_prepared(world.now));
+    }
+
+    #[test]
     fn missing_heartbeats_delay_operators_for_five_minutes_at_most() {
         let mut world = World::new(3);
         leaderless_regions(&mut world, (1..=10).map(|id| (id, [1, 2, 3])));
