@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use tinykv_client::Client;
+use proto::metapb::Region;
+use tinykv_client::{Client, Error};
 use util::clock::{Clock, SystemClock};
 
 use crate::Run;
@@ -21,6 +21,17 @@ const POLL_PERIOD: Duration = Duration::from_millis(200);
 
 /// Events without which a run proves too little, as the stores log them.
 const EVENTS: [&str; 3] = ["region split", "regions merged", "snapshot installed"];
+
+/// Puts a key into each region. Keeps the regions in which that fails, and returns the first error.
+pub(crate) async fn probe(client: &Client, regions: &mut Vec<Region>) -> Option<Error> {
+    // No workload uses such a key, and no key lies between it and the start of the region.
+    let key = |region: &Region| [&region.start_key, &b"\0"[..]].concat();
+    let raw = client.raw();
+    let outcomes = join_all(regions.iter().map(|region| raw.put(key(region), "probe"))).await;
+    let mut failures = outcomes.iter().map(Result::is_err);
+    regions.retain(|_| failures.next().unwrap());
+    outcomes.into_iter().find_map(Result::err)
+}
 
 impl Run {
     async fn poll(&mut self) {
@@ -68,33 +79,21 @@ impl Run {
 
     /// Every region must take a put.
     pub(crate) async fn expect_writes(&mut self) {
-        let keys = self.key_of_each_region().await;
-        self.expect_puts(&self.site.client.clone(), keys).await;
-    }
-
-    pub(crate) async fn key_of_each_region(&mut self) -> Vec<Bytes> {
-        self.until("the scheduler knows the regions", async |run| {
-            let regions = run.site.client.scheduler().scan_regions(b"", b"", 0).await;
-            let regions = regions.map_err(|error| error.to_string())?;
-            // No workload uses such a key, and no key lies between it and the start of the region.
-            Ok(regions
-                .iter()
-                .map(|it| [&it.region.start_key, &b"\0"[..]].concat().into())
-                .collect())
-        })
-        .await
-    }
-
-    pub(crate) async fn expect_puts(&mut self, client: &Client, mut keys: Vec<Bytes>) {
-        let raw = client.raw();
-        self.within(WRITE_TIMEOUT, "every region takes a write", async |_| {
-            let outcomes = join_all(keys.iter().map(|key| raw.put(key.clone(), "probe"))).await;
-            let mut failures = outcomes.iter().map(Result::is_err);
-            keys.retain(|_| failures.next().unwrap());
-            let first_error = outcomes.into_iter().find_map(Result::err);
-            first_error.map_or(Ok(()), |error| Err(format!("{keys:?}: {error}")))
+        let mut regions = self.regions().await;
+        self.within(WRITE_TIMEOUT, "every region takes a write", async |run| {
+            let error = probe(&run.site.client, &mut regions).await;
+            error.map_or(Ok(()), |error| Err(format!("{regions:?}: {error}")))
         })
         .await;
+    }
+
+    pub(crate) async fn regions(&mut self) -> Vec<Region> {
+        self.until("the scheduler knows the regions", async |run| {
+            let found = run.site.client.scheduler().scan_regions(b"", b"", 0).await;
+            let found = found.map_err(|error| error.to_string())?;
+            Ok(found.into_iter().map(|it| it.region).collect())
+        })
+        .await
     }
 
     /// Each task must complete another operation.

@@ -9,6 +9,7 @@ use test_cluster::DiskFault;
 use tinykv_client::Client;
 
 use crate::Run;
+use crate::checks::probe;
 use crate::load::Phase;
 use crate::site::{DOWN_TIME, ON_SMALL_DISK, STORES, Site, ZONES};
 
@@ -169,14 +170,27 @@ impl Run {
     async fn kill_scheduler(&mut self, victim: usize) {
         // A new client has current routes. In an old route, all replicas but the victim may have moved away.
         let client = Client::connect(self.site.cluster.address()).await.unwrap();
-        let keys = self.key_of_each_region().await;
-        self.expect_puts(&client, keys.clone()).await;
+        let mut regions = self.regions().await;
+        probe(&client, &mut regions.clone()).await;
         self.site.cluster.kill_scheduler();
         self.site.kill(victim);
         self.let_pass(STATUS_DELAY).await;
-        self.expect_puts(&client, keys).await;
+        // The first put may find its connection broken, and is not retried.
+        probe(&client, &mut regions).await;
+        let error = probe(&client, &mut regions).await;
         self.site.cluster.start_scheduler();
         self.site.restart(victim);
+        // After a split or a merge at a raw key, only the scheduler tells a client the new range.
+        self.until("each failed put is explained by a split or a merge", async |run| {
+            let current = run.regions().await;
+            regions.retain(|old| {
+                current
+                    .iter()
+                    .any(|it| it.id == old.id && it.epoch().is_same_range_as(&old.epoch()))
+            });
+            if regions.is_empty() { Ok(()) } else { Err(format!("{regions:?}: {error:?}")) }
+        })
+        .await;
     }
 
     async fn disturb_disk(&mut self, victim: usize, fault: DiskFault) {
