@@ -139,6 +139,8 @@ impl Run {
 
     /// Ends the load, and checks what needs a quiet cluster.
     pub(crate) async fn finish(&mut self) {
+        // In a short run, the load may not have caused a merge yet.
+        let events = self.expect_events().await;
         let end = self.site.client.scheduler().timestamp().await.unwrap();
         self.load.set_phase(Phase::Over);
         self.until("the workloads end", async |run| {
@@ -159,24 +161,25 @@ impl Run {
         .await;
         self.site.ctl("backup backup").expect("liveness: a backup succeeds");
         self.expect_health().await;
-        self.expect_coverage().await;
-    }
-
-    async fn expect_coverage(&mut self) {
-        let counts = self
-            .until("the run has reached all cases", async |run| {
-                run.site.count_hibernated();
-                let logs: String = run.site.cluster.logs().map(|(_, log)| log).collect();
-                let mut counts =
-                    EVENTS.map(|event| (event, logs.matches(event).count() as u64)).to_vec();
-                counts.push(("hibernated regions", run.site.peak_hibernated));
-                let is_complete = counts.iter().all(|(_, count)| *count > 0);
-                if is_complete { Ok(counts) } else { Err(format!("{counts:?}")) }
-            })
-            .await;
+        self.until("a region has hibernated", async |run| {
+            run.site.count_hibernated();
+            if run.site.peak_hibernated > 0 { Ok(()) } else { Err("none has".to_owned()) }
+        })
+        .await;
         let operations: u64 = self.load.successes().iter().map(|(_, count)| count).sum();
         let memory = self.site.peak_memory_mib;
         self.site
-            .note(&format!("clean: {operations} operations, at most {memory} MiB, {counts:?}"));
+            .note(&format!("clean: {operations} operations, at most {memory} MiB, {events:?}"));
+    }
+
+    /// Returns how often each of the [`EVENTS`] has happened.
+    async fn expect_events(&mut self) -> [(&'static str, usize); EVENTS.len()] {
+        self.until("the run has reached all cases", async |run| {
+            let logs: String = run.site.cluster.logs().map(|(_, log)| log).collect();
+            let counts = EVENTS.map(|event| (event, logs.matches(event).count()));
+            let is_complete = counts.iter().all(|(_, count)| *count > 0);
+            if is_complete { Ok(counts) } else { Err(format!("{counts:?}")) }
+        })
+        .await
     }
 }

@@ -282,7 +282,7 @@ impl Run {
 
     /// The other clients pause, because their writes would flush the memtable that collects the range tombstones.
     async fn trim_storm(&mut self) {
-        const DELETES: u32 = 12_000;
+        const DELETES: u32 = 16_000;
         const AT_ONCE: u32 = 200;
         self.load.set_phase(Phase::Idle);
         let raw = self.site.client.raw();
@@ -290,7 +290,8 @@ impl Run {
             let trim = |end| raw.delete_range("storm/", format!("storm/{:08}", end + 1));
             let outcomes = join_all((first..first + AT_ONCE).map(trim)).await;
             assert!(outcomes.iter().any(Result::is_ok), "liveness: {:?}", outcomes[0]);
-            raw.get("other").await.expect("liveness: other keys stay readable");
+            // A read fragments the tombstones of its store. This key follows the range, and so shares its region.
+            raw.get("storm0").await.expect("liveness: other keys stay readable");
             self.site.check_stores();
         }
         self.load.set_phase(Phase::Running);

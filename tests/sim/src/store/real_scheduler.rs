@@ -292,7 +292,9 @@ impl Simulation {
     /// with faults.
     fn send(&mut self, real_scheduler: &mut RealScheduler, command: &Command) -> Verdict {
         let Some((header, admin)) = admin(&command.message) else { return Ok(()) };
-        if let Some(region) = real_scheduler.core.cluster.regions.get(header.region.get()) {
+        // A later report of the same batch may have changed the region. The store then rejects the command.
+        let region = real_scheduler.core.cluster.regions.get(header.region.get());
+        if let Some(region) = region.filter(|region| region.epoch() == header.epoch) {
             votes::check(&region.meta, &admin, REPLICAS)?;
         }
         let kind = match &admin {

@@ -51,6 +51,11 @@ fn a_removal_that_overtakes_a_merge_keeps_the_version_of_the_region() {
 }
 
 #[test]
+fn stale_command_of_the_scheduler_is_no_violation() {
+    check(vec![1_798_276_854_150], |seed| store::run_in(SCHEDULED, seed, LINES));
+}
+
+#[test]
 fn new_groups_violate_no_property() {
     check(new_seeds(30), |seed| raft::run(seed, raft::STEPS, raft::LINES));
 }
