@@ -4,9 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use test_cluster::DiskFault;
-use tinykv_client::Client;
+use tinykv_client::{Client, Error};
 
 use crate::Run;
 use crate::checks::probe;
@@ -33,6 +32,8 @@ pub(crate) enum Fault {
     KillAll,
     SchedulerAway,
     SlowDisk,
+    /// Flushes begin slowly on all stores, as under heavy load, so that they race with the ingestion of snapshots.
+    SlowFlush,
     HungDisk,
     /// The disk hangs until the watchdog has ended the process.
     DeadDisk,
@@ -47,7 +48,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 18] = [
+    pub(crate) const ALL: [Fault; 19] = [
         Fault::Challenge,
         Fault::Kill,
         Fault::Outage,
@@ -58,6 +59,7 @@ impl Fault {
         Fault::KillAll,
         Fault::SchedulerAway,
         Fault::SlowDisk,
+        Fault::SlowFlush,
         Fault::HungDisk,
         Fault::DeadDisk,
         Fault::AlmostFullDisk,
@@ -92,6 +94,7 @@ impl Run {
             Fault::KillAll => self.kill_all(),
             Fault::SchedulerAway => self.kill_scheduler(victim).await,
             Fault::SlowDisk => self.disturb_disk(victim, DiskFault::Slow).await,
+            Fault::SlowFlush => self.slow_down_flushes().await,
             Fault::HungDisk => self.disturb_disk(victim, DiskFault::Hung).await,
             Fault::DeadDisk => self.lose_disk(victim, DiskFault::Hung).await,
             Fault::FullDisk => self.lose_disk(victim, DiskFault::NoSpace).await,
@@ -206,6 +209,14 @@ impl Run {
         self.site.is_faulty[victim] = false;
     }
 
+    /// No store counts as faulty, so none may hang.
+    async fn slow_down_flushes(&mut self) {
+        (0..STORES).for_each(|index| self.site.set_disk(index, DiskFault::SlowFlush));
+        self.let_pass(Duration::from_secs(15)).await;
+        self.expect_writes().await;
+        (0..STORES).for_each(|index| self.site.set_disk(index, DiskFault::None));
+    }
+
     /// The store must exit by itself while the fault lasts, and say why.
     async fn lose_disk(&mut self, victim: usize, fault: DiskFault) {
         self.site.is_faulty[victim] = true;
@@ -214,7 +225,7 @@ impl Run {
         let (code, log) = self.expect_exit(victim).await;
         match fault {
             DiskFault::NoSpace => assert_eq!(code, Some(NO_SPACE)),
-            DiskFault::None | DiskFault::Slow | DiskFault::Hung => {
+            DiskFault::None | DiskFault::Slow | DiskFault::SlowFlush | DiskFault::Hung => {
                 assert!(code == Some(1) && log.contains("has made no progress"), "{code:?}");
             }
         }
@@ -282,17 +293,18 @@ impl Run {
 
     /// The other clients pause, because their writes would flush the memtable that collects the range tombstones.
     async fn trim_storm(&mut self) {
-        const DELETES: u32 = 16_000;
-        const AT_ONCE: u32 = 200;
+        const DELETES: u32 = 10_000;
         self.load.set_phase(Phase::Idle);
         let raw = self.site.client.raw();
-        for first in (0..DELETES).step_by(AT_ONCE as usize) {
-            let trim = |end| raw.delete_range("storm/", format!("storm/{:08}", end + 1));
-            let outcomes = join_all((first..first + AT_ONCE).map(trim)).await;
-            assert!(outcomes.iter().any(Result::is_ok), "liveness: {:?}", outcomes[0]);
-            // A read fragments the tombstones of its store. This key follows the range, and so shares its region.
-            raw.get("storm0").await.expect("liveness: other keys stay readable");
-            self.site.check_stores();
+        // One at a time, because the engine joins the range deletes of a batch.
+        for end in 1..=DELETES {
+            let trimmed = raw.delete_range("storm/", format!("storm/{end:08}")).await;
+            assert!(trimmed.as_ref().err().is_none_or(Error::is_undetermined), "{trimmed:?}");
+            if end.is_multiple_of(500) {
+                // A read fragments the tombstones of its store. This key follows the range, and so shares its region.
+                raw.get("storm0").await.expect("liveness: other keys stay readable");
+                self.site.check_stores();
+            }
         }
         self.load.set_phase(Phase::Running);
     }

@@ -4,6 +4,7 @@
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
+#include <fnmatch.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -12,7 +13,7 @@
 #include <unistd.h>
 
 // As `DiskFault` in src/machine.rs.
-enum { NONE, SLOW, HUNG, NO_SPACE };
+enum { NONE, SLOW, HUNG, NO_SPACE, SLOW_FLUSH };
 
 static const char no_fault = NONE;
 static const volatile char *fault = &no_fault;
@@ -42,7 +43,14 @@ static int fails(int file) {
     return 1;
 }
 
+static int is_kv_wal(int file) {
+    char link[64], path[4096] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    return readlink(link, path, sizeof path - 1) > 0 && fnmatch("*/kv/*.log", path, 0) == 0;
+}
+
 static int sync_file(long call, int file) {
+    if (*fault == SLOW_FLUSH && is_kv_wal(file)) usleep(60000);
     if (*fault == SLOW) usleep(200000);
     return fails(file) ? -1 : (int)syscall(call, file);
 }

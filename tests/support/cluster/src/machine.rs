@@ -81,6 +81,8 @@ pub enum DiskFault {
     Hung,
     /// They fail with `ENOSPC`.
     NoSpace,
+    /// The sync of the kv engine's write-ahead log, with which each flush begins, takes 60 ms.
+    SlowFlush,
 }
 
 impl DiskFault {
