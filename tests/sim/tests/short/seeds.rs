@@ -56,6 +56,11 @@ fn stale_command_of_the_scheduler_is_no_violation() {
 }
 
 #[test]
+fn late_learner_on_a_tombstone_store_is_removed() {
+    check(vec![1_798_277_606_021], |seed| store::run_in(SCHEDULED, seed, LINES));
+}
+
+#[test]
 fn new_groups_violate_no_property() {
     check(new_seeds(30), |seed| raft::run(seed, raft::STEPS, raft::LINES));
 }
