@@ -70,7 +70,7 @@ audit:
 	@$(CARGO) deny --version >/dev/null 2>&1 || $(CARGO) install --locked cargo-deny
 	$(CARGO) deny --workspace check licenses bans sources
 	@if $(CARGO) deny fetch db; then $(CARGO) deny --workspace check advisories; \
-	else echo "Left out: the list of known weaknesses cannot be reached."; fi
+	else echo "Skipped: the advisory database is unreachable."; fi
 
 test: packages etcd ## unit tests, the course, some seeds, real clusters
 	@scripts/first-build "$(TARGET_DIR)" "15 to 30"
