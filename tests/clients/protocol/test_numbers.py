@@ -26,6 +26,8 @@ KNOWN = {
     "schedulerpb.StoreStats.is_slow = 110: unused",
     "schedulerpb.StoreStats.calls = 120: unused",
     "schedulerpb.StoreStats.hot_regions = 121: unused",
+    # Our own, in the response to the registration of a store.
+    "schedulerpb.ErrorType.STORE_OUTDATED = 100: unused",
     # PD has dropped or renamed these since the course copied them.
     "schedulerpb.GetRegionResponse.slaves = 4: unused",
     "schedulerpb.ScanRegionsResponse.regions = 2: region_metas",
