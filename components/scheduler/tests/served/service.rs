@@ -115,7 +115,10 @@ async fn project3c_concurrent_handle_region() {
         streams.push(stream);
         if let [first] = &mut streams[..] {
             // The region has one of three replicas, so its leader receives a command to add a peer.
-            let command = first.answers.message().await.unwrap().unwrap();
+            // While the lesson is unsolved, no command comes.
+            let timeout = Duration::from_secs(30);
+            let command = tokio::time::timeout(timeout, first.answers.message()).await;
+            let command = command.expect("the scheduler sends a command").unwrap().unwrap();
             assert!(command.change_peer.is_some(), "{command:?}");
         }
     }
