@@ -251,12 +251,13 @@ async fn ten_thousand_calls_at_once_are_answered_or_refused() {
             (number, client.raw_put(put(format!("key{number}"), value)).await)
         });
     }
-    let (mut written, mut refused) = (Vec::new(), 0);
+    let mut written = Vec::new();
+    let mut rejected = 0;
     while let Some(answered) = calls.join_next().await {
         let (number, answer) = answered.expect("no call panics");
         // On a busy machine this client can send a body so late that the store rejects the request.
         if answer.as_ref().is_err_and(|status| status.metadata().contains_key(proto::NOT_DONE)) {
-            refused += 1;
+            rejected += 1;
             continue;
         }
         let answer = answer.expect("it is answered").into_inner();
@@ -265,11 +266,11 @@ async fn ten_thousand_calls_at_once_are_answered_or_refused() {
             None => written.push(number),
             Some(error) => {
                 assert!(error.message.contains("busy"), "{}", error.message);
-                refused += 1;
+                rejected += 1;
             }
         }
     }
-    assert_eq!(written.len() + refused, CALLS);
+    assert_eq!(written.len() + rejected, CALLS);
     assert!(!written.is_empty());
     let mut client = TinyKvClient::new(channels[0].clone());
     for number in written {
