@@ -63,7 +63,7 @@ groups:
         annotations: {summary: "The Raft thread of a store is almost always working."}
 
       - alert: TinyKVLimitReached
-        expr: rate(tinykv_limit_refused_total[1m]) > 0 or rate(tinyscheduler_limit_refused_total[1m]) > 0
+        expr: rate(tinykv_limit_rejected_total[1m]) > 0 or rate(tinyscheduler_limit_rejected_total[1m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "Clients reach a limit, and repeat their requests."}

@@ -69,7 +69,7 @@ pub(crate) async fn registers(mut task: Task, history: Arc<History>) {
                 task.count_success();
             }
             Err(error) if error.is_undetermined() => {}
-            Err(_) => history.registers.lock().refused(index, begun),
+            Err(_) => history.registers.lock().rejected(index, begun),
         }
     }
 }

@@ -237,7 +237,7 @@ impl Cluster {
         let Some(region) = self.scheduler().region_by_id(region) else { return };
         let command = Command::Admin(Admin::TransferLeader { to });
         match self.ask_leader(&region, command, REQUEST_LIMIT).await {
-            // Where it is refused, one is under way already, or the region has changed meanwhile.
+            // Where it is rejected, one is under way already, or the region has changed meanwhile.
             Some(
                 Ok(CommandResponse::Admin(AdminResponse::TransferLeader))
                 | Err(RegionError::Busy(_) | RegionError::EpochNotMatch { .. }),

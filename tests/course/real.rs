@@ -46,7 +46,7 @@ impl Runner for SnapshotSender {
     }
 }
 
-/// Snapshots that wait to be copied; more are refused, and requested again.
+/// Snapshots that wait to be copied; more are rejected, and requested again.
 const FILES_WAITING: usize = 64;
 
 const UNPOISONED: &str = "no thread panics while it tells of a panic";

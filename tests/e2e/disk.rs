@@ -71,7 +71,7 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
+async fn an_almost_full_disk_rejects_data_accepts_deletes_and_recovers() {
     let home = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(home.path().join("disk"), "256m")
         .expect("only root can mount a file system");
@@ -89,12 +89,12 @@ async fn an_almost_full_disk_refuses_data_accepts_deletes_and_recovers() {
     let other = before - (90 << 20);
     eventually("short logs", async || (disk.free() > other + (40 << 20)).then_some(())).await;
     std::fs::write(disk.path().join("other"), vec![0; usize::try_from(other).unwrap()]).unwrap();
-    let refusal = format!("the disk of store {} is almost full", world.store_id(index).await);
-    let error = eventually("a refusal", async || raw.put("k", "v").await.err()).await;
-    assert!(error.to_string().contains(&refusal) && !error.is_undetermined(), "{error}");
+    let rejection = format!("the disk of store {} is almost full", world.store_id(index).await);
+    let error = eventually("a rejection", async || raw.put("k", "v").await.err()).await;
+    assert!(error.to_string().contains(&rejection) && !error.is_undetermined(), "{error}");
     let mut txn = world.client.begin().await.unwrap();
     txn.put("k", "v").unwrap();
-    assert!(txn.commit().await.unwrap_err().to_string().contains(&refusal));
+    assert!(txn.commit().await.unwrap_err().to_string().contains(&rejection));
 
     let mut txn = world.client.begin().await.unwrap();
     txn.delete("k").unwrap();

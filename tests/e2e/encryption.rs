@@ -79,12 +79,12 @@ async fn all_certificates_are_replaced_under_load_and_no_write_fails() {
     let mut world = World { cluster, client };
     world.wait_for_replicas().await;
 
-    let refused = Client::connect(world.cluster.address()).await;
-    let refused = refused.err().expect("it has no certificate").to_string();
-    assert!(refused.contains("does not encrypt its connections"), "{refused}");
-    let refused = world.client.scheduler().put_store(&proto::metapb::Store::default()).await;
-    let refused = refused.expect_err("a client is no store").to_string();
-    assert!(refused.contains("the certificate does not permit"), "{refused}");
+    let rejected = Client::connect(world.cluster.address()).await;
+    let rejected = rejected.err().expect("it has no certificate").to_string();
+    assert!(rejected.contains("does not encrypt its connections"), "{rejected}");
+    let rejected = world.client.scheduler().put_store(&proto::metapb::Store::default()).await;
+    let rejected = rejected.expect_err("a client is no store").to_string();
+    assert!(rejected.contains("the certificate does not permit"), "{rejected}");
 
     let load = Load::start(&world.client);
     load.wait_for_writes(50).await;

@@ -15,7 +15,7 @@
 //! | `encryption` | all certificates are replaced; encryption is switched on in a running cluster |
 //! | `proxy` | all servers are restarted with new certificates, and a store is added, under the load of a client without certificates |
 //!
-//! After each event, all acknowledged writes must exist, and all refused writes must not. A write with an unknown
+//! After each event, all acknowledged writes must exist, and all rejected writes must not. A write with an unknown
 //! outcome may exist or not.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]

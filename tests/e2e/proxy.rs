@@ -39,7 +39,7 @@ async fn a_client_without_certificates_uses_an_encrypted_cluster_and_no_write_fa
     let load = Load::start(&world.client);
     load.wait_for_writes(50).await;
 
-    // After the second restart, the servers refuse the certificate with which the proxy has started.
+    // After the second restart, the servers reject the certificate with which the proxy has started.
     let authority = certificates.authority.rotate(SystemClock.wall()).unwrap();
     load.wait_for_writes(50).await;
     let certificates = Certificates::of(folder.path(), authority, Role::Admin);

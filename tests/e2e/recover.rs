@@ -41,8 +41,8 @@ async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys(
         let arguments = ["recover", dir, "--yes", "--lost", lost];
         Command::new(program("tinykv-ctl")).args(arguments).output().unwrap()
     };
-    let refused = yes(&lost[0].to_string());
-    assert!(!refused.status.success(), "the other store may still have the data");
+    let rejected = yes(&lost[0].to_string());
+    assert!(!rejected.status.success(), "the other store may still have the data");
     let done = yes(&format!("{},{}", lost[0], lost[1]));
     let done = String::from_utf8(done.stdout).unwrap();
     assert!(done.contains("`store forget`"), "{done}");

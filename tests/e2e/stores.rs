@@ -36,8 +36,8 @@ async fn a_new_store_gets_its_share_and_a_removed_store_loses_no_data() {
     })
     .await;
     let leaving = world.store_id(0).await;
-    let refused = store(&world, "remove", leaving).unwrap_err();
-    assert!(refused.contains("have no store to move to"), "{refused}");
+    let rejected = store(&world, "remove", leaving).unwrap_err();
+    assert!(rejected.contains("have no store to move to"), "{rejected}");
     let index = world.cluster.add_store();
     let new = world.store_id(index).await;
     eventually("the new store to get its share", async || {
@@ -67,8 +67,8 @@ async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
     let (first, second) = (world.store_id(0).await, world.store_id(1).await);
     eventually("a store without leaders", async || store(&world, "drain", first).ok()).await;
     assert_eq!(leaders(&world, first).await, 0);
-    let refused = store(&world, "drain", second).unwrap_err();
-    assert!(refused.contains("would lose its majority"), "{refused}");
+    let rejected = store(&world, "drain", second).unwrap_err();
+    assert!(rejected.contains("would lose its majority"), "{rejected}");
 
     // The scheduler remembers the change, although it and the store restart.
     world.cluster.stop_store(0);
@@ -81,8 +81,8 @@ async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
     assert_eq!(leaders(&world, first).await, 0);
     store(&world, "resume", first).unwrap();
 
-    let refused = store(&world, "forget", second).unwrap_err();
-    assert!(refused.contains("is not down"), "{refused}");
+    let rejected = store(&world, "forget", second).unwrap_err();
+    assert!(rejected.contains("is not down"), "{rejected}");
     world.cluster.kill_store(1);
     eventually("the scheduler to forget the store", async || store(&world, "forget", second).ok())
         .await;

@@ -266,7 +266,7 @@ impl World<'_> {
             assert_eq!(found, self.backups.complete[name].content, "M1: {name} has changed");
         } else {
             assert!(!self.backups.is_intact(name), "M1: {name} can no longer be restored");
-            self.history.count("restore: refuses damage", true);
+            self.history.count("restore: rejects damage", true);
         }
     }
 
@@ -285,7 +285,7 @@ impl World<'_> {
         }
         let output = command.finish().await;
         let found = self.spare.read().await;
-        assert!(output.is_some() || found.is_empty(), "a refused restore has written {found:?}");
+        assert!(output.is_some() || found.is_empty(), "a rejected restore has written {found:?}");
         let deletes: Vec<_> = found.keys().map(|key| (key.clone(), None)).collect();
         self.spare.write(&deletes).await;
         output.map(|_| found)

@@ -29,7 +29,7 @@ pub(crate) const CASES: &[&str] = &[
     "backup: after damage",
     "backup: deletes others",
     "restore: killed",
-    "restore: refuses damage",
+    "restore: rejects damage",
     "recover: killed",
     "recover: a key is older",
     "recover: a key has no replica",

@@ -93,7 +93,7 @@ impl World<'_> {
         self.rng.pick(&stores).copied()
     }
 
-    /// Runs a command that may be refused.
+    /// Runs a command that may be rejected.
     pub(crate) async fn change(&mut self, command: &'static str, arguments: &str) {
         let output = self.ctl(&format!("{command} {arguments}")).finish().await;
         self.history.count(command, output.is_some());

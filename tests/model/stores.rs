@@ -78,7 +78,7 @@ impl World<'_> {
             until("the scheduler to forget a store", async || {
                 let status = self.main.client.scheduler().store_status(store).await?;
                 status.filter(|status| status.silent_seconds > 0).ok_or("it is not down")?;
-                Ok(self.ctl(&format!("store forget {store}")).finish().await.ok_or("refused")?)
+                Ok(self.ctl(&format!("store forget {store}")).finish().await.ok_or("rejected")?)
             })
             .await;
             self.set_state(store, State::Forgotten);

@@ -69,9 +69,9 @@ async fn the_safe_point_advances_by_itself_but_waits_for_an_open_transaction() {
     open.put("other", "late").unwrap();
     open.commit().await.unwrap();
 
-    let refused =
-        eventually("a refusal", async || client.snapshot(start).get("k").await.err()).await;
-    assert!(refused.to_string().contains("safe point"), "{refused}");
+    let rejected =
+        eventually("a rejection", async || client.snapshot(start).get("k").await.err()).await;
+    assert!(rejected.to_string().contains("safe point"), "{rejected}");
     let mut etcd = KvClient::new(channel(cluster.address()).await);
     eventually("the key of TinySQL", async || {
         let key = "/tidb/store/gcworker/saved_safe_point".into();

@@ -109,8 +109,8 @@ async fn a_write_removes_an_expired_pessimistic_lock_whose_owner_then_fails() {
         pessimistic_actions: vec![PessimisticAction::DoPessimisticCheck.into()],
         ..one_phase(context, 1, start)
     };
-    let refused = other.kv_prewrite(late).await.unwrap().into_inner();
-    assert!(refused.errors[0].conflict.is_some(), "{refused:?}");
+    let rejected = other.kv_prewrite(late).await.unwrap().into_inner();
+    assert!(rejected.errors[0].conflict.is_some(), "{rejected:?}");
 }
 
 #[tokio::test]
@@ -121,13 +121,13 @@ async fn reads_during_one_phase_commits_get_no_lock_and_are_repeatable() {
     let mut timestamps = TinySql::connect(cluster.address()).await;
     let (next, mut seen) = (Cell::new(1), Vec::new());
     let writer = async {
-        let mut refusals = 0;
+        let mut rejections = 0;
         while next.get() < ROWS {
             let request = one_phase(context.clone(), next.get(), timestamps.timestamp().await);
             let response = other.kv_prewrite(request).await.unwrap().into_inner();
             // A store is busy if its timestamp is late.
-            if response.region_error.is_some() && refusals < 10_000 {
-                refusals += 1;
+            if response.region_error.is_some() && rejections < 10_000 {
+                rejections += 1;
                 continue;
             }
             assert!(response.one_pc_commit_ts > 0, "{response:?}");

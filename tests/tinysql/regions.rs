@@ -59,11 +59,11 @@ async fn send_once(
 async fn after_a_split_the_error_contains_both_regions() {
     let (_cluster, mut sql, before, at) = split(quick()).await;
     let first = sql.locate(b"t").await;
-    let refused = send_once(&mut sql, &before, b"t0001", at).await;
-    let regions = refused.epoch_not_match.clone().expect("its epoch is old").current_regions;
+    let rejected = send_once(&mut sql, &before, b"t0001", at).await;
+    let regions = rejected.epoch_not_match.clone().expect("its epoch is old").current_regions;
     assert!(regions.len() > 1, "TinySQL needs both regions: {regions:?}");
     sql.forget_regions();
-    sql.handle_error(&before, &refused);
+    sql.handle_error(&before, &rejected);
     for key in [name(0), name(299)] {
         assert_eq!(sql.get(key.as_bytes(), at).await.len(), 1 << 10);
     }
@@ -115,8 +115,8 @@ async fn after_a_merge_the_errors_of_both_regions_lead_to_the_merged_one() {
     ctl(["merge", &right.region.id.to_string()]);
 
     assert!(send_once(&mut sql, &right, b"x", at).await.region_not_found.is_some());
-    let refused = send_once(&mut sql, &left, b"a", at).await;
-    let regions = refused.epoch_not_match.expect("its epoch is old").current_regions;
+    let rejected = send_once(&mut sql, &left, b"a", at).await;
+    let regions = rejected.epoch_not_match.expect("its epoch is old").current_regions;
     assert!(regions.len() == 1 && regions[0].end_key.is_empty(), "{regions:?}");
     let written = sql.commit(&[put("y", "3"), put("b", "4")]).await.unwrap();
     assert_eq!(sql.scan(b"a", written).await.len(), 4);
@@ -133,15 +133,15 @@ async fn a_request_to_the_wrong_store_or_region_gets_a_specific_error() {
     let request =
         GetRequest { context: Some(wrong.context()), key: Bytes::from_static(b"t"), version: now };
     let mut stub = sql.stub(known.peer().store_id).await.unwrap();
-    let refused = stub.kv_get(request).await.unwrap().into_inner().region_error.unwrap();
-    let store = refused.store_not_match.expect("the store has another id");
+    let rejected = stub.kv_get(request).await.unwrap().into_inner().region_error.unwrap();
+    let store = rejected.store_not_match.expect("the store has another id");
     let stores = (wrong.peer().store_id, known.peer().store_id);
     assert_eq!((store.request_store_id, store.actual_store_id), stores);
 
     let mut unknown = known.clone();
     unknown.region.id += 1000;
-    let refused = send_once(&mut sql, &unknown, b"t", now).await;
-    assert_eq!(refused.region_not_found.unwrap().region_id, unknown.region.id);
+    let rejected = send_once(&mut sql, &unknown, b"t", now).await;
+    assert_eq!(rejected.region_not_found.unwrap().region_id, unknown.region.id);
 }
 
 /// Sends a request to all three peers. One must serve it, and the others must name it as the leader.

@@ -49,9 +49,9 @@ async fn only_another_cluster_is_a_mismatch() {
     let right = sql.header;
     sql.header = Some(RequestHeader { cluster_id: 7 });
     let request = GetStoreRequest { header: sql.header, store_id: 1 };
-    let refused = sql.scheduler().get_store(request).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().starts_with("mismatch cluster id"), "{refused}");
+    let rejected = sql.scheduler().get_store(request).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::FailedPrecondition);
+    assert!(rejected.message().starts_with("mismatch cluster id"), "{rejected}");
     let request = GetStoreRequest { header: right, store_id: 999 };
     let unknown = sql.scheduler().get_store(request).await;
     let unknown =

@@ -87,7 +87,7 @@ pub(crate) struct CachedRegion {
 }
 
 impl CachedRegion {
-    /// Panics if a boundary is not a complete key, because TinySQL refuses such a region.
+    /// Panics if a boundary is not a complete key, because TinySQL rejects such a region.
     fn new(region: Region, leader_store: Option<u64>) -> Self {
         assert!(!region.peers.is_empty(), "TinySQL fails without peers: {region:?}");
         let (start, end) = (decoded(&region.start_key), decoded(&region.end_key));

@@ -169,8 +169,8 @@ async fn a_lock_mutation_changes_no_value_and_conflicts_with_older_transactions(
     let at = sql.commit(&[lock]).await.unwrap();
     assert_eq!(sql.read("t1", at).await.value, "v");
     assert_eq!(sql.page("t", at).await.len(), 1);
-    let refused = sql.commit_since(early, &[put("t1", "w")]).await.unwrap_err();
-    assert_eq!(refused.conflict.unwrap().conflict_ts, at);
+    let rejected = sql.commit_since(early, &[put("t1", "w")]).await.unwrap_err();
+    assert_eq!(rejected.conflict.unwrap().conflict_ts, at);
 }
 
 /// After the rollback of a transaction, its late requests must fail, even for keys that it has never locked.

@@ -85,7 +85,7 @@ pub fn answer(
     };
     match outcome {
         Ok(data) => Ok(Response { data: data.into(), ..Response::default() }),
-        Err(error) => refused(error, Bytes::new()),
+        Err(error) => rejected(error, Bytes::new()),
     }
 }
 
@@ -153,11 +153,11 @@ fn failed_plan(error: Error, session: Session) -> storage::Result<Response> {
     let shown = tipb::Error { code: error.code(), msg: error.to_string() };
     let warnings = session.into_warnings();
     let response = SelectResponse { error: Some(shown), warnings, ..SelectResponse::default() };
-    refused(error, response.encode_to_vec().into())
+    rejected(error, response.encode_to_vec().into())
 }
 
 /// Returns the response for an error, or the error itself if it is not caused by the request.
-fn refused(error: Error, data: Bytes) -> storage::Result<Response> {
+fn rejected(error: Error, data: Bytes) -> storage::Result<Response> {
     let text = error.to_string();
     let error = match error {
         Error::Storage(error) => error,

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_is_nested_too_deeply_is_refused() {
+    fn a_payload_that_is_nested_too_deeply_is_rejected() {
         // Written from the innermost message outwards, hence backwards.
         let mut deep = Vec::new();
         for _ in 0..1_000_000 {
@@ -293,7 +293,7 @@ mod tests {
         }
         let nested = Bytes::from(nested.encode_to_vec());
         let mut memory = Memory::new(usize::MAX, &Unlimited);
-        let refused = decode::<tipb::Expr>(&nested, &EXPR, "no plan", &mut memory).unwrap_err();
-        assert!(refused.to_string().contains("nested too deeply"), "{refused}");
+        let rejected = decode::<tipb::Expr>(&nested, &EXPR, "no plan", &mut memory).unwrap_err();
+        assert!(rejected.to_string().contains("nested too deeply"), "{rejected}");
     }
 }

@@ -1,7 +1,7 @@
 //! Checks and converts the plans of TinySQL.
 //!
 //! A plan is a chain: a scan, an optional selection, and an optional aggregation, top N or limit.
-//! TinySQL sends no other plans. This module refuses all others, and the error names the
+//! TinySQL sends no other plans. This module rejects all others, and the error names the
 //! unsupported part. So the code that executes a plan can rely on it: all columns and arguments
 //! exist.
 

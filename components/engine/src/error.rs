@@ -77,7 +77,7 @@ impl Error {
         matches!(self, Error::Corrupt { .. })
     }
 
-    /// Returns whether the engine refuses all calls.
+    /// Returns whether the engine rejects all calls.
     pub fn is_poisoned(&self) -> bool {
         matches!(self, Error::Poisoned { .. })
     }

@@ -9,7 +9,7 @@
 //!                  crash(keep = 1) cuts here, and the disk holds a b c d afterwards
 //! ```
 //!
-//! [`Faulty::crash`] returns the engine that a restarted process would open. The old engine refuses
+//! [`Faulty::crash`] returns the engine that a restarted process would open. The old engine rejects
 //! all calls, so that code from before the crash can no longer write.
 
 use std::fmt::Debug;
@@ -69,7 +69,7 @@ impl Faulty {
     }
 
     /// Simulates a power failure. The oldest `keep` unsynced batches survive, and the others are
-    /// lost. Returns the engine that a new process opens; this engine refuses all further calls.
+    /// lost. Returns the engine that a new process opens; this engine rejects all further calls.
     #[must_use = "the engine that crashed takes no further calls"]
     pub fn crash(&self, keep: usize) -> Faulty {
         self.poison.set("the process was stopped by a crash");

@@ -1,4 +1,4 @@
-//! An engine that has failed refuses all further calls.
+//! An engine that has failed rejects all further calls.
 
 use std::sync::OnceLock;
 

@@ -123,7 +123,7 @@ impl Candidate {
             | Body::PreVoteResponse { .. }
             | Body::Beat
             | Body::AppendAccept { .. }
-            | Body::AppendRefuse { .. }
+            | Body::AppendReject { .. }
             | Body::HeartbeatResponse { .. }
             | Body::Commit { .. }
             | Body::ReadIndexResponse { .. } => {}

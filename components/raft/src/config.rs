@@ -71,14 +71,14 @@ pub struct Config {
     /// storage.
     pub cache_bytes_max: u64,
     /// Maximum bytes of proposals that the leader has not yet handed out for applying. At the
-    /// limit, the leader refuses proposals with [`Busy`](crate::Error::Busy), but it always accepts
+    /// limit, the leader rejects proposals with [`Busy`](crate::Error::Busy), but it always accepts
     /// a single proposal.
     pub pending_bytes_max: u64,
     /// Maximum bytes of committed entries that are handed out and not yet reported as applied. At
     /// the limit, the node hands out no more entries, but it always hands out a single entry.
     pub applying_bytes_max: u64,
     /// Maximum number of reads that wait for a round of heartbeats. At the limit, the leader
-    /// refuses reads with `Busy`.
+    /// rejects reads with `Busy`.
     pub pending_reads_max: usize,
     /// The number of ticks after which the leader considers a snapshot lost if it receives neither
     /// a response nor a report. If the driver does not report the progress, the value must be larger

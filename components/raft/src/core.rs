@@ -215,7 +215,7 @@ impl<S: Storage> Core<S> {
         if granted {
             self.vote = Some(candidate);
         } else if is_free {
-            mark!("vote refused: the log is behind");
+            mark!("vote rejected: the log is behind");
         }
         self.send(candidate, Body::VoteResponse { granted });
         Ok(granted)
@@ -225,7 +225,7 @@ impl<S: Storage> Core<S> {
     /// does not bind this node, so it may grant pre-votes to several candidates.
     pub(crate) fn pre_vote(&mut self, candidate: NodeId, term: Term, last: Position) -> Result<()> {
         let granted = term > self.term && self.log.is_up_to_date(last)?;
-        // A granted pre-vote carries the requested term. A refusal carries the term of this node,
+        // A granted pre-vote carries the requested term. A rejection carries the term of this node,
         // so that a candidate with an older term learns of it.
         let term = if granted { term } else { self.term };
         let body = Body::PreVoteResponse { granted };

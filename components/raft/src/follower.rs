@@ -77,7 +77,7 @@ impl Follower {
             Body::RequestPreVote { last } => core.pre_vote(from, term, last)?,
 
             // Only a leader can handle these requests. The follower forwards a request that any
-            // leader may answer. It refuses proposals, so that only one node can know the result of
+            // leader may answer. It rejects proposals, so that only one node can know the result of
             // a proposal.
             Body::Propose { .. } => return Err(Error::NotLeader { leader: self.leader }),
             body @ (Body::TransferLeader | Body::ReadIndex { .. }) => {
@@ -95,7 +95,7 @@ impl Follower {
             // that is over.
             Body::Beat
             | Body::AppendAccept { .. }
-            | Body::AppendRefuse { .. }
+            | Body::AppendReject { .. }
             | Body::HeartbeatResponse { .. }
             | Body::VoteResponse { .. }
             | Body::Commit { .. }
@@ -138,17 +138,17 @@ pub(crate) fn append(
         core.send(leader, Body::AppendAccept { match_index });
     } else {
         let hint = core.log.find_conflict_by_term(base.index, base.term)?;
-        core.send(leader, Body::AppendRefuse { base_index: base.index, hint });
+        core.send(leader, Body::AppendReject { base_index: base.index, hint });
     }
     Ok(())
 }
 
-/// Refuses an append while the node does not know the members. The log does not contain the
-/// founding members, so the node would count the votes of the wrong ones. After this refusal of
+/// Rejects an append while the node does not know the members. The log does not contain the
+/// founding members, so the node would count the votes of the wrong ones. After this rejection of
 /// index 0, the leader sends a snapshot, which lists all members.
 fn request_snapshot(core: &mut Core<impl Storage>, leader: NodeId, base: Position) {
     mark!("append before the members are known");
-    core.send(leader, Body::AppendRefuse { base_index: base.index, hint: Position::default() });
+    core.send(leader, Body::AppendReject { base_index: base.index, hint: Position::default() });
 }
 
 fn heartbeat(core: &mut Core<impl Storage>, leader: NodeId, commit: Index, round: u64) {

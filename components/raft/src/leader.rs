@@ -142,8 +142,8 @@ impl Leader {
                     self.send_timeout_now(core);
                 }
             }
-            Body::AppendRefuse { base_index, hint } => {
-                self.on_append_refuse(core, from, base_index, hint)?;
+            Body::AppendReject { base_index, hint } => {
+                self.on_append_reject(core, from, base_index, hint)?;
             }
             Body::HeartbeatResponse { round, is_installing, lease_duration } => {
                 self.on_heartbeat_response(core, from, (round, lease_duration), is_installing);
@@ -182,7 +182,7 @@ impl Leader {
         let entry = Entry { entry_type: entry_type.into(), data, ..Entry::default() };
         let bytes = entry_bytes(&entry);
         if self.pending_bytes > 0 && self.pending_bytes + bytes > core.config.pending_bytes_max {
-            mark!("proposal refused: too much is pending");
+            mark!("proposal rejected: too much is pending");
             return Err(Error::Busy { limit: "pending-bytes-max" });
         }
         if entry_type == EntryType::EntryConfChange {
@@ -266,9 +266,9 @@ impl Leader {
         Ok(is_news)
     }
 
-    /// Handles the refusal of an append after `base_index`, so that the next append to `from` begins
+    /// Handles the rejection of an append after `base_index`, so that the next append to `from` begins
     /// earlier. The logs may be equal up to `hint`.
-    fn on_append_refuse(
+    fn on_append_reject(
         &mut self,
         core: &mut Core<impl Storage>,
         from: NodeId,
@@ -279,7 +279,7 @@ impl Leader {
         // The follower has already skipped the terms that this log cannot have there. Now the
         // leader skips the terms that the follower's log cannot have (paper, end of section 5.3).
         let hint = core.log.find_conflict_by_term(hint.index, hint.term)?;
-        progress.refused(base_index, hint);
+        progress.rejected(base_index, hint);
         self.is_dirty = true;
         Ok(())
     }
@@ -356,7 +356,7 @@ impl Leader {
         context: Bytes,
     ) -> Result<()> {
         if self.reads.len() >= core.config.pending_reads_max {
-            mark!("read refused: too many are pending");
+            mark!("read rejected: too many are pending");
             return Err(Error::Busy { limit: "pending-reads-max" });
         }
         self.reads.add(from, context);
@@ -412,7 +412,7 @@ impl Leader {
     }
 
     /// Starts a leader transfer to `transferee` (thesis, section 3.10). From now on the leader
-    /// refuses proposals, so that the transferee can catch up. If the transferee does not become
+    /// rejects proposals, so that the transferee can catch up. If the transferee does not become
     /// leader within an election timeout, the leader cancels the transfer.
     fn transfer_to(&mut self, core: &mut Core<impl Storage>, transferee: NodeId) {
         if self.transfer.as_ref().is_some_and(|transfer| transfer.to == transferee) {

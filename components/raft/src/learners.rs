@@ -14,7 +14,7 @@
 //! ```text
 //!   1 has failed     promote 4 │ x
 //!   2 and 3          promote 4          have applied it, and need three votes of four
-//!   4                promote 4 │ x      refuses them, and takes itself for a learner
+//!   4                promote 4 │ x      rejects them, and takes itself for a learner
 //! ```
 //!
 //! So a learner that is asked for a vote asks the candidate what is committed ([`Body::Commit`]).

@@ -36,8 +36,8 @@
 //! Each entry has an index, the term of the leader that created it, and usually a command. The pair
 //! of index and term, a [`Position`], identifies the log up to there: if two logs have the same
 //! position, they are equal up to it. To preserve this property, each append names the position just
-//! before its new entries, and a follower refuses the append if its log does not have that position.
-//! In the drawing, node 3 refuses the entries after 5@2 and answers that the logs may agree at 4@1.
+//! before its new entries, and a follower rejects the append if its log does not have that position.
+//! In the drawing, node 3 rejects the entries after 5@2 and answers that the logs may agree at 4@1.
 //! The leader then sends the entries after 3@1, and node 3 replaces its x by them.
 //!
 //! An entry is *committed* once it cannot be lost any more. State machines apply only committed
@@ -61,9 +61,9 @@
 //! ```
 //!
 //! A follower waits for a random number of ticks before it campaigns, so usually one follower
-//! campaigns before the others. A voter refuses a candidate whose log is behind its own (the order of
+//! campaigns before the others. A voter rejects a candidate whose log is behind its own (the order of
 //! [`Position`] *is* this comparison). Any two majorities share a member, so at least one voter of
-//! every winner has each committed entry, and this voter refuses a candidate without the entry. So a
+//! every winner has each committed entry, and this voter rejects a candidate without the entry. So a
 //! new leader has every committed entry. It may lack an entry that a majority has stored but that is
 //! not committed; see the next section.
 //!
@@ -176,7 +176,7 @@
 //! - *Snapshots.* [`Storage::snapshot`] may take time. The transport reports with
 //!   [`RawNode::report_snapshot`] whether it has delivered a snapshot.
 //! - *Transport.* `eraftpb::Message::from` converts a [`Message`] for the network, and
-//!   `Message::try_from` converts it back and refuses malformed messages. After an error from
+//!   `Message::try_from` converts it back and rejects malformed messages. After an error from
 //!   [`RawNode::step`] the message is dropped, and the node is still usable unless the error is
 //!   [`Error::Storage`].
 //!
@@ -202,10 +202,10 @@
 //!
 //! - *Changes of several members at once.* A change adds or removes one member, or
 //!   [replaces one by another](joint).
-//! - *Proposals through a follower.* A follower refuses a proposal and names the leader. If a follower
+//! - *Proposals through a follower.* A follower rejects a proposal and names the leader. If a follower
 //!   forwarded proposals, a client could not know whether its command was executed.
 //! - *Byzantine members.* Each node trusts the senders of its messages to be members that follow the
-//!   protocol. A node refuses messages that contradict the protocol if it notices the contradiction.
+//!   protocol. A node rejects messages that contradict the protocol if it notices the contradiction.
 //! - *Recovery of a lost disk under the same id.* The other members rely on the votes and
 //!   acknowledgements of that id. A node without its disk must return as a new member.
 

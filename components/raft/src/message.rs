@@ -116,7 +116,7 @@ pub enum Body {
     /// From a leader to a follower: appends entries after `base`. Without entries, the message asks
     /// whether the logs are equal up to `base`, or sends a newer commit index.
     Append {
-        /// The position before the entries. The follower refuses the append if its log does not
+        /// The position before the entries. The follower rejects the append if its log does not
         /// have this position.
         base: Position,
         /// The next entries, without a gap.
@@ -132,8 +132,8 @@ pub enum Body {
     },
     /// The follower's log does not have the position `base`. This is also the response to a leader
     /// of an earlier term, which learns of the later term from this message.
-    AppendRefuse {
-        /// The index of the refused `base`.
+    AppendReject {
+        /// The index of the rejected `base`.
         base_index: Index,
         /// The last position, at or before that index, up to which the two logs may be equal.
         hint: Position,
@@ -225,7 +225,7 @@ impl Body {
             | Body::RequestPreVote { .. }
             | Body::PreVoteResponse { .. }
             | Body::Append { .. }
-            | Body::AppendRefuse { .. }
+            | Body::AppendReject { .. }
             | Body::Snapshot { .. }
             | Body::Heartbeat { .. }
             | Body::Commit { .. }
@@ -276,8 +276,8 @@ impl fmt::Display for Body {
                 write!(f, "append base={base} {} commit={commit}", Entries(entries))
             }
             Body::AppendAccept { match_index } => write!(f, "accept match={match_index}"),
-            Body::AppendRefuse { base_index, hint } => {
-                write!(f, "refuse base={base_index} hint={hint}")
+            Body::AppendReject { base_index, hint } => {
+                write!(f, "reject base={base_index} hint={hint}")
             }
             Body::Snapshot { snapshot } => {
                 write!(f, "snapshot {}", Position::of_snapshot(snapshot))

@@ -8,7 +8,7 @@
 //!                 accepted                      the leader has deleted the entries
 //!      ┌─────────────────────────► Replicate ───────────────┐
 //!    Probe ◄───────────────────────────┘                     ▼
-//!      ▲     refused, or unreachable                     Snapshot
+//!      ▲     rejected, or unreachable                     Snapshot
 //!      └──────────────────────────────────────────────────────┘
 //!          accepted (next state: Replicate), failed, or no answer for too long
 //! ```
@@ -186,38 +186,38 @@ impl Progress {
         is_news
     }
 
-    /// Handles the refusal of an append after `base_index`. The logs may be equal up to `hint`.
-    pub(crate) fn refused(&mut self, base_index: Index, hint: Position) {
+    /// Handles the rejection of an append after `base_index`. The logs may be equal up to `hint`.
+    pub(crate) fn rejected(&mut self, base_index: Index, hint: Position) {
         self.mark_active();
         match &mut self.state {
-            // The refusal is old: the member has accepted a later append since.
+            // The rejection is old: the member has accepted a later append since.
             ProgressState::Replicate { .. } if base_index <= self.match_index => {
-                mark!("stale refusal while replicating");
+                mark!("stale rejection while replicating");
             }
             ProgressState::Replicate { .. } => {
                 self.next_index = self.match_index + 1;
                 self.probe();
             }
             ProgressState::Probe { .. } if base_index + 1 != self.next_index => {
-                mark!("stale refusal while probing");
+                mark!("stale rejection while probing");
             }
             ProgressState::Probe { .. } => {
-                // An append after index 0 fits every log. The member refuses it only if it does not
+                // An append after index 0 fits every log. The member rejects it only if it does not
                 // know the members.
                 self.needs_snapshot = base_index == 0;
                 let next_index = base_index.min(hint.index + 1).max(self.match_index + 1);
                 if next_index == self.next_index && !self.needs_snapshot {
-                    // The member refuses entries that it has acknowledged. It would refuse the same
+                    // The member rejects entries that it has acknowledged. It would reject the same
                     // append again, so the leader waits for the next heartbeat response before it
                     // repeats the append.
-                    mark!("refusal of accepted entries");
+                    mark!("rejection of accepted entries");
                     self.wait();
                 } else {
                     self.next_index = next_index;
                     self.probe();
                 }
             }
-            ProgressState::Snapshot { .. } => mark!("refusal while a snapshot is in flight"),
+            ProgressState::Snapshot { .. } => mark!("rejection while a snapshot is in flight"),
         }
     }
 
@@ -418,34 +418,34 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_moves_next_index_to_the_hint_but_not_below_the_match_index() {
+    fn a_rejection_moves_next_index_to_the_hint_but_not_below_the_match_index() {
         let mut probing = Progress::new(2, 9);
-        probing.refused(8, Position { index: 3, term: 1 });
+        probing.rejected(8, Position { index: 3, term: 1 });
         assert_eq!(probing.next_index, 4);
         let mut replicating = replicating();
         replicating.sent_append(&[entry(6)], 0);
-        replicating.refused(6, Position { index: 1, term: 1 });
+        replicating.rejected(6, Position { index: 1, term: 1 });
         assert_eq!(replicating.next_index, 6);
         assert_eq!(replicating.state, ProgressState::Probe { is_waiting: false });
     }
 
     #[test]
-    fn an_old_refusal_has_no_effect() {
+    fn an_old_rejection_has_no_effect() {
         let mut replicating = replicating();
-        replicating.refused(4, Position::default());
+        replicating.rejected(4, Position::default());
         assert_eq!(replicating.state, ProgressState::Replicate { inflights: Inflights::default() });
         let mut probing = Progress::new(2, 4);
-        probing.refused(8, Position::default());
+        probing.rejected(8, Position::default());
         assert_eq!(probing.next_index, 4);
-        assert_eq!(mark::hits("stale refusal while replicating"), 1);
-        assert_eq!(mark::hits("stale refusal while probing"), 1);
+        assert_eq!(mark::hits("stale rejection while replicating"), 1);
+        assert_eq!(mark::hits("stale rejection while probing"), 1);
     }
 
     #[test]
     fn any_response_resets_silent_ticks() {
         let answers: [fn(&mut Progress); 3] = [
             |progress| _ = progress.accepted(5),
-            |progress| progress.refused(5, Position::default()),
+            |progress| progress.rejected(5, Position::default()),
             |progress| progress.heartbeat_answered(5, &config()),
         ];
         for answer in answers {
@@ -462,7 +462,7 @@ mod tests {
     fn a_snapshot_without_a_response_is_considered_lost() {
         let mut progress = Progress::new(2, 1);
         progress.sent_snapshot(7);
-        progress.refused(3, Position::default());
+        progress.rejected(3, Position::default());
         (0..2).for_each(|_| progress.tick(&config()));
         progress.snapshot_progressed();
         (0..2).for_each(|_| progress.tick(&config()));
@@ -471,7 +471,7 @@ mod tests {
         assert_eq!((progress.next_index, mark::hits("snapshot considered lost")), (1, 1));
         progress.heartbeat_answered(9, &config());
         assert!(progress.wants_append(9, 9, &config()));
-        assert_eq!(mark::hits("refusal while a snapshot is in flight"), 1);
+        assert_eq!(mark::hits("rejection while a snapshot is in flight"), 1);
     }
 
     #[test]

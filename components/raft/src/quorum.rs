@@ -2,7 +2,7 @@
 //!
 //! All guarantees of Raft rely on one fact: any two majorities of the same group share a member. A
 //! member that has helped to commit an entry is therefore a voter in every later election, and
-//! refuses a candidate that does not have the entry.
+//! rejects a candidate that does not have the entry.
 
 /// Returns how many of `members` are a majority. The result for an empty group is one, so an empty
 /// group never has a majority.
@@ -31,17 +31,17 @@ pub fn quorum_value(values: &mut [u64]) -> u64 {
 pub enum VoteResult {
     /// A majority has granted its vote.
     Won,
-    /// The candidate can no longer win, because too many members have refused.
+    /// The candidate can no longer win, because too many members have rejected.
     Lost,
     /// More responses are needed.
     Pending,
 }
 
 /// Returns the result of an election among `members`.
-pub fn vote_result(members: usize, granted: usize, refused: usize) -> VoteResult {
+pub fn vote_result(members: usize, granted: usize, rejected: usize) -> VoteResult {
     if granted >= majority(members) {
         VoteResult::Won
-    } else if members.saturating_sub(refused) < majority(members) {
+    } else if members.saturating_sub(rejected) < majority(members) {
         VoteResult::Lost
     } else {
         VoteResult::Pending
@@ -96,11 +96,11 @@ mod tests {
             ((5, 2, 2), Pending),
             ((0, 0, 0), Lost),
         ];
-        for ((members, granted, refused), want) in table {
+        for ((members, granted, rejected), want) in table {
             assert_eq!(
-                vote_result(members, granted, refused),
+                vote_result(members, granted, rejected),
                 want,
-                "{members} {granted} {refused}"
+                "{members} {granted} {rejected}"
             );
         }
     }

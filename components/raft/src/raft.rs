@@ -106,7 +106,7 @@ impl<S: Storage> Raft<S> {
     fn answer_old_term(&mut self, message: &Message) -> Result<()> {
         let Message { from, term, body, .. } = message;
         if body.is_from_leader() {
-            let body = Body::AppendRefuse { base_index: 0, hint: Position::default() };
+            let body = Body::AppendReject { base_index: 0, hint: Position::default() };
             self.core.send(*from, body);
         } else if let Body::RequestVote { .. } = body {
             self.core.send(*from, Body::VoteResponse { granted: false });
@@ -216,7 +216,7 @@ impl<S: Storage> Raft<S> {
             self.core.respect_lease(self.lease_ticks_left());
         }
         if let Some(obstacle) = self.core.obstacle(forced)? {
-            mark!("campaign refused");
+            mark!("campaign rejected");
             debug!(self.core.logger, "not campaigning"; "reason" => format!("{obstacle:?}"));
             self.reset_timeout();
             return Ok(());

@@ -151,7 +151,7 @@ impl<S: Storage> RawNode<S> {
         self.raft.tick()
     }
 
-    /// Handles a message from another node. The node refuses local messages, messages for another
+    /// Handles a message from another node. The node rejects local messages, messages for another
     /// node, and messages that claim to be from this node.
     pub fn step(&mut self, message: Message) -> Result<()> {
         let Message { from, to, ref body, .. } = message;
@@ -184,7 +184,7 @@ impl<S: Storage> RawNode<S> {
         self.raft.propose(EntryType::EntryNormal, data.into())
     }
 
-    /// Proposes to add, remove or [replace](crate::joint) one member. The node refuses an unknown
+    /// Proposes to add, remove or [replace](crate::joint) one member. The node rejects an unknown
     /// type of change, because it would be decoded as another type.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<Position> {
         if change.node_id == 0 {

@@ -43,7 +43,7 @@ pub trait Storage {
     /// needs time for this starts to build one, and returns
     /// [`SnapshotPending`](StorageError::SnapshotPending) until it is complete. The snapshot should
     /// have the current state. It must not be from before its receiver became a member, because the
-    /// receiver would refuse it each time.
+    /// receiver would reject it each time.
     fn snapshot(&mut self, at_least: Index) -> Result<Snapshot, StorageError>;
 }
 

@@ -1,7 +1,7 @@
 //! Conversion between a [`Message`] and its protobuf record, [`eraftpb::Message`].
 //!
 //! The record has the fields of all types of messages, and a peer could send any combination. This
-//! file refuses invalid records, so that the rest of the crate can rely on the fields of a
+//! file rejects invalid records, so that the rest of the crate can rely on the fields of a
 //! [`Message`]. Messages of correct nodes meet all conditions.
 
 use bytes::Bytes;
@@ -62,7 +62,7 @@ fn read_body(kind: MessageType, wire: eraftpb::Message) -> Result<Body> {
         MessageType::MsgAppendResponse if granted => Body::AppendAccept { match_index: index },
         MessageType::MsgAppendResponse => {
             let hint = Position { term: log_term, index: wire.reject_hint };
-            Body::AppendRefuse { base_index: index, hint }
+            Body::AppendReject { base_index: index, hint }
         }
         MessageType::MsgSnapshot => {
             let snapshot =
@@ -172,7 +172,7 @@ fn write_body(wire: &mut eraftpb::Message, body: Body) -> MessageType {
             wire.index = match_index;
             MessageType::MsgAppendResponse
         }
-        Body::AppendRefuse { base_index, hint } => {
+        Body::AppendReject { base_index, hint } => {
             (wire.index, wire.reject) = (base_index, true);
             (wire.reject_hint, wire.log_term) = (hint.index, hint.term);
             MessageType::MsgAppendResponse

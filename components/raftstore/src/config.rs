@@ -35,7 +35,7 @@ pub struct Config {
     /// Size of all Raft logs of a store at which its leaders truncate the longest ones, even if a follower still needs
     /// their entries.
     pub log_gc_total: ByteSize,
-    /// Maximum size of a command. Larger commands are refused. At most 9MiB, because a command must fit into one
+    /// Maximum size of a command. Larger commands are rejected. At most 9MiB, because a command must fit into one
     /// message between stores.
     pub entry_size_max: ByteSize,
 
@@ -69,7 +69,7 @@ pub struct Config {
     pub snapshot_period_max: Period,
 
     /// Maximum number of messages and commands that wait for the Raft thread. Further Raft messages are dropped, and
-    /// Raft sends them again. Further commands are refused as busy.
+    /// Raft sends them again. Further commands are rejected as busy.
     pub inbox_size: u32,
     /// Maximum size of the committed entries that a region applies at a time. Further entries wait in the log.
     pub applying_size_max: ByteSize,
@@ -78,7 +78,7 @@ pub struct Config {
     /// Maximum size of the entries that all regions of a store together send at a time, and also of those that they
     /// apply at a time. Regions that need more get equal shares.
     pub in_flight_total: ByteSize,
-    /// Maximum size of the commands of a region that are proposed and not yet committed. Further commands are refused
+    /// Maximum size of the commands of a region that are proposed and not yet committed. Further commands are rejected
     /// as busy.
     pub proposing_size_max: ByteSize,
     /// Memory per region for recent log entries. The leader sends them to followers without reading the disk.

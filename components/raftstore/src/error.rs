@@ -65,9 +65,9 @@ pub enum RegionError {
     #[error("the server is busy: {0}")]
     Busy(&'static str),
 
-    /// The region will always refuse this command.
-    #[error("refused: {0}")]
-    Refused(&'static str),
+    /// The region will always reject this command.
+    #[error("rejected: {0}")]
+    Rejected(&'static str),
 }
 
 impl RegionError {
@@ -81,7 +81,7 @@ impl RegionError {
             | RegionError::EpochNotMatch { .. }
             | RegionError::StoreNotMatch { .. }
             | RegionError::Busy(_)
-            | RegionError::Refused(_) => false,
+            | RegionError::Rejected(_) => false,
         }
     }
 
@@ -177,8 +177,8 @@ pub enum Error {
         second: u64,
     },
 
-    /// The scheduler refused a call that the store needs for its start.
-    #[error("the scheduler refused: {0}")]
+    /// The scheduler rejected a call that the store needs for its start.
+    #[error("the scheduler rejected: {0}")]
     Scheduler(String),
 
     /// A worker of the store has failed.

@@ -1,7 +1,7 @@
 //! The messages to a store: commands of clients, Raft messages, and reports of the store's own workers.
 //!
 //! Each queue of the raft thread has one enum. [`PeerMsg`] and [`StoreMsg`] come from outside; when their queue is
-//! full, commands are refused and Raft messages are dropped. [`Completion`]s come from the store's workers. Their
+//! full, commands are rejected and Raft messages are dropped. [`Completion`]s come from the store's workers. Their
 //! number is limited by the work that the raft thread has handed out, and none is ever dropped.
 
 use std::sync::Arc;

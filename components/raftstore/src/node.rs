@@ -162,7 +162,7 @@ pub fn bootstrap_store(
     cluster: u64,
     address: &str,
 ) -> Result<Store> {
-    let refused = |error: crate::ports::SchedulerError| Error::Scheduler(error.to_string());
+    let rejected = |error: crate::ports::SchedulerError| Error::Scheduler(error.to_string());
     let id = match state::store_ident(&*engines.kv)? {
         Some(ident) if ident.cluster_id == cluster => StoreId::new(ident.store_id),
         Some(ident) => {
@@ -174,7 +174,7 @@ pub fn bootstrap_store(
             });
         }
         None => {
-            let id = StoreId::new(scheduler.alloc_id().map_err(refused)?);
+            let id = StoreId::new(scheduler.alloc_id().map_err(rejected)?);
             bootstrap::bootstrap_store(engines, cluster, id)?;
             id
         }
@@ -187,13 +187,13 @@ pub fn bootstrap_store(
         ..Store::default()
     };
     let prepared = match bootstrap::prepared(engines)? {
-        None if scheduler.is_bootstrapped().map_err(refused)? => None,
+        None if scheduler.is_bootstrapped().map_err(rejected)? => None,
         None if !state::region_states(&*engines.kv)?.is_empty() => {
             return Err(Error::UnknownCluster { cluster });
         }
         None => {
-            let region = scheduler.alloc_id().map_err(refused)?.into();
-            let peer = scheduler.alloc_id().map_err(refused)?.into();
+            let region = scheduler.alloc_id().map_err(rejected)?.into();
+            let peer = scheduler.alloc_id().map_err(rejected)?.into();
             Some(bootstrap::prepare_bootstrap(engines, id, region, peer)?)
         }
         prepared => prepared,
@@ -201,15 +201,15 @@ pub fn bootstrap_store(
     if let Some(region) = prepared {
         // The scheduler gives out an id once, so a region with this id is this region. The scheduler has
         // confirmed it, and the confirmation was lost.
-        let agrees = scheduler.bootstrap(&store, &region).map_err(refused)?
-            || scheduler.region(region.region_id()).map_err(refused)?.is_some();
+        let agrees = scheduler.bootstrap(&store, &region).map_err(rejected)?
+            || scheduler.region(region.region_id()).map_err(rejected)?.is_some();
         if agrees {
             bootstrap::clear_prepare(engines)?;
         } else {
             bootstrap::clear_prepare_bootstrap(engines, region.region_id())?;
         }
     }
-    scheduler.put_store(&store).map_err(refused)?;
+    scheduler.put_store(&store).map_err(rejected)?;
     Ok(store)
 }
 

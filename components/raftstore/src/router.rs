@@ -2,7 +2,7 @@
 //!
 //! Any thread may use a [`Router`]. It knows the regions of the store from a list that the raft thread
 //! updates, which is the only state that the threads share. A message for an unknown region goes to the store
-//! itself. A command for an unknown region is refused at once.
+//! itself. A command for an unknown region is rejected at once.
 //!
 //! # Reads under a lease
 //!
@@ -156,13 +156,13 @@ impl Router {
         slot.traffic.count(&header, &command);
         let region = header.region;
         let inbound = Inbound::Peer(region, PeerMsg::Command { header, command, reply });
-        if let Err(refused) = self.0.inbox.try_send(inbound) {
-            let why = if refused.is_full() {
+        if let Err(rejected) = self.0.inbox.try_send(inbound) {
+            let why = if rejected.is_full() {
                 "too many commands wait for the raft thread"
             } else {
                 "the store is stopping"
             };
-            if let Inbound::Peer(_, PeerMsg::Command { reply, .. }) = refused.into_task() {
+            if let Inbound::Peer(_, PeerMsg::Command { reply, .. }) = rejected.into_task() {
                 reply.answer(CommandResult(Err(RegionError::Busy(why))));
             }
         }

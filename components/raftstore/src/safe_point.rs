@@ -11,7 +11,7 @@
 //!   snapshot    safe point, files      the apply worker writes the safe point with the install marker
 //! ```
 //!
-//! So a store that cannot reach the scheduler still refuses the reads that it would answer wrongly.
+//! So a store that cannot reach the scheduler still rejects the reads that it would answer wrongly.
 
 use engine::{Cf, Engine, WriteBatch};
 use prost::Message as _;

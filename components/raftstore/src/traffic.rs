@@ -21,7 +21,7 @@ pub(crate) struct Traffic {
     reported: AtomicU64,
 }
 
-/// The calls of a region since this store started or got the region. Refused calls count as well.
+/// The calls of a region since this store started or got the region. Rejected calls count as well.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RegionTraffic {
     /// The region.

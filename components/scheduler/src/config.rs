@@ -78,7 +78,7 @@ pub struct Etcd {
     /// How long the external etcd keeps old revisions of all its keys before the schedulers compact them. `0s` leaves
     /// the compaction to etcd.
     pub history: Period,
-    /// Size of the data in the external etcd, including its history, above which the puts of clients are refused. The
+    /// Size of the data in the external etcd, including its history, above which the puts of clients are rejected. The
     /// rest of etcd's space is for the schedulers.
     pub quota: ByteSize,
 }
@@ -96,20 +96,20 @@ pub struct Replication {
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Meta {
     /// Maximum size of the key space of etcd's API, in memory and on disk, including its history. Further writes are
-    /// refused.
+    /// rejected.
     pub quota: ByteSize,
     /// Number of revisions of etcd's API that are kept for watchers that reconnect.
     pub history: u32,
 }
 
-/// Limits on requests in progress, over all clients. Further requests are refused, and clients retry them.
+/// Limits on requests in progress, over all clients. Further requests are rejected, and clients retry them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
-    /// Maximum number of calls in progress, over all clients. Further calls are refused, and clients retry them.
+    /// Maximum number of calls in progress, over all clients. Further calls are rejected, and clients retry them.
     pub calls: u32,
     /// Maximum memory for requests in progress and for responses that clients have not received yet. Further requests
-    /// are refused, and clients retry them.
+    /// are rejected, and clients retry them.
     pub bytes: ByteSize,
     /// Maximum number of open streams for timestamps, heartbeats, watches and leases.
     pub streams: u32,
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_refused_by_name() {
+    fn what_cannot_work_is_rejected_by_name() {
         let cases: [(&[&str], &str); 9] = [
             (&["--etcd-endpoints=https://a:2379"], "etcd-endpoints with https need etcd.ca"),
             (&["--set", "etcd.ca=ca.pem"], "etcd.certificate and key must name a file"),

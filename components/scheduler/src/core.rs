@@ -215,10 +215,10 @@ impl Core {
     pub fn merge(&mut self, id: u64, now: Instant) -> Result<Option<Command>> {
         let source = self.cluster.regions.get(id).ok_or(Error::RegionNotFound(Some(id)))?;
         let source = Arc::clone(source);
-        let refused = |why: &str| Error::invalid(format!("region {id} cannot be merged: {why}"));
-        let operator = self.context(now).merge(&source, Kind::ADMIN).map_err(refused)?;
+        let rejected = |why: &str| Error::invalid(format!("region {id} cannot be merged: {why}"));
+        let operator = self.context(now).merge(&source, Kind::ADMIN).map_err(rejected)?;
         let view = ClusterView { cluster: &self.cluster, now };
-        self.controller.add(view, operator).map_err(|rejected| refused(&rejected.to_string()))
+        self.controller.add(view, operator).map_err(|rejected| rejected(&rejected.to_string()))
     }
 
     /// Returns the ids for a split: one for the new region, and one for each of its peers.
@@ -250,20 +250,20 @@ fn note_ids(ids: &mut Ids, region: &Region) {
 /// Checks the heartbeat of a region.
 fn check(region: &RegionInfo) -> Result<()> {
     let id = region.id();
-    let refuse = |problem: &str| Err(Error::invalid(format!("invalid region {id}: {problem}")));
+    let reject = |problem: &str| Err(Error::invalid(format!("invalid region {id}: {problem}")));
     if id == 0 {
-        return refuse("zero region id");
+        return reject("zero region id");
     }
     if region.meta.peers.is_empty() {
-        return refuse("zero region peer count");
+        return reject("zero region peer count");
     }
     let (start, end) = (&region.meta.start_key, &region.meta.end_key);
     if !end.is_empty() && start >= end {
-        return refuse("it ends before it starts");
+        return reject("it ends before it starts");
     }
-    let Some(leader) = region.leader else { return refuse("the leader is missing") };
+    let Some(leader) = region.leader else { return reject("the leader is missing") };
     if region.peer_on(leader.store_id).is_none_or(|peer| peer.id != leader.id) {
-        return refuse("the leader is none of its peers");
+        return reject("the leader is none of its peers");
     }
     Ok(())
 }

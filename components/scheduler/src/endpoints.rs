@@ -1,6 +1,6 @@
 //! A client of several etcd members. All calls go to one member until it fails, and then to the next.
 //!
-//! A member that has stopped refuses connections immediately. If the calls were spread over all members, a part
+//! A member that has stopped rejects connections immediately. If the calls were spread over all members, a part
 //! of them would fail until that member is back. But a new leader needs several successful calls in a row.
 //!
 //! A failed call is not repeated here. etcd may have executed it, and only the caller knows whether it can be

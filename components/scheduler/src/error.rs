@@ -10,7 +10,7 @@ use util::worker::Panicked;
 /// The result of a request to the scheduler.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// The reason for which a request is refused.
+/// The reason for which a request is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The cluster has no stores. A store then bootstraps the cluster.
@@ -94,7 +94,7 @@ pub enum NodeError {
     /// Other machines would reach a port without encryption.
     #[error("{0}")]
     Exposed(security::ExposureError),
-    /// The system refused a thread or a signal handler.
+    /// The system rejected a thread or a signal handler.
     #[error("the process cannot run: {0}")]
     System(#[from] io::Error),
     /// The external etcd cannot be used.

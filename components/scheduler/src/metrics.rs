@@ -9,8 +9,8 @@ pub struct Meters {
     pub timestamps: Counter,
     /// Accepted region heartbeats.
     pub reports: Counter,
-    /// Refused region heartbeats: stale or invalid.
-    pub reports_refused: Counter,
+    /// Rejected region heartbeats: stale or invalid.
+    pub reports_rejected: Counter,
     /// Commands that were sent to leaders.
     pub commands_sent: Counter,
     /// Commands that were dropped, because the store had no stream or its stream was full.
@@ -47,7 +47,7 @@ impl Meters {
         Meters {
             timestamps: count("timestamps", "Timestamps assigned"),
             reports: count("region_reports", "Region heartbeats accepted"),
-            reports_refused: count("region_reports_refused", "Region heartbeats refused"),
+            reports_rejected: count("region_reports_rejected", "Region heartbeats rejected"),
             commands_sent: count("commands_sent", "Commands sent to leaders"),
             commands_dropped: count("commands_dropped", "Commands that could not be sent"),
             regions: gauge("regions", "Regions known"),

@@ -67,7 +67,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long calls in progress may take after the process was asked to stop. Streams do not end by themselves.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum number of waiting tasks. Further requests are refused as busy.
+/// Maximum number of waiting tasks. Further requests are rejected as busy.
 const RECORDER_QUEUE: usize = 4096;
 const SPACE_QUEUE: usize = 8192;
 

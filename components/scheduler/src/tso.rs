@@ -24,7 +24,7 @@
 //!   instead, locks would never expire, because their age is computed from timestamps.
 //! - If the logical part of a millisecond is used up, timestamps move to the next millisecond, ahead of the
 //!   clock. Time then stands still until the clock has caught up, and no lock expires. Therefore a request for
-//!   many timestamps is refused at `AHEAD_MS_MAX`. A small request (`SMALL_REQUEST_MAX`) is always served,
+//!   many timestamps is rejected at `AHEAD_MS_MAX`. A small request (`SMALL_REQUEST_MAX`) is always served,
 //!   because small requests cannot use up timestamps faster than time passes.
 //!
 //! # Invariants

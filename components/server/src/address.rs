@@ -81,8 +81,8 @@ mod tests {
         assert_eq!(address("[::]:1", "", scheduler).unwrap(), "127.0.0.1:1");
         assert_eq!(address("0.0.0.0:1", "", "nowhere, 127.0.0.1:2379").unwrap(), "127.0.0.1:1");
         for scheduler in ["nowhere", "[::1]:2379"] {
-            let refused = address("0.0.0.0:1", "", scheduler).unwrap_err().to_string();
-            assert!(refused.contains("set advertise-addr"), "{refused}");
+            let rejected = address("0.0.0.0:1", "", scheduler).unwrap_err().to_string();
+            assert!(rejected.contains("set advertise-addr"), "{rejected}");
         }
     }
 }

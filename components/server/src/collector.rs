@@ -21,7 +21,7 @@ const IDLE_REGIONS: usize = 2000;
 /// How long a region without a majority may delay the others.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The pause after a region has refused a page.
+/// The pause after a region has rejected a page.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Collects garbage until the future is dropped.

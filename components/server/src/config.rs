@@ -43,7 +43,7 @@ pub struct Config {
     /// Whether the gRPC reflection service is enabled, with which tools list the available calls.
     pub reflection: bool,
     /// Size of a file that keeps space free on the disk. If the disk is full when the store starts, the store deletes
-    /// the file and can run. New data is refused while less than four times this size is free, and less than a quarter
+    /// the file and can run. New data is rejected while less than four times this size is free, and less than a quarter
     /// of the disk. `0` disables both.
     pub reserve: ByteSize,
     /// How often the engines free the disk space of deleted keys. On an almost full disk they do so every second.
@@ -71,14 +71,14 @@ pub struct Config {
     pub raftstore: raftstore::Config,
 }
 
-/// Limits on requests in progress, over all clients. Further requests are refused, and clients retry them.
+/// Limits on requests in progress, over all clients. Further requests are rejected, and clients retry them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
-    /// Maximum number of calls in progress, over all clients. Further calls are refused, and clients retry them.
+    /// Maximum number of calls in progress, over all clients. Further calls are rejected, and clients retry them.
     pub calls: u32,
     /// Maximum memory for requests in progress and for responses that clients have not received yet. Further requests
-    /// are refused, and clients retry them. `0` means an eighth of `memory`, and at most 256 MiB.
+    /// are rejected, and clients retry them. `0` means an eighth of `memory`, and at most 256 MiB.
     pub bytes: ByteSize,
     /// Maximum rate at which the store sends snapshots, in bytes per second over all receivers.
     pub snapshot_bytes: ByteSize,
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_settings_are_refused_with_every_reason() {
+    fn invalid_settings_are_rejected_with_every_reason() {
         let cases: [(&[&str], &str); 6] = [
             (&["-adr=x"], "--adr"),
             (&["--set", "syn=true"], "did you mean sync?"),

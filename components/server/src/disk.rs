@@ -38,7 +38,7 @@ const REPORT_CHECKS: u32 = 12;
 pub(crate) enum NoSpace {
     /// The write fails until an administrator acts.
     #[error(
-        "the disk of {0} is almost full, so new data is refused; delete data, or free space on that disk"
+        "the disk of {0} is almost full, so new data is rejected; delete data, or free space on that disk"
     )]
     AlmostFull(String),
     /// The next leader will accept the write.
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn an_almost_full_disk_refuses_data_until_there_is_clearly_more_space() {
+    fn an_almost_full_disk_rejects_data_until_there_is_clearly_more_space() {
         let disk = Disk::new(&Config::default());
         for (capacity, free, admits) in [
             (9000, 1024, true),

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mistyped_label_is_refused() {
+    fn a_mistyped_label_is_rejected() {
         let labels = Labels::parse("host=h1, zone=eu-1").unwrap();
         assert_eq!([labels.zone, labels.host], ["eu-1", "h1"]);
         for text in ["zoen=a", "a", "zone=", "zone=A", "zone=a;host=h", "zone=a,zone=b", ","] {

@@ -22,7 +22,7 @@ pub struct StreamMeters {
     pub snapshots_not_received: Counter,
     /// Bytes of snapshots sent.
     pub snapshot_bytes: Counter,
-    /// Streams that were refused because the other store belongs to another cluster.
+    /// Streams that were rejected because the other store belongs to another cluster.
     pub foreign: Counter,
 }
 
@@ -42,7 +42,7 @@ impl StreamMeters {
             snapshots_received: snapshots.of("received"),
             snapshots_not_received: snapshots.of("not_received"),
             snapshot_bytes: metrics.counter("snapshot", Unit::Bytes, help),
-            foreign: metrics.counter("foreign", Unit::Count, "Streams of other clusters refused"),
+            foreign: metrics.counter("foreign", Unit::Count, "Streams of other clusters rejected"),
         }
     }
 }

@@ -65,7 +65,7 @@ pub fn region_error(error: &RegionError) -> errorpb::Error {
                 Some(errorpb::StoreNotMatch { request_store_id: asked, actual_store_id: actual });
         }
         // These have only a message. Clients wait a little, and try again.
-        RegionError::Busy(_) | RegionError::Refused(_) => {}
+        RegionError::Busy(_) | RegionError::Rejected(_) => {}
     }
     out
 }
@@ -245,7 +245,7 @@ pub fn wrong_cluster(own: u64) -> Status {
 }
 
 /// The store rejected a snapshot.
-pub fn snapshot_refused(why: &str) -> Status {
+pub fn snapshot_rejected(why: &str) -> Status {
     Status::aborted(format!("the snapshot was not taken: {why}"))
 }
 
@@ -347,9 +347,9 @@ mod tests {
     }
 
     #[test]
-    fn an_admin_command_that_is_always_refused_gets_a_text_and_no_region_error() {
+    fn an_admin_command_that_is_always_rejected_gets_a_text_and_no_region_error() {
         let admin = |error| reported::<RawGetResponse>(CallError::of_admin(error)).unwrap();
-        let never = admin(RegionError::Refused("no such peer"));
+        let never = admin(RegionError::Rejected("no such peer"));
         assert_eq!((never.region_error, never.error.as_str()), (None, "no such peer"));
         let later = admin(RegionError::Busy("a change"));
         assert_eq!((later.region_error, later.error.as_str()), (Some(busy("a change")), ""));

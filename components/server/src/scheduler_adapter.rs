@@ -169,7 +169,7 @@ impl SchedulerAdapter {
         }
         let mut timestamp = self.client.timestamp().await;
         if timestamp.is_err() {
-            // A client refuses timestamps before its last one, but the caller must see them.
+            // A client rejects timestamps before its last one, but the caller must see them.
             timestamp = self.client.with_own_connection(RETRY_PAUSE).timestamp().await;
         }
         let timestamp = timestamp.ok()?.get();

@@ -14,7 +14,7 @@ use crate::error::NodeError;
 use crate::status;
 use crate::watchdog::Watched;
 
-/// Maximum number of writes that wait for a sync. Further writes are refused as *busy*.
+/// Maximum number of writes that wait for a sync. Further writes are rejected as *busy*.
 const WRITES_WAITING_MAX: usize = 8192;
 
 /// Returns the storage, with the thread that syncs its writes. The engine refuses to open if its log has lost

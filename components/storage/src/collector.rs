@@ -13,7 +13,7 @@
 //!
 //! The collector keeps nothing on disk. After a restart, a pass finds the garbage that is left.
 //!
-//! A pass reads without a lease, because the garbage of an older state is still garbage. The region refuses the deletes
+//! A pass reads without a lease, because the garbage of an older state is still garbage. The region rejects the deletes
 //! if its term or its range has changed since.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -204,14 +204,14 @@ pub struct Held {
     reason = "there are two timestamps, and the protocol calls them so"
 )]
 pub struct Conflict {
-    /// The start timestamp of the refused transaction.
+    /// The start timestamp of the rejected transaction.
     pub start_ts: u64,
-    /// The commit timestamp of the other transaction. If the refused transaction was rolled back on
+    /// The commit timestamp of the other transaction. If the rejected transaction was rolled back on
     /// this key, its own start timestamp.
     pub conflict_ts: u64,
     /// The user key.
     pub key: Bytes,
-    /// The primary key of the refused transaction.
+    /// The primary key of the rejected transaction.
     pub primary: Bytes,
 }
 

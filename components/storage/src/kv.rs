@@ -98,8 +98,8 @@ impl Kv {
         // versions only after that, so the snapshot still contains everything that `version` sees.
         let safe_point = self.storage.safe_point();
         if version < safe_point {
-            let refused = Abort::BelowSafePoint { ts: version, safe_point };
-            return Err(KeyError::Abort(refused).into());
+            let rejected = Abort::BelowSafePoint { ts: version, safe_point };
+            return Err(KeyError::Abort(rejected).into());
         }
         Ok(reader)
     }

@@ -26,13 +26,13 @@
 //! let kv = Kv::new(Arc::new(Standalone::in_memory()), Limits::default());
 //! let region = proto::kvrpcpb::Context::default(); // which region, and what the client knows of it
 //!
-//! let refused = kv.run(&region, Prewrite {
+//! let rejected = kv.run(&region, Prewrite {
 //!     mutations: vec![Mutation::Put("k".into(), "v".into())],
 //!     primary: "k".into(),
 //!     start_ts: 10,
 //!     ttl: 3000,
 //! }).await?;
-//! assert!(refused.is_empty());
+//! assert!(rejected.is_empty());
 //! kv.run(&region, Commit { keys: vec!["k".into()], start_ts: 10, commit_ts: 11 }).await?;
 //!
 //! assert_eq!(kv.read(&region, Get { key: "k".into(), version: 10 }).await?, None);

@@ -28,9 +28,9 @@ pub struct Limits {
     /// that there are no more rows.
     pub response_bytes: usize,
     /// Maximum number of requests that wait for locks; half of them may wait for one key. Further
-    /// requests are refused as busy. Waiters must not fill a connection, which also carries commits.
+    /// requests are rejected as busy. Waiters must not fill a connection, which also carries commits.
     pub lock_waiters: usize,
-    /// Maximum number of commands that wait for latches. Further commands are refused as busy.
+    /// Maximum number of commands that wait for latches. Further commands are rejected as busy.
     pub waiting_commands: usize,
 }
 
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_accepted_up_to_the_limit_and_refused_after_it() {
+    fn sizes_are_accepted_up_to_the_limit_and_rejected_after_it() {
         let limits = Limits::default();
         let of = |len: usize| vec![0; len];
         assert!(limits.check_key(&of(1)).is_ok());

@@ -3,7 +3,7 @@
 //! A leader with a lease returns a snapshot at once. A leader without a lease asks its followers first.
 //!
 //! A write becomes an entry in the log of its region. The write has the term of the snapshot from which it was
-//! computed, and a leader of another term refuses it: another leader may have written in between, so the command's
+//! computed, and a leader of another term rejects it: another leader may have written in between, so the command's
 //! decision may be wrong.
 
 use std::sync::Arc;
@@ -73,11 +73,11 @@ fn header(context: &Context) -> Header {
     }
 }
 
-/// Translates a refusal into an error of commands. A client must not repeat a request that a region will always
-/// refuse.
-fn refusal(error: RegionError) -> Error {
+/// Translates a rejection into an error of commands. A client must not repeat a request that a region will always
+/// reject.
+fn rejection(error: RegionError) -> Error {
     match error {
-        RegionError::Refused(why) => Error::invalid(why),
+        RegionError::Rejected(why) => Error::invalid(why),
         RegionError::NotLeader { .. }
         | RegionError::NotFound { .. }
         | RegionError::KeyNotInRegion { .. }
@@ -94,14 +94,14 @@ impl Storage for Replicated {
         match self.router.read(&header) {
             LocalRead::Answered(answer) => {
                 let reader = answer.map(|view| self.reader(view));
-                Box::pin(std::future::ready(reader.map_err(refusal)))
+                Box::pin(std::future::ready(reader.map_err(rejection)))
             }
             LocalRead::Ask => {
                 let (reply, answer) = self.reply();
                 self.router.command(header, Command::Read, reply);
                 Box::pin(async move {
                     let CommandResult(answer) = answer.await;
-                    match answer.map_err(refusal)?.into_snapshot() {
+                    match answer.map_err(rejection)?.into_snapshot() {
                         Some(view) => Ok(self.reader(view)),
                         None => Err(RegionError::StaleCommand.into()),
                     }
@@ -120,7 +120,7 @@ impl Storage for Replicated {
         {
             probe.record(context.region_id, key);
         }
-        // GC1: a replica that applies the deletes of garbage collection must refuse older reads.
+        // GC1: a replica that applies the deletes of garbage collection must reject older reads.
         if batch.ops().iter().any(|op| matches!(op, Op::Delete { cf: Cf::Write, .. })) {
             raftstore::safe_point::put(&mut batch, self.router.safe_point());
         }
@@ -137,7 +137,7 @@ impl Storage for Replicated {
         self.router.command(header, Command::Write(batch), reply);
         Box::pin(async {
             let CommandResult(answer) = outcome.await;
-            answer.map(drop).map_err(refusal)
+            answer.map(drop).map_err(rejection)
         })
     }
 

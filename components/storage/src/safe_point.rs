@@ -39,7 +39,7 @@ impl SafePoint {
             let mut batch = WriteBatch::new();
             raftstore::safe_point::put(&mut batch, safe_point);
             let written = self.engine.write(&batch, Durability::Synced);
-            // After a failed write, the engine refuses all calls. So the error is the same as for
+            // After a failed write, the engine rejects all calls. So the error is the same as for
             // later calls.
             written.map_err(|error| Error::stopped(&error.to_string()))?;
             self.now.store(safe_point, Ordering::SeqCst);

@@ -21,7 +21,7 @@ use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 /// The maximum size of the writes in one sync. Further writes are in the next one.
 const GROUP_BYTES_MAX: usize = 8 << 20;
 
-/// The maximum size of all writes that wait for a sync. Further writes are refused as busy.
+/// The maximum size of all writes that wait for a sync. Further writes are rejected as busy.
 const WAITING_BYTES_MAX: usize = 128 << 20;
 
 /// A storage on a single engine.
@@ -40,7 +40,7 @@ impl Standalone {
     }
 
     /// Creates a storage that acknowledges a write when it is durable. `writer` is the queue of a
-    /// [`GroupWriter`] on the same engine. If the queue is full, a write is refused as busy.
+    /// [`GroupWriter`] on the same engine. If the queue is full, a write is rejected as busy.
     pub fn synced(engine: Arc<dyn Engine>, writer: Tasks<WriteTask>) -> Result<Self> {
         Self::open(engine, Some(writer))
     }
@@ -70,15 +70,15 @@ impl Standalone {
         let (reply, answer) = Reply::new();
         match writer.try_send(WriteTask { changes, reply, queued_bytes }) {
             Ok(()) => Box::pin(async { answer.await.0 }),
-            Err(refused) => {
-                let error = if refused.is_full() {
+            Err(rejected) => {
+                let error = if rejected.is_full() {
                     RegionError::Busy("too many writes wait for the disk").into()
                 } else {
                     Error::stopped("its writer has ended")
                 };
-                // No code waits for the reply in the refused task, because this call returns the
+                // No code waits for the reply in the rejected task, because this call returns the
                 // error.
-                drop(refused);
+                drop(rejected);
                 Box::pin(std::future::ready(Err(error)))
             }
         }
@@ -98,7 +98,7 @@ impl Storage for Standalone {
             return self.enqueue(writer, changes);
         }
         let written = self.engine.write(&changes.batch, Durability::Unsynced);
-        // After a failed write, the engine refuses all calls. So the error is the same as for later
+        // After a failed write, the engine rejects all calls. So the error is the same as for later
         // calls.
         let written = written.map_err(|error| Error::stopped(&error.to_string()));
         Box::pin(std::future::ready(written))
@@ -257,8 +257,8 @@ mod tests {
         let half = || put(WAITING_BYTES_MAX / 2 - 100);
         assert!(answer(storage.write(&context, half())).is_none(), "it waits");
         assert!(answer(storage.write(&context, half())).is_none(), "it waits");
-        let refused = answer(storage.write(&context, put(1000))).unwrap().unwrap_err();
-        assert!(refused.to_string().contains("busy"), "{refused}");
+        let rejected = answer(storage.write(&context, put(1000))).unwrap().unwrap_err();
+        assert!(rejected.to_string().contains("busy"), "{rejected}");
         assert_eq!(util::mark::hits("too many bytes wait for the disk"), 1);
         writer.run_all();
         assert!(answer(storage.write(&context, half())).is_none(), "there is room again");

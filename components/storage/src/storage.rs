@@ -10,7 +10,7 @@
 //!   [`Storage::snapshot`], and no later write.
 //! - **Changes are atomic.** When a write is acknowledged, all later readers see all of it.
 //! - **A write contains the stamp of its snapshot** ([`Changes::stamp`]). A storage with leaders
-//!   refuses changes that were computed in another term, because another leader may have executed
+//!   rejects changes that were computed in another term, because another leader may have executed
 //!   other commands in the meantime.
 //! - **The latches are held longer than the caller waits.** If a client disconnects, the future of
 //!   its write is dropped, but the write may already be on its way to other stores. If the latches

@@ -7,7 +7,7 @@ use proto::tikvpb::{BatchGetRequest, RawBatchGetRequest};
 
 use crate::error::{Cause, Error, Result};
 use crate::request::{Operation, check_key};
-use crate::txn::{encode, is_refused};
+use crate::txn::{encode, is_rejected};
 use crate::{Environment, IntoBytes, Raw, Snapshot};
 
 /// Maximum number of keys in a request. If their values do not fit into a response, the client asks for fewer.
@@ -42,7 +42,7 @@ impl Raw {
                         rest = &rest[count..];
                     }
                     Ok(None) => {}
-                    Err(Cause::Refused(_)) if count > 1 => most = count.div_ceil(4),
+                    Err(Cause::Rejected(_)) if count > 1 => most = count.div_ceil(4),
                     Err(cause) => return Err(cause),
                 }
             }
@@ -71,7 +71,7 @@ impl<E: Environment> Snapshot<E> {
                 else {
                     continue;
                 };
-                if is_refused(&response.pairs) && count > 1 {
+                if is_rejected(&response.pairs) && count > 1 {
                     most = count.div_ceil(4);
                     continue;
                 }

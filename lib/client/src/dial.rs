@@ -43,7 +43,7 @@ pub enum DialError {
 }
 
 /// Returns the addresses of a list as URLs. An item may contain several addresses, separated by commas. An address
-/// with `https` is refused if the client `encrypts` no connections.
+/// with `https` is rejected if the client `encrypts` no connections.
 pub(crate) fn urls<'a>(
     list: impl IntoIterator<Item = &'a str>,
     encrypts: bool,

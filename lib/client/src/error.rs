@@ -99,8 +99,8 @@ pub enum Cause {
     ForeignCluster(String),
 
     /// The server rejected the request.
-    #[error("refused: {0}")]
-    Refused(String),
+    #[error("rejected: {0}")]
+    Rejected(String),
 
     /// A record on a store is damaged. The last attempt names both.
     #[error("the data is damaged")]
@@ -170,7 +170,7 @@ impl Error {
             | Cause::Outdated(_)
             | Cause::NotFound(_)
             | Cause::ForeignCluster(_)
-            | Cause::Refused(_)
+            | Cause::Rejected(_)
             | Cause::Damaged
             | Cause::Invalid(_)
             | Cause::Malformed(_) => false,
@@ -284,7 +284,7 @@ mod tests {
             (Cause::Outdated(text()), (false, false)),
             (Cause::NotFound(text()), (false, false)),
             (Cause::ForeignCluster(text()), (false, false)),
-            (Cause::Refused(text()), (false, false)),
+            (Cause::Rejected(text()), (false, false)),
             (Cause::Damaged, (false, false)),
             (Cause::Invalid(text()), (false, false)),
             (Cause::Malformed(text()), (false, false)),

@@ -80,7 +80,7 @@ pub enum Failure {
     NotLocated(String),
     /// The request is invalid.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// The store cannot read a record that the request needs.
     #[error("{0}")]
     Damaged(String),
@@ -174,7 +174,7 @@ impl Failure {
             | Code::FailedPrecondition
             | Code::OutOfRange
             | Code::Unimplemented
-            | Code::Unauthenticated => Failure::Refused(text),
+            | Code::Unauthenticated => Failure::Rejected(text),
         }
     }
 
@@ -203,7 +203,7 @@ impl Failure {
             | Failure::Busy(_)
             | Failure::Unreachable(_)
             | Failure::NotLocated(_)
-            | Failure::Refused(_) => Outcome::NotDone,
+            | Failure::Rejected(_) => Outcome::NotDone,
         }
     }
 
@@ -223,7 +223,7 @@ impl Failure {
             Failure::Unreachable(_) | Failure::NoResponse(_) => CacheUpdate::ForgetStoreAndNextPeer,
             Failure::StaleCommand
             | Failure::Busy(_)
-            | Failure::Refused(_)
+            | Failure::Rejected(_)
             | Failure::Damaged(_) => CacheUpdate::Nothing,
         }
     }
@@ -242,7 +242,7 @@ impl Failure {
                 Some(Reason::Store)
             }
             Failure::NotLocated(_) => Some(Reason::Scheduler),
-            Failure::Refused(_) | Failure::Damaged(_) => None,
+            Failure::Rejected(_) | Failure::Damaged(_) => None,
         }
     }
 }
@@ -292,7 +292,7 @@ impl KeyFailure {
             return KeyFailure::Final(Cause::Deadlock { victim, holder, key: deadlock.lock_key });
         }
         if error.primary_mismatch.is_some() {
-            return KeyFailure::Final(Cause::Refused(
+            return KeyFailure::Final(Cause::Rejected(
                 "a lock names a wrong primary key".to_owned(),
             ));
         }
@@ -300,7 +300,7 @@ impl KeyFailure {
             return KeyFailure::Final(Cause::RolledBack(error.retryable));
         }
         if !error.abort.is_empty() {
-            return KeyFailure::Final(Cause::Refused(error.abort));
+            return KeyFailure::Final(Cause::Rejected(error.abort));
         }
         KeyFailure::Final(Cause::Malformed("an error that says nothing".to_owned()))
     }
@@ -368,7 +368,7 @@ mod tests {
                 (NotDone, CacheUpdate::ForgetRegion, Some(Reason::Scheduler)),
             ),
             (Failure::Damaged(why()), (Unknown, CacheUpdate::Nothing, None)),
-            (Failure::Refused(why()), (NotDone, CacheUpdate::Nothing, None)),
+            (Failure::Rejected(why()), (NotDone, CacheUpdate::Nothing, None)),
         ];
         for (failure, expected) in cases {
             let reaction = (failure.outcome(), failure.cache_update(), failure.pause());
@@ -377,16 +377,16 @@ mod tests {
     }
 
     #[test]
-    fn every_status_is_retried_or_refused() {
-        let refused = [3, 5, 6, 7, 9, 11, 12, 16];
+    fn every_status_is_retried_or_rejected() {
+        let rejected = [3, 5, 6, 7, 9, 11, 12, 16];
         for code in 0..=16 {
             let failure = Failure::from_status(&Status::new(Code::from(code), "why"));
             let kind: fn(String) -> Failure = if Code::from(code) == Code::Aborted {
                 |_| Failure::StaleCommand
             } else if Code::from(code) == Code::DataLoss {
                 Failure::Damaged
-            } else if refused.contains(&code) {
-                Failure::Refused
+            } else if rejected.contains(&code) {
+                Failure::Rejected
             } else {
                 Failure::NoResponse
             };
@@ -396,8 +396,8 @@ mod tests {
         let mut status = Status::resource_exhausted("why");
         status.metadata_mut().insert(proto::NOT_DONE, "1".parse().unwrap());
         assert_eq!(Failure::from_status(&status), Failure::Busy("why".to_owned()));
-        let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
-        let status = Status::from_error(Box::new(ConnectError(Box::new(refused))));
+        let rejected = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
+        let status = Status::from_error(Box::new(ConnectError(Box::new(rejected))));
         let failure = Failure::from_status(&status);
         assert!(matches!(failure, Failure::Unreachable(_)), "{failure:?}");
     }

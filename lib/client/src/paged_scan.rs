@@ -69,8 +69,8 @@ impl PagedScan {
         if self.is_reverse { &region.start_key } else { &region.end_key }
     }
 
-    /// Reduces the page size after a store has refused a page. If the values are large, fewer of them fit
-    /// into a response. A single pair always fits, so a refusal then has another reason. Returns whether to
+    /// Reduces the page size after a store has rejected a page. If the values are large, fewer of them fit
+    /// into a response. A single pair always fits, so a rejection then has another reason. Returns whether to
     /// try again.
     pub(crate) fn shrink(&mut self, pairs: u32) -> bool {
         self.page = (pairs / 4).max(1);

@@ -241,7 +241,7 @@ impl Raw {
         let pairs = match self.requests.try_read(operation, &route, &request).await {
             Ok(Some(response)) => response.kvs,
             Ok(None) => return Ok(Vec::new()),
-            Err(Cause::Refused(_)) if scan.shrink(page) => return Ok(Vec::new()),
+            Err(Cause::Rejected(_)) if scan.shrink(page) => return Ok(Vec::new()),
             Err(cause) => return Err(cause),
         };
         let (is_full, exit) = (pairs.len() >= page as usize, scan.exit(&route.region));

@@ -1,7 +1,7 @@
 //! A cache of the regions and their leaders.
 //!
 //! If clients asked the scheduler before every request, it would be the busiest process of the cluster. So a
-//! client caches the regions. Every request contains the epoch of its region, and a store refuses a request
+//! client caches the regions. Every request contains the epoch of its region, and a store rejects a request
 //! with an outdated one. So an outdated entry costs a round trip, and never causes a wrong result.
 //!
 //! ```text

@@ -18,7 +18,7 @@
 //! | lock, heartbeat, prewrite, rollback, status check, lock resolution, commit of secondary keys | yes, they are idempotent | other clients find the outcome |
 //! | commit of the primary key, one-phase commit | yes, it is idempotent | **the operation is undetermined** |
 //! | raw put, raw delete, compare-and-swap | no: it could overwrite a newer write | **the operation is undetermined** |
-//! | split, change of peers | no: if the first request succeeded, the second one is refused | **the operation is undetermined** |
+//! | split, change of peers | no: if the first request succeeded, the second one is rejected | **the operation is undetermined** |
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -274,7 +274,7 @@ impl<E: Environment> Requests<E> {
         match failure.pause() {
             Some(reason) => Next::Retry(reason),
             None if matches!(failure, Failure::Damaged(_)) => Next::Fail(Cause::Damaged),
-            None => Next::Fail(Cause::Refused(failure.to_string())),
+            None => Next::Fail(Cause::Rejected(failure.to_string())),
         }
     }
 
@@ -387,7 +387,7 @@ impl<E: Environment> Requests<E> {
 
 /// Checks the error text of a response. An empty text means success.
 pub(crate) fn check_error(text: String) -> Result<(), Cause> {
-    if text.is_empty() { Ok(()) } else { Err(Cause::Refused(text)) }
+    if text.is_empty() { Ok(()) } else { Err(Cause::Rejected(text)) }
 }
 
 /// Checks the error text of a raw write, which also reports an unknown outcome.

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn malformed_groups_are_refused_and_the_input_stays() {
+    fn malformed_groups_are_rejected_and_the_input_stays() {
         let cases: [(&[u8], Error); 7] = [
             (b"", Error::Truncated),
             (b"abc\0\0\0\0\0", Error::Truncated),

@@ -1,6 +1,6 @@
 //! The errors of decoders.
 
-/// The reason why a decoder has refused its input.
+/// The reason why a decoder has rejected its input.
 ///
 /// Errors end up in logs, and keys may be confidential. The messages therefore contain no byte of
 /// the input except the marker.

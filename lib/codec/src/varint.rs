@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn malformed_varints_are_refused_and_the_input_stays() {
+    fn malformed_varints_are_rejected_and_the_input_stays() {
         let cases: [(&[u8], Error); 5] = [
             (b"", Error::Truncated),
             (b"\x80", Error::Truncated),

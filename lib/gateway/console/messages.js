@@ -11,7 +11,7 @@ const [PAUSE, PAUSE_COLUMNS] = [20_000, 2];
 /** The size of the drawing in its own units. The style sheet stretches it. */
 const [WIDTH, HEIGHT] = [1000, 100];
 
-const KINDS = ["entries", "heartbeat", "vote", "accepted", "refused"];
+const KINDS = ["entries", "heartbeat", "vote", "accepted", "rejected"];
 
 /** The number of messages in words. */
 const ROWS = 20;

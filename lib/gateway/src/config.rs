@@ -28,10 +28,10 @@ pub struct Config {
 pub struct Limits {
     /// Maximum number of connections. A further one evicts one without credentials, or is closed at once.
     pub connections: u32,
-    /// Maximum number of requests in progress. Further ones are refused.
+    /// Maximum number of requests in progress. Further ones are rejected.
     pub calls: u32,
     /// Maximum memory for bodies of requests, and for responses that clients have not received yet. Further requests are
-    /// refused.
+    /// rejected.
     pub bytes: ByteSize,
 }
 
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_settings_are_refused_with_every_reason() {
+    fn invalid_settings_are_rejected_with_every_reason() {
         let arguments =
             ["-addr=x", "-scheduler=", "--set", "limits.bytes=1MiB", "--set", "limits.calls=0"];
         let error = action(&arguments).unwrap_err().to_string();

@@ -5,7 +5,7 @@
 //! machine that run code of others, so two more rules apply to them:
 //!
 //! - The pages of other sites may send some requests. Browsers then name the site in the header `Origin`, or say in
-//!   `Sec-Fetch-Site` that it is another one. The gateway refuses such requests, except for a link to the console. It
+//!   `Sec-Fetch-Site` that it is another one. The gateway rejects such requests, except for a link to the console. It
 //!   sends no CORS headers, so browsers send no other requests.
 //! - A page can let its own name point to 127.0.0.1, and then has the same origin as the gateway. So a loopback address
 //!   serves only requests to an IP address or to `localhost`, unless the connection is encrypted.

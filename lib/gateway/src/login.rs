@@ -32,7 +32,7 @@ const DOCUMENT: &str = include_str!("../console/login.html");
 const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; \
                       base-uri 'none'; frame-ancestors 'none'";
 
-/// Returns the page. `problem` says why the last token was refused.
+/// Returns the page. `problem` says why the last token was rejected.
 pub(crate) fn page(problem: &str) -> Response {
     let headers = [
         (CONTENT_TYPE, "text/html; charset=utf-8"),
@@ -50,7 +50,7 @@ pub(crate) fn is_for_person(headers: &HeaderMap) -> bool {
 
 /// Returns the routes that begin and end the session of a browser.
 pub(crate) fn routes(tokens: Tokens) -> Router {
-    // A browser that loads the page again after a refusal comes back to the console.
+    // A browser that loads the page again after a rejection comes back to the console.
     let again = || async { Redirect::to("/") };
     Router::new()
         .route(PATH, get(again).post(log_in))

@@ -7,7 +7,7 @@
 //! | `unknown` | the write succeeded, failed, or may still succeed |
 //!
 //! No other response has the status 504. So a program that only looks at the status also takes no unknown outcome for
-//! a refusal.
+//! a rejection.
 
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
@@ -87,7 +87,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
         | Cause::Deadlock { .. }
         | Cause::RolledBack(_) => (StatusCode::CONFLICT, "conflict", "try again"),
         Cause::Damaged => (StatusCode::BAD_GATEWAY, "cluster-error", "run `tinykv-ctl check`"),
-        Cause::Invalid(_) | Cause::Refused(_) => {
+        Cause::Invalid(_) | Cause::Rejected(_) => {
             (StatusCode::BAD_REQUEST, "invalid", "change the request")
         }
         Cause::Aborted(_)
@@ -157,7 +157,7 @@ mod tests {
             (Cause::NotBootstrapped, 503),
             (Cause::RolledBack(text()), 409),
             (Cause::Invalid(text()), 400),
-            (Cause::Refused(text()), 400),
+            (Cause::Rejected(text()), 400),
             (Cause::Malformed(text()), 502),
             (Cause::ForeignCluster(text()), 502),
         ];

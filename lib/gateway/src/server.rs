@@ -43,7 +43,7 @@ pub enum GatewayError {
     /// Other machines would reach the port without encryption.
     #[error("{0}")]
     Exposed(security::ExposureError),
-    /// The cluster refuses the client.
+    /// The cluster rejects the client.
     #[error(transparent)]
     Client(#[from] tinykv_client::Error),
     /// The system refused to start a thread or to handle signals.

@@ -4,10 +4,10 @@
 //!
 //! | client | server without encryption | with encryption | with `accept-plain` |
 //! |---|---|---|---|
-//! | TLS | refused | served | served |
-//! | plain | served | refused | served |
+//! | TLS | rejected | served | served |
+//! | plain | served | rejected | served |
 //!
-//! A refused client gets the reason in its own protocol, and the log gets one line.
+//! A rejected client gets the reason in its own protocol, and the log gets one line.
 //!
 //! The handshake happens at the first read or write, so in the task that serves the connection. The task that
 //! accepts connections never waits for it.
@@ -35,7 +35,7 @@ use crate::stream::Stream;
 /// How long a client may take for its first byte and its part of the handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a refused client may take to read the reason.
+/// How long a rejected client may take to read the reason.
 const REJECTION_MAX: Duration = Duration::from_secs(1);
 
 /// The first byte of a client that speaks TLS.
@@ -115,13 +115,13 @@ impl Acceptor {
     }
 
     /// Makes the handshake with a client that has sent something.
-    async fn handshake(&self, stream: TcpStream, first: &[u8]) -> Result<Authenticated, Refused> {
+    async fn handshake(&self, stream: TcpStream, first: &[u8]) -> Result<Authenticated, Rejected> {
         let is_tls = first.first() == Some(&TLS_HANDSHAKE);
         let Some(credentials) = self.security.credentials() else {
             return if is_tls {
                 let reason = "the client encrypts its connections, and this port does not; set \
                               security.ca, security.certificate and security.key here";
-                Err(Refused { stream, response: rejection(first, reason), reason: reason.into() })
+                Err(Rejected { stream, response: rejection(first, reason), reason: reason.into() })
             } else {
                 Ok((stream.into(), Identity::unverified()))
             };
@@ -133,11 +133,11 @@ impl Acceptor {
             let reason = "the client does not encrypt its connections, and this port requires it; \
                           set security.ca, security.certificate and security.key there";
             let response = rejection(first, reason);
-            return Err(Refused { stream, response, reason: reason.into() });
+            return Err(Rejected { stream, response, reason: reason.into() });
         }
         let Some(ports) = &credentials.ports else {
             let reason = "this process has no certificate".to_owned();
-            return Err(Refused { stream, response: Vec::new(), reason });
+            return Err(Rejected { stream, response: Vec::new(), reason });
         };
         let config = match self.port {
             // While nobody has a token, unknown clients do not get past the handshake.
@@ -159,20 +159,20 @@ impl Acceptor {
             }
             Err((error, stream)) => (stream, explain(&error, CLIENT)),
         };
-        Err(Refused { stream, response: Vec::new(), reason })
+        Err(Rejected { stream, response: Vec::new(), reason })
     }
 }
 
 type Authenticated = (Stream, Identity);
 
-/// A refused connection, with the response for the client and the reason for the log.
-struct Refused {
+/// A rejected connection, with the response for the client and the reason for the log.
+struct Rejected {
     stream: TcpStream,
     response: Vec<u8>,
     reason: String,
 }
 
-/// Opens a connection, or refuses it with one line in the log.
+/// Opens a connection, or rejects it with one line in the log.
 async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<Stream> {
     // Small messages leave at once. Otherwise each step of a handshake waits for the delayed acknowledgement of the
     // previous one, which is 40 milliseconds.
@@ -185,21 +185,21 @@ async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<S
     if count == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let refuse = |reason: &str| {
-        warn!(acceptor.log, "connection refused"; "address" => %peer.address, "error" => reason);
+    let reject = |reason: &str| {
+        warn!(acceptor.log, "connection rejected"; "address" => %peer.address, "error" => reason);
     };
     match timeout_at(deadline, acceptor.handshake(stream, &first[..count])).await {
         Ok(Ok((stream, identity))) => {
             peer.shown.identity.set(identity).expect("a connection is opened once");
             Ok(stream)
         }
-        Ok(Err(Refused { mut stream, response, reason })) => {
-            refuse(&reason);
+        Ok(Err(Rejected { mut stream, response, reason })) => {
+            reject(&reason);
             let _ = timeout(REJECTION_MAX, send_and_close(&mut stream, &response)).await;
             Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
         }
         Err(_) => {
-            refuse("the client did not complete the TLS handshake in time");
+            reject("the client did not complete the TLS handshake in time");
             Err(io::ErrorKind::TimedOut.into())
         }
     }

@@ -135,7 +135,7 @@ impl Authority {
         Self::write(&self.folder, cluster, now, &previous)
     }
 
-    /// Removes the previous authorities from `ca.pem`. Processes that receive this file refuse their certificates.
+    /// Removes the previous authorities from `ca.pem`. Processes that receive this file reject their certificates.
     pub fn retire_previous(&self) -> Result<(), CredentialsError> {
         let path = self.folder.join(CA);
         let text = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
@@ -193,7 +193,7 @@ impl Authority {
         Ok(Authority { folder: folder.to_owned(), cluster, own, issuer: Issuer::new(params, key) })
     }
 
-    /// The same authority, which makes certificates for another cluster from here on. Each of the two clusters refuses
+    /// The same authority, which makes certificates for another cluster from here on. Each of the two clusters rejects
     /// the certificates of the other one.
     pub fn of_cluster(self, cluster: &str) -> Result<Self, CredentialsError> {
         check_cluster(cluster)?;
@@ -279,9 +279,9 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, now, (now + CERTIFICATE_PERIOD).min(self.own.ends));
 
-        let refused = |error: rcgen::Error| failed(&self.folder, &error);
-        let key = new_key().map_err(refused)?;
-        let made = params.signed_by(&key, &self.issuer).map_err(refused)?;
+        let rejected = |error: rcgen::Error| failed(&self.folder, &error);
+        let key = new_key().map_err(rejected)?;
+        let made = params.signed_by(&key, &self.issuer).map_err(rejected)?;
         let read = Certificate::read(made.der()).expect("it was made here");
         if read.issuer != self.own.subject {
             return Err(failed(

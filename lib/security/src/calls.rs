@@ -1,6 +1,6 @@
 //! Which permission each call needs.
 //!
-//! A call that is not in the table is refused, so a new call must get its place here first; a test compares the
+//! A call that is not in the table is rejected, so a new call must get its place here first; a test compares the
 //! table with all services in `proto`.
 
 use crate::identity::Class;

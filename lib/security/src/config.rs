@@ -18,7 +18,7 @@ pub struct Config {
     pub certificate: PathBuf,
     /// PEM file with the private key of `certificate`.
     pub key: PathBuf,
-    /// PEM file with revocation lists of the authorities. Connections with a revoked certificate are refused. Empty
+    /// PEM file with revocation lists of the authorities. Connections with a revoked certificate are rejected. Empty
     /// means that revocation is not checked.
     pub revoked: PathBuf,
     /// Oldest version of TLS that is accepted: `1.2` or `1.3`.
@@ -29,7 +29,7 @@ pub struct Config {
     /// Serve other machines without encryption. Every program that reaches the port can then read and change all
     /// data.
     pub insecure: bool,
-    /// Name of the cluster. Certificates of other clusters are refused; the name is the organisation (`O`) in a
+    /// Name of the cluster. Certificates of other clusters are rejected; the name is the organisation (`O`) in a
     /// certificate. Empty means the name in `certificate`, and `*` accepts every name.
     pub cluster: String,
     /// Roles of certificates.
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_configuration_is_refused() {
+    fn half_a_configuration_is_rejected() {
         let cases = [
             ("", ""),
             ("ca = 'a'\ncertificate = 'b'\nkey = 'c'\naccept-plain = true", ""),

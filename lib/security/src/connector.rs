@@ -1,7 +1,7 @@
 //! Connects to servers.
 //!
 //! With encryption, a connection is open when the server has accepted our certificate. In TLS 1.3 a client could send
-//! its first request earlier, but then a refusal would break that request without its reason.
+//! its first request earlier, but then a rejection would break that request without its reason.
 
 use std::future::poll_fn;
 use std::io;

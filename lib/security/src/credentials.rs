@@ -1,6 +1,6 @@
 //! The certificates and the key of a process, read from files and checked together.
 //!
-//! A set of files is either usable as a whole or refused as a whole: the key must belong to the certificate, and
+//! A set of files is either usable as a whole or rejected as a whole: the key must belong to the certificate, and
 //! the certificate must be valid now, for this kind of process, and from a trusted authority. Otherwise a process
 //! would start, and fail at its first connection.
 
@@ -283,7 +283,7 @@ fn verifiers(
     } else {
         read("revoked", &config.revoked, "revocation list")?
     };
-    let refused = |error: rustls::client::VerifierBuilderError| {
+    let rejected = |error: rustls::client::VerifierBuilderError| {
         CredentialsError(format!(
             "cannot use {} (security.revoked): {error}",
             config.revoked.display()
@@ -294,12 +294,12 @@ fn verifiers(
         .with_crls(lists.clone())
         .allow_unknown_revocation_status()
         .build()
-        .map_err(refused)?;
+        .map_err(rejected)?;
     let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
         .with_crls(lists)
         .allow_unknown_revocation_status()
         .build()
-        .map_err(refused)?;
+        .map_err(rejected)?;
     Ok((clients, servers))
 }
 
@@ -350,11 +350,11 @@ impl<'a> Files<'a> {
     fn check(&self, usage: Usage, rules: &Rules, now: Duration) -> Result<(), CredentialsError> {
         let now = UnixTime::since_unix_epoch(now);
         let (own, intermediates) = self.chain().split_first().expect("it was read from there");
-        let refused = |error| {
+        let rejected = |error| {
             self.unusable(&explain(&std::io::Error::other::<rustls::Error>(error), OURSELVES))
         };
         let as_client = self.clients.verify_client_cert(own, intermediates, now);
-        as_client.map_err(refused)?;
+        as_client.map_err(rejected)?;
         if usage == Usage::Client {
             return Ok(());
         }
@@ -363,7 +363,7 @@ impl<'a> Files<'a> {
             let roots = &self.roots;
             verify_server_cert_signed_by_trust_anchor(&own, roots, intermediates, now, algorithms)
         });
-        as_server.map_err(refused)?;
+        as_server.map_err(rejected)?;
         let identity = rules.identify(own).map_err(|error| self.unusable(&error.to_string()))?;
         if identity.roles().contains(&Role::Store) {
             return Ok(());

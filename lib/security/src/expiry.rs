@@ -46,7 +46,7 @@ impl Expiry {
     pub fn warning(self) -> Option<String> {
         let left = rounded(self.left());
         if self.left().is_zero() {
-            return Some("it has expired, so every new connection is refused".to_owned());
+            return Some("it has expired, so every new connection is rejected".to_owned());
         }
         (self.left() < WARNING_DISTANCE).then(|| {
             format!("it expires in {left}; the process takes up a new one without a restart")

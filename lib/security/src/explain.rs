@@ -72,7 +72,7 @@ pub(crate) fn explain(error: &io::Error, who: &str) -> String {
     }
 }
 
-/// Why we refuse the certificate of the other end.
+/// Why we reject the certificate of the other end.
 fn explain_certificate(error: &CertificateError, who: &str) -> String {
     match error {
         CertificateError::ExpiredContext { time, not_after } => format!(
@@ -102,7 +102,7 @@ fn explain_certificate(error: &CertificateError, who: &str) -> String {
             format!("the certificate of {who} was not made for {purpose}; make one that was")
         }
         CertificateError::Other(error) => error.0.to_string(),
-        error => format!("the certificate of {who} is refused: {error}"),
+        error => format!("the certificate of {who} is rejected: {error}"),
     }
 }
 
@@ -120,7 +120,7 @@ fn names(presented: &[String]) -> String {
     }
 }
 
-/// Why the other end refused us.
+/// Why the other end rejected us.
 fn explain_alert(alert: AlertDescription, who: &str) -> String {
     let reason = match alert {
         AlertDescription::CertificateExpired => {
@@ -149,9 +149,9 @@ fn explain_alert(alert: AlertDescription, who: &str) -> String {
         AlertDescription::NoApplicationProtocol => {
             return format!("{who} does not speak our protocol on this port");
         }
-        alert => return format!("{who} refused the TLS handshake: {alert:?}"),
+        alert => return format!("{who} rejected the TLS handshake: {alert:?}"),
     };
-    format!("{who} refused our certificate: it {reason}")
+    format!("{who} rejected our certificate: it {reason}")
 }
 
 /// A distance between two times, in its largest units.

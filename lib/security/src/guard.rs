@@ -1,4 +1,4 @@
-//! Refuses calls that neither the certificate nor the token of a client permits.
+//! Rejects calls that neither the certificate nor the token of a client permits.
 //!
 //! The guard stands before all services of a port, so a service cannot forget it:
 //!
@@ -7,7 +7,7 @@
 //! ```
 //!
 //! It needs a [`Peer`] in the extensions of each request, which `tonic` puts there if `Peer` is the
-//! `Connected::ConnectInfo` of the connections. Without it, the guard refuses every call.
+//! `Connected::ConnectInfo` of the connections. Without it, the guard rejects every call.
 
 use std::future::{Ready, ready};
 use std::task::{Context, Poll};
@@ -48,7 +48,7 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// A guard that logs refused calls, and calls that administrate.
+    /// A guard that logs rejected calls, and calls that administrate.
     pub fn new(security: &Security, log: Logger) -> Self {
         Guard { security: security.clone(), log }
     }
@@ -137,13 +137,13 @@ where
                 let request = request.map(|body| Watched::new(body, permission.clone(), 0));
                 Either::Left(Calling::new(self.inner.call(request), permission))
             }
-            Err((code, message)) => Either::Right(ready(Ok(refusal(code, &message)))),
+            Err((code, message)) => Either::Right(ready(Ok(rejection(code, &message)))),
         }
     }
 }
 
 /// A response of gRPC that consists of a status.
-fn refusal<R: Default>(code: u8, message: &str) -> http::Response<R> {
+fn rejection<R: Default>(code: u8, message: &str) -> http::Response<R> {
     let mut response = http::Response::new(R::default());
     let headers = response.headers_mut();
     headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

@@ -1,4 +1,4 @@
-//! What a refused client is told, in a protocol that it understands.
+//! What a rejected client is told, in a protocol that it understands.
 //!
 //! | the client sent | the server sends | what users see |
 //! |---|---|---|
@@ -16,7 +16,7 @@ const GOAWAY: [u8; 6] = [7, 0, 0, 0, 0, 0];
 const NO_REQUEST: [u8; 4] = [0; 4];
 const INADEQUATE_SECURITY: [u8; 4] = [0, 0, 0, 12];
 
-/// The bytes that tell a client why it is refused. `first` are the bytes with which it began.
+/// The bytes that tell a client why it is rejected. `first` are the bytes with which it began.
 pub(crate) fn rejection(first: &[u8], reason: &str) -> Vec<u8> {
     if HTTP2.starts_with(first) || first.starts_with(HTTP2) {
         let length = u32::try_from(NO_REQUEST.len() + INADEQUATE_SECURITY.len() + reason.len());

@@ -149,7 +149,7 @@ pub(crate) struct Rules {
     roles: Roles,
 }
 
-/// Why a verified certificate is refused.
+/// Why a verified certificate is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IdentityError {
     #[error("the certificate is malformed")]
@@ -188,7 +188,7 @@ impl Rules {
         Rules { cluster: Cluster::Any, roles: Roles::default() }
     }
 
-    /// Reads a certificate, and refuses one of another cluster.
+    /// Reads a certificate, and rejects one of another cluster.
     pub(crate) fn admit(&self, der: &[u8]) -> Result<Certificate, IdentityError> {
         let certificate = Certificate::read(der).ok_or(IdentityError::Malformed)?;
         let found = certificate.organisation();
@@ -204,7 +204,7 @@ impl Rules {
         }
     }
 
-    /// Refuses a server that is no store. Certificates of other tools may say nothing about this.
+    /// Rejects a server that is no store. Certificates of other tools may say nothing about this.
     pub(crate) fn admit_server(&self, der: &[u8]) -> Result<(), IdentityError> {
         let certificate = self.admit(der)?;
         let roles = self.roles.of(&certificate);
@@ -214,7 +214,7 @@ impl Rules {
         Err(IdentityError::NoStore(certificate.name().to_owned()))
     }
 
-    /// Who the owner of a certificate is. Refuses an owner without a role.
+    /// Who the owner of a certificate is. Rejects an owner without a role.
     pub(crate) fn identify(&self, der: &[u8]) -> Result<Identity, IdentityError> {
         let certificate = self.admit(der)?;
         let (name, roles) = (certificate.name(), self.roles.of(&certificate));

@@ -1,7 +1,7 @@
 //! Decides during the handshake whether the certificate of the other end is accepted.
 //!
 //! `rustls` verifies signatures, validity, purpose, revocation and name. The verifiers here add the rules of the
-//! cluster, so that the other end is told in the handshake that it is refused, and not after its first call.
+//! cluster, so that the other end is told in the handshake that it is rejected, and not after its first call.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use rustls::{
 
 use crate::rules::{IdentityError, Rules};
 
-fn refused(error: IdentityError) -> Error {
+fn rejected(error: IdentityError) -> Error {
     CertificateError::Other(OtherError(Arc::new(error))).into()
 }
 
@@ -24,7 +24,7 @@ fn refused(error: IdentityError) -> Error {
 pub(crate) struct ClientVerifier {
     pub(crate) trust: Arc<dyn ClientCertVerifier>,
     pub(crate) rules: Arc<Rules>,
-    /// Whether a client without a certificate is refused.
+    /// Whether a client without a certificate is rejected.
     pub(crate) is_mandatory: bool,
 }
 
@@ -44,7 +44,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.trust.verify_client_cert(certificate, intermediates, now)?;
-        self.rules.identify(certificate).map_err(refused)?;
+        self.rules.identify(certificate).map_err(rejected)?;
         Ok(verified)
     }
 
@@ -89,7 +89,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let verified =
             self.trust.verify_server_cert(certificate, intermediates, name, ocsp, now)?;
-        self.rules.admit_server(certificate).map_err(refused)?;
+        self.rules.admit_server(certificate).map_err(rejected)?;
         Ok(verified)
     }
 

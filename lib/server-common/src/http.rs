@@ -69,7 +69,7 @@ pub enum Mode {
     /// Any number of requests.
     KeepAlive,
     /// One request, with a header of at most 8 KiB. The connection ends after 5 seconds at the latest. A new
-    /// connection can evict it whoever its client is, so the port never refuses a probe.
+    /// connection can evict it whoever its client is, so the port never rejects a probe.
     OneRequest,
 }
 

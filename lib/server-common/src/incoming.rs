@@ -208,10 +208,10 @@ mod tests {
             held.read_exact(&mut [0; 24]).await.unwrap();
             held.flush().await.unwrap();
             let mut second = TcpStream::connect(address).await.unwrap();
-            let refused = async { second.read(&mut [0; 1]).await.map_or(0, |bytes| bytes) };
+            let rejected = async { second.read(&mut [0; 1]).await.map_or(0, |bytes| bytes) };
             tokio::select! {
                 _ = next() => panic!("there is no room for the second"),
-                bytes = refused => assert_eq!(bytes, 0, "it is closed"),
+                bytes = rejected => assert_eq!(bytes, 0, "it is closed"),
             }
             drop(held);
             let _third = TcpStream::connect(address).await.unwrap();

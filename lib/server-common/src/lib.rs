@@ -13,7 +13,7 @@
 //! This crate is separate from `util`, because the simulation uses `util` and must build without
 //! sockets, signals and a command line.
 //!
-//! Each server has its own gRPC server and its own errors for refused calls, because the calls of a store and
+//! Each server has its own gRPC server and its own errors for rejected calls, because the calls of a store and
 //! of a scheduler have nothing in common.
 
 pub mod arguments;

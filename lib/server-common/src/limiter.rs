@@ -118,7 +118,7 @@ fn memory(max: usize) -> Pool {
 pub(crate) fn connections_max() -> usize {
     let limit = getrlimit(Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    // If the system refuses, the old limit remains.
+    // If the system rejects, the old limit remains.
     let _ = setrlimit(Nofile, raised);
     let files = getrlimit(Nofile).current;
     let half = files

@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn valid_requests_are_answered_and_others_refused() {
+    async fn valid_requests_are_answered_and_others_rejected() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let acceptor = Security::default().acceptor_of_pages(Logger::root(Discard, o!()));

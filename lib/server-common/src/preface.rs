@@ -2,7 +2,7 @@
 //!
 //! The pseudo-header `:authority` contains a host and a port. `etcdctl endpoint status` of etcd 3.4 writes
 //! the endpoint as the user typed it, such as `http://127.0.0.1:2379`. Go servers ignore this. The HTTP/2
-//! library of this project refuses the request before any service sees it. No service here uses the
+//! library of this project rejects the request before any service sees it. No service here uses the
 //! authority, so the first request of a connection always gets another one. Only the scheduler needs this; a
 //! store checks only the preface.
 //!

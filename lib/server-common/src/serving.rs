@@ -28,13 +28,13 @@ pub async fn listen(
     addr: SocketAddr,
     flag: &'static str,
 ) -> Result<(TcpListener, SocketAddr), ListenError> {
-    let refused = |source: io::Error| {
+    let rejected = |source: io::Error| {
         let is_taken = source.kind() == io::ErrorKind::AddrInUse;
         let listener = is_taken.then(|| PortOwner::on(addr.port())).flatten();
         ListenError { addr, flag, listener, source }
     };
-    let listener = TcpListener::bind(addr).await.map_err(refused)?;
-    let bound = listener.local_addr().map_err(refused)?;
+    let listener = TcpListener::bind(addr).await.map_err(rejected)?;
+    let bound = listener.local_addr().map_err(rejected)?;
     Ok((listener, bound))
 }
 

@@ -122,7 +122,7 @@ impl FromStr for ByteSize {
         let size: bytesize::ByteSize =
             text.trim().parse().map_err(|_| UnitError::NotASize(text.to_owned()))?;
         // The library returns its largest number for all larger ones, so sizes close to it are
-        // refused.
+        // rejected.
         if size.as_u64() > Self::LARGEST {
             return Err(UnitError::TooLarge(text.to_owned()));
         }
@@ -238,19 +238,19 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_an_example() {
+    fn what_makes_no_sense_is_rejected_with_an_example() {
         for text in ["", "MiB", "-1", "5 parsecs", "1.2.3MB", "ten"] {
             let error = text.parse::<ByteSize>().expect_err(text);
             assert_eq!(error, UnitError::NotASize(text.to_owned()));
             assert!(error.to_string().ends_with("such as 96MiB, 512KiB or 4096B"), "{error}");
         }
         for text in ["8192PiB", "99999EiB", "18446744073709551615"] {
-            let refused = text.parse::<ByteSize>();
-            assert_eq!(refused, Err(UnitError::TooLarge(text.to_owned())));
+            let rejected = text.parse::<ByteSize>();
+            assert_eq!(rejected, Err(UnitError::TooLarge(text.to_owned())));
         }
         for text in ["", "100", "-1s", "5 parsecs", "99999999999999999999y"] {
-            let refused = text.parse::<Period>();
-            assert_eq!(refused, Err(UnitError::NotAPeriod(text.to_owned())));
+            let rejected = text.parse::<Period>();
+            assert_eq!(rejected, Err(UnitError::NotAPeriod(text.to_owned())));
         }
     }
 

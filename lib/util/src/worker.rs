@@ -13,7 +13,7 @@
 //!
 //! The rules for every queue:
 //!
-//! - *Full.* [`Tasks::try_send`] returns the task. The caller drops it, refuses it as busy, or
+//! - *Full.* [`Tasks::try_send`] returns the task. The caller drops it, rejects it as busy, or
 //!   tries again later. [`Tasks::send`] waits; the threads on which Raft and clients depend never
 //!   call it.
 //! - *Stop.* A worker ends when all its `Tasks` are dropped, after it has executed all accepted
@@ -116,7 +116,7 @@ impl<T> Queue<T> {
 /// Creates a queue for at most `capacity` waiting tasks. `is_stepped` means that a test takes the
 /// tasks and not a thread, so no sender may wait for space.
 pub fn queue<T>(capacity: usize, is_stepped: bool) -> (Tasks<T>, Queue<T>) {
-    assert!(capacity > 0, "a queue without room refuses everything");
+    assert!(capacity > 0, "a queue without room rejects everything");
     let (sender, receiver) = bounded(capacity);
     let is_closed = Arc::new(AtomicBool::new(false));
     let queue = Queue { receiver: receiver.clone(), is_closed: Arc::clone(&is_closed) };
@@ -125,27 +125,27 @@ pub fn queue<T>(capacity: usize, is_stepped: bool) -> (Tasks<T>, Queue<T>) {
 
 impl<T> Tasks<T> {
     /// Adds a task to the queue, or returns it if the queue is full or closed.
-    pub fn try_send(&self, task: T) -> Result<(), Refused<T>> {
+    pub fn try_send(&self, task: T) -> Result<(), Rejected<T>> {
         if self.is_closed() {
-            return Err(Refused::Closed(task));
+            return Err(Rejected::Closed(task));
         }
         // The channel never disconnects, because `Tasks` contains both of its ends.
-        self.sender.try_send(task).map_err(|error| Refused::Full(error.into_inner()))?;
+        self.sender.try_send(task).map_err(|error| Rejected::Full(error.into_inner()))?;
         self.discard_if_closed();
         Ok(())
     }
 
     /// Adds a task to the queue, and waits for space if necessary. Returns the task only if the
     /// worker has ended.
-    pub fn send(&self, task: T) -> Result<(), Refused<T>> {
+    pub fn send(&self, task: T) -> Result<(), Rejected<T>> {
         assert!(
             !(self.is_stepped && self.sender.is_full()),
             "a blocking send to a full queue that is stepped by hand would never return"
         );
         if self.is_closed() {
-            return Err(Refused::Closed(task));
+            return Err(Rejected::Closed(task));
         }
-        self.sender.send(task).map_err(|error| Refused::Closed(error.into_inner()))?;
+        self.sender.send(task).map_err(|error| Rejected::Closed(error.into_inner()))?;
         self.discard_if_closed();
         Ok(())
     }
@@ -188,45 +188,45 @@ impl<T> fmt::Debug for Tasks<T> {
     }
 }
 
-/// Why a task was refused, with the task itself.
+/// Why a task was rejected, with the task itself.
 #[derive(PartialEq, Eq)]
-pub enum Refused<T> {
+pub enum Rejected<T> {
     /// The queue is full.
     Full(T),
     /// The worker has ended, because of a panic or of a shutdown.
     Closed(T),
 }
 
-impl<T> Refused<T> {
-    /// Returns the refused task.
+impl<T> Rejected<T> {
+    /// Returns the rejected task.
     pub fn into_task(self) -> T {
         match self {
-            Refused::Full(task) | Refused::Closed(task) => task,
+            Rejected::Full(task) | Rejected::Closed(task) => task,
         }
     }
 
     /// Returns whether the caller can try again later.
     pub fn is_full(&self) -> bool {
-        matches!(self, Refused::Full(_))
+        matches!(self, Rejected::Full(_))
     }
 }
 
-impl<T> fmt::Display for Refused<T> {
+impl<T> fmt::Display for Rejected<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Refused::Full(_) => "the queue is full",
-            Refused::Closed(_) => "the worker has ended",
+            Rejected::Full(_) => "the queue is full",
+            Rejected::Closed(_) => "the worker has ended",
         })
     }
 }
 
-impl<T> fmt::Debug for Refused<T> {
+impl<T> fmt::Debug for Rejected<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_full() { "Full(..)" } else { "Closed(..)" })
     }
 }
 
-impl<T> std::error::Error for Refused<T> {}
+impl<T> std::error::Error for Rejected<T> {}
 
 /// A thread that executes the tasks of a runner.
 #[derive(Debug)]

@@ -67,7 +67,7 @@ fn nesting_is_limited() {
     assert!(TxnRequest::decode(txn.encode_to_vec().as_slice()).is_err());
 }
 
-/// Truncates a message at every byte, and changes every byte. Each result is either refused, or
+/// Truncates a message at every byte, and changes every byte. Each result is either rejected, or
 /// decodes to a message that survives encoding and decoding.
 #[test]
 fn damaged_messages_are_read_as_messages_or_not_at_all() {
@@ -79,13 +79,13 @@ fn damaged_messages_are_read_as_messages_or_not_at_all() {
         ..Default::default()
     };
     let exprs = vec![Expr { val: Some("constant".into()), ..Default::default() }; 2];
-    let (read, refused) = [damage(&message), damage(&RpnExpr { exprs })]
+    let (read, rejected) = [damage(&message), damage(&RpnExpr { exprs })]
         .into_iter()
         .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-    assert!(read > 1_000 && refused > 1_000, "{read} were read and {refused} refused");
+    assert!(read > 1_000 && rejected > 1_000, "{read} were read and {rejected} rejected");
 }
 
-/// Returns how many damaged forms of a message were decoded, and how many were refused.
+/// Returns how many damaged forms of a message were decoded, and how many were rejected.
 fn damage<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usize) {
     let whole = message.encode_to_vec();
     let cut = (0..whole.len()).map(|length| whole[..length].to_vec());
@@ -97,7 +97,7 @@ fn damage<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usiz
             bytes
         })
     });
-    let (mut read, mut refused) = (0, 0);
+    let (mut read, mut rejected) = (0, 0);
     for bytes in cut.chain(changed) {
         match M::decode(Bytes::from(bytes)) {
             Ok(damaged) => {
@@ -105,10 +105,10 @@ fn damage<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usiz
                 assert_eq!(again, Ok(damaged), "is read as another message");
                 read += 1;
             }
-            Err(_) => refused += 1,
+            Err(_) => rejected += 1,
         }
     }
-    (read, refused)
+    (read, rejected)
 }
 
 /// Such a request has two bytes on the network, and a batch can contain millions of them.

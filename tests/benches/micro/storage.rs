@@ -36,8 +36,9 @@ fn wait<T>(future: impl Future<Output = storage::Result<T>>) -> T {
 fn prewrite(kv: &Kv, number: u64) {
     let (start_ts, ttl, primary) = (2 * number + 1, 3000, key(number));
     let mutations = vec![Mutation::Put(primary.clone(), Bytes::from_static(&[7; 100]))];
-    let refused = wait(kv.run(&Context::default(), Prewrite { mutations, primary, start_ts, ttl }));
-    assert!(refused.is_empty(), "there is no conflict");
+    let rejected =
+        wait(kv.run(&Context::default(), Prewrite { mutations, primary, start_ts, ttl }));
+    assert!(rejected.is_empty(), "there is no conflict");
 }
 
 fn commit(kv: &Kv, number: u64) {

@@ -11,7 +11,7 @@ fn scheduler() -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_refused(result: Result<impl Debug>, name: &str) {
+fn assert_rejected(result: Result<impl Debug>, name: &str) {
     let error = format!("{:?}", result.expect_err(name));
     assert!(error.to_lowercase().contains(name), "{error}");
 }
@@ -34,7 +34,7 @@ async fn exists(key: &str) -> Result<bool> {
 #[tokio::test]
 async fn async_commit_fails_and_writes_nothing() -> Result<()> {
     let options = TransactionOptions::new_optimistic().use_async_commit();
-    assert_refused(put("async", options).await, "async commit");
+    assert_rejected(put("async", options).await, "async commit");
     assert!(!exists("async").await?);
     Ok(())
 }
@@ -50,9 +50,9 @@ async fn one_phase_commit_is_not_declined() -> Result<()> {
 #[tokio::test]
 async fn a_put_with_a_ttl_fails_and_writes_nothing() -> Result<()> {
     let client = RawClient::new(scheduler()).await?;
-    assert_refused(client.put_with_ttl("ttl".to_owned(), "value", 10).await, "ttl");
+    assert_rejected(client.put_with_ttl("ttl".to_owned(), "value", 10).await, "ttl");
     let pair = ("ttl".to_owned(), "value".to_owned());
-    assert_refused(client.batch_put_with_ttl([pair], [10]).await, "ttl");
+    assert_rejected(client.batch_put_with_ttl([pair], [10]).await, "ttl");
     assert_eq!(client.get("ttl".to_owned()).await?, None);
     Ok(())
 }
@@ -60,7 +60,7 @@ async fn a_put_with_a_ttl_fails_and_writes_nothing() -> Result<()> {
 #[tokio::test]
 async fn a_client_with_a_keyspace_cannot_connect() {
     let config = Config::default().with_default_keyspace();
-    assert_refused(RawClient::new_with_config(scheduler(), config).await.map(drop), "api v2");
+    assert_rejected(RawClient::new_with_config(scheduler(), config).await.map(drop), "api v2");
 }
 
 /// The crate looks for errors only in the pairs of these responses.

@@ -104,8 +104,8 @@ func (r *recorder) SendRequest(
 	a.end = r.clock.Add(1)
 	var body any
 	if err == nil {
-		if refusal, _ := response.GetRegionError(); refusal != nil {
-			r.load.note("refused")
+		if rejection, _ := response.GetRegionError(); rejection != nil {
+			r.load.note("rejected")
 			return response, nil
 		}
 		body = response.Resp
@@ -175,7 +175,7 @@ func TestRegistersAreLinearizable(t *testing.T) {
 		require.Equal(t, porcupine.Ok, judge(history), "%d attempts on %s", len(history), key)
 	}
 	require.Positive(t, load.count("unanswered"), "no fault met a write")
-	require.Positive(t, load.count("refused"))
+	require.Positive(t, load.count("rejected"))
 }
 
 func TestTheJudgeOfRegisters(t *testing.T) {
@@ -194,5 +194,5 @@ func TestTheJudgeOfRegisters(t *testing.T) {
 	check("a stale read", porcupine.Illegal, a, b, seeA)
 	check("one attempt writes twice", porcupine.Illegal, maybeA, seeA, b, seeA)
 	check("two swaps win", porcupine.Illegal, a, aToC, aToC)
-	check("a refused write happened", porcupine.Illegal, seeA)
+	check("a rejected write happened", porcupine.Illegal, seeA)
 }

@@ -210,7 +210,7 @@ func TestStoresFollowTheSafePointOfAClient(t *testing.T) {
 	prewrite(t, client, "b=no", "f=no")
 	_, err := client.GC(ctx, begin(t, client).StartTS())
 	require.NoError(t, err)
-	waitUntil(t, "the store refuses an old read", func() bool {
+	waitUntil(t, "the store rejects an old read", func() bool {
 		_, err := client.GetSnapshot(old).Get(ctx, []byte("a"))
 		return err != nil && strings.Contains(err.Error(), "safe point")
 	})
@@ -234,7 +234,7 @@ func TestAServiceSafePointKeepsOldVersions(t *testing.T) {
 	require.ErrorContains(t, err, "safe point")
 }
 
-func TestStaleAndFollowerReadsAreRefused(t *testing.T) {
+func TestStaleAndFollowerReadsAreRejected(t *testing.T) {
 	client := startCluster(t).txnClient()
 	stale, follower := begin(t, client).GetSnapshot(), begin(t, client).GetSnapshot()
 	stale.SetIsStalenessReadOnly(true)

@@ -30,10 +30,10 @@ def state_of(address, name):
         text = str(call(address, name))
     except grpc.RpcError as error:
         if error.code() == grpc.StatusCode.UNIMPLEMENTED:
-            return "refused" if name in OURS else "absent"
+            return "rejected" if name in OURS else "absent"
         assert error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED), (name, error)
         text = error.details()
-    return "refused" if "not support" in text else "served"
+    return "rejected" if "not support" in text else "served"
 
 
 class Document(unittest.TestCase):
@@ -56,9 +56,9 @@ class Document(unittest.TestCase):
                 self.assertRegex((ROOT / path).read_text(), pattern)
         self.assertEqual(pins, {})
 
-    def test_each_refusal_has_its_name_and_writes_nothing(self):
+    def test_each_rejection_has_its_name_and_writes_nothing(self):
         store, context = only_region()
-        key = b"refused"
+        key = b"rejected"
         put = {"key": key, "value": b"1"}
         prewrite = {"mutations": [put], "primary_lock": key, "start_version": 1}
         requests = {
@@ -71,7 +71,7 @@ class Document(unittest.TestCase):
             "async commit": ("KvPrewrite", {}, prewrite | {"use_async_commit": True}),
             "coprocessor": ("Coprocessor", {}, {}),
         }
-        for feature, _ in rows("What is refused"):
+        for feature, _ in rows("What is rejected"):
             name = next(name for name in requests if name in feature)
             method, options, fields = requests.pop(name)
             with self.subTest(name):

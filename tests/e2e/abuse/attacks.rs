@@ -52,7 +52,7 @@ pub(crate) enum Attack {
     RepeatedKeys,
     /// Queries for ten thousand regions each, whose responses nobody reads.
     RegionQueries,
-    /// Small prewrites are refused because of large locks.
+    /// Small prewrites are rejected because of large locks.
     Locks,
     /// Statistics about millions of columns.
     Columns,

@@ -53,7 +53,7 @@ impl NormalClients {
                 let key = Bytes::from_static(b"tame");
                 let put = stub.put(PutRequest { key, ..PutRequest::default() });
                 let answer = timeout(PATIENCE, put).await.expect("the scheduler answers");
-                // A refusal is an answer, too: then the client tries again.
+                // A rejection is an answer, too: then the client tries again.
                 if answer.is_err() {
                     sleep(PAUSE).await;
                 }

@@ -73,7 +73,7 @@ impl FakeCluster {
     }
 }
 
-/// Passes everything on to the scheduler. It refuses the calls of a store, so the console sees that somebody responds.
+/// Passes everything on to the scheduler. It rejects the calls of a store, so the console sees that somebody responds.
 async fn answer(port: TcpListener, scheduler: String) {
     let mut connections = JoinSet::new();
     while let Ok((mut caller, _)) = port.accept().await {

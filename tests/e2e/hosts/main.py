@@ -207,7 +207,7 @@ def add_store(network, own):
 
 def remove_store(own, old):
     remove, stop = read(CHANGE, "Remove a store").blocks
-    # The scheduler refuses this until it has heard from the new store.
+    # The scheduler rejects this until it has heard from the new store.
     own.until(replace(remove, {"remove 4": f"remove {store_at(own, old)}"}))
     old.run(stop)
 

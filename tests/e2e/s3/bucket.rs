@@ -117,7 +117,7 @@ fn a_lock_whose_owner_was_killed_is_taken_over_after_half_an_hour() {
 }
 
 #[test]
-fn errors_say_what_the_server_refuses() {
+fn errors_say_what_the_server_rejects() {
     let server = Server::start();
     let path = |bucket: &str| format!("s3://{bucket}/monday");
     for (name, secret, kind, words) in [
@@ -134,7 +134,7 @@ fn errors_say_what_the_server_refuses() {
     let other = bucket(&server, BUCKET, SECRET).read(path("other").as_ref()).unwrap_err();
     assert_eq!(other.to_string(), "it is not in the bucket backups");
     for path in ["s3://", "s3://b/../c"] {
-        let refused = Location::open(path.as_ref()).unwrap_err().to_string();
-        assert!(refused.contains("the form s3://BUCKET/FOLDER"), "{refused}");
+        let rejected = Location::open(path.as_ref()).unwrap_err().to_string();
+        assert!(rejected.contains("the form s3://BUCKET/FOLDER"), "{rejected}");
     }
 }

@@ -78,8 +78,8 @@ async fn a_backup_is_a_snapshot_and_is_restored_into_a_new_cluster() {
     })
     .await;
 
-    let refused = restore_from(&client, &path, Options::default()).await.unwrap_err();
-    assert!(refused.to_string().contains("the cluster contains data"), "{refused}");
+    let rejected = restore_from(&client, &path, Options::default()).await.unwrap_err();
+    assert!(rejected.to_string().contains("the cluster contains data"), "{rejected}");
     let mut txn = client.begin().await.unwrap();
     txn.put("k0007", "changed").unwrap();
     txn.put("other", "stays").unwrap();
@@ -150,12 +150,12 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     restore(&client, &Location::local(&path), Options::default(), spoil).await.unwrap_err();
     assert!(client.begin().await.unwrap().get(mark::KEY).await.unwrap().is_some());
 
-    let refused = restore_from(&client, &other, Options::default()).await.unwrap_err();
-    assert!(refused.to_string().contains("unfinished restore of another backup"), "{refused}");
+    let rejected = restore_from(&client, &other, Options::default()).await.unwrap_err();
+    assert!(rejected.to_string().contains("unfinished restore of another backup"), "{rejected}");
     // The restore may have stopped before its first key.
     client.raw().put("half", "1").await.unwrap();
-    let refused = save_to(&client, &home.path().join("half")).await.unwrap_err();
-    assert!(refused.to_string().contains("a restore is unfinished"), "{refused}");
+    let rejected = save_to(&client, &home.path().join("half")).await.unwrap_err();
+    assert!(rejected.to_string().contains("a restore is unfinished"), "{rejected}");
     client.raw().delete("half").await.unwrap();
 
     // Files do not count that were complete in another generation of `recover`.
@@ -192,13 +192,13 @@ async fn of_two_restores_at_the_same_time_only_the_newer_continues() {
         restore_from(&client, &path, Options::default()),
     );
     let words = ["another restore has begun", "the cluster contains data"];
-    let refused: Vec<String> = [first, second]
+    let rejected: Vec<String> = [first, second]
         .into_iter()
         .filter_map(Result::err)
         .map(|error| error.to_string())
         .collect();
-    assert_eq!(refused.len(), 1, "{refused:?}");
-    assert!(words.iter().any(|words| refused[0].contains(words)), "{refused:?}");
+    assert_eq!(rejected.len(), 1, "{rejected:?}");
+    assert!(words.iter().any(|words| rejected[0].contains(words)), "{rejected:?}");
     assert!(read(&client).await == pairs);
 }
 
@@ -232,8 +232,8 @@ async fn both_kinds_of_keys_are_restored_whatever_the_borders() {
 
     let (_new, other) = start().await;
     other.raw().put("hello", "").await.unwrap();
-    let refused = restore_from(&other, &next, Options::default()).await.unwrap_err();
-    assert!(refused.to_string().contains("the cluster contains data"), "{refused}");
+    let rejected = restore_from(&other, &next, Options::default()).await.unwrap_err();
+    assert!(rejected.to_string().contains("the cluster contains data"), "{rejected}");
     other.raw().delete("hello").await.unwrap();
     // A batch of raw keys then spans two regions.
     other.admin().split("user000045").await.unwrap();
@@ -280,15 +280,15 @@ async fn an_earlier_state_is_saved_until_the_garbage_collection_removes_it() {
     assert_eq!((manifest.pairs(), manifest.timestamp), (3000, before.get()));
 
     collect_garbage(&client).await;
-    let refused = save(&client, &Location::local(&late), Content::At(before), None, &mut |_| ())
+    let rejected = save(&client, &Location::local(&late), Content::At(before), None, &mut |_| ())
         .await
         .unwrap_err();
-    assert!(refused.to_string().contains("garbage collection has removed"), "{refused}");
-    let refused =
+    assert!(rejected.to_string().contains("garbage collection has removed"), "{rejected}");
+    let rejected =
         save(&client, &Location::local(&late), Content::At(Timestamp::MAX), None, &mut |_| ())
             .await
             .unwrap_err();
-    assert!(refused.to_string().contains("is in the future"), "{refused}");
+    assert!(rejected.to_string().contains("is in the future"), "{rejected}");
 
     // All keys are deleted, so the cluster is empty.
     restore_from(&client, &path, Options::default()).await.unwrap();

@@ -111,10 +111,10 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     let scheduler = client.scheduler();
     scheduler.release_hold(&format!("chain-{}", last.timestamp)).await.unwrap();
     collect_garbage(&client).await;
-    let refused =
+    let rejected =
         save(&client, &Location::local(path(4)), Content::Since(&path(3)), None, &mut |_| ()).await;
-    let refused = refused.unwrap_err().to_string();
-    assert!(refused.contains("make a full backup"), "{refused}");
+    let rejected = rejected.unwrap_err().to_string();
+    assert!(rejected.contains("make a full backup"), "{rejected}");
     assert!(!path(4).exists());
 
     // A damaged file in the middle interrupts the restore, and the next attempt continues it.

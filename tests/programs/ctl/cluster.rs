@@ -118,7 +118,7 @@ fn every_group_of_commands_works_on_a_cluster() {
     peers(&playground);
     settings(&playground);
     garbage(&playground);
-    refusals(&playground, &dir);
+    rejections(&playground, &dir);
     playground.quit();
     offline(&dir.join("store1"));
 }
@@ -238,7 +238,7 @@ fn settings(playground: &Playground) {
     run("config set schedulers schedule.leader-schedule-limit=4");
 }
 
-fn refusals(playground: &Playground, dir: &Path) {
+fn rejections(playground: &Playground, dir: &Path) {
     let store = dir.join("store1");
     let store = store.to_str().expect("the path is text");
     let cases = [

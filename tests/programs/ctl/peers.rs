@@ -20,16 +20,16 @@ async fn no_peer_is_added_on_a_store_that_is_removed_or_forgotten_or_does_not_re
     (store.id, store.address) = (id, "127.0.0.1:1".to_owned());
     scheduler.put_store(&store).await.unwrap();
     let peer = Peer { id: scheduler.alloc_id().await.unwrap(), store_id: id };
-    let refused = client.admin().add_peer(&region, peer).await.unwrap_err();
-    assert!(refused.to_string().contains("does not respond"), "{refused}");
+    let rejected = client.admin().add_peer(&region, peer).await.unwrap_err();
+    assert!(rejected.to_string().contains("does not respond"), "{rejected}");
 
     eventually("the removal of the store", async || {
         scheduler.change_store(id, StoreChange::Remove).await.ok()?;
         scheduler.store(id).await.ok()?.filter(|store| store.state() != StoreState::Up)
     })
     .await;
-    let refused = client.admin().add_peer(&region, peer).await.unwrap_err();
-    assert!(refused.to_string().contains("removed"), "{refused}");
+    let rejected = client.admin().add_peer(&region, peer).await.unwrap_err();
+    assert!(rejected.to_string().contains("removed"), "{rejected}");
 
     let lost = scheduler.alloc_id().await.unwrap();
     (store.id, store.address) = (lost, "127.0.0.1:2".to_owned());
@@ -37,7 +37,7 @@ async fn no_peer_is_added_on_a_store_that_is_removed_or_forgotten_or_does_not_re
     let forget = async || scheduler.change_store(lost, StoreChange::Forget).await.ok();
     eventually("the store to count as down", forget).await;
     let peer = Peer { store_id: lost, ..peer };
-    let refused = client.admin().add_peer(&region, peer).await.unwrap_err();
-    assert!(refused.to_string().contains("has been removed"), "{refused}");
+    let rejected = client.admin().add_peer(&region, peer).await.unwrap_err();
+    assert!(rejected.to_string().contains("has been removed"), "{rejected}");
     client.raw().put("a", "2").await.unwrap();
 }

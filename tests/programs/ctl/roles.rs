@@ -57,8 +57,8 @@ async fn the_role_decides_about_peers_holds_and_hashes() {
     let (at, period) = (ada.timestamp().await.unwrap(), Duration::from_mins(10));
     ada.hold_safe_point("night", at, period).await.unwrap();
     bob.hold_safe_point("night", at, Duration::ZERO).await.unwrap();
-    let refused = bob.release_hold("night").await.unwrap_err();
-    assert!(refused.to_string().contains("does not permit administration"), "{refused}");
+    let rejected = bob.release_hold("night").await.unwrap_err();
+    assert!(rejected.to_string().contains("does not permit administration"), "{rejected}");
     assert_eq!(viewer.holds().await.unwrap().len(), 1);
     bob.hold_safe_point("night", at, period).await.unwrap();
     assert_eq!(viewer.holds().await.unwrap().len(), 2);

@@ -106,6 +106,6 @@ async fn only_certificates_and_tokens_that_permit_it_read_data() {
     wait_for(&ctl(&["token", "create", "ann", "--role", "viewer"]), "403").await;
     ctl(&["token", "revoke", "bob"]);
     wait_for(&token, "401").await;
-    let is_refused = async || (!with_token(&["txn", "get", "a"]).0).then_some(());
-    eventually("the store refuses the token", is_refused).await;
+    let is_rejected = async || (!with_token(&["txn", "get", "a"]).0).then_some(());
+    eventually("the store rejects the token", is_rejected).await;
 }

@@ -143,7 +143,7 @@ async fn a_cookie_serves_the_pages_of_the_gateway_until_the_sign_out() {
 }
 
 #[tokio::test]
-async fn ctl_refuses_a_revoked_server() {
+async fn ctl_rejects_a_revoked_server() {
     let world = Encrypted::start().await;
     std::fs::write(world.folder.path().join("token"), &world.token).unwrap();
     printed(ctl(&world.folder, "cert --folder . revoke store-localhost.pem"));

@@ -15,7 +15,7 @@ fn transactional_keys_are_written_read_and_listed() {
     pages(&world);
     conditions(&world);
     large_values(&world);
-    refusals(&world);
+    rejections(&world);
 }
 
 fn single_keys(world: &World) {
@@ -119,8 +119,8 @@ fn large_values(world: &World) {
     }
     assert_eq!(world.get("/v1/keys/large/a").body, value.as_bytes());
     let larger = vec![b'v'; MAX + 1];
-    let refused = world.send("PUT", "/v1/keys/large/a", &[], &larger);
-    refused.expect_problem(413, "too-large");
+    let rejected = world.send("PUT", "/v1/keys/large/a", &[], &larger);
+    rejected.expect_problem(413, "too-large");
     // Two values are more than a page has, and the third is on the next one.
     let first = world.get("/v1/keys?prefix=large/");
     let next = first.json()["next"].clone();
@@ -129,7 +129,7 @@ fn large_values(world: &World) {
     assert!(first.pairs().len() < 3 && first.pairs().len() + second.pairs().len() == 3);
 }
 
-fn refusals(world: &World) {
+fn rejections(world: &World) {
     let long = "k".repeat((8 << 10) + 1);
     world.send("PUT", &format!("/v1/keys/{long}"), &[], b"").expect_problem(400, "invalid");
     world.get("/v1/raw/apple").expect_problem(404, "not-found");

@@ -79,8 +79,8 @@ fn a_page_shows_the_new_leader_after_a_button_has_killed_the_old_one() {
     let kill = format!("POST /console/stores/{old}/kill");
     let foreign = "X-TinyKV-Console: 1\r\nOrigin: http://example.org\r\n";
     for headers in ["", foreign] {
-        let refused = playground.ask(&kill, headers);
-        assert!(refused.starts_with("HTTP/1.0 403"), "{refused}");
+        let rejected = playground.ask(&kill, headers);
+        assert!(rejected.starts_with("HTTP/1.0 403"), "{rejected}");
     }
     playground.press(&format!("stores/{old}/kill"));
     let new = wait_for(&mut events, |event| leader(event).filter(|new| *new != old));
@@ -98,8 +98,8 @@ fn a_page_shows_the_new_leader_after_a_button_has_killed_the_old_one() {
         ("2/leader/99", "there is no store 99; there are "),
     ] {
         let line = format!("POST /console/regions/{change}");
-        let refused = playground.ask(&line, "X-TinyKV-Console: 1\r\n");
-        assert!(refused.starts_with("HTTP/1.0 409") && refused.contains(error), "{refused}");
+        let rejected = playground.ask(&line, "X-TinyKV-Console: 1\r\n");
+        assert!(rejected.starts_with("HTTP/1.0 409") && rejected.contains(error), "{rejected}");
     }
     for key in ["a", "b"] {
         let written = playground.ask(&format!("PUT /v1/keys/{key}"), "");

@@ -98,7 +98,7 @@ impl Shared {
         let mut place = 0;
         while !self.is_over.load(Ordering::SeqCst) {
             // This scheduler is not the leader, has stopped, or has just lost its lease.
-            let _refused = self.ask(place).await;
+            let _rejected = self.ask(place).await;
             place = (place + 1) % self.channels.len();
             tokio::time::sleep(PAUSE).await;
         }

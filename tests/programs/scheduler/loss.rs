@@ -97,7 +97,7 @@ async fn a_cluster_goes_on_after_the_loss_of_its_scheduler_and_of_a_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn records_are_rebuilt_in_etcd_and_stores_refuse_the_old_scheduler() {
+async fn records_are_rebuilt_in_etcd_and_stores_reject_the_old_scheduler() {
     let etcd = Etcd::start().await;
     let store = vec!["raftstore.store-heartbeat-period=1s"];
     let mut cluster = Cluster::start(1, &Settings { store, ..Settings::default() });

@@ -176,8 +176,8 @@ async fn one_request_splits_a_region_at_several_encoded_keys() {
     let channel = tonic::transport::Endpoint::try_from(address).unwrap().connect().await.unwrap();
     let mut stub = proto::tikvpb::tikv_client::TikvClient::new(channel);
     let mut request = proto::tikvpb::SplitRegionRequest { context, ..Default::default() };
-    let refused = stub.split_region(request.clone()).await.unwrap_err();
-    assert!(refused.message().contains("a split needs"), "{refused}");
+    let rejected = stub.split_region(request.clone()).await.unwrap_err();
+    assert!(rejected.message().contains("a split needs"), "{rejected}");
 
     request.split_keys = ["m", "c", "", "x", "m"].map(Bytes::from).into();
     let response = stub.split_region(request.clone()).await.unwrap().into_inner();

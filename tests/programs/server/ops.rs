@@ -162,8 +162,8 @@ async fn reflection_is_enabled_by_its_setting() {
     };
     let mut node = Node::start(&home.path().join("closed"), &["--standalone"]);
     let mut tool = ServerReflectionClient::new(node.channel().await);
-    let refused = tool.server_reflection_info(ask()).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Unimplemented);
+    let rejected = tool.server_reflection_info(ask()).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::Unimplemented);
 
     let open = home.path().join("open");
     let mut node = Node::start(&open, &["--standalone", "--set", "reflection=true"]);
@@ -231,9 +231,9 @@ async fn calls_without_a_request_take_no_slots() {
     assert_eq!(status.map(|status| status.code()), Some(Code::DeadlineExceeded));
 }
 
-/// Refused calls get an error that clients retry, and acknowledged writes are not lost.
+/// Rejected calls get an error that clients retry, and acknowledged writes are not lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn ten_thousand_calls_at_once_are_answered_or_refused() {
+async fn ten_thousand_calls_at_once_are_answered_or_rejected() {
     const CALLS: usize = 10_000;
     const CONNECTIONS: usize = 16;
     let home = tempfile::tempdir().unwrap();
@@ -296,18 +296,18 @@ async fn the_memory_of_requests_is_limited() {
         let value = Bytes::from(vec![b'v'; 6 << 20]);
         calls.spawn(async move { client.raw_put(put(format!("key{number}"), value)).await });
     }
-    let mut refused = 0;
+    let mut rejected = 0;
     while let Some(answered) = calls.join_next().await {
         match answered.expect("no call panics") {
             Ok(answer) => assert_eq!(answer.into_inner().error, ""),
             Err(status) => {
                 assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
                 assert!(status.metadata().contains_key(proto::NOT_DONE), "{status:?}");
-                refused += 1;
+                rejected += 1;
             }
         }
     }
-    assert!(refused < CALLS, "some are done");
+    assert!(rejected < CALLS, "some are done");
     until("room again", async || node.metric("tinykv_calls_held_bytes") < 0.5).await;
     let mut client = TinyKvClient::new(channel);
     let answer = client.raw_put(put("later".to_owned(), Bytes::from_static(b"v"))).await;
@@ -385,7 +385,7 @@ fn nonsense() -> Vec<RaftMessage> {
 }
 
 #[tokio::test]
-async fn streams_of_other_clusters_and_invalid_messages_are_refused() {
+async fn streams_of_other_clusters_and_invalid_messages_are_rejected() {
     let home = tempfile::tempdir().unwrap();
     let mut command = Command::new(test_cluster::program("tinyscheduler-server"));
     command.args(["-client-urls=http://127.0.0.1:0", "--status-addr", ""]);
@@ -403,25 +403,25 @@ async fn streams_of_other_clusters_and_invalid_messages_are_refused() {
 
     for cluster in [None, Some(own ^ 1)] {
         let stream = of_cluster(RaftMessage::default(), cluster);
-        let refused = client.raft(stream).await.unwrap_err();
-        assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
+        let rejected = client.raft(stream).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::FailedPrecondition, "{rejected}");
         let stream = of_cluster(SnapshotChunk::default(), cluster);
-        let refused = client.snapshot(stream).await.unwrap_err();
-        assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
+        let rejected = client.snapshot(stream).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::FailedPrecondition, "{rejected}");
     }
     assert!((node.metric("tinykv_stores_foreign_total") - 4.0).abs() < 0.1);
     for message in nonsense() {
         client.raft(of_cluster(message.clone(), Some(own))).await.unwrap();
         let chunk = SnapshotChunk { message: Some(message), data: Bytes::from_static(b"x") };
-        let refused = client.snapshot(of_cluster(chunk, Some(own))).await.unwrap_err();
-        assert_eq!(refused.code(), Code::Aborted, "{refused}");
+        let rejected = client.snapshot(of_cluster(chunk, Some(own))).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::Aborted, "{rejected}");
     }
     let carried = eraftpb::Snapshot { data: Bytes::from_static(b"\xff\xff"), metadata: None };
     let inner = eraftpb::Message { snapshot: Some(carried), ..eraftpb::Message::default() };
     let message = RaftMessage { region_id: 2, message: Some(inner), ..RaftMessage::default() };
     let chunk = SnapshotChunk { message: Some(message), data: Bytes::new() };
-    let refused = client.snapshot(of_cluster(chunk, Some(own))).await.unwrap_err();
-    assert_eq!(refused.code(), Code::Aborted, "{refused}");
+    let rejected = client.snapshot(of_cluster(chunk, Some(own))).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::Aborted, "{rejected}");
 
     assert_eq!(node.get("/readyz").0, 200);
     assert!(node.metric("tinykv_raftstore_leaders") > 0.5);

@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_arguments_are_refused() {
+    fn invalid_arguments_are_rejected() {
         let cases = [
             ("--system 127.0.0.1:1", "write it as NAME=ADDRESS"),
             ("--system =x", "may be empty"),

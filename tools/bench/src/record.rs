@@ -120,7 +120,7 @@ impl Recorder {
         match failure {
             Failure::Wrong(_) => self.wrong = Some(text),
             _ if due < self.begin => {}
-            Failure::Refused(_) => {
+            Failure::Rejected(_) => {
                 self.counts.failed += 1;
                 self.keep_error(text);
             }
@@ -189,7 +189,7 @@ mod tests {
         let mut recorder = recorder();
         let done = || Ok(Done::rows(1));
         recorder.record(Kind::Get, at(100), at(200), done());
-        recorder.record(Kind::Get, at(100), at(300), Err(Failure::Refused("early".to_owned())));
+        recorder.record(Kind::Get, at(100), at(300), Err(Failure::Rejected("early".to_owned())));
         recorder.record(Kind::Get, at(900), at(1100), done());
         recorder.record(Kind::Get, at(1100), at(1200), done());
         recorder.record(Kind::Get, at(3900), at(4100), done());
@@ -233,12 +233,12 @@ mod tests {
                 Err(Failure::Unknown("lost".to_owned())),
             );
         }
-        recorder.record(Kind::Put, at(1100), at(1200), Err(Failure::Refused("busy".to_owned())));
+        recorder.record(Kind::Put, at(1100), at(1200), Err(Failure::Rejected("busy".to_owned())));
         assert_eq!(recorder.wrong(), None);
         recorder.record(Kind::Get, at(1), at(2), Err(Failure::Wrong("key 1".to_owned())));
         assert_eq!(recorder.wrong(), Some("wrong response: key 1"));
         let measured = recorder.finish();
         assert_eq!((measured.counts.unknown, measured.counts.failed), (3, 1));
-        assert_eq!(measured.errors, ["unknown: lost", "refused: busy"]);
+        assert_eq!(measured.errors, ["unknown: lost", "rejected: busy"]);
     }
 }

@@ -104,7 +104,7 @@ pub struct Files {
         conflicts_with_all = ["own_certificate", "own_key"]
     )]
     pub token: Option<PathBuf>,
-    /// PEM file with revocation lists. Servers with a revoked certificate are refused.
+    /// PEM file with revocation lists. Servers with a revoked certificate are rejected.
     #[arg(long, global = true, env = "TINYKV_SECURITY_REVOKED", value_name = "FILE")]
     pub revoked: Option<PathBuf>,
 }
@@ -550,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_arguments_are_refused() {
+    fn invalid_arguments_are_rejected() {
         use clap::error::ErrorKind;
         let cases = [
             ("", ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand),

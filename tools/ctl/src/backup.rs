@@ -73,7 +73,7 @@ impl From<Error> for CtlError {
     fn from(error: Error) -> Self {
         match error {
             Error::Cluster(error) => error.into(),
-            Error::Refused { what, advice } => CtlError::failed(what).hint(advice),
+            Error::Rejected { what, advice } => CtlError::failed(what).hint(advice),
             Error::Lines { first, last, error } => {
                 let error = CtlError::from(*error);
                 let hint = "the lines before them are written; run the import again, which may repeat lines";

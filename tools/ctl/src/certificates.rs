@@ -27,7 +27,7 @@ pub struct Cert {
 pub enum CertCommand {
     /// Make an authority for a new cluster. Every process of the cluster needs its file ca.pem.
     Init {
-        /// Name of the cluster. Processes refuse certificates of clusters with other names.
+        /// Name of the cluster. Processes reject certificates of clusters with other names.
         cluster: String,
     },
     /// Make a certificate for a store or a scheduler.
@@ -144,8 +144,8 @@ mod tests {
         let folder = home.path().join("certificates");
         let run = |command| run(&Cert { folder: folder.clone(), command });
         let store = || CertCommand::Store { hosts: vec!["10.0.0.1".to_owned()] };
-        let refused = run(store()).unwrap_err();
-        assert!(refused.what.contains("ca.pem"), "{refused}");
+        let rejected = run(store()).unwrap_err();
+        assert!(rejected.what.contains("ca.pem"), "{rejected}");
         run(CertCommand::Init { cluster: "shop".to_owned() }).unwrap();
         let Output::Record(fields) = run(store()).unwrap() else { panic!("it lists files") };
         for (name, cell) in &fields {

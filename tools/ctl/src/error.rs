@@ -103,7 +103,7 @@ impl From<tinykv_client::Error> for CtlError {
             | Cause::AlreadyBootstrapped
             | Cause::Tombstone(_)
             | Cause::Outdated(_)
-            | Cause::Refused(_)
+            | Cause::Rejected(_)
             | Cause::Invalid(_) => (Exit::Failed, ""),
         };
         let hint = Some(hint).filter(|hint| !hint.is_empty()).map(str::to_owned);

@@ -93,7 +93,7 @@ pub(crate) async fn read(
     let progress = &mut on_terminal(progress);
     let lines = match &args.file {
         Some(path) => {
-            let file = File::open(path).map_err(|error| refused("read", path, &error))?;
+            let file = File::open(path).map_err(|error| rejected("read", path, &error))?;
             backup::import(client, args.raw, &mut BufReader::new(file), progress).await
         }
         None => backup::import(client, args.raw, &mut BufReader::new(io::stdin()), progress).await,
@@ -134,24 +134,24 @@ impl<'a> NewFile<'a> {
             .truncate(false)
             .mode(0o600)
             .open(&incomplete);
-        let file = opened.map_err(|error| refused("create", path, &error))?;
+        let file = opened.map_err(|error| rejected("create", path, &error))?;
         if file.try_lock().is_err() {
             let what = format!("another export into {} is running", path.display());
             return Err(
                 CtlError::failed(what).hint("wait until it has ended, or choose another name")
             );
         }
-        file.set_len(0).map_err(|error| refused("write", path, &error))?;
+        file.set_len(0).map_err(|error| rejected("write", path, &error))?;
         Ok(NewFile { path, incomplete, file })
     }
 
     fn complete(self) -> Result<()> {
         let done = self.file.sync_all().and_then(|()| fs::rename(&self.incomplete, self.path));
-        done.map_err(|error| refused("write", self.path, &error))
+        done.map_err(|error| rejected("write", self.path, &error))
     }
 }
 
-fn refused(action: &str, path: &Path, error: &io::Error) -> CtlError {
+fn rejected(action: &str, path: &Path, error: &io::Error) -> CtlError {
     let what = format!("cannot {action} {}: {error}", path.display());
     CtlError::failed(what).hint("check the path, its permissions and its disk")
 }

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_notation_is_refused() {
+    fn invalid_notation_is_rejected() {
         for text in ["\\", "\\q", "\\x", "\\x1", "\\xg0", "\\xé"] {
             assert!(Form::Text.read(text).is_err(), "{text}");
         }

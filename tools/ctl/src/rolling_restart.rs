@@ -83,7 +83,7 @@ async fn restart(
     Ok(())
 }
 
-/// Drains a store. The scheduler may refuse that for a while, until it knows that the previous store is back.
+/// Drains a store. The scheduler may reject that for a while, until it knows that the previous store is back.
 async fn drain(session: &Session, id: u64, report: Progress<'_>) -> Result<()> {
     let deadline = Instant::now() + START_MAX;
     let mut reason = String::new();

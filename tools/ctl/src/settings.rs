@@ -102,8 +102,8 @@ async fn change(session: &Session, servers: Servers, name: &str, value: &str) ->
             changed.push(server.name);
             continue;
         };
-        // All servers of a kind have the same settings, so the others would refuse it as well.
-        if let (Cause::Refused(why), true) = (error.cause(), changed.is_empty()) {
+        // All servers of a kind have the same settings, so the others would reject it as well.
+        if let (Cause::Rejected(why), true) = (error.cause(), changed.is_empty()) {
             return Err(CtlError::failed(why.clone()));
         }
         failed.push(format!("{}: {error}", server.name));

@@ -31,7 +31,7 @@ pub enum TokenCommand {
     },
     /// List the valid tokens. The tokens themselves are not known to the cluster.
     List,
-    /// Revoke a token. Servers refuse it after at most ten seconds.
+    /// Revoke a token. Servers reject it after at most ten seconds.
     Revoke {
         /// Name of its owner.
         name: String,

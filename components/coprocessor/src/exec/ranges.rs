@@ -121,7 +121,7 @@ impl<'a> Ranges<'a> {
                     StepRef::Row { key, value } => return Ok(Some(visit(key, value))),
                     StepRef::Locked(locked) => {
                         let key = locked.key.clone();
-                        self.refuse(locked)?;
+                        self.reject(locked)?;
                         if let Some(value) = self.lookup.value(&key, self.view.version)? {
                             return Ok(Some(visit(&key, &value)));
                         }
@@ -158,13 +158,13 @@ impl<'a> Ranges<'a> {
         if let Some(lock) = self.lookup.lock(key)?
             && lock.blocks_read_at(self.view.version)
         {
-            self.refuse(Locked { key: key.clone(), lock })?;
+            self.reject(Locked { key: key.clone(), lock })?;
         }
         Ok(self.lookup.value(key, self.view.version)?)
     }
 
     /// Fails because of a lock, unless the read ignores it.
-    fn refuse(&self, locked: Locked) -> Result<()> {
+    fn reject(&self, locked: Locked) -> Result<()> {
         if self.view.version == TS_MAX && locked.lock.primary != locked.key {
             return Ok(());
         }

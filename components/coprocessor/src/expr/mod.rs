@@ -194,7 +194,7 @@ impl Expr {
                 call_ints(*function, arguments, batch, rows, session)
             }
             Node::Real(_) | Node::Text(_) | Node::Blob(_) | Node::Column(_) | Node::Call(..) => {
-                self.refuse_other("Int", session)?;
+                self.reject_other("Int", session)?;
                 self.convert_to_ints(self.own_class(), batch, rows, session)
             }
         }
@@ -233,7 +233,7 @@ impl Expr {
                 call_reals(*function, arguments, batch, rows, session)
             }
             Node::Int(_) | Node::Text(_) | Node::Blob(_) | Node::Column(_) | Node::Call(..) => {
-                self.refuse_other("Real", session)?;
+                self.reject_other("Real", session)?;
                 self.convert_to_reals(self.own_class(), batch, rows, session)
             }
         }
@@ -258,7 +258,7 @@ impl Expr {
                 call_strings(*function, arguments, batch, rows, session)
             }
             Node::Int(_) | Node::Real(_) | Node::Column(_) | Node::Call(..) => {
-                self.refuse_other("String", session)?;
+                self.reject_other("String", session)?;
                 self.convert_to_strings(self.own_class(), batch, rows, session)
             }
         }
@@ -277,7 +277,7 @@ impl Expr {
     }
 
     /// The original cannot convert the result of a function.
-    fn refuse_other(&self, asked: &'static str, session: &Session) -> Result<()> {
+    fn reject_other(&self, asked: &'static str, session: &Session) -> Result<()> {
         if session.is_original() && matches!(self.node, Node::Call(..)) {
             return Err(Error::WrongKind(asked));
         }

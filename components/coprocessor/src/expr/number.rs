@@ -50,11 +50,11 @@ pub(crate) fn to_int(bytes: &[u8], session: &mut Session) -> Result<i64> {
     let text = String::from_utf8_lossy(bytes);
     let trimmed = text.trim();
     let prefix = Prefix::of(trimmed);
-    if let Err(refused) = prefix.status("FLOAT", trimmed, session) {
+    if let Err(rejected) = prefix.status("FLOAT", trimmed, session) {
         // If the prefix is out of range, this error is returned instead of the one for the rest of
         // the string.
         parse_int(prefix.text)?;
-        return Err(refused);
+        return Err(rejected);
     }
     parse_int(&integer_text(prefix.text, trimmed, session))
 }
@@ -87,7 +87,7 @@ impl<'a> Prefix<'a> {
 }
 
 /// Returns the length of the prefix that looks like a number. It also accepts a sign after the
-/// first character. So `1+2` and `--5` are accepted here, and refused by the parser.
+/// first character. So `1+2` and `--5` are accepted here, and rejected by the parser.
 fn number_len(text: &[u8]) -> usize {
     let (mut has_dot, mut has_digit, mut exponent, mut len) = (false, false, 0, 0);
     for (index, byte) in text.iter().enumerate() {
@@ -221,12 +221,12 @@ mod tests {
 
     #[test]
     fn without_leave_a_rest_is_an_error_and_a_number_out_of_range_is_a_worse_one() {
-        let refuse = |text: &str| to_int(text.as_bytes(), &mut Session::new(0)).unwrap_err();
+        let reject = |text: &str| to_int(text.as_bytes(), &mut Session::new(0)).unwrap_err();
         assert_eq!(
-            refuse("12abc").to_string(),
+            reject("12abc").to_string(),
             "[types:1292]Truncated incorrect FLOAT value: '12abc'"
         );
-        assert_eq!(refuse("1.5x").to_string(), "[types:1690]BIGINT value is out of range in '1.5'");
+        assert_eq!(reject("1.5x").to_string(), "[types:1690]BIGINT value is out of range in '1.5'");
         let error = to_real(b"1+2", &mut Session::new(1)).unwrap_err();
         assert_eq!(error.to_string(), "strconv.ParseFloat: parsing \"1+2\": invalid syntax");
         assert_eq!(to_int(b"\xff12", &mut Session::new(1)).unwrap(), 0, "no UTF-8");

@@ -43,14 +43,14 @@ pub(super) fn fixture() -> World {
     world
 }
 
-pub(super) fn refusal(answer: &Response) -> &str {
+pub(super) fn rejection(answer: &Response) -> &str {
     assert!(answer.locked.is_none());
-    assert!(!answer.other_error.is_empty(), "it is refused");
+    assert!(!answer.other_error.is_empty(), "it is rejected");
     &answer.other_error
 }
 
 #[test]
-fn invalid_plans_are_refused_with_their_names() {
+fn invalid_plans_are_rejected_with_their_names() {
     let id = || table_scan(&["id", "a"]);
     let limit = || Executor { limit: Some(Limit { limit: 1 }), ..step(ExecType::TypeLimit) };
     let no_order = TopN { order_by: vec![ByItem::default()], limit: 1 };
@@ -74,20 +74,20 @@ fn invalid_plans_are_refused_with_their_names() {
         ),
         (vec![table_scan(&[])], "there is no column 0 to answer"),
     ];
-    are_refused(cases);
+    are_rejected(cases);
 }
 
-/// Checks that each plan is refused with this text.
-fn are_refused(cases: Vec<(Vec<Executor>, &str)>) {
+/// Checks that each plan is rejected with this text.
+fn are_rejected(cases: Vec<(Vec<Executor>, &str)>) {
     let world = fixture();
     for (executors, text) in cases {
         let answer = world.select(&dag(executors.clone()), vec![all_rows(TABLE)], 100);
-        assert!(refusal(&answer).contains(text), "{:?} for {executors:?}", answer.other_error);
+        assert!(rejection(&answer).contains(text), "{:?} for {executors:?}", answer.other_error);
     }
 }
 
 #[test]
-fn invalid_columns_and_expressions_are_refused_with_their_names() {
+fn invalid_columns_and_expressions_are_rejected_with_their_names() {
     let id = || table_scan(&["id", "a"]);
     let parse = |text: &str| Parser::one(text, &["id".to_owned(), "a".to_owned()]);
     let aggregate = |function: Expr| {
@@ -142,11 +142,11 @@ fn invalid_columns_and_expressions_are_refused_with_their_names() {
             "Unknown aggregate function type ScalarFunc",
         ),
     ];
-    are_refused(cases);
+    are_rejected(cases);
 }
 
 #[test]
-fn invalid_requests_are_refused() {
+fn invalid_requests_are_rejected() {
     let world = fixture();
     let plan = dag(vec![table_scan(&["id"])]);
     let payload = Bytes::from(plan.encode_to_vec());
@@ -158,25 +158,25 @@ fn invalid_requests_are_refused() {
         ..Request::default()
     };
     let all = [all_rows(TABLE)];
-    let refused = |request: Request, text: &str| {
+    let rejected = |request: Request, text: &str| {
         let answer = world.ask(&request);
-        assert!(refusal(&answer).contains(text), "{:?} is not {text:?}", answer.other_error);
+        assert!(rejection(&answer).contains(text), "{:?} is not {text:?}", answer.other_error);
     };
-    refused(request(DAG, &payload, &[]), "request range is null");
-    refused(request(102, &payload, &all), "unsupported request type 102");
-    refused(request(DAG, &Bytes::from_static(b"\xff\xff"), &all), "no plan");
-    refused(request(ANALYZE, &Bytes::from_static(b"\xff\xff"), &all), "no request for statistics");
+    rejected(request(DAG, &payload, &[]), "request range is null");
+    rejected(request(102, &payload, &all), "unsupported request type 102");
+    rejected(request(DAG, &Bytes::from_static(b"\xff\xff"), &all), "no plan");
+    rejected(request(ANALYZE, &Bytes::from_static(b"\xff\xff"), &all), "no request for statistics");
     let reversed = range(b"b".to_vec(), b"a".to_vec());
     let invalid = "invalid range, start should be smaller than end: [98] [97]";
-    refused(request(DAG, &payload, std::slice::from_ref(&reversed)), invalid);
+    rejected(request(DAG, &payload, std::slice::from_ref(&reversed)), invalid);
     let endless = range(b"b".to_vec(), Vec::new());
     let invalid = "invalid range, start should be smaller than end: [98] []";
-    refused(request(DAG, &payload, &[endless]), invalid);
+    rejected(request(DAG, &payload, &[endless]), invalid);
     let statistics = |analyze: AnalyzeReq| request(ANALYZE, &analyze.encode_to_vec().into(), &all);
-    refused(statistics(AnalyzeReq::default()), "no index to analyze");
-    refused(statistics(AnalyzeReq { tp: 1, ..AnalyzeReq::default() }), "no columns to analyze");
+    rejected(statistics(AnalyzeReq::default()), "no index to analyze");
+    rejected(statistics(AnalyzeReq { tp: 1, ..AnalyzeReq::default() }), "no columns to analyze");
     let no_columns = Some(AnalyzeColumnsReq::default());
-    refused(
+    rejected(
         statistics(AnalyzeReq { tp: 1, col_req: no_columns, ..Default::default() }),
         "no columns",
     );
@@ -185,7 +185,7 @@ fn invalid_requests_are_refused() {
         cmsketch_width: Some(5),
         ..AnalyzeIndexReq::default()
     };
-    refused(
+    rejected(
         statistics(AnalyzeReq { idx_req: Some(negative), ..Default::default() }),
         "negative size",
     );
@@ -194,7 +194,7 @@ fn invalid_requests_are_refused() {
         cmsketch_width: Some(i32::MAX),
         ..AnalyzeIndexReq::default()
     };
-    refused(statistics(AnalyzeReq { idx_req: Some(huge), ..Default::default() }), "of memory");
+    rejected(statistics(AnalyzeReq { idx_req: Some(huge), ..Default::default() }), "of memory");
     assert_eq!(
         world.ask(&request(ANALYZE, &payload, &[])),
         Response::default(),
@@ -204,7 +204,7 @@ fn invalid_requests_are_refused() {
 
 /// Damaged rows, and rows whose types differ from those of the plan.
 #[test]
-fn damaged_rows_are_refused() {
+fn damaged_rows_are_rejected() {
     let record = |handle: i64| table::record_key(TABLE, handle);
     let good = row::encode(&[(2, Datum::Int(7)), (6, Datum::Bytes(b"text".to_vec()))]);
     let float = row::encode(&[(4, Datum::Int(7))]);
@@ -224,7 +224,7 @@ fn damaged_rows_are_refused() {
         let mut world = World::new();
         world.put(vec![(record(1), value.clone())]);
         let answer = world.select(&dag(vec![table_scan(columns)]), vec![all_rows(TABLE)], 100);
-        assert!(refusal(&answer).contains(text), "{:?} for {value:x?}", answer.other_error);
+        assert!(rejection(&answer).contains(text), "{:?} for {value:x?}", answer.other_error);
     }
     let unknown = ColumnInfo { tp: 246, ..column("a") };
     let scan = TableScan { table_id: TABLE, columns: vec![unknown], desc: false };
@@ -232,7 +232,7 @@ fn damaged_rows_are_refused() {
     let mut world = World::new();
     world.put(vec![(record(1), good)]);
     let answer = world.select(&plan, vec![all_rows(TABLE)], 100);
-    assert_eq!(refusal(&answer), "unknown type 246");
+    assert_eq!(rejection(&answer), "unknown type 246");
     let answer = world.select(
         &dag(vec![table_scan(&["id"])]),
         vec![range(b"a".to_vec(), b"z".to_vec())],
@@ -242,11 +242,11 @@ fn damaged_rows_are_refused() {
     world.put(vec![(b"tail".to_vec(), Vec::new())]);
     let anything = vec![range(b"a".to_vec(), b"z".to_vec())];
     let answer = world.select(&dag(vec![table_scan(&["id"])]), anything, 100);
-    assert_eq!(refusal(&answer), "[18:8221]invalid key - \"7461696c\"");
+    assert_eq!(rejection(&answer), "[18:8221]invalid key - \"7461696c\"");
 }
 
 #[test]
-fn damaged_entries_are_refused() {
+fn damaged_entries_are_rejected() {
     let prefix = table::index_prefix(TABLE, 1);
     let entry = |rest: &[u8]| [&prefix[..], rest].concat();
     let handle = [3, 0x80, 0, 0, 0, 0, 0, 0, 1];
@@ -267,6 +267,6 @@ fn damaged_entries_are_refused() {
         let plan = dag(vec![Executor { idx_scan: Some(scan), ..step(ExecType::TypeIndexScan) }]);
         let plan = DagRequest { output_offsets: vec![0, 1], ..plan };
         let answer = world.select(&plan, vec![range(b"t".to_vec(), b"u".to_vec())], 100);
-        assert!(refusal(&answer).contains(text), "{:?} for {key:x?}", answer.other_error);
+        assert!(rejection(&answer).contains(text), "{:?} for {key:x?}", answer.other_error);
     }
 }

@@ -16,7 +16,7 @@ use proto::tipb::{
 use storage::mvcc::encode_user_key;
 use storage::{Reader, RegionError, Stamp, Unlimited};
 
-use super::bad_input::{dag, fixture, refusal, selection, step, table_scan};
+use super::bad_input::{dag, fixture, rejection, selection, step, table_scan};
 use super::language::Parser;
 use super::world::{TABLE, World, all_rows, one_row, range, wait};
 use crate::datum::Datum;
@@ -37,7 +37,7 @@ fn a_cancelled_request_returns_the_reason() {
 }
 
 #[test]
-fn an_answer_that_is_too_large_is_refused() {
+fn an_answer_that_is_too_large_is_rejected() {
     let mut world = fixture();
     world.put((1..=1000).map(|handle| super::world::record(handle, &[])).collect());
     world.options.memory_bytes = 1000;
@@ -59,7 +59,7 @@ fn an_answer_that_is_too_large_is_refused() {
         Some(Executor { aggregation: Some(groups), ..step(ExecType::TypeAggregation) }),
     ] {
         let plan = dag([table_scan(&["id"])].into_iter().chain(last).collect());
-        assert_eq!(refusal(&world.select(&plan, all(), 100)), text);
+        assert_eq!(rejection(&world.select(&plan, all(), 100)), text);
     }
     let limit = Executor { limit: Some(Limit { limit: 3 }), ..step(ExecType::TypeLimit) };
     let answer = world.select(&dag(vec![table_scan(&["id"]), limit]), all(), 100);
@@ -67,7 +67,7 @@ fn an_answer_that_is_too_large_is_refused() {
 }
 
 #[test]
-fn a_plan_of_a_hundred_thousand_parts_is_refused() {
+fn a_plan_of_a_hundred_thousand_parts_is_rejected() {
     let world = fixture();
     let many = |text: &str| vec![Parser::one(text, &["id".to_owned()]); 100_000];
     let order_by = many("id")
@@ -92,7 +92,7 @@ fn a_plan_of_a_hundred_thousand_parts_is_refused() {
         wide,
     ] {
         let answer = world.select(&plan, vec![all_rows(TABLE)], 100);
-        assert!(refusal(&answer).contains("100000"), "{}", answer.other_error);
+        assert!(rejection(&answer).contains("100000"), "{}", answer.other_error);
     }
     // A plan with a long string in many columns.
     let mut world = World::new();
@@ -104,17 +104,17 @@ fn a_plan_of_a_hundred_thousand_parts_is_refused() {
     let mut four = dag(vec![table_scan(&["s"; 4])]);
     four.output_offsets = vec![0, 1, 2, 3];
     let answer = world.select(&four, vec![all_rows(TABLE)], 100);
-    assert!(refusal(&answer).contains("of memory"), "{}", answer.other_error);
+    assert!(rejection(&answer).contains("of memory"), "{}", answer.other_error);
     world.options.memory_bytes = 8 << 20;
     let mut twice = dag(vec![table_scan(&["s"])]);
     twice.output_offsets = vec![0; 4000];
     let answer = world.select(&twice, vec![all_rows(TABLE)], 100);
-    assert!(refusal(&answer).contains("of memory"), "{}", answer.other_error);
+    assert!(rejection(&answer).contains("of memory"), "{}", answer.other_error);
 }
 
 /// A few MiB on the wire would take gigabytes in memory.
 #[test]
-fn a_request_is_refused_before_its_parts_take_memory() {
+fn a_request_is_rejected_before_its_parts_take_memory() {
     let world = fixture();
     let ask = |tp: i64, data: Vec<u8>| {
         let ranges = vec![all_rows(TABLE)];
@@ -123,12 +123,12 @@ fn a_request_is_refused_before_its_parts_take_memory() {
     // `AnalyzeReq.col_req` with two million empty messages in `columns_info`.
     let mut statistics = vec![0x32, 0x80, 0x92, 0xf4, 0x01];
     statistics.extend([0x22, 0].repeat(2_000_000));
-    assert!(refusal(&ask(ANALYZE, statistics)).contains("the limit is 67108864"));
+    assert!(rejection(&ask(ANALYZE, statistics)).contains("the limit is 67108864"));
     let columns_info = vec![ColumnInfo::default(); 10_000];
     let columns = AnalyzeColumnsReq { columns_info, ..AnalyzeColumnsReq::default() };
     let columns = AnalyzeReq { tp: 1, col_req: Some(columns), ..AnalyzeReq::default() };
     let answer = ask(ANALYZE, columns.encode_to_vec());
-    assert!(refusal(&answer).contains("10000 columns"), "{}", answer.other_error);
+    assert!(rejection(&answer).contains("10000 columns"), "{}", answer.other_error);
 
     let count = |arguments: usize| {
         let children = vec![Expr::default(); arguments];
@@ -150,7 +150,7 @@ fn a_request_is_refused_before_its_parts_take_memory() {
         (selection(search), "more than 262144 constants"),
     ] {
         let answer = ask(DAG, dag(vec![table_scan(&["id"]), last]).encode_to_vec());
-        assert!(refusal(&answer).contains(text), "{}", answer.other_error);
+        assert!(rejection(&answer).contains(text), "{}", answer.other_error);
     }
 }
 
@@ -193,8 +193,8 @@ fn a_request_that_finds_no_memory_is_busy() {
     assert_eq!(ask(10, 10_000).unwrap().other_error, "");
     assert_eq!(steps.load(Ordering::Relaxed), 1, "a small response takes one step");
     assert_eq!(ask(10_000, 100_000).unwrap().other_error, "");
-    let refused = ask(10_000, 10_000).unwrap_err();
-    let storage::Error::Region(error) = refused else { panic!("{refused}") };
+    let rejected = ask(10_000, 10_000).unwrap_err();
+    let storage::Error::Region(error) = rejected else { panic!("{rejected}") };
     assert!(matches!(*error, RegionError::Busy(_)), "{error}");
 }
 
@@ -249,8 +249,8 @@ fn ranges_outside_the_region_cause_a_region_error() {
         assert_eq!(ask(start, end).unwrap().other_error, "", "{start} to {end}");
     }
     for (start, end) in [(1, 3), (4, 6), (1, 6), (5, 7), (-9, 2)] {
-        let refused = ask(start, end).unwrap_err();
-        assert!(matches!(refused, storage::Error::Region(_)), "{start} to {end}: {refused}");
+        let rejected = ask(start, end).unwrap_err();
+        assert!(matches!(rejected, storage::Error::Region(_)), "{start} to {end}: {rejected}");
     }
 }
 

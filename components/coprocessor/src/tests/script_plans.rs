@@ -371,7 +371,7 @@ fn text_of(answer: &Response, width: usize) -> String {
         writeln!(out, "locked {key} by {primary} from {ts} for {ttl}").unwrap();
     }
     if !answer.other_error.is_empty() {
-        writeln!(out, "refused: {}", answer.other_error).unwrap();
+        writeln!(out, "rejected: {}", answer.other_error).unwrap();
     }
     if width == 0 {
         return out;

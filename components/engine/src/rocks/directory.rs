@@ -37,15 +37,15 @@ fn holds_data(path: &Path) -> bool {
 /// Creates the directory if `mode` permits it, and checks that it can be used. Returns whether it
 /// contains an engine.
 pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<bool> {
-    let refuse = |reason: String| Error::Open { path: path.to_owned(), reason };
+    let reject = |reason: String| Error::Open { path: path.to_owned(), reason };
     if !path.exists() {
         match mode {
             OpenMode::MustExist => {
-                return Err(refuse("the directory does not exist; check the path".to_owned()));
+                return Err(reject("the directory does not exist; check the path".to_owned()));
             }
             OpenMode::CreateIfMissing => {
                 DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| {
-                    refuse(format!(
+                    reject(format!(
                         "the directory could not be created ({error}); check the path and the \
                          permissions of its parent"
                     ))
@@ -54,12 +54,12 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
         }
     }
     let about = fs::metadata(path)
-        .map_err(|error| refuse(format!("the directory cannot be read ({error})")))?;
+        .map_err(|error| reject(format!("the directory cannot be read ({error})")))?;
     if !about.is_dir() {
-        return Err(refuse("it is a file; name a directory".to_owned()));
+        return Err(reject("it is a file; name a directory".to_owned()));
     }
     if about.permissions().mode() & 0o002 != 0 {
-        return Err(refuse(
+        return Err(reject(
             "all users of this machine can write to it; run `chmod o-w` on it first".to_owned(),
         ));
     }
@@ -73,7 +73,7 @@ pub(super) fn prepare(path: &Path, layout: Layout, mode: OpenMode) -> Result<boo
     }
     let holds_engine = path.join(CURRENT).exists();
     if !holds_engine && mode == OpenMode::MustExist {
-        return Err(refuse("it holds no engine; check the path".to_owned()));
+        return Err(reject("it holds no engine; check the path".to_owned()));
     }
     let is_new = !holds_engine && label(path)?.is_empty();
     // From now on an older version must reject the directory.

@@ -44,7 +44,7 @@ fn prefix(engine: &Rocks, numbers: u32) -> u32 {
     length
 }
 
-fn refusal(outcome: Result<Rocks>) -> Error {
+fn rejection(outcome: Result<Rocks>) -> Error {
     outcome.map(|_| ()).expect_err("the engine must not open")
 }
 
@@ -62,7 +62,7 @@ fn only_log(dir: &Path) -> (PathBuf, Vec<u8>) {
 }
 
 #[test]
-fn a_directory_that_cannot_be_used_is_refused_with_advice() {
+fn a_directory_that_cannot_be_used_is_rejected_with_advice() {
     let home = tempfile::tempdir().unwrap();
     let dir = |name: &str| home.path().join(name);
     fs::write(dir("file"), "").unwrap();
@@ -98,7 +98,7 @@ fn a_directory_that_cannot_be_used_is_refused_with_advice() {
     for (path, mode, advice) in cases {
         let opened =
             Rocks::open(&path, Layout::Kv, &Config::default(), mode, Recovery::PointInTime);
-        let error = refusal(opened);
+        let error = rejection(opened);
         assert!(matches!(error, Error::Open { .. }), "{error:?}");
         let message = error.to_string();
         assert!(message.contains(advice) && message.contains(path.to_str().unwrap()), "{message}");
@@ -127,10 +127,10 @@ fn a_new_directory_is_private_and_keeps_its_content() {
 }
 
 #[test]
-fn a_directory_in_use_is_refused_within_a_process() {
+fn a_directory_in_use_is_rejected_within_a_process() {
     let home = tempfile::tempdir().unwrap();
     let first = open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap();
-    let error = refusal(open(home.path(), Layout::Kv, Recovery::PointInTime));
+    let error = rejection(open(home.path(), Layout::Kv, Recovery::PointInTime));
     assert!(matches!(error, Error::Locked { .. }), "{error}");
     write(&first, 0..1, Synced);
 }
@@ -139,7 +139,7 @@ fn a_directory_in_use_is_refused_within_a_process() {
 const HOLD: &str = "TINYKV_TEST_HOLD_ENGINE";
 
 #[test]
-fn a_directory_in_use_by_another_process_is_refused() {
+fn a_directory_in_use_by_another_process_is_rejected() {
     if let Some(dir) = std::env::var_os(HOLD) {
         let _engine = open(Path::new(&dir), Layout::Kv, Recovery::PointInTime).unwrap();
         let mut out = std::io::stdout();
@@ -149,7 +149,7 @@ fn a_directory_in_use_by_another_process_is_refused() {
         return;
     }
     let home = tempfile::tempdir().unwrap();
-    let name = "tests::rocks::a_directory_in_use_by_another_process_is_refused";
+    let name = "tests::rocks::a_directory_in_use_by_another_process_is_rejected";
     let mut holder = Command::new(std::env::current_exe().unwrap())
         .args([name, "--exact", "--nocapture"])
         .env(HOLD, home.path())
@@ -163,7 +163,7 @@ fn a_directory_in_use_by_another_process_is_refused() {
     drop(holder.stdin.take());
     let rest = lines.count();
     assert!(holder.wait().unwrap().success(), "after {rest} more lines");
-    let message = refusal(outcome).to_string();
+    let message = rejection(outcome).to_string();
     assert!(message.contains("another process"), "{message}");
     assert!(message.contains(home.path().to_str().unwrap()), "{message}");
     open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap();
@@ -203,7 +203,7 @@ fn the_raft_engine_refuses_to_open_without_synced_writes() {
     for (what, content) in damages {
         fs::write(&log, &content).unwrap();
         for attempt in 0..2 {
-            let error = refusal(open(home.path(), Layout::Raft, Recovery::Strict));
+            let error = rejection(open(home.path(), Layout::Raft, Recovery::Strict));
             assert!(error.is_corrupt(), "{what}, attempt {attempt}: {error}");
             let message = error.to_string();
             assert!(message.contains("nothing was deleted"), "{what}: {message}");
@@ -266,7 +266,7 @@ fn a_file_of_the_log_that_is_gone_from_the_middle_is_noticed() {
     assert!(logs.len() > 1, "{:?}", logs.keys());
     let (oldest, _) = logs.iter().next().unwrap();
     fs::remove_file(oldest).unwrap();
-    let error = refusal(open());
+    let error = rejection(open());
     assert!(error.is_corrupt(), "{error}");
 }
 
@@ -311,7 +311,7 @@ fn an_engine_without_its_first_file_is_not_taken_for_a_new_one() {
     fs::remove_file(&current).unwrap();
     let before = (files(home.path(), ".sst"), files(home.path(), ".log"));
     for _ in 0..2 {
-        let error = refusal(open(home.path(), Layout::Raft, Recovery::Strict));
+        let error = rejection(open(home.path(), Layout::Raft, Recovery::Strict));
         assert!(error.is_corrupt() && error.to_string().contains("CURRENT is missing"), "{error}");
     }
     assert_eq!(before, (files(home.path(), ".sst"), files(home.path(), ".log")));
@@ -358,7 +358,7 @@ fn a_log_that_is_gone_is_noticed() {
     write(&open(home.path(), Layout::Raft, Recovery::Strict).unwrap(), 0..10, Synced);
     let (log, _) = only_log(home.path());
     fs::remove_file(log).unwrap();
-    let error = refusal(open(home.path(), Layout::Raft, Recovery::Strict));
+    let error = rejection(open(home.path(), Layout::Raft, Recovery::Strict));
     assert!(error.is_corrupt() && error.to_string().contains("synced writes are lost"), "{error}");
 }
 
@@ -405,7 +405,7 @@ fn a_damaged_file_is_noticed_at_open_or_at_the_first_read() {
     assert!(at_read >= 15, "{at_read} found when reading, {at_open} when opening");
 
     fs::remove_file(name).unwrap();
-    let error = refusal(open(&dir, Layout::Kv, Recovery::PointInTime));
+    let error = rejection(open(&dir, Layout::Kv, Recovery::PointInTime));
     assert!(error.is_corrupt(), "{error}");
 }
 
@@ -472,8 +472,8 @@ fn an_engine_that_is_open_for_reading_changes_nothing() {
     assert_eq!((files("kv"), files("raft")), before);
     drop(look);
     fs::write(dir.join("raft/ENGINE"), "raft 99\n").unwrap();
-    let refused = Engines::open_read_only(&dir, &config).map(|_| ()).unwrap_err().to_string();
-    assert!(refused.contains("newer format 99"), "{refused}");
+    let rejected = Engines::open_read_only(&dir, &config).map(|_| ()).unwrap_err().to_string();
+    assert!(rejected.contains("newer format 99"), "{rejected}");
 }
 
 #[test]

@@ -149,7 +149,7 @@ impl Cluster {
         let wire = proto::eraftpb::Message::decode(&bytes[..]).unwrap();
         let received = Message::try_from(wire).unwrap_or_else(|error| panic!("{message}: {error}"));
         assert_eq!(received, message, "the wire changed the message");
-        // A refused message has no effect, like a lost one.
+        // A rejected message has no effect, like a lost one.
         let _ = machine.node.step(message);
         true
     }

@@ -23,7 +23,7 @@ fn ticks_until_campaign(raft: &mut super::TestRaft, limit: u32) -> u32 {
 }
 
 #[test]
-fn refused_campaigns_do_not_lengthen_later_election_timeouts() {
+fn rejected_campaigns_do_not_lengthen_later_election_timeouts() {
     // Node 1 learns that it is not a member, fails to campaign for a long time, and then becomes a
     // member.
     let mut raft = raft(1, &[2, 3], 10, 1);

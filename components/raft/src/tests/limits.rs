@@ -229,8 +229,8 @@ fn a_leader_asks_for_a_pending_snapshot_again_at_each_heartbeat_response() {
     raft.become_leader();
     raft.take_messages();
     for n in 1..=3 {
-        let refusal = Body::AppendRefuse { base_index: 3, hint: Position::default() };
-        raft.step(message(2, 1, 1, refusal)).unwrap();
+        let rejection = Body::AppendReject { base_index: 3, hint: Position::default() };
+        raft.step(message(2, 1, 1, rejection)).unwrap();
         raft.step(message(
             2,
             1,
@@ -248,8 +248,8 @@ fn a_failed_disk_is_reported_to_the_driver() {
     let inner = storage_with(&[1, 1, 1]);
     let config = test_config(1, &[1, 2], 10, 1);
     let mut raft = Raft::new(config, FaultyStorage::new(inner, true), quiet()).unwrap();
-    let refused = raft.step(message(2, 1, 2, append(3, 1, &[], 0)));
-    assert!(matches!(refused, Err(crate::Error::Storage(StorageError::Failed(_)))));
+    let rejected = raft.step(message(2, 1, 2, append(3, 1, &[], 0)));
+    assert!(matches!(rejected, Err(crate::Error::Storage(StorageError::Failed(_)))));
 }
 
 #[test]
@@ -304,8 +304,8 @@ fn entries_of_earlier_leaders_do_not_reduce_the_pending_bytes() {
     // The first call returns the entries on disk, the second one those in memory.
     let sizes = [(); 3].map(|()| raft.take_next_entries().unwrap().len());
     assert_eq!(sizes, [2, 1, 0], "all but the proposal");
-    let refused = raft.propose(EntryType::EntryNormal, "b".into());
-    assert!(matches!(refused, Err(crate::Error::Busy { .. })), "{refused:?}");
+    let rejected = raft.propose(EntryType::EntryNormal, "b".into());
+    assert!(matches!(rejected, Err(crate::Error::Busy { .. })), "{rejected:?}");
     raft.step(message(2, 1, 2, Body::AppendAccept { match_index: 4 })).unwrap();
     assert_eq!(raft.take_next_entries().unwrap().len(), 1);
     raft.propose(EntryType::EntryNormal, "b".into()).unwrap();

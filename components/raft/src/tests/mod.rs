@@ -16,7 +16,7 @@ mod project2ab;
 mod project2ac;
 mod project2c;
 mod project3a;
-mod refusals;
+mod rejections;
 mod script;
 mod wire;
 

@@ -87,18 +87,20 @@ fn every_rare_branch_has_a_script() {
         goldenscript::generate(&mut Script::default(), &text).unwrap();
         assert!(hits() > 0, "{script} does not reach its branch");
     };
-    reaches("election/shorter_log_loses", || mark::hits("vote refused: the log is behind"));
+    reaches("election/shorter_log_loses", || mark::hits("vote rejected: the log is behind"));
     reaches("election/votes_of_an_old_campaign", || mark::hits("message of an earlier term"));
     reaches("election/one_way_link", || mark::hits("candidate ignored: a leader may have a lease"));
-    reaches("election/a_restarted_voter_waits", || mark::hits("campaign refused"));
+    reaches("election/a_restarted_voter_waits", || mark::hits("campaign rejected"));
     reaches("election/check_quorum", || mark::hits("leader without a quorum"));
     reaches("replication/conflicting_tail", || mark::hits("log truncated at a conflict"));
     reaches("replication/append_before_the_commit_index", || {
         mark::hits("append before the commit index")
     });
-    reaches("replication/too_much_pending", || mark::hits("proposal refused: too much is pending"));
+    reaches("replication/too_much_pending", || {
+        mark::hits("proposal rejected: too much is pending")
+    });
     reaches("replication/wiped_disk", || mark::hits("heartbeat commits more than the log has"));
-    reaches("replication/wiped_disk", || mark::hits("refusal of accepted entries"));
+    reaches("replication/wiped_disk", || mark::hits("rejection of accepted entries"));
     reaches("snapshots/late", || mark::hits("snapshot older than the commit index"));
     reaches("snapshots/of_what_the_log_holds", || {
         mark::hits("snapshot of entries that the log has")
@@ -115,7 +117,7 @@ fn every_rare_branch_has_a_script() {
     reaches("durability/replaced_and_back_while_being_written", || {
         mark::hits("late report of replaced entries")
     });
-    reaches("reads/too_many", || mark::hits("read refused: too many are pending"));
+    reaches("reads/too_many", || mark::hits("read rejected: too many are pending"));
 }
 
 #[derive(Default)]

@@ -1,5 +1,5 @@
 //! The conversion of messages for the network: valid messages survive it, and malformed ones are
-//! refused.
+//! rejected.
 
 use prost::Message as _;
 use proto::eraftpb::{self, MessageType};
@@ -26,7 +26,7 @@ fn one_of_each() -> Vec<Message> {
         Body::VoteResponse { granted: false },
         Body::Append { base: last, entries, commit: 6 },
         Body::AppendAccept { match_index: 9 },
-        Body::AppendRefuse { base_index: 9, hint: last },
+        Body::AppendReject { base_index: 9, hint: last },
         Body::Snapshot { snapshot },
         Body::Heartbeat { commit: 6, round: 0 },
         Body::Heartbeat { commit: 6, round: 5 },
@@ -51,7 +51,7 @@ fn every_type_of_message_survives_encoding_and_decoding() {
 }
 
 /// Without optional features, a node sends only fields that a node of the Go course understands.
-/// The only exception is the hint in a refusal, which that node ignores.
+/// The only exception is the hint in a rejection, which that node ignores.
 #[test]
 fn messages_without_options_have_only_the_fields_of_the_course() {
     let plain = [
@@ -74,7 +74,7 @@ type Spoil = fn(&mut eraftpb::Message);
 type SetNumber = fn(&mut eraftpb::Message, u64);
 
 #[test]
-fn malformed_messages_are_refused() {
+fn malformed_messages_are_rejected() {
     let append = Body::Append {
         base: Position { term: 2, index: 7 },
         entries: vec![entry(8, 2), entry(9, 3)],
@@ -171,7 +171,7 @@ fn arbitrary_records_never_cause_a_panic() {
         }
         let Ok(message) = Message::try_from(wire) else { continue };
         accepted += 1;
-        // A node may refuse arbitrary messages, but its invariants must hold. Messages that
+        // A node may reject arbitrary messages, but its invariants must hold. Messages that
         // contradict each other can violate the properties *between* nodes, so each node receives
         // only one message.
         for raft in &mut nodes {
@@ -190,14 +190,14 @@ fn arbitrary_records_never_cause_a_panic() {
 const CASES: u64 = 20_000;
 
 #[test]
-fn any_bytes_are_refused_or_decode_to_a_message_that_encodes_again() {
+fn any_bytes_are_rejected_or_decode_to_a_message_that_encodes_again() {
     let cases = cases(CASES);
     let seeds: Vec<_> = one_of_each()
         .into_iter()
         .map(|message| eraftpb::Message::from(message).encode_to_vec())
         .collect();
     let mut rng = Rng::new(3);
-    let (mut read, mut refused) = (0, 0);
+    let (mut read, mut rejected) = (0, 0);
     for _ in 0..cases {
         let mut bytes = rng.pick(&seeds).unwrap().clone();
         damage(&mut bytes, &mut rng);
@@ -208,9 +208,9 @@ fn any_bytes_are_refused_or_decode_to_a_message_that_encodes_again() {
                 assert_eq!(Message::try_from(again).unwrap(), message);
                 read += 1;
             }
-            Err(Error::Malformed(_)) => refused += 1,
+            Err(Error::Malformed(_)) => rejected += 1,
             Err(other) => panic!("{other}"),
         }
     }
-    assert!(read > cases / 20 && refused > cases / 20, "{read} read, {refused} refused");
+    assert!(read > cases / 20 && rejected > cases / 20, "{read} read, {rejected} rejected");
 }

@@ -66,7 +66,7 @@ fn decode(entry: &Entry) -> Option<(ConfChange, Peer, RegionEpoch)> {
     (agrees && peer.id != 0 && peer.store_id != 0).then_some((change, peer, epoch))
 }
 
-/// Returns the region after a change of its peers, or the reason to refuse the change.
+/// Returns the region after a change of its peers, or the reason to reject the change.
 pub(crate) fn changed(
     region: &Region,
     change: &ConfChange,
@@ -90,10 +90,10 @@ pub(crate) fn changed(
 /// Adds a peer, unless the region has one on the same store or with the same id.
 fn add_peer(region: &mut Region, peer: Peer) -> Result<(), RegionError> {
     if region.peer_on_store(StoreId::new(peer.store_id)).is_some() {
-        return Err(RegionError::Refused("the region has a peer on that store already"));
+        return Err(RegionError::Rejected("the region has a peer on that store already"));
     }
     if region.peer(PeerId::new(peer.id)).is_some() {
-        return Err(RegionError::Refused("the peer lives on another store"));
+        return Err(RegionError::Rejected("the peer lives on another store"));
     }
     region.peers.push(peer);
     Ok(())
@@ -102,10 +102,10 @@ fn add_peer(region: &mut Region, peer: Peer) -> Result<(), RegionError> {
 /// Removes a peer, unless the region does not have it, or has no other voter.
 fn remove_peer(region: &mut Region, peer: Peer) -> Result<(), RegionError> {
     if !region.peers.contains(&peer) {
-        return Err(RegionError::Refused("the region has no such peer"));
+        return Err(RegionError::Rejected("the region has no such peer"));
     }
     if region.voters().eq([&peer]) {
-        return Err(RegionError::Refused("it is the region's last peer"));
+        return Err(RegionError::Rejected("it is the region's last peer"));
     }
     region.peers.retain(|other| *other != peer);
     Ok(())

@@ -18,7 +18,7 @@ use crate::error::RegionError;
 use crate::message::{AdminResponse, Effect};
 use crate::{keys, state};
 
-/// The refusal of a command that must wait for the end of a merge.
+/// The rejection of a command that must wait for the end of a merge.
 pub(crate) const MERGING: RegionError = RegionError::Busy("the region is being merged");
 
 impl Applier {
@@ -90,7 +90,7 @@ fn tombstone_of_source(source: &Region, own: Peer) -> Region {
     state::tombstone_region(source, own, source.epoch().ended())
 }
 
-/// Returns the region after a step of a merge, or the reason to refuse the step.
+/// Returns the region after a step of a merge, or the reason to reject the step.
 pub(crate) fn after_merge_step(
     region: &Region,
     step: MergeStep,
@@ -134,7 +134,7 @@ pub(crate) fn after_merge_step(
         }
         (MergeStep::Prepare | MergeStep::Accept, Some(_)) => return Err(MERGING),
         (MergeStep::Seal | MergeStep::Commit | MergeStep::Rollback, _) => {
-            return Err(RegionError::Refused("the merge is in another stage"));
+            return Err(RegionError::Rejected("the merge is in another stage"));
         }
     }
     assert!(region.epoch().is_older_than(&epoch), "J1: each step changes the epoch");
@@ -144,13 +144,13 @@ pub(crate) fn after_merge_step(
 
 fn check_pair(target: &Region, source: &Region) -> Result<(), RegionError> {
     if target.end_key.is_empty() || target.end_key != source.start_key {
-        return Err(RegionError::Refused("a region merges only into its left neighbour"));
+        return Err(RegionError::Rejected("a region merges only into its left neighbour"));
     }
     if target.is_changing_peers() || source.is_changing_peers() {
         return Err(RegionError::Busy("a merge waits until all peers are added or replaced"));
     }
     if !target.is_on_same_stores_as(source) {
-        return Err(RegionError::Refused("the regions are on different stores; move them first"));
+        return Err(RegionError::Rejected("the regions are on different stores; move them first"));
     }
     Ok(())
 }

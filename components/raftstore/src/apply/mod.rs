@@ -4,7 +4,7 @@
 //! [`ApplyContext`], which all regions share whose entries are applied together, and returns everything else as
 //! [`Effect`]s. The [apply worker](crate::worker::apply) writes the batch.
 //!
-//! Every replica computes the same from the same entry, refusals included, because the result depends only on
+//! Every replica computes the same from the same entry, rejections included, because the result depends only on
 //! earlier entries.
 //!
 //! Invariants:
@@ -64,7 +64,7 @@ pub(crate) enum Executed {
     /// The region is changed.
     Admin(AdminResponse),
     /// The entry has no effect, on any replica.
-    Refused(RegionError),
+    Rejected(RegionError),
 }
 
 /// The state machine of one region on one store.
@@ -170,7 +170,7 @@ impl Applier {
             Some(&entry::READ) => self.read(&entry.data),
             Some(_) => Err(malformed()),
         };
-        Ok(executed.unwrap_or_else(Executed::Refused))
+        Ok(executed.unwrap_or_else(Executed::Rejected))
     }
 
     fn administer(
@@ -182,7 +182,7 @@ impl Applier {
         let Ok(RaftCmdRequest { header, admin_request: Some(request), .. }) =
             RaftCmdRequest::decode(command)
         else {
-            return Ok(Executed::Refused(malformed()));
+            return Ok(Executed::Rejected(malformed()));
         };
         let epoch = header.unwrap_or_default().region_epoch.unwrap_or_default();
         let executed = match AdminCmdType::try_from(request.cmd_type) {
@@ -204,7 +204,7 @@ impl Applier {
             )
             | Err(_) => Err(malformed()),
         };
-        Ok(executed.unwrap_or_else(Executed::Refused))
+        Ok(executed.unwrap_or_else(Executed::Rejected))
     }
 
     /// Checks a command on keys: the region must have the same range as when the client sent the command.
@@ -229,11 +229,11 @@ impl Applier {
     }
 }
 
-/// Refuses a key that is not in the region, or longer than any engine accepts. The leader checks the keys of a
+/// Rejects a key that is not in the region, or longer than any engine accepts. The leader checks the keys of a
 /// command before it proposes the command, and every replica checks them again before it applies the entry.
 pub(crate) fn check_key(region: &Region, key: &[u8]) -> Result<(), RegionError> {
     if key.len() > engine::MAX_KEY_BYTES {
-        return Err(RegionError::Refused(KEY_TOO_LONG));
+        return Err(RegionError::Rejected(KEY_TOO_LONG));
     }
     if !region.contains(key) {
         return Err(RegionError::key_not_in_region(key, region));
@@ -246,5 +246,5 @@ const KEY_TOO_LONG: &str = "a key is longer than the engine accepts";
 /// The error for an entry that is not a command. Such an entry has no effect on any replica.
 fn malformed() -> RegionError {
     util::mark!("an entry that does not parse");
-    RegionError::Refused("the command does not parse")
+    RegionError::Rejected("the command does not parse")
 }

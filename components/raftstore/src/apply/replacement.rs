@@ -16,7 +16,7 @@ pub(super) fn check(region: &Region, change: &ConfChange, peer: Peer) -> Result<
     match kind {
         // Raft reads the change, and the region its own record. Both must enter the same configuration.
         ConfChangeType::AddNode if change.replaces != region.replaced_by(peer.id) => {
-            Err(RegionError::Refused("the peer does not replace that voter"))
+            Err(RegionError::Rejected("the peer does not replace that voter"))
         }
         ConfChangeType::AddLearnerNode if change.replaces != 0 => {
             if region.replacement.is_some() {
@@ -24,7 +24,7 @@ pub(super) fn check(region: &Region, change: &ConfChange, peer: Peer) -> Result<
             } else if region.voters().any(|voter| voter.id == change.replaces) {
                 Ok(())
             } else {
-                Err(RegionError::Refused("the region has no such voter"))
+                Err(RegionError::Rejected("the region has no such voter"))
             }
         }
         ConfChangeType::AddNode | ConfChangeType::AddLearnerNode | ConfChangeType::RemoveNode => {

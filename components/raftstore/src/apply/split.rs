@@ -31,11 +31,11 @@ impl Applier {
         let parts = self.check_epoch(epoch).and_then(|()| parts(&self.region, request));
         let (left, right) = match parts {
             Ok(parts) => parts,
-            Err(error) => return Ok(Executed::Refused(error)),
+            Err(error) => return Ok(Executed::Rejected(error)),
         };
         if right.peer_on_store(self.store).is_none() {
             let why = "the region has no peer on this store";
-            return Ok(Executed::Refused(RegionError::Refused(why)));
+            return Ok(Executed::Rejected(RegionError::Rejected(why)));
         }
         let is_right_here = !was_removed(kv, &right)?;
 
@@ -68,7 +68,7 @@ fn was_removed(kv: &dyn Engine, right: &Region) -> Result<bool> {
     }
 }
 
-/// Returns both parts of a region, or the reason to refuse the split.
+/// Returns both parts of a region, or the reason to reject the split.
 fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), RegionError> {
     if !region.contains_inside(&request.split_key) {
         return Err(RegionError::key_not_in_region(&request.split_key, region));
@@ -90,19 +90,19 @@ fn parts(region: &Region, request: &SplitRequest) -> Result<(Region, Region), Re
     Ok((left, right))
 }
 
-/// Refuses a key that is too long, and ids that the right part cannot have.
+/// Rejects a key that is too long, and ids that the right part cannot have.
 fn check_request(region: &Region, request: &SplitRequest) -> Result<(), RegionError> {
     if request.split_key.len() > engine::MAX_KEY_BYTES {
-        return Err(RegionError::Refused(KEY_TOO_LONG));
+        return Err(RegionError::Rejected(KEY_TOO_LONG));
     }
     if request.new_region_id == 0 || request.new_region_id == region.id {
-        return Err(RegionError::Refused("the right part needs an unused id"));
+        return Err(RegionError::Rejected("the right part needs an unused id"));
     }
     let mut ids = request.new_peer_ids.clone();
     ids.sort_unstable();
     let is_distinct = ids.is_sorted_by(|a, b| a < b) && ids.first() != Some(&0);
     if ids.len() != region.peers.len() || !is_distinct {
-        return Err(RegionError::Refused("the right part needs an id for each peer"));
+        return Err(RegionError::Rejected("the right part needs an id for each peer"));
     }
     Ok(())
 }

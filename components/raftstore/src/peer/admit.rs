@@ -1,6 +1,6 @@
 //! Checking a command before it is proposed.
 //!
-//! The leader checks everything that it can before a command gets a log entry, so most refusals are definite and
+//! The leader checks everything that it can before a command gets a log entry, so most rejections are definite and
 //! cheap. Epoch and keys are checked again when the entry is applied, because a split or a membership change may be
 //! earlier in the log.
 
@@ -16,7 +16,7 @@ use crate::message::{Admin, Command, Header};
 use crate::safe_point;
 
 impl Peer {
-    /// Returns an error if the command must be refused.
+    /// Returns an error if the command must be rejected.
     pub(crate) fn admit(&self, header: &Header, command: &Command) -> Result<(), RegionError> {
         self.admit_leader(header)?;
         self.admit_epoch(header.epoch, command)?;
@@ -91,7 +91,7 @@ impl Peer {
             Admin::ReplacePeer { old, new } if self.region().peers.contains(old) => {
                 self.admit_change(ConfChangeType::AddLearnerNode, *new, old.id)
             }
-            Admin::ReplacePeer { .. } => Err(RegionError::Refused("the region has no such peer")),
+            Admin::ReplacePeer { .. } => Err(RegionError::Rejected("the region has no such peer")),
             Admin::Split { key, .. } => {
                 if !self.region().contains_inside(key) {
                     return Err(RegionError::key_not_in_region(key, self.region()));
@@ -99,12 +99,12 @@ impl Peer {
                 Ok(())
             }
             Admin::ComputeHash | Admin::PrepareMerge { .. } => Ok(()),
-            Admin::ContinueMerge(_) => Err(RegionError::Refused("only stores continue a merge")),
+            Admin::ContinueMerge(_) => Err(RegionError::Rejected("only stores continue a merge")),
             Admin::TransferLeader { to } => {
                 if self.region().peers.contains(to) {
                     Ok(())
                 } else {
-                    Err(RegionError::Refused("the region has no such peer"))
+                    Err(RegionError::Rejected("the region has no such peer"))
                 }
             }
             Admin::CompactLog { index, term } => {
@@ -114,24 +114,24 @@ impl Peer {
                 if is_known && is_applied {
                     Ok(())
                 } else {
-                    Err(RegionError::Refused("the log has no such applied entry"))
+                    Err(RegionError::Rejected("the log has no such applied entry"))
                 }
             }
         }
     }
 }
 
-/// Refuses a batch that an entry cannot contain, and keys outside the region.
+/// Rejects a batch that an entry cannot contain, and keys outside the region.
 fn check_batch(region: &Region, batch: &WriteBatch) -> Result<(), RegionError> {
     if batch.is_empty() {
-        return Err(RegionError::Refused("a write without changes"));
+        return Err(RegionError::Rejected("a write without changes"));
     }
     batch.ops().iter().try_for_each(|op| match op {
         Op::Put { cf: Cf::Local, key, value } if safe_point::parse(key, value).is_some() => Ok(()),
         Op::Put { cf: Cf::Local, .. }
         | Op::Delete { cf: Cf::Local, .. }
         | Op::DeleteRange { cf: Cf::Local, .. } => {
-            Err(RegionError::Refused("a write into the store's own records"))
+            Err(RegionError::Rejected("a write into the store's own records"))
         }
         Op::Put { key, .. } | Op::Delete { key, .. } | Op::DeleteRange { start: key, .. } => {
             apply::check_key(region, key)

@@ -58,7 +58,7 @@ impl Peer {
                     // A waiting read is for the whole region, but this peer now has only the left part.
                     // Another store may already lead the right part.
                     let regions = vec![left.clone(), right.clone()];
-                    self.refuse_reads(&RegionError::EpochNotMatch { regions });
+                    self.reject_reads(&RegionError::EpochNotMatch { regions });
                     self.node.storage_mut().set_region(left.clone());
                     self.node.storage_mut().forget_snapshot();
                     self.pending_split = None;
@@ -108,13 +108,13 @@ impl Peer {
         self.duties.set_written_before_split(written);
     }
 
-    /// Refuses all waiting commands, because the peer will be removed. The clients of proposed commands learn
+    /// Rejects all waiting commands, because the peer will be removed. The clients of proposed commands learn
     /// that the outcome is unknown.
-    pub(crate) fn refuse_waiting(&mut self) {
+    pub(crate) fn reject_waiting(&mut self) {
         let gone = RegionError::NotFound { region: self.region().id };
         if let Some(batch) = self.proposal_batch.take() {
             answer_all(batch.replies, CommandResult(Err(gone.clone())));
         }
-        self.refuse_reads(&gone);
+        self.reject_reads(&gone);
     }
 }

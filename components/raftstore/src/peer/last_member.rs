@@ -55,7 +55,7 @@ pub(crate) fn answer(message: &RaftMessage, tombstone: &Region) -> Option<RaftMe
         | Body::TimeoutNow
         | Body::Commit { .. }
         | Body::AppendAccept { .. }
-        | Body::AppendRefuse { .. }
+        | Body::AppendReject { .. }
         | Body::HeartbeatResponse { .. }
         | Body::VoteResponse { .. }
         | Body::PreVoteResponse { .. }

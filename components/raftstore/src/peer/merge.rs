@@ -55,7 +55,7 @@ impl Peer {
         let stage = region.merge.map_or("Ended", |merge| merge.stage().as_str_name());
         info!(self.log, "merge advanced"; "stage" => stage);
         if !region.epoch().is_same_range_as(&self.region().epoch()) {
-            self.refuse_reads(&MERGING);
+            self.reject_reads(&MERGING);
         }
         if region.end_key != self.region().end_key {
             // As after a split, the size is unknown.

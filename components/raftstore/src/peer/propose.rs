@@ -117,9 +117,9 @@ impl Peer {
     fn propose(&mut self, context: &Context, data: Bytes) -> Result<Position, RegionError> {
         assert!(self.proposal_batch.is_none(), "B4: no entry overtakes a write");
         if data.len() as u64 > context.config.entry_size_max.get() {
-            return Err(RegionError::Refused("the command is larger than entry-size-max"));
+            return Err(RegionError::Rejected("the command is larger than entry-size-max"));
         }
-        self.node.propose(data).map_err(|error| self.refusal(&error))
+        self.node.propose(data).map_err(|error| self.rejection(&error))
     }
 
     fn propose_admin(
@@ -144,12 +144,12 @@ impl Peer {
             && is_known(context, *new_region)
         {
             // Every store that has this region would stop when it applies the entry, and again at each start.
-            return Err(RegionError::Refused("the id of the right part is taken"));
+            return Err(RegionError::Rejected("the id of the right part is taken"));
         }
         let Some(data) = apply::encode_admin(header, self.own, admin) else {
-            return Err(RegionError::Refused("the command has no log entry"));
+            return Err(RegionError::Rejected("the command has no log entry"));
         };
-        let proposed = self.node.propose(data).map_err(|error| self.refusal(&error))?;
+        let proposed = self.node.propose(data).map_err(|error| self.rejection(&error))?;
         if let Admin::Split { .. } = admin {
             // The leader does not renew its lease until the split is applied, because the right part may get
             // another leader as soon as the split is committed.
@@ -177,7 +177,7 @@ impl Peer {
         }
         let change = apply::encode_change_peer(header, self.own, change, peer);
         let change = ConfChange { replaces, ..change };
-        self.node.propose_conf_change(&change).map_err(|error| self.refusal(&error))
+        self.node.propose_conf_change(&change).map_err(|error| self.rejection(&error))
     }
 
     /// Returns the responsive follower with the longest log. A follower that lags or installs a snapshot is not
@@ -225,11 +225,11 @@ impl Peer {
             return Err(RegionError::Busy("the transferee lags behind"));
         }
         info!(self.log, "leader transfer started"; "to" => to.id);
-        self.node.transfer_leader(to.id).map_err(|error| self.refusal(&error))
+        self.node.transfer_leader(to.id).map_err(|error| self.rejection(&error))
     }
 
-    /// Returns the reason why Raft refused a command. The command was certainly not executed.
-    pub(crate) fn refusal(&self, error: &raft::Error) -> RegionError {
+    /// Returns the reason why Raft rejected a command. The command was certainly not executed.
+    pub(crate) fn rejection(&self, error: &raft::Error) -> RegionError {
         match error {
             raft::Error::NotLeader { .. } => {
                 RegionError::NotLeader { region: self.region().id, leader: self.leader() }
@@ -246,7 +246,7 @@ impl Peer {
             raft::Error::Malformed(_)
             | raft::Error::Impossible { .. }
             | raft::Error::Config(_)
-            | raft::Error::Storage(_) => RegionError::Refused("Raft does not accept the command"),
+            | raft::Error::Storage(_) => RegionError::Rejected("Raft does not accept the command"),
         }
     }
 }

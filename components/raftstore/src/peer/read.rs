@@ -46,7 +46,7 @@ impl Reads {
         self.arrived.len() + self.waiting.iter().map(|batch| batch.replies.len()).sum::<usize>()
     }
 
-    fn refuse_all(&mut self, error: &RegionError) {
+    fn reject_all(&mut self, error: &RegionError) {
         let waiting = self.waiting.drain(..).flat_map(|batch| batch.replies);
         for reply in waiting.chain(self.arrived.drain(..)) {
             reply.answer(CommandResult(Err(error.clone())));
@@ -109,9 +109,9 @@ impl Peer {
         let number = self.reads.number;
         let context = Bytes::copy_from_slice(&number.to_be_bytes());
         if let Err(error) = self.node.read_index(context) {
-            let refusal = self.refusal(&error);
+            let rejection = self.rejection(&error);
             for reply in self.reads.arrived.drain(..) {
-                reply.answer(CommandResult(Err(refusal.clone())));
+                reply.answer(CommandResult(Err(rejection.clone())));
             }
             return;
         }
@@ -143,7 +143,7 @@ impl Peer {
         if !is_leader || self.reads.waiting.iter().any(|batch| batch.term != term) {
             let region = self.region().id;
             let error = RegionError::NotLeader { region, leader: self.leader() };
-            self.reads.refuse_all(&error);
+            self.reads.reject_all(&error);
             return Ok(());
         }
         let applied = self.storage().applied_index();
@@ -163,9 +163,9 @@ impl Peer {
         Ok(())
     }
 
-    /// Refuses all reads, because the peer is removed or no longer the leader.
-    pub(crate) fn refuse_reads(&mut self, error: &RegionError) {
-        self.reads.refuse_all(error);
+    /// Rejects all reads, because the peer is removed or no longer the leader.
+    pub(crate) fn reject_reads(&mut self, error: &RegionError) {
+        self.reads.reject_all(error);
     }
 
     /// Records the time of a new round of heartbeats. The round was not sent before `now`.
@@ -201,5 +201,5 @@ impl Peer {
     }
 }
 
-/// Maximum number of waiting reads of a region. Further reads are refused as busy.
+/// Maximum number of waiting reads of a region. Further reads are rejected as busy.
 const READS_MAX: usize = 16_384;

@@ -132,7 +132,7 @@ impl Peer {
             StateRole::Follower | StateRole::Candidate => {
                 self.pending_split = None;
                 let error = RegionError::NotLeader { region, leader: self.leader() };
-                self.refuse_reads(&error);
+                self.reject_reads(&error);
             }
         }
     }

@@ -143,7 +143,7 @@ impl Incoming {
     /// Begins to receive the snapshot `key`, which `data` announces. Returns `None` if the store already has
     /// it and all its files are undamaged.
     ///
-    /// A snapshot is received only once at a time; a second attempt is refused as busy. Another snapshot with
+    /// A snapshot is received only once at a time; a second attempt is rejected as busy. Another snapshot with
     /// the same key is replaced, unless it is in use.
     pub fn open(
         manager: &SnapManager,

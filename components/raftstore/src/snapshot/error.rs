@@ -40,7 +40,7 @@ pub enum Error {
     #[error("not the description of a snapshot: {0}")]
     Invalid(String),
 
-    /// The operating system refused an operation other than reading a file.
+    /// The operating system rejected an operation other than reading a file.
     #[error("input or output failed in {} while {doing}: {source}", path.display())]
     Io {
         /// The file or directory.

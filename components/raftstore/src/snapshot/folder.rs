@@ -34,7 +34,7 @@ pub(super) struct Listing {
 }
 
 impl Folder {
-    /// Opens the directory, or creates it for its owner only. Refuses a directory that every user may write
+    /// Opens the directory, or creates it for its owner only. Rejects a directory that every user may write
     /// to.
     pub(super) fn open(path: PathBuf) -> Result<Self> {
         let fail = |doing, source| Error::io(&path, doing, source);

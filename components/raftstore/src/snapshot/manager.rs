@@ -100,7 +100,7 @@ impl SnapManager {
         self.registry().offer(SnapId { key, side: Side::Built }).map(Offer)
     }
 
-    /// Deletes a snapshot. Refuses a snapshot in use as busy. A missing snapshot is no error, so that the
+    /// Deletes a snapshot. Rejects a snapshot in use as busy. A missing snapshot is no error, so that the
     /// call can be repeated after a crash.
     pub fn delete(&self, key: SnapKey, side: Side) -> Result<()> {
         let id = SnapId { key, side };
@@ -172,7 +172,7 @@ impl SnapManager {
         }
     }
 
-    /// Refuses a snapshot that would not fit into an empty directory, because it would wait forever.
+    /// Rejects a snapshot that would not fit into an empty directory, because it would wait forever.
     pub(super) fn check_fits(&self, manifest: &Manifest) -> Result<()> {
         let limit = self.registry().limits.space_bytes;
         if manifest.bytes() > limit {

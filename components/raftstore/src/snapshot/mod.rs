@@ -36,10 +36,10 @@
 //! - **A snapshot in use is not deleted.** Sending, receiving, checking and installing hold a guard. A store
 //!   that has accepted a snapshot keeps a [`SnapGuard`] until the install is complete. A leader that has built one
 //!   for its followers keeps an [`Offer`].
-//! - **Everything has a limit** ([`Limits`]). A request beyond a limit is refused as busy.
+//! - **Everything has a limit** ([`Limits`]). A request beyond a limit is rejected as busy.
 //! - **A store always gets space again.** Unneeded snapshots are deleted for others, and built snapshots leave space for
 //!   incoming ones.
-//! - **No other store names a file.** A description becomes a [`Manifest`], or is refused. File names consist of its
+//! - **No other store names a file.** A description becomes a [`Manifest`], or is rejected. File names consist of its
 //!   numbers and of fixed words.
 //!
 //! # Example

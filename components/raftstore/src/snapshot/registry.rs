@@ -245,7 +245,7 @@ impl Registry {
         }
     }
 
-    /// Refuses another sending if the limit is reached.
+    /// Rejects another sending if the limit is reached.
     pub(super) fn check_sends(&self) -> Result<()> {
         let users = |entry: &Entry| match &entry.state {
             State::Complete(complete) => u64::from(complete.users),

@@ -170,8 +170,8 @@ fn a_command_is_done_whole_or_not_at_all() {
     bench.apply_one(split).unwrap();
     bench.region.region_epoch = Some(RegionEpoch::new(1, 2));
     let entry = bench.write(&[("a", "3"), ("c", "4")]);
-    let refused = bench.apply_one(entry).unwrap_err();
-    assert!(matches!(refused, RegionError::KeyNotInRegion { .. }), "{refused}");
+    let rejected = bench.apply_one(entry).unwrap_err();
+    assert!(matches!(rejected, RegionError::KeyNotInRegion { .. }), "{rejected}");
     assert_eq!(bench.get("a"), Some("1".into()), "none of it");
 }
 
@@ -287,8 +287,8 @@ fn a_split_between_the_versions_of_a_key_is_moved_before_them() {
 }
 
 #[test]
-fn a_split_is_refused_alike_everywhere_if_it_makes_no_sense() {
-    let refused = |admin: Admin| {
+fn a_split_is_rejected_alike_everywhere_if_it_makes_no_sense() {
+    let rejected = |admin: Admin| {
         let mut bench = Bench::new();
         bench.region.end_key = "m".into();
         bench.register();
@@ -305,7 +305,7 @@ fn a_split_is_refused_alike_everywhere_if_it_makes_no_sense() {
         new_peers: new_peers.to_vec(),
     };
     for key in ["", "m", "z"] {
-        let error = refused(split(key, 2, &[21, 22]));
+        let error = rejected(split(key, 2, &[21, 22]));
         assert!(matches!(error, RegionError::KeyNotInRegion { .. }), "{key:?}: {error}");
     }
     let long = "k".repeat(MAX_KEY_BYTES + 1);
@@ -318,13 +318,13 @@ fn a_split_is_refused_alike_everywhere_if_it_makes_no_sense() {
         split("c", 2, &[0, 21]),
         split(&long, 2, &[21, 22]),
     ] {
-        let error = refused(admin);
-        assert!(matches!(error, RegionError::Refused(_)), "{error}");
+        let error = rejected(admin);
+        assert!(matches!(error, RegionError::Rejected(_)), "{error}");
     }
 }
 
 #[test]
-fn a_change_of_peers_is_refused_alike_everywhere_if_it_makes_no_sense() {
+fn a_change_of_peers_is_rejected_alike_everywhere_if_it_makes_no_sense() {
     use ConfChangeType::{AddNode, RemoveNode};
     let other = |id, store| Peer::new(PeerId::new(id), StoreId::new(store));
     for (change, changed) in [
@@ -338,13 +338,13 @@ fn a_change_of_peers_is_refused_alike_everywhere_if_it_makes_no_sense() {
         let mut bench = Bench::new();
         let entry = bench.change(change, changed);
         let error = bench.apply_one(entry).unwrap_err();
-        assert!(matches!(error, RegionError::Refused(_)), "{change:?} {changed:?}: {error}");
+        assert!(matches!(error, RegionError::Rejected(_)), "{change:?} {changed:?}: {error}");
     }
     let mut bench = Bench::new();
     bench.region.peers.truncate(1);
     bench.register();
     let entry = bench.change(RemoveNode, peer(1));
-    assert!(matches!(bench.apply_one(entry), Err(RegionError::Refused(_))), "the last one stays");
+    assert!(matches!(bench.apply_one(entry), Err(RegionError::Rejected(_))), "the last one stays");
 }
 
 #[test]
@@ -375,13 +375,13 @@ fn write_of(what: u8, key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
 }
 
 #[test]
-fn a_key_that_no_engine_takes_is_refused_and_not_a_panic() {
+fn a_key_that_no_engine_takes_is_rejected_and_not_a_panic() {
     let mut bench = Bench::new();
     let long = "k".repeat(MAX_KEY_BYTES + 1);
     for data in [write_of(0x00, long.as_bytes(), Some(b"1")), write_of(0x11, long.as_bytes(), None)]
     {
         let entry = bench.entry(EntryType::EntryNormal, data);
-        assert!(matches!(bench.apply_one(entry), Err(RegionError::Refused(_))));
+        assert!(matches!(bench.apply_one(entry), Err(RegionError::Rejected(_))));
     }
     let entry = bench.write(&[(&"k".repeat(MAX_KEY_BYTES), "1")]);
     assert!(bench.apply_one(entry).is_ok());
@@ -436,7 +436,7 @@ fn bytes_that_are_no_command_have_the_same_end_on_every_replica() {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_refused() {
+fn requests_that_make_no_sense_are_rejected() {
     let mut bench = Bench::new();
     let without_changes = bench.write(&[]);
     assert!(bench.apply_one(without_changes).is_ok());
@@ -458,7 +458,7 @@ fn requests_that_make_no_sense_are_refused() {
     for (what, data) in cases {
         let entry = bench.entry(EntryType::EntryNormal, data);
         let answer = bench.apply_one(entry);
-        assert!(matches!(answer, Err(RegionError::Refused(_))), "{what}: {answer:?}");
+        assert!(matches!(answer, Err(RegionError::Rejected(_))), "{what}: {answer:?}");
     }
     assert_eq!(bench.get("k"), Some("v".into()), "nothing has changed");
 }

@@ -115,7 +115,7 @@ fn an_entry_that_is_shared_is_not_larger_than_one_may_be() {
         assert!(answer(waiter).is_ok());
     }
     let error = answer(&mut too_large.expect("it was sent")).unwrap_err();
-    assert!(matches!(error, RegionError::Refused(_)), "{error}");
+    assert!(matches!(error, RegionError::Rejected(_)), "{error}");
 }
 
 /// Returns a heartbeat of store 2's peer, as the leader of a term.
@@ -138,7 +138,7 @@ fn heartbeat(term: u64, header: &Header) -> RaftMessage {
 }
 
 #[test]
-fn writes_that_were_gathered_when_another_leader_spoke_are_refused() {
+fn writes_that_were_gathered_when_another_leader_spoke_are_rejected() {
     let (mut cluster, header) = three(quiet());
     let term = cluster.status(1, FIRST).expect("it is there").term;
     mark::reset();

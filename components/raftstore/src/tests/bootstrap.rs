@@ -102,12 +102,12 @@ fn a_lost_answer_of_the_scheduler_does_not_cost_the_first_region() {
 }
 
 #[test]
-fn a_disk_of_another_cluster_is_refused_and_left_alone() {
+fn a_disk_of_another_cluster_is_rejected_and_left_alone() {
     let machine = Machine::new(1);
     let scheduler = TestScheduler::new();
     bootstrap_store(&machine.engines(), &scheduler, 7, "here").unwrap();
-    let refused = bootstrap_store(&machine.engines(), &scheduler, 8, "here").unwrap_err();
-    assert!(matches!(refused, Error::ForeignDisk { found_cluster: 7, .. }), "{refused}");
+    let rejected = bootstrap_store(&machine.engines(), &scheduler, 8, "here").unwrap_err();
+    assert!(matches!(rejected, Error::ForeignDisk { found_cluster: 7, .. }), "{rejected}");
     assert_eq!(regions(&machine), 1);
 }
 
@@ -115,22 +115,22 @@ fn a_disk_of_another_cluster_is_refused_and_left_alone() {
 fn a_scheduler_that_lost_its_data_founds_no_second_cluster_on_the_same_store() {
     let machine = Machine::new(1);
     bootstrap_store(&machine.engines(), &TestScheduler::new(), 7, "here").unwrap();
-    let refused = bootstrap_store(&machine.engines(), &TestScheduler::new(), 7, "here");
-    let refused = refused.unwrap_err();
-    assert!(matches!(refused, Error::UnknownCluster { cluster: 7 }), "{refused}");
+    let rejected = bootstrap_store(&machine.engines(), &TestScheduler::new(), 7, "here");
+    let rejected = rejected.unwrap_err();
+    assert!(matches!(rejected, Error::UnknownCluster { cluster: 7 }), "{rejected}");
     assert_eq!(regions(&machine), 1);
 }
 
 #[test]
-fn a_disk_that_lost_its_ident_is_refused() {
+fn a_disk_that_lost_its_ident_is_rejected() {
     let machine = Machine::new(1);
     let scheduler = TestScheduler::new();
     let mut batch = engine::WriteBatch::new();
     batch.put(engine::Cf::Default, "a", "1");
     let engines = machine.engines();
     engines.kv.write(&batch, engine::Durability::Synced).unwrap();
-    let refused = bootstrap_store(&engines, &scheduler, 7, "here").unwrap_err();
-    assert!(matches!(refused, Error::Corrupt { record: "store ident", .. }), "{refused}");
+    let rejected = bootstrap_store(&engines, &scheduler, 7, "here").unwrap_err();
+    assert!(matches!(rejected, Error::Corrupt { record: "store ident", .. }), "{rejected}");
 }
 
 #[test]
@@ -138,8 +138,8 @@ fn a_scheduler_that_does_not_answer_is_an_error_and_changes_nothing() {
     let machine = Machine::new(1);
     let scheduler = TestScheduler::new();
     scheduler.set_down(true);
-    let refused = bootstrap_store(&machine.engines(), &scheduler, 7, "here").unwrap_err();
-    assert!(matches!(refused, Error::Scheduler(_)), "{refused}");
+    let rejected = bootstrap_store(&machine.engines(), &scheduler, 7, "here").unwrap_err();
+    assert!(matches!(rejected, Error::Scheduler(_)), "{rejected}");
     assert_eq!(state::store_ident(&*machine.engines().kv).unwrap(), None);
     scheduler.set_down(false);
     bootstrap_store(&machine.engines(), &scheduler, 7, "here").unwrap();

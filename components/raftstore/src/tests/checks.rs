@@ -16,8 +16,8 @@ fn write(key: &str) -> Command {
     put(key, "1")
 }
 
-fn refused(answer: Option<Result<CommandResponse, RegionError>>) -> RegionError {
-    answer.expect("it is refused at once").expect_err("it is refused")
+fn rejected(answer: Option<Result<CommandResponse, RegionError>>) -> RegionError {
+    answer.expect("it is rejected at once").expect_err("it is rejected")
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn every_part_of_a_header_is_checked_before_anything_is_proposed() {
     mark::reset();
     for (what, header, expected) in cases {
         for command in [write("a"), Command::Read] {
-            let error = refused(cluster.ask(1, header, command)).to_string();
+            let error = rejected(cluster.ask(1, header, command)).to_string();
             assert!(error.contains(expected), "{what}: {error}");
         }
     }
@@ -70,21 +70,22 @@ fn a_command_for_a_changed_region_is_told_what_has_become_of_it_and_its_neighbou
     cluster.split(FIRST, "f", 3);
     cluster.wait_for_leader(RegionId::new(3));
     cluster.lead(RegionId::new(3), 1);
-    let RegionError::EpochNotMatch { regions } = refused(cluster.ask(1, old, write("a"))) else {
-        panic!("another refusal")
+    let RegionError::EpochNotMatch { regions } = rejected(cluster.ask(1, old, write("a"))) else {
+        panic!("another rejection")
     };
     let ids: Vec<u64> = regions.iter().map(|region| region.id).collect();
     assert_eq!(ids, [1, 3], "the region and its neighbours: not the last region of the store");
     let middle = Header { region: RegionId::new(3), peer: None, ..old };
-    let RegionError::EpochNotMatch { regions } = refused(cluster.ask(1, middle, write("g"))) else {
-        panic!("another refusal")
+    let RegionError::EpochNotMatch { regions } = rejected(cluster.ask(1, middle, write("g")))
+    else {
+        panic!("another rejection")
     };
     let ids: Vec<u64> = regions.iter().map(|region| region.id).collect();
     assert_eq!(ids, [3, 2, 1]);
 }
 
 #[test]
-fn a_write_that_a_split_overtakes_is_refused_when_it_is_applied() {
+fn a_write_that_a_split_overtakes_is_rejected_when_it_is_applied() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     let header = cluster.header(1, FIRST);
@@ -105,7 +106,7 @@ fn a_write_that_a_split_overtakes_is_refused_when_it_is_applied() {
 }
 
 #[test]
-fn a_read_that_a_split_overtakes_is_refused() {
+fn a_read_that_a_split_overtakes_is_rejected() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     let header = cluster.header(1, FIRST);
@@ -124,7 +125,7 @@ fn a_read_that_a_split_overtakes_is_refused() {
 }
 
 #[test]
-fn keys_outside_of_the_region_are_refused_by_name() {
+fn keys_outside_of_the_region_are_rejected_by_name() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.split(FIRST, "m", 2);
@@ -136,7 +137,7 @@ fn keys_outside_of_the_region_are_refused_by_name() {
         ("z", Command::Write(deletes)),
         ("x", Command::LogRead { keys: vec!["a".into(), "x".into()] }),
     ] {
-        let error = refused(cluster.ask(1, header, command));
+        let error = rejected(cluster.ask(1, header, command));
         let RegionError::KeyNotInRegion { key: named, region: 1, start, end } = error else {
             panic!("{error}")
         };
@@ -146,7 +147,7 @@ fn keys_outside_of_the_region_are_refused_by_name() {
 }
 
 #[test]
-fn commands_that_can_never_be_done_are_refused() {
+fn commands_that_can_never_be_done_are_rejected() {
     let mut cluster =
         Cluster::new(3, &[1, 2, 3], Config { entry_size_max: ByteSize::kib(1), ..quiet() });
     cluster.lead(FIRST, 1);
@@ -177,8 +178,8 @@ fn commands_that_can_never_be_done_are_refused() {
         ("a cut long ago", cut(first - 3, 5)),
     ] {
         let header = cluster.header(1, FIRST);
-        let error = refused(cluster.ask(1, header, command));
-        assert!(matches!(error, RegionError::Refused(_)), "{what}: {error}");
+        let error = rejected(cluster.ask(1, header, command));
+        assert!(matches!(error, RegionError::Rejected(_)), "{what}: {error}");
     }
     for key in ["", &long] {
         let admin = Admin::Split {
@@ -186,14 +187,14 @@ fn commands_that_can_never_be_done_are_refused() {
             new_region: RegionId::new(2),
             new_peers: vec![21, 22, 23],
         };
-        let error = refused(cluster.admin(1, FIRST, admin));
-        assert!(matches!(error, RegionError::KeyNotInRegion { .. } | RegionError::Refused(_)));
+        let error = rejected(cluster.admin(1, FIRST, admin));
+        assert!(matches!(error, RegionError::KeyNotInRegion { .. } | RegionError::Rejected(_)));
     }
     let alone = &mut Cluster::new(1, &[1], quiet());
     alone.lead(FIRST, 1);
     let header = alone.header(1, FIRST);
-    let error = refused(alone.ask(1, header, change(RemoveNode, peer(1))));
-    assert!(matches!(error, RegionError::Refused(_)), "the last one stays: {error}");
+    let error = rejected(alone.ask(1, header, change(RemoveNode, peer(1))));
+    assert!(matches!(error, RegionError::Rejected(_)), "the last one stays: {error}");
 }
 
 #[test]
@@ -209,14 +210,14 @@ fn a_change_of_the_region_needs_the_whole_epoch() {
         Admin::ChangePeer { change: RemoveNode, peer: peer(2) },
         Admin::TransferLeader { to: peer(2) },
     ] {
-        let error = refused(cluster.ask(1, old, Command::Admin(admin)));
+        let error = rejected(cluster.ask(1, old, Command::Admin(admin)));
         assert!(matches!(error, RegionError::EpochNotMatch { .. }), "{error}");
     }
     assert!(cluster.ask(1, old, write("a")).unwrap().is_ok(), "keys are where they were");
 }
 
 #[test]
-fn a_full_inbox_refuses_commands_as_busy_and_drops_messages() {
+fn a_full_inbox_rejects_commands_as_busy_and_drops_messages() {
     let mut cluster = Cluster::new(3, &[1, 2, 3], Config { inbox_size: 16, ..quiet() });
     cluster.lead(FIRST, 1);
     let header = cluster.header(1, FIRST);
@@ -247,7 +248,7 @@ fn too_much_that_is_not_committed_is_busy() {
     let header = cluster.header(1, FIRST);
     let large = put("a", &"v".repeat(600));
     let mut first = cluster.send(1, header, large.clone());
-    let error = refused(cluster.ask(1, header, large));
+    let error = rejected(cluster.ask(1, header, large));
     assert!(matches!(error, RegionError::Busy(_)), "{error}");
     cluster.net.heal();
     cluster.tick(3);

@@ -94,8 +94,8 @@ fn check_region_epoch() {
             (RegionEpoch::default(), !checks_version && !checks_conf_ver),
         ] {
             let answer = cluster.ask(1, Header { epoch, ..good }, command.clone());
-            let is_refused = matches!(answer, Some(Err(RegionError::EpochNotMatch { .. })));
-            assert_eq!(is_refused, !may_pass, "{command:?} in {epoch:?}: {answer:?}");
+            let is_rejected = matches!(answer, Some(Err(RegionError::EpochNotMatch { .. })));
+            assert_eq!(is_rejected, !may_pass, "{command:?} in {epoch:?}: {answer:?}");
         }
     }
 }

@@ -39,11 +39,11 @@ fn a_leader_with_a_hanging_disk_commits_then_is_busy_then_gives_way() {
     let status = cluster.status(1, FIRST).unwrap();
     assert_eq!((status.committed, status.applied), (status.last_index, status.last_index - 1));
     cluster.tick(6);
-    let refused = begin_put(&mut cluster, "3").try_take().unwrap().0;
-    assert!(matches!(refused, Err(RegionError::Busy(_))), "{refused:?}");
+    let rejected = begin_put(&mut cluster, "3").try_take().unwrap().0;
+    assert!(matches!(rejected, Err(RegionError::Busy(_))), "{rejected:?}");
     assert_eq!(cluster.get("a").as_deref(), Some("2"));
     assert_ne!(cluster.leader(FIRST), Some(1));
-    assert_eq!(mark::hits("a write is refused because a disk stalls"), 1);
+    assert_eq!(mark::hits("a write is rejected because a disk stalls"), 1);
     assert_eq!(mark::hits("a slow store gives a leader away"), 1);
 
     cluster.at(1).holds_log = false;

@@ -58,7 +58,7 @@ fn a_region_survives_the_loss_of_its_leader_and_of_a_half_filled_learner() {
 fn the_only_voter_stays_and_needs_no_learner() {
     let mut cluster = half_filled(&[1]);
     let remove = Admin::ChangePeer { change: RemoveNode, peer: peer(1) };
-    assert!(matches!(cluster.admin(1, FIRST, remove), Some(Err(RegionError::Refused(_)))));
+    assert!(matches!(cluster.admin(1, FIRST, remove), Some(Err(RegionError::Rejected(_)))));
     cluster.at(4).crash(0);
     cluster.restart(1, 0);
     cluster.put("b", "2");

@@ -281,8 +281,8 @@ fn leadership_is_not_handed_to_a_peer_that_does_not_answer() {
     cluster.isolate(3);
     cluster.tick(8);
     mark::reset();
-    let refused = cluster.admin(1, FIRST, Admin::TransferLeader { to: peer(3) });
-    assert!(matches!(refused, Some(Err(RegionError::Busy(_)))), "{refused:?}");
+    let rejected = cluster.admin(1, FIRST, Admin::TransferLeader { to: peer(3) });
+    assert!(matches!(rejected, Some(Err(RegionError::Busy(_)))), "{rejected:?}");
     assert_eq!(mark::hits("a transferee that does not respond"), 1);
     // The leader continues to accept writes.
     let header = cluster.header(1, FIRST);

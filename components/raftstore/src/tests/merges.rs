@@ -99,8 +99,8 @@ fn two_regions_become_one_without_a_tick() {
     let merged = cluster.scheduler.heartbeats().pop().unwrap().region;
     assert!(merged.contains_range(b"", b"") && merged.merge.is_none());
     assert!(merged.epoch().version > old.epoch.version + 1);
-    let refused = cluster.ask(2, old, put("x", "late")).unwrap().unwrap_err();
-    assert_eq!(refused, RegionError::NotFound { region: 2 });
+    let rejected = cluster.ask(2, old, put("x", "late")).unwrap().unwrap_err();
+    assert_eq!(rejected, RegionError::NotFound { region: 2 });
     for store in 1..=3 {
         cluster.restart(store, 0);
         assert_eq!(cluster.region(store, FIRST), merged);
@@ -112,20 +112,20 @@ fn two_regions_become_one_without_a_tick() {
 #[test]
 fn a_merge_that_cannot_succeed_freezes_nothing() {
     let mut cluster = pair(quiet());
-    let refusal = |cluster: &mut Cluster, admin| {
+    let rejection = |cluster: &mut Cluster, admin| {
         cluster.admin(2, SECOND, admin).unwrap().unwrap_err().to_string()
     };
     let stranger = Admin::PrepareMerge { target: Box::new(Region::new(FIRST, "", "c")) };
-    assert!(refusal(&mut cluster, stranger).contains("left neighbour"));
-    assert!(refusal(&mut cluster, Admin::ContinueMerge(Box::default())).contains("only stores"));
+    assert!(rejection(&mut cluster, stranger).contains("left neighbour"));
+    assert!(rejection(&mut cluster, Admin::ContinueMerge(Box::default())).contains("only stores"));
     let old = request(&cluster);
     cluster.isolate(3);
     cluster.put("y", "y");
-    assert!(refusal(&mut cluster, old.clone()).contains("one is behind"));
+    assert!(rejection(&mut cluster, old.clone()).contains("one is behind"));
     cluster.change(FIRST, RemoveNode, peer(3));
-    assert!(refusal(&mut cluster, old).contains("is changing"));
+    assert!(rejection(&mut cluster, old).contains("is changing"));
     let new = request(&cluster);
-    assert!(refusal(&mut cluster, new).contains("different stores"));
+    assert!(rejection(&mut cluster, new).contains("different stores"));
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn a_frozen_region_serves_nothing() {
 }
 
 #[test]
-fn merging_regions_refuse_splits_and_membership_changes() {
+fn merging_regions_reject_splits_and_membership_changes() {
     let mut cluster = pair(quiet());
     freeze(&mut cluster);
     for (store, region, key) in [(1, FIRST, "c"), (2, SECOND, "t")] {

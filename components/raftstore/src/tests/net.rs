@@ -49,7 +49,7 @@ impl Net {
         self.state().filters.push(Box::new(is_lost));
     }
 
-    /// Lets the transport refuse all messages, or accept them again.
+    /// Lets the transport reject all messages, or accept them again.
     pub(crate) fn set_down(&self, is_down: bool) {
         self.state().is_down = is_down;
     }

@@ -193,7 +193,7 @@ fn a_store_that_stops_or_crashes_answers_everybody() {
         }
         assert_stale(&answers.all_once());
         router.command(header, write(5), answers.reply(5));
-        let [Err(error)] = &answers.all_once()[..] else { panic!("one refusal") };
+        let [Err(error)] = &answers.all_once()[..] else { panic!("one rejection") };
         assert!(
             matches!(error, RegionError::Busy(_) | RegionError::NotFound { .. }),
             "the region is not here: {error}"
@@ -202,7 +202,7 @@ fn a_store_that_stops_or_crashes_answers_everybody() {
 }
 
 #[test]
-fn a_read_that_waits_is_refused_when_the_leader_changes() {
+fn a_read_that_waits_is_rejected_when_the_leader_changes() {
     let (mut cluster, answers) = lonely_leader(quiet());
     send(&cluster, &answers, 1, 0, Command::Read);
     cluster.tick_until("it has noticed", |cluster| {

@@ -11,7 +11,7 @@
 //! | `lead 1`, `lead 2 region=2` | waits until a store leads a region |
 //! | `tick 5`, `converge 1` | advances the clock; waits until all members of a region have the same data |
 //! | `put a=1`, `get a`, `read a` | sends a command to the leader; `read` reads through the log |
-//! | `put a=1 at=2`, `get a at=2 term=5` | sends a command to one store, which may refuse it |
+//! | `put a=1 at=2`, `get a at=2 term=5` | sends a command to one store, which may reject it |
 //! | `split m as=2`, `split m as=2 region=1` | splits a region; the peers of the right part are 21, 22, ... |
 //! | `add 3`, `add 33 store=3`, `remove 3`, `transfer 2` | changes the members or the leader of a region |
 //! | `... once` | sends such a command once, and shows the answer |

@@ -1,4 +1,4 @@
-//! Snapshots between stores: accepted ones, refused ones, and crashes during an install.
+//! Snapshots between stores: accepted ones, rejected ones, and crashes during an install.
 
 use bytes::Bytes;
 use engine::{Cf, Engine as _};
@@ -229,8 +229,8 @@ fn a_peer_that_is_installing_a_snapshot_neither_inherits_nor_campaigns() {
     cluster.restart(3, 1);
     cluster.tick(3);
     assert_eq!(stage_of(&cluster, 3, FIRST), "installing");
-    let refused = cluster.admin(1, FIRST, Admin::TransferLeader { to: peer(3) });
-    assert!(matches!(refused, Some(Err(RegionError::Busy(_)))), "{refused:?}");
+    let rejected = cluster.admin(1, FIRST, Admin::TransferLeader { to: peer(3) });
+    assert!(matches!(rejected, Some(Err(RegionError::Busy(_)))), "{rejected:?}");
     assert_eq!(mark::hits("a transferee that installs a snapshot"), 1);
     cluster.isolate(1);
     cluster.tick(100);

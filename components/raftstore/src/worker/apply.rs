@@ -374,7 +374,7 @@ fn answer(executed: Executed, region: &Region, term: u64) -> Answer {
     let result = match executed {
         Executed::Written => Ok(CommandResponse::Written),
         Executed::Admin(response) => Ok(CommandResponse::Admin(response)),
-        Executed::Refused(error) => Err(error),
+        Executed::Rejected(error) => Err(error),
         Executed::Read => return Answer::Snapshot { region: region.clone(), term },
     };
     Answer::Result(CommandResult(result))

@@ -299,7 +299,7 @@ impl RaftWorker {
         let own = peer.own();
         let tombstone = state::tombstone_region(peer.region(), own, ended_by);
         peer.stage = Stage::Destroying;
-        peer.refuse_waiting();
+        peer.reject_waiting();
         peer.publish(&self.context);
         self.out.apply.push(ApplyTask::Destroy { region: id, peer: own, tombstone });
     }
@@ -307,7 +307,7 @@ impl RaftWorker {
     /// Deletes the log of a removed peer, and takes the peer out. The tombstone is on disk.
     pub(super) fn remove_peer(&mut self, id: RegionId) -> Option<Peer> {
         let mut peer = self.peers.remove(&id)?;
-        peer.refuse_waiting();
+        peer.reject_waiting();
         // A message may create a new peer of this region afterwards, whose log must not begin with these
         // entries.
         self.clear_log(id);
@@ -335,14 +335,14 @@ impl RaftWorker {
     pub(super) fn schedule_tasks(&mut self) {
         if !self.out.apply.is_empty() {
             let tasks = std::mem::take(&mut self.out.apply);
-            if let Err(refused) = self.workers.apply.try_send(tasks) {
+            if let Err(rejected) = self.workers.apply.try_send(tasks) {
                 // Each region limits the size of its unapplied entries, so this list cannot grow without end.
-                self.out.apply = refused.into_task();
+                self.out.apply = rejected.into_task();
             }
         }
         for task in std::mem::take(&mut self.out.region) {
-            if let Err(refused) = self.workers.region.try_send(task) {
-                self.region_task_refused(refused.into_task());
+            if let Err(rejected) = self.workers.region.try_send(task) {
+                self.region_task_rejected(rejected.into_task());
             }
         }
         for task in std::mem::take(&mut self.out.scheduler) {
@@ -351,7 +351,7 @@ impl RaftWorker {
         self.reports.offer(&self.workers.scheduler);
     }
 
-    fn region_task_refused(&mut self, task: RegionTask) {
+    fn region_task_rejected(&mut self, task: RegionTask) {
         match task {
             RegionTask::BuildSnapshot(region) => {
                 if let Some(peer) = self.peers.get_mut(&region) {

@@ -262,8 +262,8 @@ impl Runner for RegionWorker {
         if let Some(scans) = &self.scans
             && matches!(task, RegionTask::CheckSize { .. } | RegionTask::Hash { .. })
         {
-            let Err(refused) = scans.try_send(task) else { return };
-            task = refused.into_task();
+            let Err(rejected) = scans.try_send(task) else { return };
+            task = rejected.into_task();
             if let RegionTask::CheckSize { region, .. } = &task {
                 // The leader asks again.
                 return self.report(Completion::SizeUnknown { region: region.region_id() });

@@ -55,8 +55,8 @@ impl Reports {
         assert_eq!(self.order.len(), self.newest.len(), "each subject is in the queue once");
         while let Some(subject) = self.order.front().copied() {
             let Some(task) = self.newest.remove(&subject) else { break };
-            if let Err(refused) = worker.try_send(task) {
-                self.newest.insert(subject, refused.into_task());
+            if let Err(rejected) = worker.try_send(task) {
+                self.newest.insert(subject, rejected.into_task());
                 break;
             }
             self.order.pop_front();

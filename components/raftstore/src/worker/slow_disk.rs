@@ -8,7 +8,7 @@
 //!
 //! | the store is | when | what it does |
 //! |---|---|---|
-//! | *stalled* | one step has taken half an election timeout | refuses writes as busy |
+//! | *stalled* | one step has taken half an election timeout | rejects writes as busy |
 //! | *slow* | more than a fifth of the ticks have been stuck for a while | transfers its leaders, and gets no others |
 //! | *almost full* | the driver says so | transfers its leaders, also the hibernated ones, and gets no others |
 
@@ -35,7 +35,7 @@ const RECOVERY_TIMEOUTS: u32 = 10;
 /// Maximum number of leader transfers that begin at one tick.
 const TRANSFERS_MAX: usize = 128;
 
-/// Maximum size of the next log write. Beyond it, the store refuses writes and drops appends.
+/// Maximum size of the next log write. Beyond it, the store rejects writes and drops appends.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// What a store knows about its own disks, and those of other stores.
@@ -82,11 +82,11 @@ impl SlowDisk {
         }
     }
 
-    /// Refuses a write that would wait for long. Its client may safely repeat it, unlike after a timeout.
+    /// Rejects a write that would wait for long. Its client may safely repeat it, unlike after a timeout.
     pub(super) fn admit(&self, command: &Command, out: &Outgoing) -> Result<(), RegionError> {
         let must_wait = self.is_stalled || out.batch.size_bytes() > BACKLOG_BYTES_MAX;
         if must_wait && matches!(command, Command::Write(_)) {
-            util::mark!("a write is refused because a disk stalls");
+            util::mark!("a write is rejected because a disk stalls");
             return Err(RegionError::Busy("a disk of the store does not keep up"));
         }
         // A merge waits for all its stores while the source serves nothing. The scheduler's knowledge may be old.

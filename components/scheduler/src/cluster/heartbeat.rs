@@ -64,7 +64,7 @@ impl Cluster {
     /// Fails if a heartbeat is stale. `known` is the known region with the same id.
     fn check_is_not_stale(&self, region: &RegionInfo, known: Option<&RegionInfo>) -> Result<()> {
         let reported = region.epoch();
-        let refuse_if_newer = |known: &RegionInfo| {
+        let reject_if_newer = |known: &RegionInfo| {
             let (epoch, id) = (known.epoch(), region.id());
             let is_stale = reported.version < epoch.version || reported.conf_ver < epoch.conf_ver;
             if is_stale {
@@ -73,13 +73,13 @@ impl Cluster {
             Ok(())
         };
         if let Some(known) = known {
-            refuse_if_newer(known)?;
+            reject_if_newer(known)?;
         }
         let (start, end) = (&region.meta.start_key, &region.meta.end_key);
         let stays = |known: &RegionInfo| known.meta.start_key == start && known.meta.end_key == end;
         if !known.is_some_and(stays) {
             for other in self.regions.scan(start, end).filter(|other| other.id() != region.id()) {
-                refuse_if_newer(other)?;
+                reject_if_newer(other)?;
             }
         }
         Ok(())

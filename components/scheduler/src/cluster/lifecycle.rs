@@ -9,7 +9,7 @@
 //!                                  forget, if the store is down
 //! ```
 //!
-//! Each change is checked first. It is refused if it could cost a region its majority, also together with the
+//! Each change is checked first. It is rejected if it could cost a region its majority, also together with the
 //! changes that other administrators have made:
 //!
 //! - L1: all drained stores may stop at the same time, and every region keeps its majority.
@@ -51,7 +51,7 @@ impl Cluster {
         }
         match change {
             StoreChange::Remove if store.is_drained() => {
-                Err(refuse(format!("store {id} is drained for maintenance; resume it first")))
+                Err(reject(format!("store {id} is drained for maintenance; resume it first")))
             }
             StoreChange::Remove => {
                 if !store.is_offline() {
@@ -64,7 +64,7 @@ impl Cluster {
                 Ok(record(StoreState::Tombstone, false))
             }
             StoreChange::Drain if store.is_offline() => {
-                Err(refuse(format!("store {id} is being emptied; resume it first")))
+                Err(reject(format!("store {id} is being emptied; resume it first")))
             }
             StoreChange::Drain => {
                 if !store.is_drained() {
@@ -91,7 +91,7 @@ impl Cluster {
     fn check_removal(&self, store: &Store, now: Instant) -> Result<()> {
         let id = store.id();
         if store.is_disconnected(now) {
-            return Err(refuse(format!(
+            return Err(reject(format!(
                 "store {id} is down and cannot be emptied; start it, or forget it if its machine is gone for good"
             )));
         }
@@ -108,7 +108,7 @@ impl Cluster {
         };
         let (others, needed) = (self.stores.iter().filter(can_take).count(), self.replicas());
         if others < needed {
-            return Err(refuse(format!(
+            return Err(reject(format!(
                 "the replicas of store {id} have no store to move to: each region needs {needed} stores, and {others} \
                  other stores can take replicas; start another store first"
             )));
@@ -116,7 +116,7 @@ impl Cluster {
         let endangered = |region: &&RegionInfo| !self.may_add_peer(region, now);
         self.regions.on_store(id).find(endangered).map_or(Ok(()), |region| {
             let reliable = self.reliable_stores(region, now);
-            Err(refuse(format!(
+            Err(reject(format!(
                 "{} would fall below its majority while its replica moves; {}",
                 name(region),
                 only(&reliable)
@@ -131,7 +131,7 @@ impl Cluster {
             let mut left = self.reliable_stores(region, now);
             left.retain(|&other| other != store.id());
             if left.len() <= region.meta.peers.len() / 2 {
-                return Err(refuse(format!(
+                return Err(reject(format!(
                     "{} would lose its majority if store {} stops; {}",
                     name(region),
                     store.id(),
@@ -147,7 +147,7 @@ impl Cluster {
         let (id, silence) = (store.id(), store.down_time(now));
         if !store.is_disconnected(now) {
             let (seconds, least) = (silence.as_secs(), store.disconnected_after.as_secs());
-            return Err(refuse(format!(
+            return Err(reject(format!(
                 "store {id} is not down: it has been silent for {seconds} s, and {least} s are necessary; remove a \
                  running store instead"
             )));
@@ -160,7 +160,7 @@ impl Cluster {
                 let drained =
                     region.stores().find(|id| self.stores.get(*id).is_some_and(Store::is_drained));
                 let drained = drained.map(|id| format!("; store {id} is drained: resume it first"));
-                return Err(refuse(format!(
+                return Err(reject(format!(
                     "{} would lose its majority without store {id}; {}{}",
                     name(region),
                     only(&left),
@@ -175,7 +175,7 @@ impl Cluster {
                     && age + store.disconnected_after < silence
             });
             if !is_recent || region.leader_store() == Some(id) {
-                return Err(refuse(format!(
+                return Err(reject(format!(
                     "{} has not shown yet that it works without store {id}; try again in half a minute",
                     name(region)
                 )));
@@ -193,13 +193,13 @@ impl Cluster {
             || "the scheduler does not know all regions yet".to_owned(),
             |region| format!("{} has no known leader", name(region)),
         );
-        Err(refuse(format!(
+        Err(reject(format!(
             "{what}; try again in half a minute, and start the stores that are down"
         )))
     }
 }
 
-fn refuse(reason: impl Into<String>) -> Error {
+fn reject(reason: impl Into<String>) -> Error {
     Error::invalid(reason)
 }
 

@@ -389,8 +389,8 @@ mod tests {
         }
         stores.put(stores.registered(&store(1, 9)).unwrap(), now);
         for (format, hint) in [(7, "this store has format 7 and store 1 has format 9"), (0, "")] {
-            let refused = stores.registered(&store(4, format)).unwrap_err().to_string();
-            assert!(refused.contains(hint), "{refused}");
+            let rejected = stores.registered(&store(4, format)).unwrap_err().to_string();
+            assert!(rejected.contains(hint), "{rejected}");
         }
         stores.get_mut(1).unwrap().meta.state = StoreState::Tombstone.into();
         stores.registered(&store(4, 7)).expect("store 1 has left the cluster");

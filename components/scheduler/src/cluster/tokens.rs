@@ -46,8 +46,8 @@ impl Tokens {
         if known.is_some_and(|known| known.hash == token.hash) {
             // A repeated request must not bring a revoked token back.
             let is_longer = known.is_some_and(|known| known.ends < token.ends);
-            let refused = Error::invalid("a token cannot be prolonged; create a new one");
-            return if is_longer { Err(refused) } else { Ok(()) };
+            let rejected = Error::invalid("a token cannot be prolonged; create a new one");
+            return if is_longer { Err(rejected) } else { Ok(()) };
         }
         if token.ends <= now {
             return Err(Error::invalid("the token has ended already; compare the clocks"));
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_that_make_no_sense_are_refused() {
+    fn tokens_that_make_no_sense_are_rejected() {
         let long = "a".repeat(NAME_MAX + 1);
         for name in ["", "a/b", "a b", "\u{e4}", &long] {
             assert!(Tokens::default().check(&token(name, 1, 20), 10).is_err(), "{name:?}");

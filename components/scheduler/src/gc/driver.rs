@@ -137,7 +137,7 @@ impl Driver {
         debug!(self.logger, "round finished"; "safe-point" => safe_point);
         let (key, value) = (TINYSQL_KEY.into(), safe_point.to_string().into());
         let put = self.etcd.put(Request::new(PutRequest { key, value, ..PutRequest::default() }));
-        // Stores refuse old reads anyway, so a key space that is full or slow must not stop the collection.
+        // Stores reject old reads anyway, so a key space that is full or slow must not stop the collection.
         if !matches!(tokio::time::timeout(RETRY, put).await, Ok(Ok(_))) {
             warn!(self.logger, "cannot write the safe point for TinySQL"; "key" => TINYSQL_KEY);
         }

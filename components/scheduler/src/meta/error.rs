@@ -2,7 +2,7 @@
 
 use util::reply::Abandoned;
 
-/// The reason for which a request is refused.
+/// The reason for which a request is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetaError {
     /// The request has no key.

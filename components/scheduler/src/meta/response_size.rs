@@ -1,6 +1,6 @@
 //! How much memory the response to a write takes at most.
 //!
-//! The key space acquires this memory before it executes the write. Afterwards it could not refuse the response: the
+//! The key space acquires this memory before it executes the write. Afterwards it could not reject the response: the
 //! client would not learn that the write was executed.
 
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub fn of_delete(space: &KeySpace, delete: &DeleteRangeRequest) -> usize {
     space.at(&KeyRange::new(&delete.key, &delete.range_end), i64::MAX).iter().map(size).sum()
 }
 
-/// Returns the size for the larger one of the two lists of operations. An invalid transaction is refused first, because
+/// Returns the size for the larger one of the two lists of operations. An invalid transaction is rejected first, because
 /// the work grows with the square of the number of operations.
 pub fn of_txn(space: &KeySpace, txn: &TxnRequest) -> Result<usize, MetaError> {
     space.check_txn(txn)?;
@@ -64,7 +64,7 @@ fn of_operations(space: &KeySpace, operations: &[RequestOp]) -> usize {
         }
         Request::RequestPut(put) => of_put(space, put),
         Request::RequestDeleteRange(delete) => of_delete(space, delete),
-        // The check has refused such a transaction.
+        // The check has rejected such a transaction.
         Request::RequestTxn(_) => 0,
     };
     requests().map(of_request).sum()

@@ -41,7 +41,7 @@ pub struct Identity {
 /// The limits of the key space.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Maximum size of all versions. Beyond it, writes are refused until a compaction.
+    /// Maximum size of all versions. Beyond it, writes are rejected until a compaction.
     pub bytes: usize,
     /// Maximum size of a request.
     pub request_bytes: usize,

@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_that_is_refused_has_changed_nothing() {
+    fn a_transaction_that_is_rejected_has_changed_nothing() {
         let last = [
             Request::RequestRange(RangeRequest { sort_order: 7, ..all() }),
             Request::RequestRange(RangeRequest { sort_target: -1, ..all() }),

@@ -157,7 +157,7 @@ impl KeySpaceWorker {
         self.acquire(response.encoded_len() + parts * size_of::<KeyValue>()).map(|()| response)
     }
 
-    /// Queues a response until the batch is on disk. A refusal also waits, so that responses keep their order.
+    /// Queues a response until the batch is on disk. A rejection also waits, so that responses keep their order.
     fn answer_after_write<T: Send + 'static>(
         &mut self,
         reply: Reply<Outcome<T>>,

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - O1: a region has at most one operator. An operator with a higher priority replaces the current one. One
-//!   with the same priority is refused, unless the current operator [only waits for its new
+//!   with the same priority is rejected, unless the current operator [only waits for its new
 //!   peer](Operator::allows_next_peer).
 //! - O2: an operator starts at the region's present epoch, and ends when another membership change has
 //!   happened.
@@ -51,7 +51,7 @@ pub struct Command {
     pub message: RegionHeartbeatResponse,
 }
 
-/// The reason for which an operator is refused.
+/// The reason for which an operator is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected {
     /// The region is unknown.
@@ -136,7 +136,7 @@ impl Controller {
         (now.since(finished.at) <= HISTORY_TTL).then_some((&finished.operator, finished.status))
     }
 
-    /// Starts an operator, and returns its first command. An operator that is refused counts as canceled.
+    /// Starts an operator, and returns its first command. An operator that is rejected counts as canceled.
     pub fn add(
         &mut self,
         view: ClusterView<'_>,

@@ -58,7 +58,7 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Creates a forwarder that refuses puts while etcd uses more than `quota` bytes.
+    /// Creates a forwarder that rejects puts while etcd uses more than `quota` bytes.
     pub fn new(endpoints: Endpoints, quota: usize) -> Self {
         Forwarder { endpoints, quota, writing: Arc::default() }
     }

@@ -29,8 +29,8 @@ pub async fn serve(
             unbind(&state, bound);
             bound = Some((store, state.bind(store, responses.clone())));
         }
-        if let Some(refusal) = report(&state, request)
-            && responses.send(Ok(refusal)).await.is_err()
+        if let Some(rejection) = report(&state, request)
+            && responses.send(Ok(rejection)).await.is_err()
         {
             break;
         }
@@ -64,7 +64,7 @@ fn check(state: &State, request: &RegionHeartbeatRequest, store: u64) -> Result<
     Err(respond::status(&error))
 }
 
-/// Handles one heartbeat. Returns an error message if the heartbeat is refused.
+/// Handles one heartbeat. Returns an error message if the heartbeat is rejected.
 fn report(state: &State, request: RegionHeartbeatRequest) -> Option<RegionHeartbeatResponse> {
     let (id, leader) = (request.region.as_ref().map_or(0, |region| region.id), request.leader);
     let region = RegionInfo::from_heartbeat(request);
@@ -79,7 +79,7 @@ fn report(state: &State, request: RegionHeartbeatRequest) -> Option<RegionHeartb
             None
         }
         Err(error) => {
-            state.meters.reports_refused.inc();
+            state.meters.reports_rejected.inc();
             Some(RegionHeartbeatResponse {
                 header: respond::header(state, ErrorType::Unknown, error.to_string()),
                 region_id: id,

@@ -5,7 +5,7 @@
 //! as long as its client wants, and the scheduler handles one message after the other. Streams have a limit of their
 //! own, so that a thousand idle watchers do not keep other clients from requesting timestamps.
 //!
-//! Beyond a limit, the scheduler refuses a call immediately, with a status that tells the client to try again.
+//! Beyond a limit, the scheduler rejects a call immediately, with a status that tells the client to try again.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl CallLimits {
                 let permit = limiter.expect_call(share).ok_or_else(too_many_calls);
                 permit.map(|permit| Admission::Call(permit, POLICY))
             };
-            admitted.unwrap_or_else(Admission::Refused)
+            admitted.unwrap_or_else(Admission::Rejected)
         })
     }
 }

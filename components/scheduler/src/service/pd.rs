@@ -64,7 +64,7 @@ impl PdService {
         PdServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Returns the safe point in effect. A requested one would make clients refuse reads that a hold still protects.
+    /// Returns the safe point in effect. A requested one would make clients reject reads that a hold still protects.
     fn safe_point(&self) -> Result<u64, Status> {
         let found = self.state.run_as_leader(|core| Ok(core.cluster.safe_point));
         found.map_err(|error| respond::status(&error))

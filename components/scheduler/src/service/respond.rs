@@ -35,7 +35,7 @@ pub fn check(state: &State, header: Option<&RequestHeader>) -> Result<(), Status
 
 /// Returns a header with the error, if stores look for this error in the header. Otherwise returns a gRPC
 /// status.
-pub fn refused(state: &State, error: &Error) -> Result<Option<ResponseHeader>, Status> {
+pub fn rejected(state: &State, error: &Error) -> Result<Option<ResponseHeader>, Status> {
     let kind = match error {
         Error::NotBootstrapped => ErrorType::NotBootstrapped,
         Error::AlreadyBootstrapped => ErrorType::AlreadyBootstrapped,

@@ -65,7 +65,7 @@ impl Service {
     ) -> std::result::Result<(Option<ResponseHeader>, T), Status> {
         match outcome {
             Ok(value) => Ok((self.state.header(), value)),
-            Err(error) => Ok((respond::refused(&self.state, &error)?, T::default())),
+            Err(error) => Ok((respond::rejected(&self.state, &error)?, T::default())),
         }
     }
 
@@ -386,11 +386,11 @@ impl Scheduler for Service {
             Ok(plan.map(|(plan, status)| (plan.desc, plan.kind.to_string(), status)))
         });
         let (header, found) = self.header(found)?;
-        let is_refused = header.as_ref().is_some_and(|header| header.error.is_some());
+        let is_rejected = header.as_ref().is_some_and(|header| header.error.is_some());
         let Some((desc, kind, status)) = found else {
             let absent =
                 || respond::header(&self.state, ErrorType::RegionNotFound, "Not Found".to_owned());
-            let header = if is_refused { header } else { absent() };
+            let header = if is_rejected { header } else { absent() };
             return Ok(Response::new(GetOperatorResponse { header, ..Default::default() }));
         };
         Ok(Response::new(GetOperatorResponse {

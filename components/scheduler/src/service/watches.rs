@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use tonic::Streaming;
 use tonic::codegen::tokio_stream::Stream;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use util::worker::{Refused, Tasks};
+use util::worker::{Rejected, Tasks};
 
 use crate::meta::MetaError;
 use crate::meta::watch::{SendResult, Sink};
@@ -122,7 +122,7 @@ impl Sink for Watcher {
         if !self.responses.acquire(size) {
             return if sender.is_closed() { SendResult::Closed } else { SendResult::Full };
         }
-        let refused = match sender.try_send(Ok(response)) {
+        let rejected = match sender.try_send(Ok(response)) {
             Ok(()) => return SendResult::Sent,
             Err(TrySendError::Full(_)) => SendResult::Full,
             Err(TrySendError::Closed(_)) => SendResult::Closed,
@@ -130,7 +130,7 @@ impl Sink for Watcher {
         if let Some(memory) = memory {
             memory.release(size);
         }
-        refused
+        rejected
     }
 
     fn may_have_room(&self) -> bool {
@@ -158,8 +158,8 @@ pub async fn serve(
     }
     // If this task were lost, watchers of keys that never change would remain.
     let mut task = Task::CloseStream { stream };
-    while let Err(Refused::Full(refused)) = tasks.try_send(task) {
-        task = refused;
+    while let Err(Rejected::Full(rejected)) = tasks.try_send(task) {
+        task = rejected;
         sleep(PAUSE).await;
     }
 }

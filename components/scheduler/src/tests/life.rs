@@ -96,7 +96,7 @@ impl Trial {
         }
     }
 
-    /// Starts the stopped stores. A store that was forgotten meanwhile is refused.
+    /// Starts the stopped stores. A store that was forgotten meanwhile is rejected.
     fn start_stores(&mut self) {
         for id in std::mem::take(&mut self.stopped) {
             let stores = &self.world.core.cluster.stores;

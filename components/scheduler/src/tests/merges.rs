@@ -106,8 +106,8 @@ fn a_fence_stays_as_long_as_the_raw_border_behind_it() {
         world.put(region);
     }
     for id in [2, 4] {
-        let refused = world.core.merge(id, world.now).unwrap_err().to_string();
-        assert!(refused.contains("fences off"), "{refused}");
+        let rejected = world.core.merge(id, world.now).unwrap_err().to_string();
+        assert!(rejected.contains("fences off"), "{rejected}");
     }
     assert_eq!(merges(&mut world), [(2, 3)]);
     report(&mut world, 2, |target| target.meta.end_key = at(b"v"));

@@ -61,8 +61,8 @@ fn no_move_brings_replicas_together() {
     let mut world = stores(&[("a", 30), ("b", 20), ("c", 10), ("c", 0)]);
     world.put_new(1, &[1, 2, 3]);
     assert_moves(world.balance_region(), Kind::BALANCE, 3, 4);
-    let refused = world.core.move_peer(1, (1, 4), world.now).unwrap_err().to_string();
-    assert!(refused.contains("zone"), "{refused}");
+    let rejected = world.core.move_peer(1, (1, 4), world.now).unwrap_err().to_string();
+    assert!(rejected.contains("zone"), "{rejected}");
     world.core.scatter(1, None, world.now).unwrap();
     let steps = world.core.controller.get(1).unwrap().steps();
     let removed = [1, 2, 3].map(|store| steps.contains(&Step::RemovePeer { store }));

@@ -121,8 +121,8 @@ mod heartbeats {
         fixture.report_each(|region| epoch_plus(region, 0, 1));
         for mut region in originals {
             epoch_plus(&mut region, 1, 0);
-            let refused = fixture.cluster.region_heartbeat(region);
-            assert!(matches!(refused, Err(Error::Stale { .. })), "{refused:?}");
+            let rejected = fixture.cluster.region_heartbeat(region);
+            assert!(matches!(rejected, Err(Error::Stale { .. })), "{rejected:?}");
             fixture.check(&fixture.regions);
         }
     }
@@ -138,8 +138,8 @@ mod heartbeats {
         let originals = fixture.regions.clone();
         fixture.report_each(|region| epoch_plus(region, 1, 0));
         for region in originals {
-            let refused = fixture.cluster.region_heartbeat(region);
-            assert!(matches!(refused, Err(Error::Stale { .. })), "{refused:?}");
+            let rejected = fixture.cluster.region_heartbeat(region);
+            assert!(matches!(rejected, Err(Error::Stale { .. })), "{rejected:?}");
             fixture.check(&fixture.regions);
         }
     }

@@ -94,7 +94,7 @@ fn no_timestamp_repeats_after_crashes_and_clock_jumps() {
             _ => {}
         }
         let count = u32::try_from(1 + rng.below(1 << 18)).unwrap();
-        // The request may be refused if the window is used up. But no timestamp may repeat.
+        // The request may be rejected if the window is used up. But no timestamp may repeat.
         if let Ok(given) = fixture.state.take_timestamps(count) {
             let given = compose(given);
             assert!(given - u64::from(count - 1) > newest, "{given} after {newest}");
@@ -127,7 +127,7 @@ fn report(fixture: &Fixture) {
     fixture.state.core().region_heartbeat(region, fixture.clock.now()).unwrap();
 }
 
-/// Two administrators drain two stores at the same time. The second one is refused, also after a restart.
+/// Two administrators drain two stores at the same time. The second one is rejected, also after a restart.
 #[test]
 fn changes_of_stores_survive_a_crash_and_count_for_the_next_administrator() {
     let mut fixture = Fixture::new();
@@ -189,8 +189,8 @@ fn records_are_written_first_and_only_by_the_leader() {
     assert_eq!(fixture.ask(|reply| Task::UpdateSafePoint(7, reply)).unwrap(), 7);
 
     fixture.ask(Task::BecomeFollower).unwrap();
-    let refused = fixture.ask(|reply| Task::UpdateSafePoint(9, reply));
-    assert!(matches!(refused, Err(Error::NotLeader)), "{refused:?}");
+    let rejected = fixture.ask(|reply| Task::UpdateSafePoint(9, reply));
+    assert!(matches!(rejected, Err(Error::NotLeader)), "{rejected:?}");
     assert!(fixture.state.core().cluster.meta.is_none(), "what it knew is the next leader's");
     fixture.ask(Task::BecomeLeader).unwrap();
     assert_eq!(fixture.state.core().cluster.safe_point, 7);
@@ -248,7 +248,7 @@ fn a_shortage_of_stores_is_logged_once_per_change() {
 }
 
 #[test]
-fn a_safe_point_in_the_future_is_refused() {
+fn a_safe_point_in_the_future_is_rejected() {
     let mut fixture = Fixture::new();
     let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };
     fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();
@@ -256,8 +256,8 @@ fn a_safe_point_in_the_future_is_refused() {
     assert_eq!(fixture.ask(|reply| Task::UpdateSafePoint(now, reply)).unwrap(), now);
     let second = 1000 << LOGICAL_BITS;
     for future in [now + second, u64::MAX] {
-        let refused = fixture.ask(|reply| Task::UpdateSafePoint(future, reply));
-        assert!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
+        let rejected = fixture.ask(|reply| Task::UpdateSafePoint(future, reply));
+        assert!(matches!(rejected, Err(Error::Invalid(_))), "{rejected:?}");
     }
     fixture.clock.advance(Duration::from_secs(1));
     let moved = fixture.ask(|reply| Task::UpdateSafePoint(now + second, reply));

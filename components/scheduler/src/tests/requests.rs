@@ -41,15 +41,15 @@ fn an_administrator_moves_a_peer() {
     }
     world.down(5);
     world.put_new(1, &[1, 2, 3]);
-    let refusals = [
+    let rejections = [
         (9, (1, 4), "region not found: 9"),
         (1, (4, 5), "region 1 has no peer on store 4"),
         (1, (1, 2), "region 1 already has a peer on store 2"),
         (1, (1, 5), "store 5 cannot get a peer now"),
     ];
-    for (region, stores, reason) in refusals {
-        let refused = world.core.move_peer(region, stores, world.now).unwrap_err().to_string();
-        assert!(refused.contains(reason), "{refused}");
+    for (region, stores, reason) in rejections {
+        let rejected = world.core.move_peer(region, stores, world.now).unwrap_err().to_string();
+        assert!(rejected.contains(reason), "{rejected}");
     }
     let next = world.core.move_peer(1, (1, 4), world.now).unwrap();
     assert!(world.core.move_peer(1, (2, 4), world.now).is_err(), "it has an operator");

@@ -16,7 +16,7 @@
 //! | `wait 30s` | time passes |
 //! | `peers 2 5` | heartbeat of a store that reports five peers |
 //! | `stop 2`, `start 2` | a store sends no more heartbeats, or sends them again |
-//! | `remove 2`, `forget 2`, `drain 2`, `resume 2` | an administrator changes a store; prints why it is refused |
+//! | `remove 2`, `forget 2`, `drain 2`, `resume 2` | an administrator changes a store; prints why it is rejected |
 //! | `obstacle 2` | prints why a store cannot be emptied, or why a drained store must not stop |
 //! | `scatter 1` | an administrator scatters a region |
 //! | `restart` | the scheduler restarts with its records and the regions on its disk |
@@ -275,7 +275,7 @@ impl Cluster {
                 self.core.cluster.stores.put(record, self.now);
                 Ok(String::new())
             }
-            Err(error) => Ok(format!("refused: {error}\n")),
+            Err(error) => Ok(format!("rejected: {error}\n")),
         }
     }
 

@@ -4,7 +4,7 @@
 //! The ids of cluster and member and the term always differ. etcd does not define the order of keys that a sort
 //! considers equal. So sorts by another target than the key have no limit, and their results are compared as
 //! sets. etcd accepts a transaction that deletes all keys from a key on and also writes one of them. The
-//! scheduler refuses it, so the test does not contain such transactions.
+//! scheduler rejects it, so the test does not contain such transactions.
 
 use std::time::Duration;
 
@@ -227,7 +227,7 @@ async fn ask(channel: &Channel, step: Step) -> (i64, Result<String, String>) {
                     let revision = $response.header.map_or(0, |header| header.revision);
                     (revision, Ok(format!("{:?}", $response)))
                 }
-                Err(status) => (0, Err(refusal(&status))),
+                Err(status) => (0, Err(rejection(&status))),
             }
         };
     }
@@ -267,7 +267,7 @@ async fn ask(channel: &Channel, step: Step) -> (i64, Result<String, String>) {
     }
 }
 
-fn refusal(status: &Status) -> String {
+fn rejection(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 

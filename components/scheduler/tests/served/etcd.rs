@@ -254,9 +254,9 @@ async fn a_watch_shows_the_past_the_present_and_ends_when_asked() {
     watching.create(watch("/schema", "", 2)).await;
     let gone = watching.next().await;
     assert!(gone.canceled && gone.compact_revision == 4, "{gone:?}");
-    let refused = WatchCreateRequest { watch_id: 1, ..watch("x", "", 0) };
-    let refused = watching.create(refused).await;
-    assert!(refused.canceled && refused.watch_id == -1 && !refused.cancel_reason.is_empty());
+    let rejected = WatchCreateRequest { watch_id: 1, ..watch("x", "", 0) };
+    let rejected = watching.create(rejected).await;
+    assert!(rejected.canceled && rejected.watch_id == -1 && !rejected.cancel_reason.is_empty());
 }
 
 #[tokio::test]
@@ -305,7 +305,7 @@ async fn invalid_requests_get_the_errors_of_etcd() {
     let mut kv = fixture.kv();
     fixture.kv().put(put("a", "1")).await.unwrap();
     let future = RangeRequest { revision: 99, ..read("a") };
-    let refusals = [
+    let rejections = [
         (kv.range(read("")).await.err(), Code::InvalidArgument, "etcdserver: key is not provided"),
         (
             kv.range(future).await.err(),
@@ -328,9 +328,9 @@ async fn invalid_requests_get_the_errors_of_etcd() {
             "etcdserver: mvcc: required revision is a future revision",
         ),
     ];
-    for (refused, code, text) in refusals {
-        let refused = refused.expect("it makes no sense");
-        assert_eq!((refused.code(), refused.message()), (code, text));
+    for (rejected, code, text) in rejections {
+        let rejected = rejected.expect("it makes no sense");
+        assert_eq!((rejected.code(), rejected.message()), (code, text));
     }
     assert_eq!(get(&fixture, read("a")).await.kvs[0].value, "1");
 }

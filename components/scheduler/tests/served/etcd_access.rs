@@ -46,7 +46,7 @@ async fn start_and_stop(config: &Config) -> Result<(), NodeError> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_scheduler_starts_only_if_etcd_refuses_the_certificates_of_the_cluster() {
+async fn a_scheduler_starts_only_if_etcd_rejects_the_certificates_of_the_cluster() {
     let home = tempfile::tempdir().unwrap();
     let [own, trusted, foreign] =
         ["etcd", "trusted", "foreign"].map(|name| authority(home.path(), name));

@@ -54,7 +54,7 @@ async fn timestamp(all: &[&Fixture]) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn time_and_ids_go_on_when_leaders_go_and_followers_refuse() {
+async fn time_and_ids_go_on_when_leaders_go_and_followers_reject() {
     let etcd = Etcd::start_members(3).await;
     let mut all = Vec::new();
     for name in ["a", "b", "c"] {
@@ -90,8 +90,8 @@ async fn time_and_ids_go_on_when_leaders_go_and_followers_refuse() {
         newest_id = id;
         for (_, follower) in &mut all {
             let request = AllocIdRequest { header: follower.header() };
-            let refused = follower.client.alloc_id(request).await.unwrap_err();
-            assert_eq!((refused.code(), refused.message()), (Code::Unavailable, "not leader"));
+            let rejected = follower.client.alloc_id(request).await.unwrap_err();
+            assert_eq!((rejected.code(), rejected.message()), (Code::Unavailable, "not leader"));
         }
         // The scheduler does not revoke its lease, so the lease has to expire.
         leading.vanish();
@@ -132,16 +132,16 @@ async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() 
             key: key.clone(),
             ..proto::etcdserverpb::DeleteRangeRequest::default()
         };
-        let refused = one.kv().delete_range(delete.clone()).await.unwrap_err();
-        assert_eq!(refused.code(), Code::PermissionDenied, "only etcd itself permits it");
+        let rejected = one.kv().delete_range(delete.clone()).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::PermissionDenied, "only etcd itself permits it");
         // Its lease would be a second way to the leadership.
         let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let id = direct.range(read).await.unwrap().into_inner().kvs[0].lease;
-        let refused = one.leases().lease_revoke(LeaseRevokeRequest { id }).await.unwrap_err();
-        assert_eq!(refused.code(), Code::Unimplemented);
+        let rejected = one.leases().lease_revoke(LeaseRevokeRequest { id }).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::Unimplemented);
         let renewal = tokio_stream::once(LeaseKeepAliveRequest { id });
-        let refused = one.leases().lease_keep_alive(renewal).await.map(drop).unwrap_err();
-        assert_eq!(refused.code(), Code::Unimplemented);
+        let rejected = one.leases().lease_keep_alive(renewal).await.map(drop).unwrap_err();
+        assert_eq!(rejected.code(), Code::Unimplemented);
         let response = direct.delete_range(delete).await.unwrap().into_inner();
         assert_eq!(response.deleted, 1);
         // The next leader creates the key again.

@@ -39,7 +39,7 @@ async fn clients_reach_only_their_own_keys_and_get_bounded_responses() {
     let mut direct = KvClient::new(channel(&etcd.url).await);
     direct.put(put("/tidb/large", &"x".repeat(1 << 20))).await.unwrap();
     let lease = LeaseGrantRequest { ttl: 60, id: 0 };
-    let refusals = [
+    let rejections = [
         (kv.range(range("/pd/", "/pd0")).await.err(), Code::PermissionDenied),
         (kv.range(range("health", "\0")).await.err(), Code::PermissionDenied),
         (kv.put(put("/pd/7/tokens/ada", "")).await.err(), Code::PermissionDenied),
@@ -50,8 +50,8 @@ async fn clients_reach_only_their_own_keys_and_get_bounded_responses() {
         (fixture.leases().lease_grant(lease).await.err(), Code::Unimplemented),
         (fixture.watches().watch(once(WatchRequest::default())).await.err(), Code::Unimplemented),
     ];
-    for (number, (refused, code)) in refusals.into_iter().enumerate() {
-        assert_eq!(refused.map(|status| status.code()), Some(code), "request {number}");
+    for (number, (rejected, code)) in rejections.into_iter().enumerate() {
+        assert_eq!(rejected.map(|status| status.code()), Some(code), "request {number}");
     }
 }
 
@@ -88,6 +88,6 @@ async fn the_schedulers_compact_etcd() {
     let fixture = Fixture::with(config, Arc::new(SystemClock)).await;
     let first =
         || async { fixture.kv().range(RangeRequest { revision: 1, ..read("/tidb/a") }).await };
-    let refused = eventually(first, Result::is_err).await.unwrap_err();
-    assert!(refused.message().contains("compacted"), "{refused}");
+    let rejected = eventually(first, Result::is_err).await.unwrap_err();
+    assert!(rejected.message().contains("compacted"), "{rejected}");
 }

@@ -1,4 +1,4 @@
-//! The limits on calls, bytes, streams and watchers. The scheduler refuses what is beyond a limit with a status
+//! The limits on calls, bytes, streams and watchers. The scheduler rejects what is beyond a limit with a status
 //! that tells the client to try again, and serves everything else.
 
 use std::sync::Arc;
@@ -34,8 +34,8 @@ fn puts(fixture: &Fixture, count: usize, value: &str) -> Answers {
     answers
 }
 
-/// Returns the message of the next response, which must be a refusal.
-async fn refused(answers: &mut Answers) -> String {
+/// Returns the message of the next response, which must be a rejection.
+async fn rejected(answers: &mut Answers) -> String {
     let next = tokio::time::timeout(Duration::from_secs(20), answers.join_next()).await;
     let answer = next.expect("in time").expect("there is one").expect("no call panics");
     let status = answer.expect_err("the disk stands still, so nothing else is answered");
@@ -44,11 +44,11 @@ async fn refused(answers: &mut Answers) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_beyond_the_limit_is_refused_and_timestamps_continue() {
+async fn a_call_beyond_the_limit_is_rejected_and_timestamps_continue() {
     let mut fixture = limited(Limits { calls: 2, ..Limits::default() }).await;
     fixture.faults.stall();
     let mut answers = puts(&fixture, 3, "v");
-    assert_eq!(refused(&mut answers).await, "too many calls are in progress; try again");
+    assert_eq!(rejected(&mut answers).await, "too many calls are in progress; try again");
     assert_eq!(fixture.timestamps(3, 1).await.unwrap().len(), 3);
     fixture.faults.resume();
     let left = answers.join_all().await;
@@ -63,7 +63,7 @@ async fn requests_take_no_more_memory_than_they_may() {
     // Seven requests fit.
     let mut answers = puts(&fixture, 10, &"x".repeat(1_400_000));
     for _ in 0..3 {
-        let text = refused(&mut answers).await;
+        let text = rejected(&mut answers).await;
         assert_eq!(text, "too many bytes of requests are in progress; try again");
     }
     fixture.faults.resume();
@@ -82,13 +82,13 @@ async fn responses_take_no_more_memory_than_they_may() {
     let (key, range_end) = (Bytes::from_static(b"k"), Bytes::from_static(b"l"));
     let all =
         RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
-    let refused = fixture.kv().range(all.clone()).await.unwrap_err();
-    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    let rejected = fixture.kv().range(all.clone()).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::ResourceExhausted, "{rejected}");
     let page = fixture.kv().range(RangeRequest { limit: 1, ..all.clone() }).await.unwrap();
     assert_eq!(page.into_inner().kvs.len(), 1, "a part of it fits");
     let delete = DeleteRangeRequest { key, range_end, prev_kv: true };
-    let refused = fixture.kv().delete_range(delete.clone()).await.unwrap_err();
-    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    let rejected = fixture.kv().delete_range(delete.clone()).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::ResourceExhausted, "{rejected}");
     let counted = fixture.kv().range(RangeRequest { count_only: true, ..all }).await.unwrap();
     assert_eq!(counted.into_inner().count, 11);
     let deleted = fixture.kv().delete_range(DeleteRangeRequest { prev_kv: false, ..delete }).await;
@@ -96,7 +96,7 @@ async fn responses_take_no_more_memory_than_they_may() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_beyond_the_limit_is_refused_and_calls_continue() {
+async fn a_stream_beyond_the_limit_is_rejected_and_calls_continue() {
     let fixture = limited(Limits { streams: 2, ..Limits::default() }).await;
     let first = Watching::open(&fixture).await;
     let mut second = Watching::open(&fixture).await;
@@ -115,15 +115,15 @@ async fn a_stream_beyond_the_limit_is_refused_and_calls_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_beyond_the_limit_is_refused_and_the_others_continue() {
+async fn a_watcher_beyond_the_limit_is_rejected_and_the_others_continue() {
     let fixture = limited(Limits { watchers: 2, ..Limits::default() }).await;
     let (mut one, mut two) = (Watching::open(&fixture).await, Watching::open(&fixture).await);
     one.create(watch("k", "", 0)).await;
     two.create(watch("k", "", 0)).await;
     two.send(RequestUnion::CreateRequest(watch("k", "", 0))).await;
-    let refused = two.next().await;
-    assert!(refused.created && refused.canceled && refused.watch_id == -1, "{refused:?}");
-    assert_eq!(refused.cancel_reason, "etcdserver: too many watchers");
+    let rejected = two.next().await;
+    assert!(rejected.created && rejected.canceled && rejected.watch_id == -1, "{rejected:?}");
+    assert_eq!(rejected.cancel_reason, "etcdserver: too many watchers");
     fixture.kv().put(put("k", "v")).await.unwrap();
     assert_eq!((one.next().await.events.len(), two.next().await.events.len()), (1, 1));
 }

@@ -70,8 +70,8 @@ async fn timestamps_increase_and_ids_are_distinct_for_concurrent_clients() {
     assert!(given.is_sorted_by(|a, b| a < b), "{given:?}");
     let batches = fixture.timestamps(30, 10).await.unwrap();
     assert!(batches.is_sorted_by(|a, b| a + 9 < *b) && given[99] + 9 < batches[0]);
-    let refused = fixture.timestamps(1, 0).await.unwrap_err();
-    assert_eq!(refused.message(), "tso count should be positive");
+    let rejected = fixture.timestamps(1, 0).await.unwrap_err();
+    assert_eq!(rejected.message(), "tso count should be positive");
 
     let mut askers = Vec::new();
     for _ in 0..10 {
@@ -134,11 +134,11 @@ async fn project3c_concurrent_handle_region() {
                 stream.report(region(10 + number, &key(number), &key(number + 1), &[1])).await;
             }
             drop(stream.sender);
-            let mut refused = Vec::new();
+            let mut rejected = Vec::new();
             while let Ok(Some(answer)) = stream.answers.message().await {
-                refused.extend(answer.header.and_then(|header| header.error));
+                rejected.extend(answer.header.and_then(|header| header.error));
             }
-            refused
+            rejected
         }));
     }
     for reporter in reporters {
@@ -198,8 +198,8 @@ async fn regions_are_found_by_key_by_id_and_in_order() {
         assert_eq!(found.leaders.len(), found.regions.len());
     }
     let reversed = scan(&[6], &[1], 0);
-    let refused = fixture.client.scan_regions(reversed).await.unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument);
+    let rejected = fixture.client.scan_regions(reversed).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::InvalidArgument);
 }
 
 #[tokio::test]
@@ -235,8 +235,8 @@ async fn a_removed_store_cannot_register_again() {
     fixture.bootstrap(2).await;
     let header = fixture.header();
     let same_address = metapb::Store { id: 9, ..store(1) };
-    let refused = fixture.put_store(same_address).await.unwrap_err();
-    assert!(refused.message().contains("duplicated store address"), "{refused:?}");
+    let rejected = fixture.put_store(same_address).await.unwrap_err();
+    assert!(rejected.message().contains("duplicated store address"), "{rejected:?}");
     let get = |id: u64| GetStoreRequest { header, store_id: id };
     let unknown = fixture.client.get_store(get(77)).await.unwrap_err();
     assert_eq!(unknown.message(), "invalid store ID 77, not found");
@@ -261,14 +261,14 @@ async fn a_removed_store_cannot_register_again() {
     .await
     .unwrap();
     let again = PutStoreRequest { header, store: Some(store(2)) };
-    let refused = fixture.client.put_store(again).await.unwrap().into_inner();
-    assert_eq!(refused.header.unwrap().error.unwrap().r#type(), ErrorType::StoreTombstone);
+    let rejected = fixture.client.put_store(again).await.unwrap().into_inner();
+    assert_eq!(rejected.header.unwrap().error.unwrap().r#type(), ErrorType::StoreTombstone);
     let request = StoreHeartbeatRequest {
         header,
         stats: Some(StoreStats { store_id: 2, ..StoreStats::default() }),
     };
-    let refused = fixture.client.store_heartbeat(request).await.unwrap().into_inner();
-    assert_eq!(refused.header.unwrap().error.unwrap().r#type(), ErrorType::StoreTombstone);
+    let rejected = fixture.client.store_heartbeat(request).await.unwrap().into_inner();
+    assert_eq!(rejected.header.unwrap().error.unwrap().r#type(), ErrorType::StoreTombstone);
     for (exclude_tombstone_stores, count) in [(false, 2), (true, 1)] {
         let request = GetAllStoresRequest { header, exclude_tombstone_stores };
         let all = fixture.client.get_all_stores(request).await.unwrap().into_inner();
@@ -360,7 +360,7 @@ async fn a_disk_that_fails_ends_the_scheduler_and_gives_nothing_that_is_not_save
     let request = UpdateGcSafePointRequest { header: fixture.header(), safe_point: 5 };
     assert!(fixture.client.update_gc_safe_point(request).await.is_err());
     clock.advance(Duration::from_mins(1));
-    // The scheduler issues the rest of the window, and then refuses.
+    // The scheduler issues the rest of the window, and then rejects.
     let late = fixture.timestamps(2, 1 << 18).await;
     assert!(late.is_err(), "the window is used up, and no other can be saved: {late:?}");
     let reason = || async { fixture.failure.reason().map(str::to_owned) };
@@ -368,19 +368,19 @@ async fn a_disk_that_fails_ends_the_scheduler_and_gives_nothing_that_is_not_save
 }
 
 #[tokio::test]
-async fn invalid_requests_are_refused_and_others_continue() {
+async fn invalid_requests_are_rejected_and_others_continue() {
     let mut fixture = Fixture::new().await;
     ten(&mut fixture).await;
     let header = fixture.header();
     let foreign = Some(RequestHeader { cluster_id: fixture.cluster_id + 1 });
-    let refused = fixture.client.alloc_id(AllocIdRequest { header: foreign }).await.unwrap_err();
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    assert!(refused.message().starts_with("mismatch cluster id"), "{refused:?}");
-    let refused = fixture.client.alloc_id(AllocIdRequest { header: None }).await.unwrap_err();
-    assert_eq!(refused.code(), Code::InvalidArgument);
-    assert!(!refused.message().contains("mismatch"), "a client would end itself: {refused:?}");
+    let rejected = fixture.client.alloc_id(AllocIdRequest { header: foreign }).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::FailedPrecondition);
+    assert!(rejected.message().starts_with("mismatch cluster id"), "{rejected:?}");
+    let rejected = fixture.client.alloc_id(AllocIdRequest { header: None }).await.unwrap_err();
+    assert_eq!(rejected.code(), Code::InvalidArgument);
+    assert!(!rejected.message().contains("mismatch"), "a client would end itself: {rejected:?}");
 
-    let refusals = [
+    let rejections = [
         fixture.client.put_store(PutStoreRequest { header, store: None }).await.err(),
         fixture
             .client
@@ -403,9 +403,9 @@ async fn invalid_requests_are_refused_and_others_continue() {
             .await
             .err(),
     ];
-    for refused in refusals {
-        let refused = refused.expect("it makes no sense");
-        assert!(!refused.message().contains("mismatch cluster id"), "{refused:?}");
+    for rejected in rejections {
+        let rejected = rejected.expect("it makes no sense");
+        assert!(!rejected.message().contains("mismatch cluster id"), "{rejected:?}");
     }
     let request = GetOperatorRequest { header, region_id: 1 };
     let none = fixture.client.get_operator(request).await.unwrap().into_inner();
@@ -423,7 +423,7 @@ async fn invalid_requests_are_refused_and_others_continue() {
     for region in bad {
         stream.report(region.clone()).await;
         let answer = stream.answers.message().await.unwrap().unwrap();
-        let error = answer.header.unwrap().error.expect("it is refused");
+        let error = answer.header.unwrap().error.expect("it is rejected");
         assert_eq!(answer.region_id, region.id, "{error:?}");
     }
     stream.report(region(60, &[60], &[61], &[77])).await;
@@ -449,13 +449,13 @@ async fn the_number_of_replicas_can_be_changed() {
 }
 
 #[tokio::test]
-async fn a_directory_of_another_cluster_is_refused() {
+async fn a_directory_of_another_cluster_is_rejected() {
     let fixture = Fixture::new().await;
     let (engine, faults) = (Arc::new(fixture.engine.crash(0)), Arc::clone(&fixture.faults));
     let config = scheduler::config::Config { cluster_id: fixture.cluster_id ^ 1, ..config() };
     fixture.stop().await;
-    let refused = Fixture::on(engine, faults, &config, Arc::new(SystemClock)).await;
-    let text = refused.map(|_| ()).unwrap_err().to_string();
+    let rejected = Fixture::on(engine, faults, &config, Arc::new(SystemClock)).await;
+    let text = rejected.map(|_| ()).unwrap_err().to_string();
     assert!(text.contains("the data directory belongs to cluster"), "{text}");
 }
 

@@ -23,7 +23,7 @@ pub(crate) enum CallError {
     /// The storage or the region reports an error.
     Storage(Error),
     /// The client gets this text, and must not send the request again.
-    Refused(String),
+    Rejected(String),
     /// The call ends without a response.
     Status(Status),
 }
@@ -43,7 +43,7 @@ impl From<RegionError> for CallError {
 impl From<NoSpace> for CallError {
     fn from(error: NoSpace) -> Self {
         match error {
-            NoSpace::AlmostFull(_) => CallError::Refused(error.to_string()),
+            NoSpace::AlmostFull(_) => CallError::Rejected(error.to_string()),
             NoSpace::LeaderFull => RegionError::Busy("the disk of the leader is full").into(),
         }
     }
@@ -56,11 +56,11 @@ impl From<Status> for CallError {
 }
 
 impl CallError {
-    /// Returns the error of an admin command. A command that a region will always refuse gets no region error, so
+    /// Returns the error of an admin command. A command that a region will always reject gets no region error, so
     /// that clients do not try again.
     pub(crate) fn of_admin(error: RegionError) -> Self {
-        if let RegionError::Refused(why) = error {
-            return CallError::Refused(why.to_owned());
+        if let RegionError::Rejected(why) = error {
+            return CallError::Rejected(why.to_owned());
         }
         error.into()
     }
@@ -79,16 +79,16 @@ impl CallError {
         let why = match &self {
             CallError::Storage(error) if error.is_undetermined() => error.to_string(),
             CallError::Status(status) => status.message().to_owned(),
-            CallError::Storage(_) | CallError::Refused(_) => return self,
+            CallError::Storage(_) | CallError::Rejected(_) => return self,
         };
-        CallError::Refused(format!("{OUTCOME_UNKNOWN}: {why}; read the key to find out"))
+        CallError::Rejected(format!("{OUTCOME_UNKNOWN}: {why}; read the key to find out"))
     }
 
     /// Returns the response that reports the error, or a status if the response has no field for it.
     pub(crate) fn into_response<R: ErrorResponse>(self, protocol: Protocol) -> Result<R, Status> {
         let error = match self {
             CallError::Storage(error) => error,
-            CallError::Refused(text) => return R::with_error(abort(&text), text),
+            CallError::Rejected(text) => return R::with_error(abort(&text), text),
             CallError::Status(status) => return Err(status),
         };
         let text = error.to_string();

@@ -2,7 +2,7 @@
 //!
 //! A change of a region is a command that the router takes to the region's leader, as the commands of the scheduler
 //! are. The leader checks the epoch. So a tool can do nothing that the scheduler cannot do, and if both change a
-//! region at the same time, the second command finds a new epoch and is refused.
+//! region at the same time, the second command finds a new epoch and is rejected.
 //!
 //! A peer that is no leader also reports its state. If the store has no peer of the region, it reads the tombstone
 //! from disk.

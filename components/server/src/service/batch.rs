@@ -123,7 +123,7 @@ struct Exchange {
     /// The permit for messages that the stream has received and not decoded.
     reading: Arc<Permit>,
     in_progress: FuturesUnordered<InProgress>,
-    /// The responses that wait for the next message. Refused requests have no permit.
+    /// The responses that wait for the next message. Rejected requests have no permit.
     ready: VecDeque<(Answer, Option<Permit>)>,
     /// Completes when the node stops; `None` afterwards.
     closing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -201,9 +201,9 @@ impl Exchange {
             }
             is_turn_over = requests >= TURN_REQUESTS;
             let requests = batch.request_ids.into_iter().zip(batch.requests);
-            let refused = requests.filter_map(|(id, request)| self.start(id, request));
-            let refused: Vec<_> = refused.map(|response| (response, None)).collect();
-            self.ready.extend(refused);
+            let rejected = requests.filter_map(|(id, request)| self.start(id, request));
+            let rejected: Vec<_> = rejected.map(|response| (response, None)).collect();
+            self.ready.extend(rejected);
         }
         let (mut responses, mut bytes) = (0, 0);
         while let Poll::Ready(Some((response, permit))) =
@@ -219,19 +219,19 @@ impl Exchange {
         if is_new || responses > 0 { Poll::Ready(Ok(is_turn_over)) } else { Poll::Pending }
     }
 
-    /// Starts a request, or returns the response that refuses it.
+    /// Starts a request, or returns the response that rejects it.
     fn start(&self, id: u64, request: BatchedRequest) -> Option<Answer> {
         let lists = request.request.as_ref().map_or(0, |it| list_length(it) + known_locks(it));
         let bytes = request.encoded_len() + lists * PART_BYTES;
-        let refused = |response| Some((id, response));
+        let rejected = |response| Some((id, response));
         let Some(request) = request.request else {
-            return refused(AnyResponse::Failure(failure(&unknown_call())));
+            return rejected(AnyResponse::Failure(failure(&unknown_call())));
         };
         let Some(permit) = self.reading.acquire_call() else {
-            return refused(busy(&request, TOO_MANY_CALLS));
+            return rejected(busy(&request, TOO_MANY_CALLS));
         };
         if !permit.acquire_bytes(bytes) {
-            return refused(busy(&request, "too many bytes of requests are under way"));
+            return rejected(busy(&request, "too many bytes of requests are under way"));
         }
         let call = BatchedCall { service: Arc::clone(&self.service), permit, id };
         self.in_progress.push(call.start(request));

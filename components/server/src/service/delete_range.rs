@@ -63,11 +63,11 @@ impl Service {
 
     fn cluster(&self) -> Result<&Client, CallError> {
         let reason = "a standalone node has no timestamps; call KvDeleteRange with a version";
-        let store = self.store.as_ref().ok_or_else(|| CallError::Refused(reason.to_owned()))?;
+        let store = self.store.as_ref().ok_or_else(|| CallError::Rejected(reason.to_owned()))?;
         Ok(&store.client)
     }
 }
 
 fn unfinished(error: &tinykv_client::Error) -> CallError {
-    CallError::Refused(format!("{error}; a part of the range may remain, so repeat the request"))
+    CallError::Rejected(format!("{error}; a part of the range may remain, so repeat the request"))
 }

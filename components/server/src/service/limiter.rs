@@ -17,7 +17,7 @@
 //! A write gets its response whatever the limit says: after the write, *busy* would be wrong, and the response is
 //! short. Streams between stores have limits of their own. In a stream of batches each request acquires a slot, as a
 //! unary call does; see [`server_common::limiter`]. Calls for administration have no field for *busy* in their response, so a
-//! refused one ends with `RESOURCE_EXHAUSTED`.
+//! rejected one ends with `RESOURCE_EXHAUSTED`.
 
 use std::sync::Arc;
 
@@ -32,15 +32,15 @@ const POLICY: CallPolicy = CallPolicy { too_much: too_many_bytes, stalled, no_sl
 const STATUS_POLICY: CallPolicy = CallPolicy { no_slot: Some(too_many_calls), ..POLICY };
 
 /// Limits the calls of a service. The handler of a read or write finds the permit in the extensions of the request, and
-/// acquires the slot. It refuses a call without a permit.
+/// acquires the slot. It rejects a call without a permit.
 pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
     Bounded::new(service, move |path, share| match path {
         "/tinykvpb.TinyKv/Raft"
         | "/tinykvext.TinyKvExt/BatchRaft"
         | "/tinykvpb.TinyKv/Snapshot" => {
             let permit = limiter.acquire_store_stream(share);
-            let refused = || Admission::Refused(too_many_streams());
-            permit.map_or_else(refused, |permit| Admission::Stream(permit, POLICY))
+            let rejected = || Admission::Rejected(too_many_streams());
+            permit.map_or_else(rejected, |permit| Admission::Stream(permit, POLICY))
         }
         "/tikvpb.Tikv/BatchCommands" => {
             let permit = limiter.acquire_stream(share);
@@ -48,8 +48,8 @@ pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
         }
         "/grpc.health.v1.Health/Watch" => {
             let permit = limiter.acquire_stream(share);
-            let refused = || Admission::Refused(too_many_streams());
-            permit.map_or_else(refused, |permit| Admission::Stream(permit, STATUS_POLICY))
+            let rejected = || Admission::Rejected(too_many_streams());
+            permit.map_or_else(rejected, |permit| Admission::Stream(permit, STATUS_POLICY))
         }
         _ if path.starts_with("/tinykvpb.TinyKv/") || path.starts_with("/tikvpb.Tikv/") => {
             let permit = limiter.expect_call(share);
@@ -57,8 +57,8 @@ pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
         }
         _ => {
             let permit = limiter.expect_call(share);
-            let refused = || Admission::Refused(too_many_calls());
-            permit.map_or_else(refused, |permit| Admission::Call(permit, STATUS_POLICY))
+            let rejected = || Admission::Rejected(too_many_calls());
+            permit.map_or_else(rejected, |permit| Admission::Call(permit, STATUS_POLICY))
         }
     })
 }
@@ -130,7 +130,11 @@ mod tests {
             let too_long = bounded.call(request(5)).await.unwrap();
             let status = Status::from_header_map(too_long.headers()).unwrap();
             assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-            assert_eq!((limiter.calls(), limiter.bytes()), (1, 6), "the refused one holds nothing");
+            assert_eq!(
+                (limiter.calls(), limiter.bytes()),
+                (1, 6),
+                "the rejected one holds nothing"
+            );
             let second = bounded.call(request(4)).await.unwrap();
             let third = bounded.call(request(0)).await.unwrap();
             assert_eq!(found(&third), (false, 0), "there are two calls already");

@@ -84,7 +84,7 @@ impl Service {
         metrics: &Metrics,
         log: Logger,
     ) -> Self {
-        let help = "Latency of calls, without refused ones";
+        let help = "Latency of calls, without rejected ones";
         let meters = CallMeters::new(&metrics.latency_by("call", help, "call"));
         let disk = Arc::default();
         let (plan_slots, read_pool) = (Slots::new(), ReadPool::new());
@@ -98,7 +98,7 @@ impl Service {
         Service::new(kv, failure, None, limiter, &Metrics::new("tinykv"), log)
     }
 
-    /// Lets the service refuse new data while a disk is almost full.
+    /// Lets the service reject new data while a disk is almost full.
     pub(crate) fn with_disk(self, disk: Arc<Disk>) -> Self {
         Service { disk, ..self }
     }
@@ -169,10 +169,10 @@ impl Service {
         error.into_response(protocol)
     }
 
-    /// Refuses a request for a missing feature. Not every client shows the reason, so the log has it as well.
-    fn refuse<R: ErrorResponse>(&self, why: &'static str) -> Result<R, Status> {
+    /// Rejects a request for a missing feature. Not every client shows the reason, so the log has it as well.
+    fn reject<R: ErrorResponse>(&self, why: &'static str) -> Result<R, Status> {
         warn!(self.log, "a client needs a missing feature"; "error" => why);
-        CallError::Refused(why.to_owned()).into_response(Protocol::Tikv)
+        CallError::Rejected(why.to_owned()).into_response(Protocol::Tikv)
     }
 
     /// Runs the handler of a call that the store supports.
@@ -184,7 +184,7 @@ impl Service {
     ) -> Result<C::Response, Status> {
         let in_context = call.context().and_then(unsupported::in_context);
         if let Some(why) = call.unsupported(protocol).or(in_context) {
-            return self.refuse(why);
+            return self.reject(why);
         }
         let request_bytes = permit.bytes();
         let cached = from_cache(pin!(call.clone().handle(self, permit))).await;
@@ -232,7 +232,7 @@ impl Service {
     }
 }
 
-/// Why a call is refused that got no slot.
+/// Why a call is rejected that got no slot.
 const TOO_MANY_CALLS: &str = "too many calls are under way";
 
 /// A request of the table of calls. It has the same handler as a unary call and in a batch.
@@ -362,7 +362,7 @@ macro_rules! serve_tikv {
                 &self,
                 _: Request<tikvpb::RawGetKeyTtlRequest>,
             ) -> CallResult<tikvpb::RawGetKeyTtlResponse> {
-                self.refuse(unsupported::TTL).map(Response::new)
+                self.reject(unsupported::TTL).map(Response::new)
             }
         }
     };

@@ -33,7 +33,7 @@ impl Service {
             keys.push(request.split_key);
         }
         if keys.is_empty() || keys.len() > KEYS_MAX {
-            return Err(CallError::Refused(format!("a split needs 1 to {KEYS_MAX} keys")));
+            return Err(CallError::Rejected(format!("a split needs 1 to {KEYS_MAX} keys")));
         }
         let mut borders = BTreeSet::new();
         for key in keys.into_iter().filter(|key| !key.is_empty()) {
@@ -67,7 +67,7 @@ impl Service {
         if border == region.start_key {
             let text =
                 "the key is among the versions of the region's first key; choose a later key";
-            return Err(CallError::Refused(text.to_owned()));
+            return Err(CallError::Rejected(text.to_owned()));
         }
         Ok(border)
     }
@@ -83,7 +83,7 @@ impl Service {
         let ids = tokio::task::spawn_blocking(move || scheduler.ask_split(&region)).await;
         let ids = ids.map_err(|error| thread_panicked(&error))?;
         let (new_region, new_peers) = ids.map_err(|SchedulerError(error)| {
-            CallError::Refused(format!("the scheduler gives no ids for the new region: {error}"))
+            CallError::Rejected(format!("the scheduler gives no ids for the new region: {error}"))
         })?;
         let admin = Admin::Split { key, new_region, new_peers };
         let AdminResponse::Split(parts) = self.command(Some(context.clone()), admin).await? else {

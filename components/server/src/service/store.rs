@@ -21,7 +21,7 @@ use util::reply::Reply;
 
 use crate::disk::Disk;
 use crate::meters::StreamMeters;
-use crate::respond::{snapshot_refused, snapshot_timeout, wrong_cluster};
+use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster};
 use crate::transport::{CLUSTER_KEY, CutOff, Record};
 
 /// Maximum number of chunks that were received and not written to disk yet.
@@ -60,7 +60,7 @@ pub struct StoreHandle {
 }
 
 impl StoreHandle {
-    /// Refuses a stream from a store of another cluster.
+    /// Rejects a stream from a store of another cluster.
     fn check_cluster<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let value = request.metadata().get(CLUSTER_KEY);
         let cluster = value.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
@@ -122,10 +122,10 @@ impl StoreHandle {
     ) -> Result<Done, Status> {
         self.check_cluster(&request)?;
         if disk.usage() == DiskUsage::AlreadyFull {
-            return Err(snapshot_refused("the disk is full"));
+            return Err(snapshot_rejected("the disk is full"));
         }
         if self.cut_off.is_on() {
-            return Err(snapshot_refused("the store is cut off"));
+            return Err(snapshot_rejected("the store is cut off"));
         }
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let received = self.receive(request.into_inner(), permit.as_deref()).await;
@@ -141,19 +141,19 @@ impl StoreHandle {
         permit: Option<&Permit>,
     ) -> Result<Done, Status> {
         let first = next(&mut chunks).await?.and_then(|chunk| chunk.message);
-        let message = first.ok_or_else(|| snapshot_refused("it begins without its message"))?;
+        let message = first.ok_or_else(|| snapshot_rejected("it begins without its message"))?;
         let snapshot = message.message.as_ref().and_then(|inner| inner.snapshot.as_ref());
-        let snapshot = snapshot.ok_or_else(|| snapshot_refused("its message carries none"))?;
+        let snapshot = snapshot.ok_or_else(|| snapshot_rejected("its message carries none"))?;
         let key = SnapKey::of(snapshot, message.region_id);
         let data = RaftSnapshotData::decode(snapshot.data.clone())
-            .map_err(|error| snapshot_refused(&error.to_string()))?;
+            .map_err(|error| snapshot_rejected(&error.to_string()))?;
 
         let (to_disk, received) = channel(CHUNKS_WAITING);
         let snapshots = Arc::clone(&self.snapshots);
         let writing = tokio::task::spawn_blocking(move || write(&snapshots, key, &data, received));
         while let Some(chunk) = next(&mut chunks).await? {
             let Some(data) = counted(chunk.data, permit) else {
-                return Err(snapshot_refused("too many bytes of snapshots wait for the disk"));
+                return Err(snapshot_rejected("too many bytes of snapshots wait for the disk"));
             };
             if to_disk.send(data).await.is_err() {
                 // The writer has finished or failed; its result says which.
@@ -161,8 +161,8 @@ impl StoreHandle {
             }
         }
         drop(to_disk);
-        let written = writing.await.map_err(|error| snapshot_refused(&error.to_string()))?;
-        let files = written.map_err(|error| snapshot_refused(&error.to_string()))?;
+        let written = writing.await.map_err(|error| snapshot_rejected(&error.to_string()))?;
+        let files = written.map_err(|error| snapshot_rejected(&error.to_string()))?;
         // The leader sends nothing else to the region until it knows the result. So the response has to wait
         // until the region has accepted the snapshot, and the files stay on disk until then.
         let (reply, accepted) = Reply::new();
@@ -172,7 +172,7 @@ impl StoreHandle {
         if is_accepted {
             Ok(Done {})
         } else {
-            Err(snapshot_refused("its region cannot take it now"))
+            Err(snapshot_rejected("its region cannot take it now"))
         }
     }
 }

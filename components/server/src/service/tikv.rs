@@ -45,7 +45,7 @@ impl Service {
             }
             // TiKV's Go client fails at a commit timestamp that it has not asked for.
             Ok(Prewritten::Locked | Prewritten::Committed { .. }) => {}
-            Ok(Prewritten::Refused(errors)) => {
+            Ok(Prewritten::Rejected(errors)) => {
                 response.errors = errors.iter().map(key_error).map(for_tikv).collect();
             }
             Err(error) if try_one_pc => return Err(CallError::of_commit(error)),

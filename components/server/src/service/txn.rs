@@ -63,7 +63,7 @@ impl Service {
     ) -> Result<PrewriteResponse, CallError> {
         let context = context(request.context);
         let mutations =
-            mutations(request.mutations).map_err(|error| CallError::Refused(error.to_string()))?;
+            mutations(request.mutations).map_err(|error| CallError::Rejected(error.to_string()))?;
         if mutations.iter().any(|mutation| matches!(mutation, Mutation::Put(..))) {
             self.check_space(&context)?;
         }

@@ -1,6 +1,6 @@
 //! What TiKV's clients can ask for, and a store does not have.
 //!
-//! A store that ignored these fields would give a request another meaning. So it refuses the request before the
+//! A store that ignored these fields would give a request another meaning. So it rejects the request before the
 //! handler runs, with a text that names the feature.
 
 use proto::kvrpcpb::Context;
@@ -10,7 +10,7 @@ use crate::respond::Protocol;
 
 pub(super) const TTL: &str = "TTL is not supported; write raw keys without a time to live";
 
-/// Returns why a request with this context is refused.
+/// Returns why a request with this context is rejected.
 pub(super) fn in_context(context: &Context) -> Option<&'static str> {
     if context.api_version == 1 {
         Some("API V1 with TTL is not supported; use API V1")
@@ -29,7 +29,7 @@ pub(super) fn in_context(context: &Context) -> Option<&'static str> {
 
 /// A request whose own fields may ask for a missing feature.
 pub(super) trait Features {
-    /// Returns why the request is refused.
+    /// Returns why the request is rejected.
     fn unsupported(&self, _: Protocol) -> Option<&'static str> {
         None
     }

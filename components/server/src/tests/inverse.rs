@@ -82,16 +82,16 @@ fn every_key_error_has_its_failure() {
             KeyError::Retryable(retryable.clone()),
             KeyFailure::Final(Cause::RolledBack(retryable.to_string())),
         ),
-        (KeyError::Abort(abort.clone()), KeyFailure::Final(Cause::Refused(abort.to_string()))),
+        (KeyError::Abort(abort.clone()), KeyFailure::Final(Cause::Rejected(abort.to_string()))),
     ];
     for (said, heard) in cases {
         assert_eq!(KeyFailure::from_key_error(key_error(&said)), heard, "{said}");
     }
     let invalid = Error::Invalid("the key is empty".to_owned());
     let text = invalid.to_string();
-    let refused =
+    let rejected =
         reported::<GetResponse>(invalid).expect("it has a field").error.expect("this one");
-    assert_eq!(KeyFailure::from_key_error(*refused), KeyFailure::Final(Cause::Refused(text)));
+    assert_eq!(KeyFailure::from_key_error(*rejected), KeyFailure::Final(Cause::Rejected(text)));
 }
 
 #[test]

@@ -4,7 +4,7 @@ mod batch;
 mod fuzz;
 mod inverse;
 mod raw;
-mod refusals;
+mod rejections;
 mod tikv;
 
 use crate::respond::{CallError, ErrorResponse, Protocol};

@@ -112,7 +112,7 @@ async fn a_repeated_prewrite_gets_its_commit_timestamp_only_on_request() {
 }
 
 #[tokio::test]
-async fn what_is_not_supported_is_refused_by_name_and_writes_nothing() {
+async fn what_is_not_supported_is_rejected_by_name_and_writes_nothing() {
     let node = Node::new().await;
     let with_op = |op: i32| PrewriteRequest { mutations: vec![mutation(op, "k")], ..put("k", 5) };
     let mut beyond = locked_put("k", 5, 5);

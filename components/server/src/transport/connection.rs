@@ -227,7 +227,7 @@ mod tests {
         let large = start(3);
         let count = accepted(&large, 1 << 20);
         assert_eq!(count, QUEUE_BYTES / message(1 << 20).encoded_len());
-        assert_eq!(accepted(&large, 1 << 20), 0, "refused messages are not counted");
+        assert_eq!(accepted(&large, 1 << 20), 0, "rejected messages are not counted");
         assert_eq!(large.queue.take_all().count(), count);
         assert_eq!(accepted(&large, 1 << 20), count);
     }

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused() {
+    fn what_is_no_key_is_rejected() {
         for bytes in [&b""[..], b"\0\0\0\0\0\0\0\0"] {
             assert!(split_key(bytes).is_err(), "{bytes:?}");
         }

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_refused() {
+    fn what_is_no_record_is_rejected() {
         for bytes in [&b""[..], &[1; 16], &[0; 17], &[5; 17], &[0x81; 17], &[0x81; 40], &[255; 40]]
         {
             let error = Lock::parse(bytes).unwrap_err();

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_refused() {
+    fn what_is_no_record_is_rejected() {
         for bytes in [&b""[..], &[1; 8], &[1; 10], b"\x0212345678v", &[0; 9], &[5; 9], &[255; 9]] {
             let error = Write::parse(bytes).unwrap_err();
             assert!(matches!(error, Error::Corrupt { record: "write", .. }), "{bytes:?}");

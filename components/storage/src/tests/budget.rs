@@ -9,7 +9,7 @@ use util::mark;
 use super::fixture::{Builder, Row, delete, lock, value, wait, write};
 use crate::mvcc::Direction;
 use crate::mvcc::WriteKind::Put;
-use crate::txn::prewrite::REFUSAL_BYTES_MAX;
+use crate::txn::prewrite::REJECTION_BYTES_MAX;
 use crate::txn::{Prewrite, Scan, ScanLocks};
 use crate::{Error, KeyError, RegionError, RequestContext, Result};
 
@@ -66,7 +66,7 @@ fn a_response_that_finds_no_memory_fails_as_busy_and_is_never_short() {
 
 /// The other transaction has a long primary key, which each of its locks repeats.
 #[test]
-fn a_refused_prewrite_reports_conflicts_up_to_a_limit() {
+fn a_rejected_prewrite_reports_conflicts_up_to_a_limit() {
     let primary = vec![7; 8 << 10];
     let key = |number: u16| number.to_be_bytes();
     let rows: Vec<Row> = (0..1000).map(|n| lock(&key(n), &primary, Put, 50, 0)).collect();
@@ -74,11 +74,11 @@ fn a_refused_prewrite_reports_conflicts_up_to_a_limit() {
     let mutations: Vec<_> = (0..1000).map(|n| delete(&key(n))).collect();
     let prewrite = builder.prewrite(&mutations);
     mark::reset();
-    let refused = builder.run(prewrite).unwrap();
-    assert_eq!(mark::hits("a refused prewrite does not report all conflicts"), 1);
-    assert!(refused.iter().all(|error| matches!(error, KeyError::Locked(_))));
-    let bytes: usize = refused.iter().map(|error| error.keys().1.len()).sum();
-    assert!((REFUSAL_BYTES_MAX * 9 / 10..=REFUSAL_BYTES_MAX).contains(&bytes), "{bytes} bytes");
+    let rejected = builder.run(prewrite).unwrap();
+    assert_eq!(mark::hits("a rejected prewrite does not report all conflicts"), 1);
+    assert!(rejected.iter().all(|error| matches!(error, KeyError::Locked(_))));
+    let bytes: usize = rejected.iter().map(|error| error.keys().1.len()).sum();
+    assert!((REJECTION_BYTES_MAX * 9 / 10..=REJECTION_BYTES_MAX).contains(&bytes), "{bytes} bytes");
 }
 
 /// Each lock repeats the primary key.
@@ -93,8 +93,8 @@ fn a_prewrite_that_finds_no_memory_for_its_locks_writes_nothing() {
         start_ts: 60,
         ttl: 0,
     };
-    let refused = wait(builder.kv.run(RequestContext::new(&region, &budget), prewrite(100)));
-    let Err(Error::Region(error)) = refused else { panic!("{refused:?}") };
+    let rejected = wait(builder.kv.run(RequestContext::new(&region, &budget), prewrite(100)));
+    let Err(Error::Region(error)) = rejected else { panic!("{rejected:?}") };
     assert!(matches!(*error, RegionError::Busy(_)), "{error}");
     assert_eq!(builder.storage.writes(), 0);
     used.store(0, Ordering::Relaxed);

@@ -128,7 +128,7 @@ fn a_deleted_key_stays_deleted_wherever_the_collector_restarts() {
 }
 
 #[test]
-fn a_page_that_was_refused_is_repeated() {
+fn a_page_that_was_rejected_is_repeated() {
     let mut bench = Bench::new(2);
     for (kind, ts) in [(Put, 10), (Put, 20), (Delete, 30)] {
         bench.commit(1, kind, ts);

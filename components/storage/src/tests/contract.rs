@@ -199,7 +199,7 @@ fn the_safe_point_only_rises(subject: &Subject) {
 }
 
 #[test]
-fn the_safe_point_survives_a_power_cut_and_a_damaged_one_is_refused() {
+fn the_safe_point_survives_a_power_cut_and_a_damaged_one_is_rejected() {
     let engine = Arc::new(Faulty::new(Layout::Kv, Faults::none()));
     let storage = Standalone::unsynced(Arc::clone(&engine) as _).unwrap();
     wait(storage.raise_safe_point(7)).unwrap();
@@ -236,9 +236,9 @@ fn a_full_queue_is_busy_and_a_failed_sync_fails_all_writes() {
     let region = Context::default();
     let write = || subject.storage.write(&region, Changes::blind(put(Cf::Default, &[("a", "1")])));
     let mut pending: Vec<_> = (0..8).map(|_| write()).collect();
-    let refused = wait(write()).unwrap_err();
-    let Error::Region(refused) = refused else { panic!("{refused}") };
-    assert!(matches!(*refused, RegionError::Busy(_)), "{refused}");
+    let rejected = wait(write()).unwrap_err();
+    let Error::Region(rejected) = rejected else { panic!("{rejected}") };
+    assert!(matches!(*rejected, RegionError::Busy(_)), "{rejected}");
 
     faults.fail_sync_after(0);
     (subject.turn)();

@@ -44,7 +44,7 @@ fn numbered(number: usize) -> [u8; 4] {
 }
 
 #[test]
-fn what_is_too_large_or_empty_is_refused_and_writes_nothing() {
+fn what_is_too_large_or_empty_is_rejected_and_writes_nothing() {
     let builder = Builder::new();
     let long = Bytes::from(vec![7; (8 << 10) + 1]);
     let huge = Bytes::from(vec![7; (6 << 20) + 1]);
@@ -96,7 +96,7 @@ fn the_longest_key_and_an_empty_value_are_stored_and_found() {
 
 /// A small request becomes large because every lock repeats a long primary key.
 #[test]
-fn a_request_that_would_become_too_large_is_refused_before_it_does() {
+fn a_request_that_would_become_too_large_is_rejected_before_it_does() {
     let mut builder = Builder::new();
     let limits = Limits::default();
     let many = |count: usize| (0..count).map(|n| delete(&numbered(n))).collect::<Vec<_>>();
@@ -126,7 +126,7 @@ fn a_request_that_would_become_too_large_is_refused_before_it_does() {
 }
 
 #[test]
-fn the_maximum_timestamp_is_refused_for_writes() {
+fn the_maximum_timestamp_is_rejected_for_writes() {
     let builder = Builder::new();
     let k = || Bytes::from_static(b"k");
     let mutations = vec![delete(b"k")];
@@ -151,11 +151,11 @@ fn a_repeated_commit_below_the_safe_point_is_not_called_rolled_back() {
     wait(builder.kv.raise_safe_point(20)).unwrap();
     let k = Bytes::from_static(b"k");
     let commit = Commit { keys: vec![k.clone(), k], start_ts: 10, commit_ts: 12 };
-    let refused = builder.run(commit.clone()).unwrap_err().to_string();
-    assert!(refused.contains("older than the safe point"), "{refused}");
+    let rejected = builder.run(commit.clone()).unwrap_err().to_string();
+    assert!(rejected.contains("older than the safe point"), "{rejected}");
     // A slow reader leaves a rollback record.
     builder.run(CheckStatus { primary: "k".into(), lock_ts: 10, current_ts: 40 }).unwrap();
-    assert_eq!(builder.run(commit).unwrap_err().to_string(), refused);
+    assert_eq!(builder.run(commit).unwrap_err().to_string(), rejected);
 }
 
 #[test]
@@ -297,12 +297,12 @@ fn a_lock_that_claims_to_be_a_rollback_is_not_committed() {
 }
 
 #[test]
-fn a_refused_prewrite_locks_nothing_and_reports_all_conflicts() {
+fn a_rejected_prewrite_locks_nothing_and_reports_all_conflicts() {
     let rows = [lock(b"b", b"p", Put, 90, 0), value(b"c", 95, b"v"), write(b"c", 105, Put, 95)];
     let mut builder = Builder::with(&rows);
     let prewrite = builder.prewrite(&[put(b"a", b"1"), put(b"b", b"1"), delete(b"c")]);
-    let refused = builder.run(prewrite).unwrap();
-    assert!(matches!(&refused[..], [KeyError::Locked(_), KeyError::Conflict(_)]), "{refused:?}");
+    let rejected = builder.run(prewrite).unwrap();
+    assert!(matches!(&rejected[..], [KeyError::Locked(_), KeyError::Conflict(_)]), "{rejected:?}");
     assert_eq!(builder.lens(), (1, 1, 1));
     builder.check_untouched(&rows);
 }
@@ -318,7 +318,7 @@ fn a_living_lock_never_has_a_time_to_live_of_zero() {
 }
 
 #[test]
-fn a_commit_without_a_trace_is_refused_once_traces_are_collected() {
+fn a_commit_without_a_trace_is_rejected_once_traces_are_collected() {
     let builder = Builder::new();
     let commit = |start_ts| {
         let keys = vec![Bytes::from_static(b"a")];
@@ -328,18 +328,18 @@ fn a_commit_without_a_trace_is_refused_once_traces_are_collected() {
     commit(10).unwrap();
     assert_eq!(mark::hits("a commit found neither a lock nor a record"), 1);
     wait(builder.kv.raise_safe_point(20)).unwrap();
-    for (start_ts, is_refused) in [(10, true), (20, true), (21, false)] {
-        assert_eq!(commit(start_ts).is_err(), is_refused, "{start_ts}");
+    for (start_ts, is_rejected) in [(10, true), (20, true), (21, false)] {
+        assert_eq!(commit(start_ts).is_err(), is_rejected, "{start_ts}");
     }
 }
 
 #[test]
-fn reads_are_refused_below_the_safe_point_and_prewrites_also_at_it() {
+fn reads_are_rejected_below_the_safe_point_and_prewrites_also_at_it() {
     let builder = Builder::new();
     wait(builder.kv.raise_safe_point(20)).unwrap();
     let error = get(&builder, b"a", 19).unwrap_err();
-    let refused = KeyError::Abort(Abort::BelowSafePoint { ts: 19, safe_point: 20 });
-    assert_eq!(error.as_key_error(), Some(&refused));
+    let rejected = KeyError::Abort(Abort::BelowSafePoint { ts: 19, safe_point: 20 });
+    assert_eq!(error.as_key_error(), Some(&rejected));
     assert!(get(&builder, b"a", 20).is_ok());
     let prewrite = |start_ts| {
         let primary = Bytes::from_static(b"a");
@@ -450,15 +450,15 @@ fn changes_are_returned_in_pages() {
 }
 
 #[test]
-fn changes_since_a_timestamp_before_the_safe_point_are_refused() {
+fn changes_since_a_timestamp_before_the_safe_point_are_rejected() {
     let builder = Builder::with(&[write(b"a", 12, Delete, 11)]);
     wait(builder.kv.raise_safe_point(20)).unwrap();
     let changes = |since, until| {
         let scan = ScanChanges { start: Bytes::new(), since, until };
         wait(builder.kv.read(&Context::default(), scan)).map(|found| found.changes.len())
     };
-    let refused = KeyError::Abort(Abort::BelowSafePoint { ts: 19, safe_point: 20 });
-    assert_eq!(changes(19, 30).unwrap_err().as_key_error(), Some(&refused));
+    let rejected = KeyError::Abort(Abort::BelowSafePoint { ts: 19, safe_point: 20 });
+    assert_eq!(changes(19, 30).unwrap_err().as_key_error(), Some(&rejected));
     assert_eq!(changes(20, 30).unwrap(), 0);
     assert!(is_invalid(changes(31, 30)));
 }
@@ -507,13 +507,13 @@ fn a_lock_that_was_resolved_after_the_search_is_ignored() {
 }
 
 #[test]
-fn a_prewrite_that_comes_too_late_is_refused_or_does_nothing() {
+fn a_prewrite_that_comes_too_late_is_rejected_or_does_nothing() {
     mark::reset();
     let rows = [write(b"a", 100, Rollback, 100)];
     let mut builder = Builder::with(&rows);
     let late = builder.prewrite(&[put(b"a", b"v")]);
-    let refused = builder.run(late).unwrap();
-    assert!(matches!(&refused[..], [KeyError::Conflict(_)]), "{refused:?}");
+    let rejected = builder.run(late).unwrap();
+    assert!(matches!(&rejected[..], [KeyError::Conflict(_)]), "{rejected:?}");
     assert_eq!(mark::hits("a prewrite came after its rollback"), 1);
 
     let rows = [value(b"a", 100, b"v"), write(b"a", 110, Put, 100)];

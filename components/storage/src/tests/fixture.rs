@@ -202,7 +202,7 @@ impl Builder {
         wait(self.kv.run(&Context::default(), command))
     }
 
-    /// Runs a command without its check, which refuses a prewrite that contains a key twice. Two
+    /// Runs a command without its check, which rejects a prewrite that contains a key twice. Two
     /// tests of the course contain such a prewrite.
     pub(super) fn run_unchecked<C: Command>(&self, command: &C) -> Result<C::Answer> {
         wait(self.kv.perform((&Context::default()).into(), command))
@@ -210,11 +210,11 @@ impl Builder {
 
     /// Runs a command that the state of a key does not permit. Returns the key error.
     #[track_caller]
-    pub(super) fn refused<C: Command>(&self, command: C) -> KeyError
+    pub(super) fn rejected<C: Command>(&self, command: C) -> KeyError
     where
         C::Answer: std::fmt::Debug,
     {
-        let error = self.run(command).expect_err("the command must be refused, but its answer is");
+        let error = self.run(command).expect_err("the command must be rejected, but its answer is");
         error.as_key_error().unwrap_or_else(|| panic!("{error}")).clone()
     }
 

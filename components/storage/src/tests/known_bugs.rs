@@ -104,7 +104,7 @@ fn lock(start_ts: u64) -> AcquireLocks {
 
 #[track_caller]
 fn assert_conflict(answer: &Prewritten, key: &str) {
-    let Prewritten::Refused(errors) = answer else { panic!("{answer:?}") };
+    let Prewritten::Rejected(errors) = answer else { panic!("{answer:?}") };
     assert!(matches!(&errors[..], [KeyError::Conflict(found)] if found.key == key), "{errors:?}");
 }
 
@@ -155,7 +155,7 @@ fn a_get_of_the_newest_version_waits_for_a_commit() {
 }
 
 #[test]
-fn a_rollback_refuses_late_requests_below_newer_records() {
+fn a_rollback_rejects_late_requests_below_newer_records() {
     let store = Store::new();
     store.run(lock(10)).unwrap();
     for start_ts in [10, 20] {

@@ -54,7 +54,7 @@ fn a_waiting_command_is_woken_once_when_it_has_all_latches() {
 }
 
 #[test]
-fn a_range_waits_for_earlier_commands_and_refuses_later_ones() {
+fn a_range_waits_for_earlier_commands_and_rejects_later_ones() {
     let (latches, bell) = (latches(), Arc::<Bell>::default());
     let earlier = latches.try_acquire(keys(&[b"a", b"c"])).unwrap();
     let mut range = latches.acquire_range(&"b".into(), &"d".into());
@@ -107,12 +107,12 @@ fn a_dropped_command_leaves_its_queues() {
 }
 
 #[test]
-fn too_many_waiting_commands_are_refused_as_busy() {
+fn too_many_waiting_commands_are_rejected_as_busy() {
     let latches = Latches::new(1);
     let _held = latches.try_acquire(keys(&[b"a"])).unwrap();
     let waiting = latches.acquire(keys(&[b"a"])).unwrap();
-    let refused = latches.acquire(keys(&[b"a", b"b"])).unwrap_err();
-    let Error::Region(error) = refused else { panic!("{refused}") };
+    let rejected = latches.acquire(keys(&[b"a", b"b"])).unwrap_err();
+    let Error::Region(error) = rejected else { panic!("{rejected}") };
     assert!(matches!(*error, RegionError::Busy(_)), "{error}");
     assert_eq!(util::mark::hits("too many commands wait for latches"), 1);
     // A command that does not have to wait is accepted.

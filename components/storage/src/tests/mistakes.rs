@@ -17,8 +17,8 @@ mod project4b {
         let mut builder = Builder::new();
         let prewrite = builder.prewrite(&[put(&[3], &[42])]);
         for _ in 0..2 {
-            let refused = builder.run(prewrite.clone()).unwrap();
-            assert_eq!(refused, [], "a transaction's own lock is no obstacle");
+            let rejected = builder.run(prewrite.clone()).unwrap();
+            assert_eq!(rejected, [], "a transaction's own lock is no obstacle");
         }
     }
 
@@ -30,7 +30,7 @@ mod project4b {
     }
 
     #[test]
-    fn a_prewrite_after_its_rollback_is_refused() {
+    fn a_prewrite_after_its_rollback_is_rejected() {
         assert!(has_conflict(&[write(&[3], 100, Rollback, 100)]), "a rollback is final");
     }
 }

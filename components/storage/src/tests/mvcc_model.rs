@@ -303,7 +303,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_record_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+    fn any_bytes_are_a_record_or_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
         if let Ok(lock) = Lock::parse(&bytes) {
             prop_assert_eq!(lock.to_bytes(), &bytes[..]);
         }

@@ -237,7 +237,7 @@ fn a_late_request_does_not_commit_after_the_rollback_of_one_key() {
     let (builder, _) = store();
     builder.run(Rollback { keys: keys(&[b"b"]), start_ts: 10 }).unwrap();
     let late = wait(commit(&builder, 10, &[put(b"a", b"v"), put(b"b", b"v")]));
-    assert!(matches!(late, Prewritten::Refused(_)), "{late:?}");
+    assert!(matches!(late, Prewritten::Rejected(_)), "{late:?}");
     assert_eq!(builder.lens(), (0, 0, 1));
 }
 
@@ -267,7 +267,7 @@ fn without_a_suitable_timestamp_the_store_declines_for_good_or_writes_nothing() 
 }
 
 #[test]
-fn an_insert_and_a_check_refuse_a_key_with_a_value() {
+fn an_insert_and_a_check_reject_a_key_with_a_value() {
     let (builder, _) = store();
     let check = |key: &'static str| Mutation::CheckNotExists(key.into());
     wait(commit(&builder, 10, &[check("a"), check("b"), put(b"k", b"")]));
@@ -276,7 +276,7 @@ fn an_insert_and_a_check_refuse_a_key_with_a_value() {
         let exists = vec![KeyError::AlreadyExists { key: "k".into() }];
         assert_eq!(
             wait(commit(&builder, 25, &[check("a"), mutation])),
-            Prewritten::Refused(exists)
+            Prewritten::Rejected(exists)
         );
     }
 }
@@ -285,6 +285,6 @@ fn an_insert_and_a_check_refuse_a_key_with_a_value() {
 fn a_commit_without_its_primary_key_is_invalid() {
     let (builder, _) = store();
     let request = Prewrite { primary: "p".into(), ..prewrite(10, &[put(b"k", b"v")]) };
-    let refused = wait(builder.kv.prewrite(&Context::default(), request, one_phase()));
-    assert!(matches!(refused, Err(crate::Error::Invalid(_))), "{refused:?}");
+    let rejected = wait(builder.kv.prewrite(&Context::default(), request, one_phase()));
+    assert!(matches!(rejected, Err(crate::Error::Invalid(_))), "{rejected:?}");
 }

@@ -39,12 +39,12 @@ fn commit(store: &Builder, start_ts: u64) {
     store.run(Commit { keys: vec![K], start_ts, commit_ts: start_ts + 1 }).unwrap();
 }
 
-/// Prewrites for the transaction 10, which believes that it has locked the key, and returns the refusal.
+/// Prewrites for the transaction 10, which believes that it has locked the key, and returns the rejection.
 fn prewrite_locked(store: &Builder, known_ts: u64) -> Option<KeyError> {
     let locking = Locking::Pessimistic([(K, known_ts)].into());
     let options = PrewriteOptions { locking, ..PrewriteOptions::default() };
     match wait(store.kv.prewrite(&Context::default(), prewrite(10), options)).unwrap() {
-        Prewritten::Refused(mut errors) => errors.pop(),
+        Prewritten::Rejected(mut errors) => errors.pop(),
         Prewritten::Locked | Prewritten::Committed { .. } => None,
     }
 }
@@ -77,21 +77,21 @@ fn a_lock_writes_nothing_and_stops_only_writers() {
     let (store, context) = (locked(), Context::default());
     assert_eq!(store.storage.writes(), 2);
     assert_eq!(wait(store.kv.read(&context, Get { key: K, version: 30 })).unwrap().unwrap(), "v");
-    assert!(matches!(store.refused(acquire(30, 30)), KeyError::Held(_)));
+    assert!(matches!(store.rejected(acquire(30, 30)), KeyError::Held(_)));
     let options = PrewriteOptions { locking: Locking::Optimistic, ..PrewriteOptions::default() };
     let answer = wait(store.kv.prewrite(&context, prewrite(30), options)).unwrap();
-    assert_eq!(answer, Prewritten::Refused(vec![store.refused(acquire(30, 30))]));
+    assert_eq!(answer, Prewritten::Rejected(vec![store.rejected(acquire(30, 30))]));
     assert_eq!((prewrite_locked(&store, TS_MAX), held(&store)), (None, 0));
-    assert!(matches!(store.refused(acquire(30, 30)), KeyError::Locked(_)));
+    assert!(matches!(store.rejected(acquire(30, 30)), KeyError::Locked(_)));
 }
 
 #[test]
-fn a_newer_commit_refuses_all_keys_unless_the_lock_is_forced() {
+fn a_newer_commit_rejects_all_keys_unless_the_lock_is_forced() {
     let store = Builder::new();
     commit(&store, 20);
     store.run(Rollback { keys: vec![K], start_ts: 25 }).unwrap();
     let both = AcquireLocks { keys: keys(&[b"a", b"k"]), ..acquire(10, 20) };
-    assert!(matches!(store.refused(both), KeyError::Conflict(_)));
+    assert!(matches!(store.rejected(both), KeyError::Conflict(_)));
     assert_eq!(held(&store), 0);
     for _ in 0..2 {
         let newest = Acquired { value: Some("v".into()), conflict_ts: Some(21) };
@@ -129,14 +129,14 @@ fn a_lock_that_comes_back_does_not_hide_a_commit() {
 fn a_late_request_locks_nothing() {
     let store = locked();
     assert_eq!(prewrite_locked(&store, 22), None);
-    assert!(matches!(store.refused(forced()), KeyError::Abort(Abort::Prewritten { .. })));
+    assert!(matches!(store.rejected(forced()), KeyError::Abort(Abort::Prewritten { .. })));
     store.run(Commit { keys: vec![K], start_ts: 10, commit_ts: 25 }).unwrap();
-    assert!(matches!(store.refused(forced()), KeyError::Abort(Abort::Committed { .. })));
+    assert!(matches!(store.rejected(forced()), KeyError::Abort(Abort::Committed { .. })));
     let store = locked();
     store.run(Rollback { keys: vec![K], start_ts: 10 }).unwrap();
-    assert!(matches!(store.refused(forced()), KeyError::Retryable(_)));
+    assert!(matches!(store.rejected(forced()), KeyError::Retryable(_)));
     wait(store.kv.raise_safe_point(10)).unwrap();
-    assert!(matches!(store.refused(forced()), KeyError::Abort(Abort::BelowSafePoint { .. })));
+    assert!(matches!(store.rejected(forced()), KeyError::Abort(Abort::BelowSafePoint { .. })));
     assert_eq!(held(&store), 0);
 }
 
@@ -144,13 +144,13 @@ fn a_late_request_locks_nothing() {
 fn a_lock_can_depend_on_the_existence_of_its_key() {
     let store = locked();
     let insert = AcquireLocks { absent: [K].into(), ..acquire(10, 22) };
-    assert_eq!(store.refused(insert), KeyError::AlreadyExists { key: K });
+    assert_eq!(store.rejected(insert), KeyError::AlreadyExists { key: K });
     store.run(AcquireLocks { keys: numbered(1), only_if_exists: true, ..acquire(10, 22) }).unwrap();
     assert_eq!(held(&store), 1);
 }
 
 #[test]
-fn bad_requests_are_refused() {
+fn bad_requests_are_rejected() {
     for bad in [
         acquire(TS_MAX, 10),
         acquire(10, TS_MAX),
@@ -218,7 +218,7 @@ fn heartbeats_keep_a_transaction_alive_before_and_after_its_prewrite() {
     assert_eq!([3 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [3 * TTL; 2]);
     assert!(matches!(at(3 * EXPIRY - 1), FullStatus::Locked(_)));
     assert_eq!(at(3 * EXPIRY), FullStatus::Decided(TxnStatus::Expired));
-    assert!(matches!(store.refused(beat(TTL)), KeyError::TxnNotFound { .. }));
+    assert!(matches!(store.rejected(beat(TTL)), KeyError::TxnNotFound { .. }));
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn a_status_is_final_only_with_a_record() {
     let store = locked();
     assert_eq!(store.run(status(EXPIRY, false, true)).unwrap(), FullStatus::Released);
     assert_eq!(store.run(status(EXPIRY, true, true)).unwrap(), FullStatus::Missing);
-    assert!(matches!(store.refused(status(EXPIRY, false, false)), KeyError::TxnNotFound { .. }));
+    assert!(matches!(store.rejected(status(EXPIRY, false, false)), KeyError::TxnNotFound { .. }));
     assert_eq!(store.storage.writes(), 2);
     for (store, first) in [(store, TxnStatus::NeverSeen), (locked(), TxnStatus::Expired)] {
         for expected in [first, TxnStatus::RolledBack] {
@@ -240,10 +240,10 @@ fn a_status_is_final_only_with_a_record() {
 fn a_lock_with_another_primary_key_does_not_tell_the_status() {
     let store = Builder::new();
     store.run(AcquireLocks { primary: "a".into(), ..forced() }).unwrap();
-    assert!(matches!(store.refused(status(TS_MAX, true, true)), KeyError::PrimaryMismatch(_)));
-    assert!(matches!(store.refused(status(11, false, false)), KeyError::TxnNotFound { .. }));
+    assert!(matches!(store.rejected(status(TS_MAX, true, true)), KeyError::PrimaryMismatch(_)));
+    assert!(matches!(store.rejected(status(11, false, false)), KeyError::TxnNotFound { .. }));
     store.run(Prewrite { primary: "a".into(), ..prewrite(10) }).unwrap();
-    assert!(matches!(store.refused(status(TS_MAX, true, false)), KeyError::PrimaryMismatch(_)));
+    assert!(matches!(store.rejected(status(TS_MAX, true, false)), KeyError::PrimaryMismatch(_)));
 }
 
 #[test]
@@ -251,15 +251,15 @@ fn a_strict_commit_succeeds_only_for_a_committed_transaction() {
     let store = locked();
     let strict = |keys, commit_ts| StrictCommit(Commit { keys, start_ts: 10, commit_ts });
     let not_found = KeyError::Retryable(Retryable::LockNotFound { start_ts: 10 });
-    assert_eq!(store.refused(strict(vec![K], 30)), not_found);
+    assert_eq!(store.rejected(strict(vec![K], 30)), not_found);
     assert_eq!(prewrite_locked(&store, 22), None);
-    assert_eq!(store.refused(strict(keys(&[b"k", b"l"]), 30)), not_found);
+    assert_eq!(store.rejected(strict(keys(&[b"k", b"l"]), 30)), not_found);
     for commit_ts in [30, 30, 31] {
         store.run(strict(vec![K], commit_ts)).unwrap();
         assert_eq!(store.storage.writes(), 4);
     }
     wait(store.kv.raise_safe_point(40)).unwrap();
-    assert!(matches!(store.refused(strict(numbered(1), 30)), KeyError::Abort(_)));
+    assert!(matches!(store.rejected(strict(numbered(1), 30)), KeyError::Abort(_)));
 }
 
 #[test]

@@ -110,8 +110,8 @@ fn prewrite_locked() {
     let first = builder.prewrite(&[put(&[3], &[42])]);
     let second = builder.prewrite(&[put(&[3], &[53])]);
     assert_eq!(builder.run(first).unwrap(), []);
-    let refused = builder.run(second).unwrap();
-    assert!(matches!(&refused[..], [KeyError::Locked(_)]), "{refused:?}");
+    let rejected = builder.run(second).unwrap();
+    assert!(matches!(&rejected[..], [KeyError::Locked(_)]), "{rejected:?}");
     assert_eq!(builder.lens(), (1, 1, 0));
     builder.check(&[value(&[3], 100, &[42]), lock(&[3], &[1], Put, 100, 0)]);
 }
@@ -120,8 +120,8 @@ fn prewrite_locked() {
 fn prewrite_written() {
     let mut builder = Builder::with(&committed(&[3], 80, 101, &[5]));
     let prewrite = builder.prewrite(&[put(&[3], &[42])]);
-    let refused = builder.run(prewrite).unwrap();
-    assert!(matches!(&refused[..], [KeyError::Conflict(_)]), "{refused:?}");
+    let rejected = builder.run(prewrite).unwrap();
+    assert!(matches!(&rejected[..], [KeyError::Conflict(_)]), "{rejected:?}");
     assert_eq!(builder.lens(), (1, 0, 1));
     builder.check(&[value(&[3], 80, &[5])]);
 }
@@ -244,7 +244,7 @@ fn commit_conflict_rollback() {
     let rolled_back = write(&[3], 110, Rollback, 100);
     let mut builder = Builder::with(std::slice::from_ref(&rolled_back));
     let commit = builder.commit(&[&[3]]);
-    builder.refused(commit);
+    builder.rejected(commit);
     assert_eq!(builder.lens(), (0, 0, 1));
     builder.check_untouched(&[rolled_back]);
 }
@@ -254,9 +254,9 @@ fn commit_conflict_race() {
     let rows = [value(&[3], 90, &[110]), lock(&[3], &[1], Rollback, 90, 0)];
     let mut builder = Builder::with(&rows);
     let commit = builder.commit(&[&[3]]);
-    let refused = builder.refused(commit);
+    let rejected = builder.rejected(commit);
     let lost = Retryable::LockLost { start_ts: 100, holder_ts: 90 };
-    assert_eq!(refused, KeyError::Retryable(lost));
+    assert_eq!(rejected, KeyError::Retryable(lost));
     assert_eq!(builder.lens(), (1, 1, 0));
     builder.check_untouched(&rows);
 }

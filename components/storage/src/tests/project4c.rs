@@ -58,7 +58,7 @@ fn rollback_committed() {
     let mut builder = Builder::with(&rows);
     let rollback = builder.rollback(&[&[3]]);
     let committed = Abort::Committed { start_ts: 100, commit_ts: 110 };
-    assert_eq!(builder.refused(rollback), KeyError::Abort(committed));
+    assert_eq!(builder.rejected(rollback), KeyError::Abort(committed));
     assert_eq!(builder.lens(), (1, 0, 1));
     builder.check_untouched(&rows);
 }

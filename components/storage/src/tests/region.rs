@@ -91,8 +91,8 @@ fn regions() -> (Kv, Kv) {
 fn prewrite(kv: &Kv, mutations: &[Mutation], start_ts: u64) -> Result<()> {
     let (mutations, primary) = (mutations.to_vec(), Bytes::from_static(b"a"));
     let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0 };
-    let refused = wait(kv.run(&Context::default(), prewrite))?;
-    assert_eq!(refused, []);
+    let rejected = wait(kv.run(&Context::default(), prewrite))?;
+    assert_eq!(rejected, []);
     Ok(())
 }
 
@@ -112,7 +112,7 @@ fn shown(rows: &[Row]) -> Vec<String> {
 }
 
 #[test]
-fn a_key_outside_of_the_region_is_refused_by_every_command() {
+fn a_key_outside_of_the_region_is_rejected_by_every_command() {
     let (_, kv) = regions();
     let region = Context::default();
     // As raw bytes, "l" and the longer keys are also before the border. Only "z" is in the region.

@@ -179,7 +179,7 @@ fn waiting() -> (Subject, Arc<dyn Engine>) {
 }
 
 #[test]
-fn a_write_that_was_computed_in_another_term_is_refused() {
+fn a_write_that_was_computed_in_another_term_is_rejected() {
     let (subject, _) = waiting();
     let reader = subject.wait(subject.storage.snapshot(&subject.region)).unwrap();
     let stamp = reader.stamp();
@@ -189,8 +189,8 @@ fn a_write_that_was_computed_in_another_term_is_refused() {
     let mut changes = Changes::blind(put(Cf::Default, b"k", b"v"));
     changes.stamp = stamp;
     changes.stamp.term -= 1;
-    let refused = subject.wait(subject.storage.write(&subject.region, changes)).unwrap_err();
-    let Error::Region(error) = refused else { panic!("{refused}") };
+    let rejected = subject.wait(subject.storage.write(&subject.region, changes)).unwrap_err();
+    let Error::Region(error) = rejected else { panic!("{rejected}") };
     assert!(matches!(*error, RegionError::Busy(_)), "certainly not written: {error}");
 
     let mut changes = Changes::blind(put(Cf::Default, b"k", b"v"));

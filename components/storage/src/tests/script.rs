@@ -152,16 +152,16 @@ impl Script {
                 let named = client.buffer.iter().filter(|mutation| keys.contains(mutation.key()));
                 let mutations = named.cloned().collect();
                 let prewrite = Prewrite { mutations, primary, start_ts, ttl };
-                let refused = match wait(self.kv.run(&region, prewrite)) {
-                    Ok(refused) => refused,
-                    Err(error) => return Ok(refusal(&error)),
+                let rejected = match wait(self.kv.run(&region, prewrite)) {
+                    Ok(rejected) => rejected,
+                    Err(error) => return Ok(rejection(&error)),
                 };
-                if refused.is_empty() {
+                if rejected.is_empty() {
                     return Ok("locked\n".to_owned());
                 }
                 let mut output = String::new();
-                for error in &refused {
-                    writeln!(output, "refused: {}", key_error(error))?;
+                for error in &rejected {
+                    writeln!(output, "rejected: {}", key_error(error))?;
                 }
                 Ok(output)
             }
@@ -197,7 +197,7 @@ impl Script {
                 let primary = text(args.next_pos().ok_or("which key?")?);
                 match self.check(primary, lock_ts, current_ts) {
                     Ok(status) => Ok(format!("{}\n", status_text(status))),
-                    Err(error) => Ok(refusal(&error)),
+                    Err(error) => Ok(rejection(&error)),
                 }
             }
             "resolve" => {
@@ -220,7 +220,7 @@ impl Script {
         match wait(self.kv.read(&Context::default(), Get { key: text(key), version })) {
             Ok(None) => format!("{key}: none\n"),
             Ok(Some(value)) => format!("{key} = {}\n", show(&value)),
-            Err(error) => refusal(&error),
+            Err(error) => rejection(&error),
         }
     }
 
@@ -234,7 +234,7 @@ impl Script {
         let scan = Scan { start, limit, version, direction };
         match wait(self.kv.read(&Context::default(), scan)) {
             Ok(rows) => Ok(rows.iter().map(row_text).collect()),
-            Err(error) => Ok(refusal(&error)),
+            Err(error) => Ok(rejection(&error)),
         }
     }
 
@@ -280,7 +280,7 @@ impl Script {
             "safe-point" => Ok(format!("{}\n", stamp(wait(self.kv.raise_safe_point(ts))?))),
             _ => match wait(self.kv.collect_garbage(&region, ts)) {
                 Ok(removed) => Ok(format!("{removed} records\n")),
-                Err(error) => Ok(refusal(&error)),
+                Err(error) => Ok(rejection(&error)),
             },
         }
     }
@@ -359,16 +359,16 @@ fn status_text(status: TxnStatus) -> String {
 fn done(what: &str, result: crate::Result<()>) -> String {
     match result {
         Ok(()) => format!("{what}\n"),
-        Err(error) => refusal(&error),
+        Err(error) => rejection(&error),
     }
 }
 
 /// Returns the text of an error for a client. Other errors fail the script.
-fn refusal(error: &StorageError) -> String {
+fn rejection(error: &StorageError) -> String {
     match error.as_key_error() {
         Some(KeyError::Locked(locked)) => row_text(&Row::Locked(locked.clone())),
-        Some(error) => format!("refused: {}\n", key_error(error)),
-        None => format!("refused: {error}\n"),
+        Some(error) => format!("rejected: {}\n", key_error(error)),
+        None => format!("rejected: {error}\n"),
     }
 }
 

@@ -186,7 +186,7 @@ fn of_ten_thousand_requests_for_one_key_a_limited_number_waits() {
     assert_eq!(kv.lock_waiters(), 0);
 }
 
-/// A region that can begin to refuse all requests.
+/// A region that can begin to reject all requests.
 struct Changing(Standalone, Mutex<Option<RegionError>>);
 
 impl Wrapper for Changing {

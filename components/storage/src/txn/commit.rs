@@ -77,7 +77,7 @@ impl Commit {
         holder_ts: Option<u64>,
     ) -> Result<()> {
         let start_ts = self.start_ts;
-        let refused = match (own_record(view, txn, key)?, holder_ts) {
+        let rejected = match (own_record(view, txn, key)?, holder_ts) {
             (Some((Write { kind: WriteKind::Rollback, .. }, _)), _) => {
                 KeyError::Retryable(Retryable::RolledBack { start_ts })
             }
@@ -94,7 +94,7 @@ impl Commit {
                 return Ok(());
             }
         };
-        Err(refused.into())
+        Err(rejected.into())
     }
 }
 

@@ -6,7 +6,7 @@
 //! ```text
 //!   records of a key, safe point 20            why
 //!    31  put(30)        stays                  newer than the safe point
-//!    19  rollback(19)   goes                   prewrites at 19 are refused from now on
+//!    19  rollback(19)   goes                   prewrites at 19 are rejected from now on
 //!    18  put(17)        stays                  the newest value at the safe point
 //!    12  lock(11)       goes                   no reader looks at it
 //!     9  put(8)         goes, with its value   covered by 18
@@ -21,7 +21,7 @@
 //!    the primary key decides about a transaction. If it were deleted first, the other locks would
 //!    be rolled back although the transaction is committed. An old transaction that locks a key
 //!    later also commits later, so its record stays.
-//! 2. The store has raised its safe point. From then on it refuses older reads, and prewrites at or
+//! 2. The store has raised its safe point. From then on it rejects older reads, and prewrites at or
 //!    below the safe point.
 //!
 //! If a client checks the status of a transaction after its records were deleted, it gets the

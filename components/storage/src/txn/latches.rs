@@ -18,7 +18,7 @@
 //!   in every queue that contains both.
 //! - *Asynchronous*: a waiting command is a [`Future`], which blocks no thread. If it is dropped, the
 //!   command leaves its queues.
-//! - *Limited*: if too many commands wait, the next one is refused as busy.
+//! - *Limited*: if too many commands wait, the next one is rejected as busy.
 //!
 //! Latches are only in memory, and are not part of the data. They do not protect against other
 //! stores; the stamp of a write does that.
@@ -98,7 +98,7 @@ impl Latches {
         Ok(Acquire(Some(LatchGuard { latches: Arc::clone(self), command, blind: None })))
     }
 
-    /// Waits for the commands with keys in a range. Later ones are refused as busy. Ranges may overlap each other.
+    /// Waits for the commands with keys in a range. Later ones are rejected as busy. Ranges may overlap each other.
     pub fn acquire_range(self: &Arc<Self>, start: &Bytes, end: &Bytes) -> Acquire {
         let (mut queues, range) = (self.lock(), KeyRange::new(start, end));
         let keys = queues.by_key.keys().filter(|key| range.contains(key)).cloned().collect();

@@ -6,7 +6,7 @@
 //! written keys is the *primary key*. Then:
 //!
 //! ```text
-//!   prewrite   lock every key and keep its value        refused if another lock is there, or a
+//!   prewrite   lock every key and keep its value        rejected if another lock is there, or a
 //!                                                       commit at or after the start
 //!   ---        take a commit timestamp
 //!   commit     turn the primary's lock into a record    the one write that decides everything
@@ -110,7 +110,7 @@ impl View<'_> {
     }
 }
 
-/// Refuses the maximum timestamp for writes. Clients use it to read the newest version, so no
+/// Rejects the maximum timestamp for writes. Clients use it to read the newest version, so no
 /// transaction has it. A record with this timestamp would be newer than all later ones, and GC
 /// would never delete it.
 pub(crate) fn check_write_ts(ts: u64) -> Result<()> {

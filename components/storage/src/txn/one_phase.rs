@@ -61,7 +61,7 @@ pub enum Prewritten {
         commit_ts: u64,
     },
     /// Keys have conflicts, and this request has written nothing.
-    Refused(Vec<KeyError>),
+    Rejected(Vec<KeyError>),
 }
 
 /// A prewrite, with what it needs for a commit.
@@ -94,8 +94,8 @@ impl Command for FullPrewrite<'_> {
             Checked::Committed(commit_ts) => {
                 return Ok(Outcome::unchanged(Prewritten::Committed { commit_ts }));
             }
-            Checked::Refused(refused) => {
-                return Ok(Outcome::unchanged(Prewritten::Refused(refused)));
+            Checked::Rejected(rejected) => {
+                return Ok(Outcome::unchanged(Prewritten::Rejected(rejected)));
             }
         };
         // If an earlier copy of the request was declined, its client may be in the second phase.
@@ -116,7 +116,7 @@ impl Command for FullPrewrite<'_> {
     }
 
     fn unlocks(&self, answer: &Prewritten) -> Option<u64> {
-        (!matches!(answer, Prewritten::Refused(_))).then_some(self.prewrite.start_ts)
+        (!matches!(answer, Prewritten::Rejected(_))).then_some(self.prewrite.start_ts)
     }
 }
 

@@ -23,7 +23,7 @@ use crate::yield_now::YieldNow;
 
 /// The size at which the response with conflicts is full. The client resolves these locks and tries
 /// again, so it finds the other conflicts later.
-pub const REFUSAL_BYTES_MAX: usize = 64 << 10;
+pub const REJECTION_BYTES_MAX: usize = 64 << 10;
 
 /// Locks keys for a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,7 +121,7 @@ impl Command for Prewrite {
                 Outcome { writes: self.lock(view, &free).await?, answer: vec![] }
             }
             Checked::Committed(_) => Outcome::unchanged(vec![]),
-            Checked::Refused(refused) => Outcome::unchanged(refused),
+            Checked::Rejected(rejected) => Outcome::unchanged(rejected),
         })
     }
 }
@@ -132,7 +132,7 @@ pub(super) enum Checked<'a> {
     Free(Vec<(&'a Mutation, u64)>),
     /// The request is a repetition, and the transaction is committed at this timestamp.
     Committed(u64),
-    Refused(Vec<KeyError>),
+    Rejected(Vec<KeyError>),
 }
 
 /// The result of checking a key for conflicts.
@@ -142,7 +142,7 @@ enum KeyState {
     /// An earlier copy of this request has already locked the key.
     Duplicate,
     /// The key has a lock of another transaction, or a write conflict.
-    Refused(KeyError),
+    Rejected(KeyError),
 }
 
 impl Prewrite {
@@ -156,26 +156,26 @@ impl Prewrite {
             // GC may have deleted the rollback record of the transaction, so the prewrite could
             // bring the transaction back.
             let safe_point = view.safe_point;
-            let refused = KeyError::Abort(Abort::BelowSafePoint { ts, safe_point });
-            return Ok(Checked::Refused(vec![refused]));
+            let rejected = KeyError::Abort(Abort::BelowSafePoint { ts, safe_point });
+            return Ok(Checked::Rejected(vec![rejected]));
         }
         let mut txn = MvccTxn::new(view.reader, ts);
-        let (mut free, mut refused) = (Vec::new(), Vec::new());
+        let (mut free, mut rejected) = (Vec::new(), Vec::new());
         let mut size = ResponseSize::new(&view.limits, view.budget);
         for (count, mutation) in (1..).zip(&self.mutations) {
             if count % KEYS_PER_TURN == 0 {
                 YieldNow::default().await;
             }
             // The locks of other transactions can be much larger than the request.
-            if size.bytes() >= REFUSAL_BYTES_MAX {
-                util::mark!("a refused prewrite does not report all conflicts");
+            if size.bytes() >= REJECTION_BYTES_MAX {
+                util::mark!("a rejected prewrite does not report all conflicts");
                 break;
             }
             view.reader.check(&encode_user_key(mutation.key()))?;
             match self.check_conflict(view, &mut txn, mutation, locking)? {
                 KeyState::Free(ttl) => free.push((mutation, ttl)),
                 KeyState::Duplicate => {}
-                KeyState::Refused(error) => {
+                KeyState::Rejected(error) => {
                     // The obstacle may be the transaction's own commit, or may have come after it.
                     if let Some((write, commit_ts)) = txn.current_write(mutation.key())?
                         && write.kind != WriteKind::Rollback
@@ -185,11 +185,11 @@ impl Prewrite {
                     }
                     let (key, primary) = error.keys();
                     size.add(key, primary)?;
-                    refused.push(error);
+                    rejected.push(error);
                 }
             }
         }
-        Ok(if refused.is_empty() { Checked::Free(free) } else { Checked::Refused(refused) })
+        Ok(if rejected.is_empty() { Checked::Free(free) } else { Checked::Rejected(rejected) })
     }
 
     fn check_conflict(
@@ -205,7 +205,7 @@ impl Prewrite {
         }
         let admitted = match locking.admit(view, self, key) {
             Ok(admitted) => admitted,
-            Err(error) => return Ok(KeyState::Refused(error)),
+            Err(error) => return Ok(KeyState::Rejected(error)),
         };
         let check = |write, ts| {
             if admitted.has_seen(self.start_ts, write, ts) {
@@ -216,12 +216,12 @@ impl Prewrite {
         if let Some(conflict_ts) = txn.reader().walk(key, TS_MAX, check)?.flatten() {
             let (key, primary) = (key.clone(), self.primary.clone());
             let conflict = Conflict { start_ts: self.start_ts, conflict_ts, key, primary };
-            return Ok(KeyState::Refused(KeyError::Conflict(conflict)));
+            return Ok(KeyState::Rejected(KeyError::Conflict(conflict)));
         }
         if matches!(mutation, Mutation::Insert(..) | Mutation::CheckNotExists(_))
             && txn.reader().value(key, TS_MAX)?.is_some()
         {
-            return Ok(KeyState::Refused(KeyError::AlreadyExists { key: key.clone() }));
+            return Ok(KeyState::Rejected(KeyError::AlreadyExists { key: key.clone() }));
         }
         Ok(KeyState::Free(admitted.ttl))
     }
@@ -232,7 +232,7 @@ impl Prewrite {
         if lock.ts == self.start_ts {
             return Ok(Some(KeyState::Duplicate));
         }
-        Ok(Some(KeyState::Refused(KeyError::Locked(Locked { key: key.clone(), lock }))))
+        Ok(Some(KeyState::Rejected(KeyError::Locked(Locked { key: key.clone(), lock }))))
     }
 
     /// Checks one record of a key, which has the timestamp `ts`. The caller starts with the newest one. Breaks with the

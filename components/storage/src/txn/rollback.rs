@@ -70,8 +70,8 @@ impl Command for Rollback {
                 Some((Write { kind: WriteKind::Rollback, .. }, _)) => {}
                 Some((_, commit_ts)) => {
                     let start_ts = self.start_ts;
-                    let refused = KeyError::Abort(Abort::Committed { start_ts, commit_ts });
-                    return Err(refused.into());
+                    let rejected = KeyError::Abort(Abort::Committed { start_ts, commit_ts });
+                    return Err(rejected.into());
                 }
                 None => put_rollback(&mut txn, key)?,
             }

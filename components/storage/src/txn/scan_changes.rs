@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Garbage collection deletes the record of a delete, and later nothing shows that the key existed. Therefore the store
-//! refuses the request if the safe point is after `since`. All later records still exist.
+//! rejects the request if the safe point is after `since`. All later records still exist.
 //!
 //! The search reads a limited number of keys. Its result says where the next request continues.
 

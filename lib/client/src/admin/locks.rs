@@ -95,7 +95,7 @@ impl Admin {
             ResolveLockRequest { start_version, commit_version, ..ResolveLockRequest::default() };
         let Some(error) = self.send_to(key, request).await?.0.error else { return Ok(()) };
         let text = format!("the transaction {start_version}: {}{}", error.abort, error.retryable);
-        Err(Error::unsent(OPERATION, Cause::Refused(text)))
+        Err(Error::unsent(OPERATION, Cause::Rejected(text)))
     }
 
     async fn send_to<R: Rpc>(&self, key: Bytes, request: R) -> Result<(R::Response, Arc<Region>)> {

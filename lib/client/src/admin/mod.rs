@@ -304,7 +304,7 @@ fn error(operation: &'static str, target: impl Into<String>, failure: &Failure) 
     let cause = match failure {
         Failure::RegionNotFound => Cause::NotFound(failure.to_string()),
         Failure::Damaged(_) => Cause::Damaged,
-        Failure::Refused(text) => Cause::Refused(text.clone()),
+        Failure::Rejected(text) => Cause::Rejected(text.clone()),
         Failure::NotLeader { .. }
         | Failure::KeyNotInRegion
         | Failure::EpochNotMatch { .. }

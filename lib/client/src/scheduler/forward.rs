@@ -44,7 +44,7 @@ impl SchedulerClient {
             self.members.forget(&leader).await;
             return response;
         }
-        // A follower accepts a stream of timestamps, and refuses it only in the trailers.
+        // A follower accepts a stream of timestamps, and rejects it only in the trailers.
         let members = Arc::clone(&self.members);
         let mut leader = Some(leader);
         response.map(|body| {

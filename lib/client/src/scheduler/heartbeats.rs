@@ -5,7 +5,7 @@
 //! responses.
 //!
 //! A heartbeat is soon followed by a newer one, so it may be lost. If the queue is full, the heartbeat is
-//! refused. If the stream breaks, the heartbeats in flight are lost.
+//! rejected. If the stream breaks, the heartbeats in flight are lost.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::{describe, is_foreign};
 use crate::backoff::{Backoff, Reason};
 use crate::error::{Attempts, Cause, Error, Result};
 
-/// Size of the queue. Further heartbeats are refused.
+/// Size of the queue. Further heartbeats are rejected.
 const QUEUE_MAX: usize = 4096;
 
 /// Maximum number of heartbeats between the queue and the transport.
@@ -34,7 +34,7 @@ pub struct RegionHeartbeats {
     reports: mpsc::Sender<RegionHeartbeatRequest>,
 }
 
-/// The queue is full, and the heartbeat was refused.
+/// The queue is full, and the heartbeat was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many reports wait for the scheduler")]
 pub struct QueueFull;

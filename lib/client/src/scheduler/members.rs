@@ -5,7 +5,7 @@
 //! a call fails. Then it searches again, first at the addresses that the members have reported, because
 //! members may change.
 //!
-//! The first response contains the cluster id. Every later request contains this id, and the client refuses
+//! The first response contains the cluster id. Every later request contains this id, and the client rejects
 //! schedulers of other clusters.
 
 use std::sync::{Arc, OnceLock};
@@ -140,7 +140,7 @@ impl Members {
         *self.advertised.lock() = addresses(&answer);
 
         let leader = answer.leader.ok_or_else(|| unknown("it knows no leader".to_owned()))?;
-        let mut refused = "the leader has no address".to_owned();
+        let mut rejected = "the leader has no address".to_owned();
         for address in leader.client_urls.iter().take(MEMBERS_MAX) {
             let connected = match url(address) {
                 Ok(url) if url == member => Ok((channel.clone(), url)),
@@ -154,10 +154,10 @@ impl Members {
                     let (stub, number) = (Stub::new(channel.clone()), known.found);
                     return Ok(Leader { stub, extension, channel, header, url, number });
                 }
-                Err(error) => refused = format!("the leader at {address}: {error}"),
+                Err(error) => rejected = format!("the leader at {address}: {error}"),
             }
         }
-        Err(unknown(refused))
+        Err(unknown(rejected))
     }
 
     /// Returns the cluster id of a member, or an error if the member belongs to another cluster.

@@ -229,7 +229,7 @@ fn header_error(header: Option<&ResponseHeader>) -> Option<Cause> {
         Ok(ErrorType::StoreOutdated) => Some(Cause::Outdated(message())),
         Ok(ErrorType::RegionNotFound) => Some(Cause::NotFound(message())),
         Ok(ErrorType::Unknown | ErrorType::IncompatibleVersion) | Err(_) => {
-            Some(Cause::Refused(message()))
+            Some(Cause::Rejected(message()))
         }
     }
 }
@@ -255,11 +255,11 @@ fn final_cause(status: &Status) -> Option<Cause> {
         | Code::OutOfRange
         | Code::Unimplemented
         | Code::DataLoss
-        | Code::Unauthenticated => Some(Cause::Refused(message)),
+        | Code::Unauthenticated => Some(Cause::Rejected(message)),
     }
 }
 
-/// Returns whether the scheduler has refused the cluster id. It has no other sign than this text.
+/// Returns whether the scheduler has rejected the cluster id. It has no other sign than this text.
 fn is_foreign(message: &str) -> bool {
     message.contains("mismatch cluster id")
 }
@@ -292,10 +292,10 @@ mod tests {
         assert_eq!(of(ErrorType::AlreadyBootstrapped), Some(Cause::AlreadyBootstrapped));
         assert_eq!(of(ErrorType::StoreTombstone), Some(Cause::Tombstone("why".to_owned())));
         assert_eq!(of(ErrorType::RegionNotFound), Some(Cause::NotFound("why".to_owned())));
-        let refused = Some(Cause::Refused("why".to_owned()));
-        assert_eq!(of(ErrorType::Unknown), refused);
-        assert_eq!(of(ErrorType::IncompatibleVersion), refused);
-        assert_eq!(header_error(Some(&header(99))), refused, "one that is not known yet");
+        let rejected = Some(Cause::Rejected("why".to_owned()));
+        assert_eq!(of(ErrorType::Unknown), rejected);
+        assert_eq!(of(ErrorType::IncompatibleVersion), rejected);
+        assert_eq!(header_error(Some(&header(99))), rejected, "one that is not known yet");
     }
 
     /// Checks all status codes.
@@ -319,6 +319,6 @@ mod tests {
         let foreign = final_cause(&Status::failed_precondition(text));
         assert_eq!(foreign, Some(Cause::ForeignCluster(text.to_owned())));
         let other = final_cause(&Status::failed_precondition("too early"));
-        assert_eq!(other, Some(Cause::Refused("too early".to_owned())));
+        assert_eq!(other, Some(Cause::Rejected("too early".to_owned())));
     }
 }

@@ -66,7 +66,7 @@ impl Timestamps {
     /// Returns the next timestamp. The caller sets the timeout.
     pub(crate) async fn next(&self) -> Result<Timestamp, Cause> {
         let (sender, receiver) = oneshot::channel();
-        let gone = || Cause::Refused("the source of timestamps has ended".to_owned());
+        let gone = || Cause::Rejected("the source of timestamps has ended".to_owned());
         // If the queue is full, the caller waits.
         self.callers.send(sender).await.map_err(|_| gone())?;
         receiver.await.map_err(|_| gone())?

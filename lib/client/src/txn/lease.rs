@@ -3,7 +3,7 @@
 //! A client has at most one hold of the safe point, just before its oldest transaction. A task looks at the open
 //! transactions once a second, and holds only those that it sees twice. So short transactions cost no call.
 //!
-//! No transaction depends on the hold for its correctness: stores refuse reads and prewrites below the safe point.
+//! No transaction depends on the hold for its correctness: stores reject reads and prewrites below the safe point.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -41,7 +41,7 @@ impl Leases {
         let newest = self.open.last_key_value().map_or(0, |(start, _)| *start);
         let seen = std::mem::replace(&mut self.seen, newest);
         let oldest = *self.open.keys().find(|start| **start > safe_point)?;
-        // Stores refuse a prewrite at the safe point itself.
+        // Stores reject a prewrite at the safe point itself.
         (oldest <= seen).then_some(oldest - 1)
     }
 }

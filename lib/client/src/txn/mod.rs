@@ -62,7 +62,7 @@ use self::lease::Lease;
 use self::pessimistic::Locks;
 pub use self::phase::batch_len;
 pub use self::snapshot::Snapshot;
-pub(crate) use self::snapshot::is_refused;
+pub(crate) use self::snapshot::is_rejected;
 use crate::environment::{Environment, Network};
 use crate::error::{Cause, Error, Result};
 use crate::into_bytes::{IntoBytes, prefix_end};

@@ -6,7 +6,7 @@
 //! ```text
 //!   attempt 1 ──────────── delayed ─────────────────────────► would commit
 //!   attempt 2 ──► "locked by another transaction"
-//!   check the status ──► committed, or a rollback record that refuses attempt 1
+//!   check the status ──► committed, or a rollback record that rejects attempt 1
 //! ```
 
 use std::pin::pin;
@@ -122,7 +122,7 @@ impl<E: Environment> Committer<E> {
             return None;
         }
         if status.commit_version == 0 {
-            // If garbage collection may have removed the commit record, the store refuses this read.
+            // If garbage collection may have removed the commit record, the store rejects this read.
             let get = GetRequest { context: None, key: primary.clone(), version: start_ts };
             let (read, _) = requests.send(&mut operation, &key, &get).await.ok()?;
             if read.error.is_some_and(|error| error.locked.is_none()) {

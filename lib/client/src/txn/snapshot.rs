@@ -157,7 +157,7 @@ impl<E: Environment> Snapshot<E> {
         let Some(response) = self.requests.try_read(operation, &route, &request).await? else {
             return Ok(Vec::new());
         };
-        if is_refused(&response.pairs) && scan.shrink(page) {
+        if is_rejected(&response.pairs) && scan.shrink(page) {
             return Ok(Vec::new());
         }
         let is_full = response.pairs.len() >= page as usize;
@@ -218,10 +218,11 @@ impl<E: Environment> Snapshot<E> {
     }
 }
 
-/// Returns whether the store refused the page. The response has no other field for this error than its pairs.
-pub(crate) fn is_refused(page: &[KvPair]) -> bool {
-    let refusal = |pair: &KvPair| pair.error.as_ref().is_some_and(|error| !error.abort.is_empty());
-    page.first().is_some_and(refusal)
+/// Returns whether the store rejected the page. The response has no other field for this error than its pairs.
+pub(crate) fn is_rejected(page: &[KvPair]) -> bool {
+    let rejection =
+        |pair: &KvPair| pair.error.as_ref().is_some_and(|error| !error.abort.is_empty());
+    page.first().is_some_and(rejection)
 }
 
 /// Returns the key of a pair, which may be locked.

@@ -86,7 +86,7 @@ async fn without_batches_the_client_opens_no_stream() {
 
 #[tokio::test]
 async fn after_a_broken_stream_a_put_is_undetermined_and_a_get_is_repeated() {
-    for ending in [Ending::Broken, Ending::Refused, Ending::Nonsense] {
+    for ending in [Ending::Broken, Ending::Rejected, Ending::Nonsense] {
         let world = World::start(1).await;
         let client = world.client().await;
         client.raw().put("k", "old").await.unwrap();

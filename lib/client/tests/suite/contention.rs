@@ -118,11 +118,11 @@ async fn everybody_sees_changes_in_the_same_order() {
 enum Outcome {
     Taken(u64),
     /// The function did not like the number.
-    Refused,
+    Rejected,
     Unknown,
 }
 
-/// Takes a number, and writes it under the caller's name. Some functions refuse some numbers, some are slow, and some
+/// Takes a number, and writes it under the caller's name. Some functions reject some numbers, some are slow, and some
 /// callers stop waiting.
 async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
     let before = count(client).await;
@@ -146,13 +146,13 @@ async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
         }
         Ok(Err(error)) if error.is_undetermined() => Outcome::Unknown,
         Ok(Err(error)) => {
-            let refused = error.to_string();
-            let refused =
-                refused.strip_prefix("cannot commit: ").and_then(|text| text.parse().ok());
-            let refused: u64 = refused.expect("the function refuses a number");
+            let rejected = error.to_string();
+            let rejected =
+                rejected.strip_prefix("cannot commit: ").and_then(|text| text.parse().ok());
+            let rejected: u64 = rejected.expect("the function rejects a number");
             let now = count(client).await;
-            assert!(now + 1 >= refused, "{name} refused {refused}, but the counter is {now}");
-            Outcome::Refused
+            assert!(now + 1 >= rejected, "{name} rejected {rejected}, but the counter is {now}");
+            Outcome::Rejected
         }
         Err(_) => Outcome::Unknown,
     }
@@ -185,7 +185,7 @@ async fn each_number_is_taken_once_whatever_happens() {
     let mut numbers: Vec<u64> = written.iter().map(|(_, value)| number(Some(value))).collect();
     numbers.sort_unstable();
     assert!(numbers.iter().copied().eq(1..=count(client).await), "each once: {numbers:?}");
-    let (mut taken, mut refused) = (0, 0);
+    let (mut taken, mut rejected) = (0, 0);
     for (name, outcome) in &outcomes {
         let found = snapshot.get(name.clone()).await.unwrap();
         match outcome {
@@ -193,12 +193,12 @@ async fn each_number_is_taken_once_whatever_happens() {
                 assert_eq!(number(found.as_ref()), *next, "{name}");
                 taken += 1;
             }
-            Outcome::Refused => {
-                assert_eq!(found, None, "{name} has refused its number");
-                refused += 1;
+            Outcome::Rejected => {
+                assert_eq!(found, None, "{name} has rejected its number");
+                rejected += 1;
             }
             Outcome::Unknown => {}
         }
     }
-    assert!(taken > 96 && refused > 4, "{taken} taken, {refused} refused");
+    assert!(taken > 96 && rejected > 4, "{taken} taken, {rejected} rejected");
 }

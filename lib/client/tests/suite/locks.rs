@@ -81,7 +81,7 @@ async fn a_commit_does_not_wait_for_a_pessimistic_lock_and_a_drop_releases_it() 
     }
     drop(holder);
     no_lock_is_left(&world).await;
-    assert_eq!(world.count("kv_batch_rollback"), 0, "a refused commit has written nothing");
+    assert_eq!(world.count("kv_batch_rollback"), 0, "a rejected commit has written nothing");
 }
 
 #[tokio::test]

@@ -34,7 +34,7 @@ pub(crate) struct Model {
     released: BTreeSet<u64>,
     /// A new timestamp for the current request.
     pub(crate) now: u64,
-    /// Gets before this timestamp are refused.
+    /// Gets before this timestamp are rejected.
     pub(crate) safe_point: u64,
     pub(crate) declines_one_phase: bool,
     /// The error of each compare-and-swap, which is executed all the same.

@@ -72,14 +72,14 @@ async fn a_scan_of_large_values_reduces_its_page_size() {
     // A single pair always fits into a response, so the client stops here.
     world.state().model.answer_bytes = Some(10);
     let error = client.raw().scan("", "", 100).await.unwrap_err();
-    assert!(matches!(error.cause(), Cause::Refused(_)), "{error}");
+    assert!(matches!(error.cause(), Cause::Rejected(_)), "{error}");
 }
 
 #[tokio::test]
 async fn invalid_requests_are_not_sent() {
     let world = World::start(1).await;
     let raw = world.client().await.raw();
-    let refused = [
+    let rejected = [
         raw.put("", "v").await,
         raw.put(vec![b'k'; 8193], "v").await,
         raw.put("k", vec![0; (6 << 20) + 1]).await,
@@ -87,7 +87,7 @@ async fn invalid_requests_are_not_sent() {
         raw.delete("").await,
         raw.get("").await.map(drop),
     ];
-    for error in refused.map(Result::unwrap_err) {
+    for error in rejected.map(Result::unwrap_err) {
         assert!(matches!(error.cause(), Cause::Invalid(_)), "{error}");
         assert!(!error.is_retryable() && !error.is_undetermined());
     }

@@ -166,11 +166,11 @@ async fn a_timeout_returns_the_attempts() {
     }
     let addr = scheduler.gate.addr().to_string();
     let config = Config { scheduler_total: patience, ..config() };
-    let refused = SchedulerClient::connect(&[&addr], config.clone(), Rng::new(1)).await;
-    let error = refused.err().expect("the gate is closed");
+    let rejected = SchedulerClient::connect(&[&addr], config.clone(), Rng::new(1)).await;
+    let error = rejected.err().expect("the gate is closed");
     assert!(error.is_retryable() && error.attempts().count() > 1, "{error}");
-    let refused = SchedulerClient::connect(&["nowhere"], config, Rng::new(1)).await;
-    assert!(matches!(refused.err().expect("no port").cause(), Cause::Invalid(_)));
+    let rejected = SchedulerClient::connect(&["nowhere"], config, Rng::new(1)).await;
+    assert!(matches!(rejected.err().expect("no port").cause(), Cause::Invalid(_)));
 }
 
 #[tokio::test]

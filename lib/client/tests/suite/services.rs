@@ -70,7 +70,7 @@ macro_rules! arms {
                     self.world.arrive(stringify!($name), self.id, $it.context.as_ref(), &keys);
                 let mut response = <$response>::default();
                 match arrived.await? {
-                    Arrival::Refused(error) => response.region_error = Some(error),
+                    Arrival::Rejected(error) => response.region_error = Some(error),
                     Arrival::Serve { region, loses_answer } => {
                         for _ in 0..100 {
                             response = {

@@ -21,7 +21,7 @@ pub(crate) enum Ending {
     /// With an error for a broken connection.
     Broken,
     /// With a status that would mean for a unary call that it was not executed.
-    Refused,
+    Rejected,
     /// Because the stores are stopping.
     Closing,
     /// After a response to a request that does not exist.
@@ -91,7 +91,7 @@ async fn talk(
                         let _ = answers.send(Err(Status::unavailable("the stream broke"))).await;
                         return;
                     }
-                    Ending::Refused => {
+                    Ending::Rejected => {
                         let _ = answers.send(Err(Status::invalid_argument("no batch"))).await;
                         return;
                     }

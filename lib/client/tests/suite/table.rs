@@ -14,19 +14,19 @@ use crate::world::{Fault, World, impatient, soon_tired};
 enum Outcome {
     Done,
     Undetermined,
-    Refused,
+    Rejected,
 }
 
-use Outcome::{Done, Refused, Undetermined};
+use Outcome::{Done, Rejected, Undetermined};
 
 fn outcome<T>(result: &Result<T, Error>) -> Outcome {
     match result {
         Ok(_) => Done,
         Err(error) if error.is_undetermined() => Undetermined,
         Err(error) => {
-            assert!(matches!(error.cause(), Cause::Refused(_)), "{error}");
+            assert!(matches!(error.cause(), Cause::Rejected(_)), "{error}");
             assert!(error.attempts().count() > 0, "{error}");
-            Refused
+            Rejected
         }
     }
 }
@@ -42,8 +42,8 @@ struct Row {
     stores: usize,
 }
 
-fn refuse(error: errorpb::Error) -> Fault {
-    Fault::Refuse(error.into())
+fn reject(error: errorpb::Error) -> Fault {
+    Fault::Reject(error.into())
 }
 
 fn rows() -> Vec<Row> {
@@ -51,7 +51,7 @@ fn rows() -> Vec<Row> {
     let second = Some(Peer { id: 102, store_id: 2 });
     let not_leader = |leader| {
         let not_leader = Some(errorpb::NotLeader { region_id: 1, leader });
-        refuse(errorpb::Error { not_leader, ..empty() })
+        reject(errorpb::Error { not_leader, ..empty() })
     };
     let region_not_found = Some(errorpb::RegionNotFound { region_id: 1 });
     let key_not_in_region = Some(errorpb::KeyNotInRegion::default());
@@ -70,22 +70,22 @@ fn rows() -> Vec<Row> {
     vec![
         row(not_leader(second), (Done, Done), &[1, 2, 1], 0, 1),
         row(not_leader(None), (Done, Done), &[1, 2, 1], 0, 1),
-        row(refuse(errorpb::Error { region_not_found, ..empty() }), (Done, Done), &[1, 1], 1, 0),
-        row(refuse(errorpb::Error { key_not_in_region, ..empty() }), (Done, Done), &[1, 1], 1, 0),
-        row(refuse(errorpb::Error { epoch_not_match, ..empty() }), (Done, Done), &[1, 1], 1, 0),
+        row(reject(errorpb::Error { region_not_found, ..empty() }), (Done, Done), &[1, 1], 1, 0),
+        row(reject(errorpb::Error { key_not_in_region, ..empty() }), (Done, Done), &[1, 1], 1, 0),
+        row(reject(errorpb::Error { epoch_not_match, ..empty() }), (Done, Done), &[1, 1], 1, 0),
         row(
-            refuse(errorpb::Error { stale_command, ..empty() }),
+            reject(errorpb::Error { stale_command, ..empty() }),
             (Done, Undetermined),
             &[1, 1],
             0,
             0,
         ),
-        row(refuse(errorpb::Error { store_not_match, ..empty() }), (Done, Done), &[1, 1], 0, 1),
-        row(refuse(errorpb::Error { message, ..empty() }), (Done, Done), &[1, 1], 0, 0),
+        row(reject(errorpb::Error { store_not_match, ..empty() }), (Done, Done), &[1, 1], 0, 1),
+        row(reject(errorpb::Error { message, ..empty() }), (Done, Done), &[1, 1], 0, 0),
         row(Fault::LoseAnswer, (Done, Undetermined), &[1, 2, 1], 0, 2),
         row(Fault::Fail(Code::Internal), (Done, Undetermined), &[1, 2, 1], 0, 2),
         row(Fault::Silence, (Done, Undetermined), &[1, 2, 1], 0, 2),
-        row(Fault::Fail(Code::InvalidArgument), (Refused, Refused), &[1], 0, 0),
+        row(Fault::Fail(Code::InvalidArgument), (Rejected, Rejected), &[1], 0, 0),
     ]
 }
 
@@ -152,7 +152,7 @@ async fn the_client_learns_about_a_split_from_the_error() {
 }
 
 #[tokio::test]
-async fn after_a_refused_connection_the_client_tries_another_peer() {
+async fn after_a_rejected_connection_the_client_tries_another_peer() {
     let world = World::start(3).await;
     world.freeze_belief();
     world.lead(b"", 2);
@@ -187,7 +187,7 @@ async fn an_outdated_store_does_not_change_the_cache() {
     };
     world.state().calls.clear();
     let error = errorpb::Error { epoch_not_match: Some(behind), ..errorpb::Error::default() };
-    world.fault("raw_get", Fault::Refuse(error.into()));
+    world.fault("raw_get", Fault::Reject(error.into()));
     client.raw().get("a").await.unwrap();
     assert_eq!((world.asked("raw_get"), world.count("get_region")), (vec![1, 1], 0));
 }

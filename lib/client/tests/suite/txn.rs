@@ -38,7 +38,7 @@ pub(crate) async fn no_lock_is_left(world: &World) {
 
 fn busy() -> Fault {
     let error = errorpb::Error { message: "busy".to_owned(), ..errorpb::Error::default() };
-    Fault::Refuse(error.into())
+    Fault::Reject(error.into())
 }
 
 #[tokio::test]
@@ -319,7 +319,7 @@ async fn a_commit_without_a_response_is_repeated() {
     let stale = || {
         let stale_command = Some(errorpb::StaleCommand {});
         let error = errorpb::Error { stale_command, ..errorpb::Error::default() };
-        Fault::Refuse(error.into())
+        Fault::Reject(error.into())
     };
     for fault in [Fault::LoseAnswer, stale(), Fault::Fail(tonic::Code::Internal), Fault::Silence] {
         for (call, declines) in [("kv_prewrite", false), ("kv_prewrite", true), ("kv_commit", true)]
@@ -405,14 +405,14 @@ async fn a_commit_continues_without_its_caller() {
 async fn invalid_writes_are_rejected_before_they_are_buffered() {
     let world = World::start(1).await;
     let mut txn = world.client().await.begin().await.unwrap();
-    let refused = [
+    let rejected = [
         txn.put("", "v"),
         txn.put("k", vec![0; (6 << 20) + 1]),
         txn.delete(vec![b'k'; 8193]),
         txn.lock(""),
         txn.get("").await.map(drop),
     ];
-    for error in refused.map(Result::unwrap_err) {
+    for error in rejected.map(Result::unwrap_err) {
         assert!(matches!(error.cause(), Cause::Invalid(_)), "{error}");
     }
     txn.commit().await.unwrap();

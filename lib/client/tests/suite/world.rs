@@ -29,7 +29,7 @@ use crate::streams::Ending;
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     /// The response has this region error.
-    Refuse(Box<errorpb::Error>),
+    Reject(Box<errorpb::Error>),
     /// The call ends with this status, and is not executed.
     Fail(Code),
     /// The call is executed, and its response is lost.
@@ -192,7 +192,7 @@ impl World {
             }
         };
         let loses_answer = match fault {
-            Some(Fault::Refuse(error)) => return Ok(Arrival::Refused(error)),
+            Some(Fault::Reject(error)) => return Ok(Arrival::Rejected(error)),
             Some(Fault::Fail(code)) => return Err(Status::new(code, "the test wants a failure")),
             Some(Fault::Silence) => std::future::pending().await,
             Some(Fault::Hold) => {
@@ -205,7 +205,7 @@ impl World {
         };
         match self.state().check(store, context, keys) {
             Ok(region) => Ok(Arrival::Serve { region, loses_answer }),
-            Err(error) => Ok(Arrival::Refused(error)),
+            Err(error) => Ok(Arrival::Rejected(error)),
         }
     }
 
@@ -224,7 +224,7 @@ impl World {
 
 /// What the store does with a call.
 pub(crate) enum Arrival {
-    Refused(Box<errorpb::Error>),
+    Rejected(Box<errorpb::Error>),
     /// Serves the call within this encoded range.
     Serve {
         region: (Bytes, Bytes),
@@ -273,7 +273,7 @@ impl State {
             3 => {
                 let stale = Some(errorpb::StaleCommand {});
                 let error = errorpb::Error { stale_command: stale, ..errorpb::Error::default() };
-                return Some(Fault::Refuse(error.into()));
+                return Some(Fault::Reject(error.into()));
             }
             4 => {
                 let mut at = Vec::new();

@@ -9,7 +9,7 @@ use super::encoded;
 use crate::{Error, Result, bytes, number, varint};
 
 /// Checks that a decoder returns the value and does not read the bytes after it, that the announced
-/// size is correct, and that the decoder refuses every proper prefix of the encoding.
+/// size is correct, and that the decoder rejects every proper prefix of the encoding.
 fn comes_back<T: Debug + PartialEq>(
     value: T,
     len: usize,
@@ -21,7 +21,7 @@ fn comes_back<T: Debug + PartialEq>(
     for end in 0..len {
         let mut prefix = &bytes[..end];
         assert_eq!(decode(&mut prefix), Err(Error::Truncated), "{end} of {bytes:x?}");
-        assert_eq!(prefix.len(), end, "a refused input stays");
+        assert_eq!(prefix.len(), end, "a rejected input stays");
     }
     bytes.extend_from_slice(b"rest");
     let mut input = bytes.as_slice();
@@ -45,7 +45,7 @@ fn survives<T>(bytes: &[u8], decode: impl Fn(&mut &[u8]) -> Result<T>) -> Option
     let result = decode(&mut input);
     assert!(bytes.ends_with(input), "what is left is the end of what was given");
     if result.is_err() {
-        assert_eq!(input.len(), bytes.len(), "a refused input stays");
+        assert_eq!(input.len(), bytes.len(), "a rejected input stays");
     }
     result.ok().map(|value| (value, bytes.len() - input.len()))
 }

@@ -1,7 +1,7 @@
-//! Refuses requests that pages of other sites send through the user's browser.
+//! Rejects requests that pages of other sites send through the user's browser.
 //!
 //! A playground has no passwords, so every page that the user visits could otherwise kill its stores. The header `Origin`
-//! names the page; and actions need a header that a foreign page may not set. The guard of the whole gateway refuses pages
+//! names the page; and actions need a header that a foreign page may not set. The guard of the whole gateway rejects pages
 //! that give their own name the address 127.0.0.1.
 
 use axum::extract::Request;

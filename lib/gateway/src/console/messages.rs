@@ -30,7 +30,7 @@ enum Kind {
     /// An answer that says yes.
     Accepted,
     /// An answer that says no.
-    Refused,
+    Rejected,
 }
 
 /// Translates a message of a store.
@@ -54,13 +54,13 @@ pub(super) fn message(from: u64, sent: &SentMessage) -> Message {
         (MsgAppendResponse, false) => {
             (Kind::Accepted, format!("has everything up to entry {index}"))
         }
-        (MsgAppendResponse, true) => (Kind::Refused, format!("does not have entry {index}")),
+        (MsgAppendResponse, true) => (Kind::Rejected, format!("does not have entry {index}")),
         (MsgRequestPreVote, _) => (Kind::Vote, format!("would you vote for me in term {term}?")),
         (MsgRequestVote, _) => (Kind::Vote, format!("vote for me in term {term}")),
         (MsgRequestPreVoteResponse, false) => (Kind::Accepted, "would vote".to_owned()),
         (MsgRequestVoteResponse, false) => (Kind::Accepted, format!("votes in term {term}")),
         (MsgRequestPreVoteResponse | MsgRequestVoteResponse, true) => {
-            (Kind::Refused, "does not vote".to_owned())
+            (Kind::Rejected, "does not vote".to_owned())
         }
         (MsgTimeoutNow | MsgTransferLeader, _) => (Kind::Vote, "become leader now".to_owned()),
         (MsgReadIndex, _) => (Kind::Heartbeat, "asks what is committed, for a read".to_owned()),
@@ -99,9 +99,9 @@ mod tests {
                 Kind::Accepted,
                 "has everything up to entry 40",
             ),
-            (MessageType::MsgAppendResponse, 0, true, Kind::Refused, "does not have entry 40"),
+            (MessageType::MsgAppendResponse, 0, true, Kind::Rejected, "does not have entry 40"),
             (MessageType::MsgRequestVote, 0, false, Kind::Vote, "vote for me in term 7"),
-            (MessageType::MsgRequestVoteResponse, 0, true, Kind::Refused, "does not vote"),
+            (MessageType::MsgRequestVoteResponse, 0, true, Kind::Rejected, "does not vote"),
         ];
         for (message_type, entries, reject, kind, text) in cases {
             let found = message(1, &sent(message_type, entries, reject));

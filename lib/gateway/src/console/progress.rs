@@ -30,7 +30,7 @@ pub(super) async fn probe(admin: &Admin, store: &mut Store, is_late: bool) {
     store.is_unverified = false;
     match timeout(PROBE_MAX, admin.probe(store.id)).await {
         Ok(Ok(response)) => store.is_almost_full = response.is_almost_full,
-        Ok(Err(error)) if matches!(error.cause(), Cause::Refused(_)) => store.is_unverified = true,
+        Ok(Err(error)) if matches!(error.cause(), Cause::Rejected(_)) => store.is_unverified = true,
         Ok(Err(_)) | Err(_) if is_late => store.state = StoreState::Silent,
         Ok(Err(_)) | Err(_) => store.state = StoreState::Stalled,
     }

@@ -1,7 +1,7 @@
 //! A request in progress, and its share of the gateway's memory.
 //!
 //! A request counts the bytes of its body as they arrive, and those of its response until the client has received
-//! them. If the limit is reached, the request is refused, and nothing is written.
+//! them. If the limit is reached, the request is rejected, and nothing is written.
 //!
 //! The size of a value is known only when it has arrived from the store. So each request may need one value more than
 //! the limit allows, and the limit on the number of requests also bounds the memory.

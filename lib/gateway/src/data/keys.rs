@@ -189,7 +189,7 @@ async fn swap(raw: &Raw, key: &Bytes, value: &Bytes, condition: &Condition) -> R
     Err(Problem::new(StatusCode::CONFLICT, "conflict", detail))
 }
 
-/// Refuses the conditions that a raw delete cannot check.
+/// Rejects the conditions that a raw delete cannot check.
 fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
     if !headers.contains_key(IF_MATCH) && !headers.contains_key(IF_NONE_MATCH) {
         return Ok(());

@@ -176,18 +176,18 @@ pub(crate) fn routes(client: Client, config: &Config) -> Router {
     table()
         .into_iter()
         .fold(Router::new(), add)
-        .method_not_allowed_fallback(refuse_method)
-        .route("/v1/{*path}", any(refuse_path))
+        .method_not_allowed_fallback(reject_method)
+        .route("/v1/{*path}", any(reject_path))
         .with_state(Api { client, caller, sessions: Arc::default() })
 }
 
 /// Returns the routes of a port that serves no data.
 pub(crate) fn no_routes() -> Router {
-    let refuse = || async {
+    let reject = || async {
         let detail = "the scheduler serves only the console; start `tinykv-gateway` on another port to read and write keys";
         Problem::new(StatusCode::NOT_FOUND, "no-data", detail)
     };
-    Router::new().route("/v1/{*path}", any(refuse))
+    Router::new().route("/v1/{*path}", any(reject))
 }
 
 /// Returns a response in JSON, whose bytes count as memory in use.
@@ -210,12 +210,12 @@ async fn describe() -> impl IntoResponse {
     ([(CONTENT_TYPE, JSON)], DESCRIBED.as_str())
 }
 
-async fn refuse_method() -> Problem {
+async fn reject_method() -> Problem {
     let detail = "this path does not support the method; /v1/openapi.json lists the methods";
     Problem::new(StatusCode::METHOD_NOT_ALLOWED, "wrong-method", detail)
 }
 
-async fn refuse_path() -> Problem {
+async fn reject_path() -> Problem {
     let detail = "there is nothing at this path; /v1/openapi.json lists the paths";
     Problem::new(StatusCode::NOT_FOUND, "wrong-path", detail)
 }

@@ -170,7 +170,7 @@ impl Sessions {
     }
 
     /// Returns the error of a request for a transaction that is not open.
-    fn refuse(&self, id: &Id) -> Problem {
+    fn reject(&self, id: &Id) -> Problem {
         match self.ended(id) {
             Some(End::Committed(_)) => committed_before(),
             Some(End::Failed(problem)) => problem,
@@ -284,7 +284,7 @@ impl Target {
         let (id, rest) = split(api, uri)?;
         let mut parameters = Parameters::read(uri.query())?;
         let key = key(rest.strip_prefix("keys").unwrap_or_default(), &mut parameters)?;
-        let slot = api.sessions.find(&id).ok_or_else(|| api.sessions.refuse(&id))?;
+        let slot = api.sessions.find(&id).ok_or_else(|| api.sessions.reject(&id))?;
         Ok(Target { id, slot, key, parameters })
     }
 }
@@ -294,7 +294,7 @@ pub(crate) async fn get(api: Api, uri: Uri) -> Result<Response, Problem> {
     let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
     let call = api.start()?;
     let slot = slot.lock().await;
-    let txn = slot.as_ref().ok_or_else(|| api.sessions.refuse(&id))?;
+    let txn = slot.as_ref().ok_or_else(|| api.sessions.reject(&id))?;
     let Some(key) = key else {
         return list::get(&api, &call, Origin::Transaction(txn), parameters).await;
     };
@@ -318,7 +318,7 @@ pub(crate) async fn put(
     api.sessions.note_use(&id);
     let (key, value) = (keep(&api.caller, key)?, keep(&api.caller, value)?);
     let mut slot = slot.lock().await;
-    let txn = slot.as_mut().ok_or_else(|| api.sessions.refuse(&id))?;
+    let txn = slot.as_mut().ok_or_else(|| api.sessions.reject(&id))?;
     condition.require(txn, &key).await?;
     txn.put(key, value)?;
     Ok(StatusCode::NO_CONTENT)
@@ -330,7 +330,7 @@ pub(crate) async fn delete(api: Api, uri: Uri, headers: HeaderMap) -> Result<Sta
     let key = keep(&api.caller, written(key, parameters)?)?;
     let condition = Condition::of_write(&headers)?;
     let mut slot = slot.lock().await;
-    let txn = slot.as_mut().ok_or_else(|| api.sessions.refuse(&id))?;
+    let txn = slot.as_mut().ok_or_else(|| api.sessions.reject(&id))?;
     condition.require(txn, &key).await?;
     txn.delete(key)?;
     Ok(StatusCode::NO_CONTENT)

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_transactions_are_refused() {
+    fn ambiguous_transactions_are_rejected() {
         let cases = [
             ("7", "not a transaction"),
             ("[]", "expected an object"),

@@ -1,4 +1,4 @@
-//! The authority: its files, and what it refuses.
+//! The authority: its files, and what it rejects.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -34,7 +34,7 @@ fn only_the_owner_reads_keys() {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_refused() {
+fn requests_that_make_no_sense_are_rejected() {
     let fixture = Fixture::new();
     let (home, now) = (fixture.home.path(), fixture.clock.wall());
     let empty = tempfile::tempdir().unwrap();

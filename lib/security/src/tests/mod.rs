@@ -2,7 +2,7 @@
 
 mod authority;
 mod fixture;
-mod refusals;
+mod rejections;
 mod rotation;
 mod switching;
 mod tokens;

@@ -26,7 +26,7 @@ fn config(mode: Mode, encrypted: Config) -> Config {
 }
 
 #[tokio::test]
-async fn servers_are_switched_one_by_one_and_only_the_ends_of_the_way_refuse_each_other() {
+async fn servers_are_switched_one_by_one_and_only_the_ends_of_the_way_reject_each_other() {
     let fixture = Fixture::new();
     for server in MODES {
         let running = fixture.serve(&config(server, fixture.store())).await;
@@ -44,7 +44,7 @@ async fn servers_are_switched_one_by_one_and_only_the_ends_of_the_way_refuse_eac
 }
 
 #[tokio::test]
-async fn a_plain_client_reads_why_a_server_refuses_it() {
+async fn a_plain_client_reads_why_a_server_rejects_it() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let error = call(&Security::default(), &server.url(), GET).await.unwrap_err();
@@ -54,7 +54,7 @@ async fn a_plain_client_reads_why_a_server_refuses_it() {
 }
 
 #[tokio::test]
-async fn an_encrypted_client_reads_why_a_plain_server_refuses_it() {
+async fn an_encrypted_client_reads_why_a_plain_server_rejects_it() {
     let fixture = Fixture::new();
     let server = fixture.serve(&Config::default()).await;
     let client = fixture.client_security(&fixture.client(Role::Client));

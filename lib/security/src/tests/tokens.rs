@@ -81,7 +81,7 @@ async fn a_stream_of_requests_ends_when_its_token_is_revoked() {
 }
 
 #[test]
-fn a_file_without_a_token_is_refused() {
+fn a_file_without_a_token_is_rejected() {
     let fixture = Fixture::new();
     for text in ["", "secret", "tinykv_\n1"] {
         let error = open(&fixture, text).unwrap_err();

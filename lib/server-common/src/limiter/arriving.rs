@@ -82,7 +82,7 @@ async fn receive_within(
         }
         deadline.note(part.len());
         request.push(part);
-        // A request with too many parts is refused before the rest of it arrives.
+        // A request with too many parts is rejected before the rest of it arrives.
         if request.bytes().len() > counted_at {
             counted_at = 2 * request.bytes().len();
             let begun = Bytes::copy_from_slice(request.bytes());
@@ -139,7 +139,7 @@ impl Parts {
         self.all.extend_from_slice(&std::mem::take(&mut self.first));
     }
 
-    /// Returns whether the request is longer than any service accepts. Its service refuses the start of it.
+    /// Returns whether the request is longer than any service accepts. Its service rejects the start of it.
     fn is_endless(&self) -> bool {
         message::is_endless(self.bytes())
     }
@@ -329,12 +329,12 @@ mod tests {
         }
         assert_eq!(call.bytes(), 6);
         let body = Body::new(Full::<Bytes>::from("ab"));
-        let refused = receive_within(SHORT, body, &call, policy(), &FLAT).await;
-        assert_eq!(refused.expect_err("one too many").code(), tonic::Code::Aborted);
+        let rejected = receive_within(SHORT, body, &call, policy(), &FLAT).await;
+        assert_eq!(rejected.expect_err("one too many").code(), tonic::Code::Aborted);
     }
 
     #[tokio::test]
-    async fn a_request_with_too_many_parts_is_refused_before_it_is_complete() {
+    async fn a_request_with_too_many_parts_is_rejected_before_it_is_complete() {
         let limiter = Limiter::new(1, 100 << 20);
         let call = limiter.expect_call(None).expect("below the limit");
         let head = iter([Bytes::from_static(&[0, 0, 0xf0, 0, 0])]);

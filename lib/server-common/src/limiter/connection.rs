@@ -200,7 +200,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Returns whether new connections will soon be refused.
+    /// Returns whether new connections will soon be rejected.
     fn is_crowded(&self) -> bool {
         !self.keeps_idle && self.pool.taken() > self.pool.max() / 2
     }
@@ -231,10 +231,10 @@ impl ConnectionPermit {
         let mut unidentified = unidentified.lock();
         if pool.taken() + unidentified.len() >= pool.max() {
             if !unidentified.evict_for(address) {
-                pool.count_refusal();
+                pool.count_rejection();
                 return None;
             }
-            borrowed.count_refusal();
+            borrowed.count_rejection();
         }
         borrowed.force(1, None);
         let (id, evicted) = unidentified.add(address);
@@ -352,7 +352,7 @@ impl Watchdog {
             let connections = &self.permit.limiter.connections;
             // Idle connections make room for new ones. Their clients connect again with the next call.
             if is_stalled || (is_idle && connections.is_crowded()) {
-                connections.pool.count_refusal();
+                connections.pool.count_rejection();
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }
@@ -414,7 +414,7 @@ mod tests {
             poll_fn(|context| idle.check(context).map_or_else(Poll::Ready, |()| Poll::Pending));
         let silent = tokio::time::timeout(10 * period, silent).await;
         assert!(silent.is_err(), "an idle connection stays while there is room for others");
-        assert_eq!((limiter.connections.pool.taken(), limiter.connections.pool.refused()), (1, 1));
+        assert_eq!((limiter.connections.pool.taken(), limiter.connections.pool.rejected()), (1, 1));
     }
 
     fn stays(permit: &mut ConnectionPermit, is_identified: bool) -> bool {

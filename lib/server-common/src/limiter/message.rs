@@ -13,7 +13,7 @@ pub const PART_BYTES: usize = 256;
 /// With so few parts, a message is not counted as larger than it is.
 const PARTS_FREE: usize = 16;
 
-/// A request with more parts is refused. Our clients and those of TinySQL need a thousandth of it, and counting millions
+/// A request with more parts is rejected. Our clients and those of TinySQL need a thousandth of it, and counting millions
 /// of parts would delay all other calls.
 pub(super) const PARTS_MAX: usize = 1 << 18;
 
@@ -42,7 +42,7 @@ pub(super) fn is_endless(bytes: &[u8]) -> bool {
 }
 
 /// Returns the length of all messages that are complete. The start of a message that is too long counts as complete,
-/// because the decoder refuses it.
+/// because the decoder rejects it.
 pub(super) fn complete(bytes: &[u8]) -> usize {
     let mut end = 0;
     while let Some((length, content)) = split(&bytes[end..]) {
@@ -73,7 +73,7 @@ pub(super) fn decoded_bytes(mut bytes: &[u8], lists: &Lists) -> usize {
 /// Returns the number of parts, as far as the decoder would come.
 fn count(message: &[u8], lists: &Lists) -> usize {
     let mut counter = Counter { rest: message, parts: 0 };
-    // The decoder refuses a malformed message, but only after it has built the parts before the damage.
+    // The decoder rejects a malformed message, but only after it has built the parts before the damage.
     let _ = counter.walk(0, lists, NESTING_MAX);
     counter.parts
 }
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_complete_or_refused() {
+    fn messages_are_complete_or_rejected() {
         let two = [message(b"abc"), message(b"")].concat();
         assert_eq!(complete(&two), 13);
         assert_eq!(complete(&two[..12]), 8);

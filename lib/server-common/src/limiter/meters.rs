@@ -8,18 +8,18 @@ use super::{Limiter, Pool, Resource};
 pub struct LimitMeters {
     used: Labelled<Gauge>,
     max: Labelled<Gauge>,
-    refused: Labelled<Counter>,
+    rejected: Labelled<Counter>,
 }
 
 impl LimitMeters {
     /// Registers the metrics.
     pub fn new(metrics: &Metrics) -> Self {
         let gauge = |name, help| metrics.gauge_by(name, Unit::Count, help, "limit");
-        let refused = "Requests refused because of a limit; connections ended because of one";
+        let rejected = "Requests rejected because of a limit; connections ended because of one";
         LimitMeters {
             used: gauge("limit_used", "What clients use of each limit, in bytes for memory"),
             max: gauge("limit_max", "Each limit, in bytes for memory"),
-            refused: metrics.counter_by("limit_refused", Unit::Count, refused, "limit"),
+            rejected: metrics.counter_by("limit_rejected", Unit::Count, rejected, "limit"),
         }
     }
 
@@ -46,8 +46,8 @@ impl LimitMeters {
             return;
         }
         self.set_usage(name, pool.taken(), pool.max());
-        let refused = self.refused.of(name);
-        refused.inc_by(pool.refused().saturating_sub(refused.get()));
+        let rejected = self.rejected.of(name);
+        rejected.inc_by(pool.rejected().saturating_sub(rejected.get()));
     }
 
     /// Updates the metrics of a limit that the limiter does not know.
@@ -75,7 +75,7 @@ mod tests {
         for line in [
             "tinykv_limit_used{limit=\"memory\"} 7\n",
             "tinykv_limit_max{limit=\"memory\"} 10\n",
-            "tinykv_limit_refused_total{limit=\"calls\"} 1\n",
+            "tinykv_limit_rejected_total{limit=\"calls\"} 1\n",
         ] {
             assert!(text.contains(line), "{text}");
         }

@@ -20,8 +20,8 @@ const ROOM: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Pool {
     taken: AtomicUsize,
-    /// How often a request was refused because of this limit.
-    refused: AtomicU64,
+    /// How often a request was rejected because of this limit.
+    rejected: AtomicU64,
     max: usize,
     /// What a connection gets in any case. `None` in a pool that is too small to be divided: there, the first
     /// connection may take everything.
@@ -30,24 +30,24 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(max: usize, guaranteed: Option<usize>) -> Self {
-        Pool { taken: AtomicUsize::new(0), refused: AtomicU64::new(0), max, guaranteed }
+        Pool { taken: AtomicUsize::new(0), rejected: AtomicU64::new(0), max, guaranteed }
     }
 
     pub(super) fn taken(&self) -> usize {
         self.taken.load(Ordering::Relaxed)
     }
 
-    pub(super) fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+    pub(super) fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
     }
 
     pub(super) fn max(&self) -> usize {
         self.max
     }
 
-    /// Counts a refusal that this pool did not decide itself.
-    pub(super) fn count_refusal(&self) {
-        self.refused.fetch_add(1, Ordering::Relaxed);
+    /// Counts a rejection that this pool did not decide itself.
+    pub(super) fn count_rejection(&self) {
+        self.rejected.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Takes an amount for a connection, if the limit and the share of the connection allow it. `own` is what the
@@ -64,7 +64,7 @@ impl Pool {
         };
         if !fits {
             self.release(more, own);
-            self.count_refusal();
+            self.count_rejection();
         }
         fits
     }
@@ -115,7 +115,7 @@ mod tests {
         assert!((5900..6100).contains(&taken[0]), "{taken:?}");
         assert!(taken.is_sorted_by(|left, right| left >= right) && taken[9] >= 4, "{taken:?}");
         assert!(!pool.has_room(Some(&shares[0])) && pool.has_room(Some(&AtomicUsize::new(4))));
-        assert!(pool.refused() == 10 && !pool.take(usize::MAX, Some(&shares[0]), 0));
+        assert!(pool.rejected() == 10 && !pool.take(usize::MAX, Some(&shares[0]), 0));
         let late = AtomicUsize::new(0);
         assert_eq!(fill(&pool, &late), 4, "the guaranteed part");
         for (own, taken) in shares.iter().zip(taken) {

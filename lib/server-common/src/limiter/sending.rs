@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn an_error_without_a_message_has_no_body() {
         let permit = Limiter::new(1, 1).expect_call(None).expect("below the limit");
-        let refused = Status::not_found("no lease").into_http::<Body>().into_body();
-        assert!(Sending::new(refused, Arc::new(permit)).is_end_stream());
+        let rejected = Status::not_found("no lease").into_http::<Body>().into_body();
+        assert!(Sending::new(rejected, Arc::new(permit)).is_end_stream());
     }
 }

@@ -38,7 +38,7 @@ pub enum Admission {
     /// The service receives an empty request without a permit, and returns an error in its response.
     Busy,
     /// The call ends with this status.
-    Refused(Status),
+    Rejected(Status),
 }
 
 type Admit = dyn Fn(&str, Option<&Arc<Share>>) -> Admission + Send + Sync;
@@ -90,7 +90,7 @@ where
                 let empty = request.map(|_| Body::new(Full::new(EMPTY_MESSAGE)));
                 return Box::pin(self.service.call(empty));
             }
-            Admission::Refused(status) => {
+            Admission::Rejected(status) => {
                 return Box::pin(std::future::ready(Ok(status.into_http())));
             }
         };

@@ -5,15 +5,15 @@
 //! another branch returns the same result. Therefore the branch has a mark,
 //!
 //! ```
-//! # fn refuse() {}
+//! # fn reject() {}
 //! # let log_is_behind = true;
 //! if log_is_behind {
-//!     util_core::mark!("vote refused: log behind");
-//!     refuse();
+//!     util_core::mark!("vote rejected: log behind");
+//!     reject();
 //! }
 //! ```
 //!
-//! and the test checks it: `assert_eq!(mark::hits("vote refused: log behind"), 1)`. A text search
+//! and the test checks it: `assert_eq!(mark::hits("vote rejected: log behind"), 1)`. A text search
 //! for the name also finds the tests of a branch.
 //!
 //! Outside the tests of its own crate, a mark expands to nothing. With the feature `marks` it

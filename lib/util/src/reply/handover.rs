@@ -47,8 +47,8 @@ impl<T: Abandoned> Handover<T> {
     }
 
     pub(super) fn pass(&self, reply: Reply<T>, answer: T) {
-        if let Err(refused) = self.0.try_send((reply, answer)) {
-            let (reply, answer) = refused.into_inner();
+        if let Err(rejected) = self.0.try_send((reply, answer)) {
+            let (reply, answer) = rejected.into_inner();
             reply.answer(answer);
         }
     }

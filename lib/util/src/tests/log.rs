@@ -194,7 +194,7 @@ fn a_capture_keeps_the_last_records_with_time_and_context() {
 }
 
 #[test]
-fn a_configuration_says_only_what_differs_and_refuses_unknown_words() {
+fn a_configuration_says_only_what_differs_and_rejects_unknown_words() {
     let config: Config = toml::from_str("level = \"warning\"\nkeys = \"shown\"").expect("valid");
     assert_eq!(config, Config { level: Level::Warn, keys: Keys::Shown, ..Config::default() });
     let printed = toml::to_string(&config).expect("a table");

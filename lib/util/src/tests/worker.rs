@@ -6,7 +6,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::reply::{Abandoned, Reply};
-use crate::worker::{Alarm, BATCH_MAX, Inline, Panicked, Refused, Runner, Tasks, Thread, Worker};
+use crate::worker::{Alarm, BATCH_MAX, Inline, Panicked, Rejected, Runner, Tasks, Thread, Worker};
 
 /// Reports each call.
 #[derive(Debug)]
@@ -98,9 +98,9 @@ fn a_worker_runs_what_was_accepted_then_stops() {
 fn a_full_queue_hands_the_task_back_with_and_without_a_thread() {
     fn fills(tasks: &Tasks<Task>) {
         tasks.try_send(Task::Say("first")).expect("room for one");
-        let refused = tasks.try_send(Task::Say("second")).expect_err("no room for two");
-        assert!(refused.is_full(), "{refused}");
-        assert!(matches!(refused.into_task(), Task::Say("second")));
+        let rejected = tasks.try_send(Task::Say("second")).expect_err("no room for two");
+        assert!(rejected.is_full(), "{rejected}");
+        assert!(matches!(rejected.into_task(), Task::Say("second")));
         assert_eq!(tasks.len(), 1);
     }
 
@@ -117,8 +117,8 @@ fn a_full_queue_hands_the_task_back_with_and_without_a_thread() {
     tasks.send(Task::Hold(held)).expect("the worker runs");
     // The second blocking send returns only when the worker has taken the first task.
     tasks.send(Task::Say("before")).expect("the worker runs");
-    let refused = tasks.try_send(Task::Say("refused")).expect_err("one held, one waits");
-    assert!(refused.is_full(), "{refused}");
+    let rejected = tasks.try_send(Task::Say("rejected")).expect_err("one held, one waits");
+    assert!(rejected.is_full(), "{rejected}");
     go.send(()).expect("held");
     drop(tasks);
     assert_eq!(worker.join(), Ok(()));
@@ -144,8 +144,8 @@ fn a_panic_rings_the_alarm_closes_the_queue_and_is_joined_as_an_error() {
     assert_eq!(*rung.lock().expect("not poisoned"), [panicked.to_string()]);
 
     assert_eq!(answer.wait(), Known::No, "what waited behind it is abandoned");
-    let refused = tasks.send(Task::Say("late")).expect_err("the worker has ended");
-    assert!(matches!(refused, Refused::Closed(Task::Say("late"))), "{refused}");
+    let rejected = tasks.send(Task::Say("late")).expect_err("the worker has ended");
+    assert!(matches!(rejected, Rejected::Closed(Task::Say("late"))), "{rejected}");
     assert!(reports.iter().all(|call| call != "stop"), "a broken runner is not asked to stop");
 }
 
@@ -158,7 +158,7 @@ fn a_task_that_is_sent_while_the_worker_breaks_is_never_left_waiting() {
         let (reply, answer) = Reply::new();
         let sender = Thread::spawn("sender", &Alarm::ignored(), {
             let tasks = tasks.clone();
-            // The task is either refused or dropped from the queue, depending on which thread is
+            // The task is either rejected or dropped from the queue, depending on which thread is
             // faster.
             move || drop(tasks.send(Task::Owe(reply)))
         });
@@ -215,7 +215,7 @@ fn a_stepped_runner_does_nothing_unasked_and_then_what_a_thread_would() {
     tasks.try_send(Task::Say("last")).expect("room");
     inline.stop();
     assert_eq!(reports.iter().collect::<Vec<_>>(), ["last", "flush", "stop"]);
-    assert!(matches!(tasks.try_send(Task::Panic), Err(Refused::Closed(_))));
+    assert!(matches!(tasks.try_send(Task::Panic), Err(Rejected::Closed(_))));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn what_a_task_queues_is_run_too() {
 
 #[test]
 #[should_panic(expected = "would never return")]
-fn a_blocking_send_to_a_full_stepped_queue_is_refused_loudly() {
+fn a_blocking_send_to_a_full_stepped_queue_is_rejected_loudly() {
     let (tasks, _inline) = Inline::new(1, Reporter::new().0);
     tasks.send(Task::Say("one")).expect("room");
     let _ = tasks.send(Task::Say("two"));

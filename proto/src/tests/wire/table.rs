@@ -190,7 +190,7 @@ fn a_small_table_is_read() {
 }
 
 #[test]
-fn a_wrong_table_is_refused_with_its_line() {
+fn a_wrong_table_is_rejected_with_its_line() {
     for (lines, expected) in [
         ("### `p`", "line 1: no syntax behind the package"),
         ("### `p` (proto3)\n- `A`: a=1 bool", "line 2: neither Enums nor Messages"),

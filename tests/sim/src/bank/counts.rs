@@ -47,7 +47,7 @@ counts! {
     expired, 5, "expired transactions";
     never_seen, 5, "status checks before the prewrite";
     resolved, 5, "status checks after the commit";
-    refusals, 5, "region errors";
+    rejections, 5, "region errors";
     lost, 5, "lost responses";
     safe_points, 5, "safe points";
     skipped, 5, "regions that a round has skipped";

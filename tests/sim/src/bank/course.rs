@@ -19,7 +19,7 @@ use crate::store::Property;
 const ATTEMPTS: usize = 12;
 
 pub(super) static STATUS: Property = Property {
-    name: "a committed transaction is never refused or rolled back",
+    name: "a committed transaction is never rejected or rolled back",
     source: "the primary key decides once, and the decision is final",
 };
 
@@ -102,7 +102,7 @@ impl CourseClient {
                 Ok(mut answers) => return answers.pop().map(|(_, value)| value),
                 Err(KeyError::Locked(locked)) => self.resolve_lock(&locked).await,
                 Err(error) => {
-                    self.refused("a read", &error);
+                    self.rejected("a read", &error);
                     return None;
                 }
             }
@@ -129,12 +129,12 @@ impl CourseClient {
             );
             let Some(Ok(answers)) = call.await else { return false };
             self.environment.update_counts(|counts| counts.wide += u64::from(answers.len() > 1));
-            let refused: Vec<KeyError> =
-                answers.into_iter().flat_map(|(_, refused)| refused).collect();
-            if refused.is_empty() {
+            let rejected: Vec<KeyError> =
+                answers.into_iter().flat_map(|(_, rejected)| rejected).collect();
+            if rejected.is_empty() {
                 return true;
             }
-            for error in refused {
+            for error in rejected {
                 if let KeyError::Held(_) = error {
                     self.report_violation("the course does not know pessimistic locks");
                 }
@@ -200,7 +200,7 @@ impl CourseClient {
         let answer = call.await?.map(drop);
         let reported = self.environment.history.borrow().transactions[&start_ts].reported.clone();
         if let (Err(error), Some(Outcome::Committed(_))) = (&answer, reported) {
-            self.refused("a secondary key", error);
+            self.rejected("a secondary key", error);
         }
         Some(answer)
     }
@@ -216,7 +216,7 @@ impl CourseClient {
         match call.await {
             Some(Ok(_)) | None => self.report_outcome(Outcome::RolledBack { deleted: 0 }),
             // Only this client can commit the transaction, and it has not done so.
-            Some(Err(error)) => self.report_violation(&format!("a rollback was refused: {error}")),
+            Some(Err(error)) => self.report_violation(&format!("a rollback was rejected: {error}")),
         }
     }
 
@@ -236,7 +236,7 @@ impl CourseClient {
         match call.await? {
             Ok(answers) => answers.into_iter().next().map(|(_, status)| status),
             Err(error) => {
-                self.report_violation(&format!("a status was refused: {error}"));
+                self.report_violation(&format!("a status was rejected: {error}"));
                 None
             }
         }
@@ -283,10 +283,10 @@ impl CourseClient {
         is_too_old
     }
 
-    /// Handles the error of a request that only the safe point may refuse.
-    fn refused(&self, what: &str, error: &KeyError) {
+    /// Handles the error of a request that only the safe point may reject.
+    fn rejected(&self, what: &str, error: &KeyError) {
         if !self.is_too_old(error) {
-            self.report_violation(&format!("{what} was refused: {error}"));
+            self.report_violation(&format!("{what} was rejected: {error}"));
         }
     }
 

@@ -190,7 +190,7 @@ impl Environment {
             async move { answer.await.map(|answer| (answer, region)) }
         };
         let answers = self.request(&[key], |key| key, send).await?;
-        let (_, (answer, region)) = answers.expect("no key refuses these requests").pop()?;
+        let (_, (answer, region)) = answers.expect("no key rejects these requests").pop()?;
         Some((answer, codec::border::first_key(&region?.end_key).into()))
     }
 

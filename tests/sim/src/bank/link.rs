@@ -145,7 +145,7 @@ fn count(counts: &mut Counts, is_one_phase: bool, response: &AnyResponse) {
         let is_done = response.region_error.is_none() && response.errors.is_empty();
         counts.one_phase += u64::from(response.one_pc_commit_ts > 0);
         counts.declined += u64::from(is_one_phase && is_done && response.one_pc_commit_ts == 0);
-        counts.refusals += u64::from(response.region_error.is_some());
+        counts.rejections += u64::from(response.region_error.is_some());
     } else if let AnyResponse::PessimisticLock(response) = response {
         counts.forced +=
             u64::from(response.results.iter().any(|it| it.locked_with_conflict_ts > 0));

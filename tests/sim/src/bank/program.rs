@@ -211,7 +211,7 @@ impl Program {
         true
     }
 
-    /// Only the safe point may refuse a transaction for good.
+    /// Only the safe point may reject a transaction for good.
     fn check_error(&self, start_ts: u64, error: &Error) {
         let mut history = self.environment.history.borrow_mut();
         let is_too_old = start_ts <= self.environment.garbage.borrow().safe_point;

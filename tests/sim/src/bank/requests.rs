@@ -130,7 +130,7 @@ impl Environment {
                         continue;
                     }
                     Some(Err(Error::Key(error))) => return Some(Err(*error)),
-                    Some(Err(Error::Region(error))) => self.refused(id, &error),
+                    Some(Err(Error::Region(error))) => self.rejected(id, &error),
                     // The disk of the store has failed, or the store has stopped.
                     Some(Err(Error::Engine(_))) | None => {}
                     Some(Err(error)) => panic!("the request is invalid: {error}"),
@@ -201,8 +201,8 @@ impl Environment {
     }
 
     /// Handles a region error, which may name another leader.
-    fn refused(&self, region: u64, error: &RegionError) {
-        self.update_counts(|counts| counts.refusals += 1);
+    fn rejected(&self, region: u64, error: &RegionError) {
+        self.update_counts(|counts| counts.rejections += 1);
         if let RegionError::NotLeader { leader: Some(leader), .. } = error {
             let leader: Peer = *leader;
             self.hints.borrow_mut().insert(region, leader);

@@ -72,7 +72,7 @@ impl Machine {
         config.applied = saved.index;
         let node = RawNode::new(config, disk, Logger::root(slog::Discard, slog::o!()));
         Ok(Machine {
-            node: expect_normal(node)?.expect("a new node refuses nothing"),
+            node: expect_normal(node)?.expect("a new node rejects nothing"),
             writing: VecDeque::new(),
             applying: VecDeque::new(),
             state: saved,

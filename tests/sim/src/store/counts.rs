@@ -94,7 +94,7 @@ counts! {
     /// Reads that were answered under a lease.
     lease_reads: "reads under a lease",
     /// Operations that certainly had no effect.
-    refused: "operations refused",
+    rejected: "operations rejected",
     /// Operations whose result is unknown.
     unknown: "operations unknown",
 }

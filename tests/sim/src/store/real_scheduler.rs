@@ -202,7 +202,7 @@ impl RealScheduler {
                     is_asleep: heartbeat.is_asleep,
                     ..RegionHeartbeatRequest::default()
                 };
-                // The scheduler refuses an outdated report.
+                // The scheduler rejects an outdated report.
                 let known = self.core.region_heartbeat(RegionInfo::from_heartbeat(request), now);
                 known.ok().and_then(|(_, command)| command)
             }

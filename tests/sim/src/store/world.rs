@@ -130,9 +130,9 @@ impl World {
             self.machines.insert(id, machine);
         }
         let store = |id: u64| Store { id, address: format!("store-{id}"), ..Store::default() };
-        let refused = |error: raftstore::SchedulerError| raftstore::Error::Scheduler(error.0);
-        self.scheduler.bootstrap(&store(1), &region).map_err(refused)?;
-        (1..=stores).try_for_each(|id| self.scheduler.put_store(&store(id)).map_err(refused))
+        let rejected = |error: raftstore::SchedulerError| raftstore::Error::Scheduler(error.0);
+        self.scheduler.bootstrap(&store(1), &region).map_err(rejected)?;
+        (1..=stores).try_for_each(|id| self.scheduler.put_store(&store(id)).map_err(rejected))
     }
 
     /// Returns the simulated time since the start.

@@ -94,8 +94,8 @@ fn after_a_split_a_lock_is_found_in_the_region_of_its_key() {
     assert_eq!(locks_around(&mut world, &d), [&c, &d]);
     let (_, right, right_context) = region_of(&mut world, &c);
     let get = Get { key: c.clone(), version: 20 };
-    let refused = wait(&mut world, right.read(&right_context, get.clone())).unwrap_err();
-    let Some(KeyError::Locked(locked)) = refused.as_key_error() else { panic!("{refused}") };
+    let rejected = wait(&mut world, right.read(&right_context, get.clone())).unwrap_err();
+    let Some(KeyError::Locked(locked)) = rejected.as_key_error() else { panic!("{rejected}") };
     assert_eq!((&locked.key, &locked.lock.primary), (&c, &a));
 
     // A client that finds the lock checks the primary key, which is in the other region, and

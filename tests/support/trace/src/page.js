@@ -15,7 +15,7 @@ const STATUS = /^\d+ (\w+) t(\d+).*? log=(\d+)\.\.(\d+) commit=(\d+) applied=(\d
 
 /** The kind of a message, by the text of `raft::Message`. All others are drawn like heartbeats. */
 const BODIES = [
-  ["refused", /^(refuse|(pre-)?vote no)/],
+  ["rejected", /^(reject|(pre-)?vote no)/],
   ["accepted", /^(accept|(pre-)?vote yes)/],
   ["vote", /^((pre-)?vote\?|timeout-now)/],
   ["entries", /^(append|snapshot)/],

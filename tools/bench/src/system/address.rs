@@ -22,9 +22,9 @@ impl Address {
 
     /// Opens a connection, which the client keeps.
     pub(super) async fn connect(&self) -> Result<BufStream<TcpStream>, ConnectError> {
-        let refused = |error| ConnectError(format!("{}: {error}", self.host));
-        let stream = TcpStream::connect(&self.host).await.map_err(refused)?;
-        stream.set_nodelay(true).map_err(refused)?;
+        let rejected = |error| ConnectError(format!("{}: {error}", self.host));
+        let stream = TcpStream::connect(&self.host).await.map_err(rejected)?;
+        stream.set_nodelay(true).map_err(rejected)?;
         Ok(BufStream::new(stream))
     }
 }

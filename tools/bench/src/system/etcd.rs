@@ -35,9 +35,9 @@ impl Etcd {
     /// Connects to the leader among these members. A server that does not report a leader counts as the leader.
     pub(crate) async fn connect(hosts: &str, values: &Arc<Values>) -> Result<Self, ConnectError> {
         for host in hosts.split(',') {
-            let refused = |error| ConnectError(format!("{host}: {error}"));
-            let endpoint = Endpoint::try_from(format!("http://{host}")).map_err(refused)?;
-            let channel = endpoint.tcp_nodelay(true).connect().await.map_err(refused)?;
+            let rejected = |error| ConnectError(format!("{host}: {error}"));
+            let endpoint = Endpoint::try_from(format!("http://{host}")).map_err(rejected)?;
+            let channel = endpoint.tcp_nodelay(true).connect().await.map_err(rejected)?;
             let status = MaintenanceClient::new(channel.clone()).status(StatusRequest {}).await;
             let leads = status.map_or(true, |status| {
                 let status = status.into_inner();
@@ -70,7 +70,7 @@ impl Etcd {
             | Operation::Pair { .. }
             | Operation::Transfer { .. }
             | Operation::Timestamp => {
-                Err(Failure::Refused("etcd does not support this operation".to_owned()))
+                Err(Failure::Rejected("etcd does not support this operation".to_owned()))
             }
         }
     }

@@ -52,7 +52,7 @@ impl Http {
             | Operation::Pair { .. }
             | Operation::Transfer { .. }
             | Operation::Timestamp => {
-                Err(Failure::Refused("this client of a gateway only gets and puts".to_owned()))
+                Err(Failure::Rejected("this client of a gateway only gets and puts".to_owned()))
             }
         }
     }

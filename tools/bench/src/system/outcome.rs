@@ -21,8 +21,8 @@ impl Done {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
     /// It certainly had no effect.
-    #[error("refused: {0}")]
-    Refused(String),
+    #[error("rejected: {0}")]
+    Rejected(String),
     /// It may have had an effect.
     #[error("unknown: {0}")]
     Unknown(String),

@@ -56,7 +56,7 @@ impl Redis {
             | Operation::Pair { .. }
             | Operation::Transfer { .. }
             | Operation::Timestamp => {
-                Err(Failure::Refused("redis does not support this operation".to_owned()))
+                Err(Failure::Rejected("redis does not support this operation".to_owned()))
             }
         }
     }

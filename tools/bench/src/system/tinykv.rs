@@ -28,7 +28,7 @@ pub(crate) struct TinyKv {
 
 fn failure(error: &tinykv_client::Error) -> Failure {
     let text = error.to_string();
-    if error.is_undetermined() { Failure::Unknown(text) } else { Failure::Refused(text) }
+    if error.is_undetermined() { Failure::Unknown(text) } else { Failure::Rejected(text) }
 }
 
 pub(super) fn account(number: u64) -> Bytes {

@@ -74,7 +74,7 @@ pub(crate) async fn count(count: &Count) -> Result<()> {
         match ended {
             Ok(_) => result.committed += 1,
             Err(Failure::Unknown(_)) => result.unknown += 1,
-            Err(Failure::Refused(_)) => {}
+            Err(Failure::Rejected(_)) => {}
             Err(wrong @ Failure::Wrong(_)) => return Err(wrong.into()),
         }
         recorder.record(Kind::ReadModifyWrite, due, clock.now(), ended);

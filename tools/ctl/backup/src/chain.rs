@@ -48,7 +48,7 @@ pub(crate) fn open(location: &Location) -> Result<Vec<Link>> {
         let found = find(&newer.location, base)?;
         if found.manifest.timestamp >= newer.manifest.timestamp {
             let what = format!("{} continues a newer backup", newer.location);
-            return Err(Error::refused(what, "use another copy of the backup"));
+            return Err(Error::rejected(what, "use another copy of the backup"));
         }
         links.push(found);
     }
@@ -77,7 +77,7 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
     found.ok_or_else(|| {
         let reason = match expected {
             Ok(_) => "there is another backup in its place".to_owned(),
-            Err(Error::Refused { what, .. }) => what,
+            Err(Error::Rejected { what, .. }) => what,
             Err(error @ (Error::Cluster(_) | Error::Lines { .. } | Error::Damaged(_))) => {
                 error.to_string()
             }
@@ -87,7 +87,7 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
             base.folder
         );
         let advice = format!("put a copy of {} into {parent}", base.folder);
-        Error::refused(what, advice)
+        Error::rejected(what, advice)
     })
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn check_same_parent(new: &Location, base: &Location) -> Result<()> {
     }
     let what = format!("{new} and {base} are in different folders");
     let advice = "make an incremental backup beside the one that it continues";
-    Err(Error::refused(what, advice))
+    Err(Error::rejected(what, advice))
 }
 
 /// The backups that were restored or verified.

@@ -37,7 +37,7 @@ pub(crate) async fn check_version(client: &Client) -> Result<()> {
     match client.scheduler().holds().await {
         Ok(_) => Ok(()),
         Err(error) if error.is_retryable() => Err(error.into()),
-        Err(error) => Err(Error::refused(
+        Err(error) => Err(Error::rejected(
             error.to_string(),
             "if the cluster runs version 0.1.0, use the tinykv-ctl of that version",
         )),

@@ -26,7 +26,7 @@ pub enum Error {
     Damaged(#[from] Box<Damaged>),
     /// The operation is not possible in this folder or in this cluster.
     #[error("{what}; {advice}")]
-    Refused {
+    Rejected {
         /// What happened, and the reason.
         what: String,
         /// What the user can do.
@@ -54,7 +54,7 @@ impl Damaged {
 }
 
 impl Error {
-    pub(crate) fn refused(what: impl Into<String>, advice: impl Into<String>) -> Self {
-        Error::Refused { what: what.into(), advice: advice.into() }
+    pub(crate) fn rejected(what: impl Into<String>, advice: impl Into<String>) -> Self {
+        Error::Rejected { what: what.into(), advice: advice.into() }
     }
 }

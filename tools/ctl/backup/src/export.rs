@@ -1,7 +1,7 @@
 //! Writes the keys of a range as lines of JSON.
 //!
 //! The export reads one page after the other, so it needs the memory of one page. All pages are read at one timestamp.
-//! The export holds the safe point there. If it loses its hold, stores refuse the reads, and the export fails.
+//! The export holds the safe point there. If it loses its hold, stores reject the reads, and the export fails.
 
 use std::io::{self, ErrorKind, Write};
 
@@ -71,7 +71,7 @@ async fn write_lines(
         match out.write_all(&lines).and_then(|()| out.flush()) {
             // The reader has seen enough, as `head` has.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(keys),
-            written => written.map_err(|error| refused(&error))?,
+            written => written.map_err(|error| rejected(&error))?,
         }
         (keys, count) = (keys + page.pairs.len() as u64, count + 1);
         if count % PROGRESS_EVERY == 0 {
@@ -81,7 +81,7 @@ async fn write_lines(
     Ok(keys)
 }
 
-fn refused(error: &io::Error) -> Error {
+fn rejected(error: &io::Error) -> Error {
     let what = format!("cannot write the export: {error}");
-    Error::refused(what, "check the space and the permissions there, and run the export again")
+    Error::rejected(what, "check the space and the permissions there, and run the export again")
 }

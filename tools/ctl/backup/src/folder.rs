@@ -59,11 +59,11 @@ impl NewFolder {
                 return location.join(INCOMPLETE).error("read", &error);
             }
             let what = format!("{location} contains no interrupted backup");
-            Error::refused(what, "run the backup without --resume")
+            Error::rejected(what, "run the backup without --resume")
         })?;
         let checkpoint = str::from_utf8(&text).ok().and_then(Checkpoint::from_text);
         let lost = || format!("the backup in {location} does not say what is complete");
-        checkpoint.ok_or_else(|| Error::refused(lost(), again))
+        checkpoint.ok_or_else(|| Error::rejected(lost(), again))
     }
 
     /// Takes an interrupted backup over, and deletes the data files that are not complete. If the process before still
@@ -104,7 +104,7 @@ impl NewFolder {
             return Ok(());
         }
         let what = format!("another process continues or replaces the backup in {}", self.location);
-        Err(Error::refused(what, "wait until it has ended, or choose a new folder"))
+        Err(Error::rejected(what, "wait until it has ended, or choose a new folder"))
     }
 
     fn write(&self, name: &str, text: &str) -> io::Result<()> {
@@ -142,7 +142,7 @@ impl NewFolder {
         };
         let what = format!("the new backup cannot be read back: {first}");
         let advice = "no older backup was deleted; check the disk, and run the backup again";
-        Err(Error::refused(what, advice))
+        Err(Error::rejected(what, advice))
     }
 
     /// Writes the manifest, if the data files are intact and the folder still belongs to this run.
@@ -163,7 +163,7 @@ fn check_not_complete(location: &Location) -> Result<()> {
     match location.length(COMPLETE) {
         Ok(_) => {
             let what = format!("{location} contains a complete backup");
-            Err(Error::refused(what, "verify it with `restore --check`"))
+            Err(Error::rejected(what, "verify it with `restore --check`"))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         // Files may be deleted next, so it must be certain.
@@ -178,12 +178,12 @@ fn check_empty(location: &Location) -> Result<()> {
     if entries.is_empty() {
         Ok(())
     } else if has(COMPLETE) {
-        Err(Error::refused(format!("{location} contains a backup"), "choose a new folder"))
+        Err(Error::rejected(format!("{location} contains a backup"), "choose a new folder"))
     } else if has(INCOMPLETE) {
         Err(incomplete(location))
     } else {
         let what = format!("{location} contains files that are no backup");
-        Err(Error::refused(what, "choose a new folder"))
+        Err(Error::rejected(what, "choose a new folder"))
     }
 }
 
@@ -191,7 +191,7 @@ fn incomplete(location: &Location) -> Error {
     let what = format!("{location} contains an incomplete backup");
     let advice =
         "if no backup is running there, continue it with `backup --resume`, or delete the folder";
-    Error::refused(what, advice)
+    Error::rejected(what, advice)
 }
 
 /// What a folder contains, as the names of its files show it.
@@ -262,20 +262,20 @@ pub(crate) fn open(location: &Location) -> Result<Manifest> {
                 return Err(incomplete(location));
             }
             let what = format!("{location} contains no backup");
-            return Err(Error::refused(what, location.advice(ErrorKind::NotFound)));
+            return Err(Error::rejected(what, location.advice(ErrorKind::NotFound)));
         }
         Err(error) => return Err(manifest.error("read", &error)),
     };
     let text = str::from_utf8(&text).map_err(|_| Unreadable::Damaged);
     text.and_then(Manifest::from_text).map_err(|reason| match reason {
-        Unreadable::Damaged => Error::refused(
+        Unreadable::Damaged => Error::rejected(
             format!("the file {manifest} is damaged"),
             "use another copy of the backup",
         ),
         Unreadable::Newer(version) => {
             let what =
                 format!("the backup has the format {version}, which this program is too old for");
-            Error::refused(
+            Error::rejected(
                 what,
                 "restore it with the version of tinykv-ctl that wrote it, or a newer one",
             )
@@ -315,7 +315,7 @@ pub(crate) fn check_lengths(location: &Location, manifest: &Manifest) -> Result<
             }
             Ok(_) | Err(_) => {
                 let what = format!("the file {} is missing or too short", location.join(&name));
-                return Err(Error::refused(what, "delete the folder, and run the backup again"));
+                return Err(Error::rejected(what, "delete the folder, and run the backup again"));
             }
         }
     }

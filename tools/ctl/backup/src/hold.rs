@@ -9,7 +9,7 @@
 //!   chain-200                                            ─────────────
 //! ```
 //!
-//! Every hold ends by itself. No backup depends on a hold for its correctness: stores refuse every read before the safe
+//! Every hold ends by itself. No backup depends on a hold for its correctness: stores reject every read before the safe
 //! point.
 
 use std::time::Duration;

@@ -49,7 +49,7 @@ pub async fn import(
             Error::Cluster(error) => {
                 Error::Lines { first, last: lines.number, error: Box::new(error) }
             }
-            Error::Lines { .. } | Error::Damaged(_) | Error::Refused { .. } => error,
+            Error::Lines { .. } | Error::Damaged(_) | Error::Rejected { .. } => error,
         })?;
         batches += 1;
         if batches % PROGRESS_EVERY == 0 {
@@ -62,7 +62,7 @@ pub async fn import(
                 let what = format!("line {}: {reason}", lines.number);
                 let advice =
                     "all lines before it are written: correct this line, and run the import again";
-                return Err(Error::refused(what, advice));
+                return Err(Error::rejected(what, advice));
             }
         }
     }

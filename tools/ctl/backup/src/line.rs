@@ -63,7 +63,7 @@ pub(crate) enum LineError {
     BothForms(&'static str),
     #[error("it has neither {0} nor {0}_base64")]
     Missing(&'static str),
-    /// A key or a value is not base64, or the client refuses its size.
+    /// A key or a value is not base64, or the client rejects its size.
     #[error("{0}")]
     Invalid(Box<dyn std::error::Error>),
 }

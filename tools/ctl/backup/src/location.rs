@@ -102,7 +102,7 @@ impl Location {
         #[cfg(feature = "s3")]
         return crate::s3::open(path);
         #[cfg(not(feature = "s3"))]
-        Err(Error::refused(
+        Err(Error::rejected(
             "this program was built without S3",
             "`make s3` builds it with S3, as the packages contain it",
         ))
@@ -193,7 +193,7 @@ impl Location {
 
     /// Returns the error for a failed call. `action` is a verb, such as "write".
     pub(crate) fn error(&self, action: &str, error: &io::Error) -> Error {
-        Error::refused(format!("cannot {action} {self}: {error}"), self.advice(error.kind()))
+        Error::rejected(format!("cannot {action} {self}: {error}"), self.advice(error.kind()))
     }
 
     pub(crate) fn advice(&self, error: ErrorKind) -> &'static str {

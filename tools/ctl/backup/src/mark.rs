@@ -8,12 +8,12 @@
 //!   session 2                                                          mark: 2, 2 files ── other files ── no mark
 //! ```
 //!
-//! - A restore into a cluster with data is refused, unless the data is an unfinished restore of the same backup.
+//! - A restore into a cluster with data is rejected, unless the data is an unfinished restore of the same backup.
 //! - A session first takes the mark over. Every transaction of a session reads the mark, and stops if another session
 //!   has it. If the other session took the mark over after this read, both write the same keys, and the older
 //!   transaction gets a conflict. So nothing of an old session appears after a newer one.
 //! - Raw keys have no transactions. There, nothing prevents two sessions at the same time from mixing their data.
-//! - A backup is refused while there is a mark, because it would contain half of the data. The exception is a restore
+//! - A backup is rejected while there is a mark, because it would contain half of the data. The exception is a restore
 //!   that has written no key.
 //! - A `recover` or a range delete may take keys of complete files. So the next session begins with the first file.
 
@@ -98,7 +98,7 @@ pub(crate) async fn check_none_at(client: &Client, at: Timestamp) -> Result<()> 
 
 fn unfinished() -> Error {
     let advice = "run the restore again until it succeeds, or give it up with `restore --abandon`";
-    Error::refused("the cluster contains only a part of its data: a restore is unfinished", advice)
+    Error::rejected("the cluster contains only a part of its data: a restore is unfinished", advice)
 }
 
 impl Mark {
@@ -144,7 +144,7 @@ impl Mark {
             return Ok(());
         }
         let advice = "wait for the other one; if it fails, run this restore again";
-        Err(Error::refused("another restore has begun, so this one has stopped", advice))
+        Err(Error::rejected("another restore has begun, so this one has stopped", advice))
     }
 
     /// Fails if the cluster has lost keys during the session.
@@ -152,7 +152,7 @@ impl Mark {
         if count_losses(&self.client).await? == self.losses {
             return Ok(());
         }
-        Err(Error::refused(
+        Err(Error::rejected(
             "a range was deleted or the cluster was recovered during the restore",
             "run the restore again",
         ))
@@ -214,11 +214,11 @@ fn decide(
             Ok(done.parse().unwrap_or_default())
         }
         Some([name, ..]) if *name == backup => Ok(0),
-        Some(_) if !into_existing => Err(Error::refused(
+        Some(_) if !into_existing => Err(Error::rejected(
             "the cluster contains an unfinished restore of another backup",
             "finish that restore, or overwrite its data with --into-existing",
         )),
-        None if has_data && !into_existing => Err(Error::refused(
+        None if has_data && !into_existing => Err(Error::rejected(
             "the cluster contains data",
             "restore into a new cluster, or overwrite keys with --into-existing",
         )),
@@ -243,8 +243,8 @@ mod tests {
         assert_eq!(decide(None, true, true).unwrap(), 0);
         assert_eq!(decide(Some("1-8 99 3"), true, true).unwrap(), 0);
         for (found, words) in [(None, "contains data"), (Some("1-8 99 3"), "another backup")] {
-            let refused = decide(found, true, false).unwrap_err().to_string();
-            assert!(refused.contains(words), "{refused}");
+            let rejected = decide(found, true, false).unwrap_err().to_string();
+            assert!(rejected.contains(words), "{rejected}");
         }
     }
 }

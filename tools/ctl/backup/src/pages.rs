@@ -106,7 +106,7 @@ pub(crate) async fn explain(
 
 /// Returns the error for a timestamp that is before the safe point.
 pub(crate) fn collected(timestamp: Timestamp, safe_point: Timestamp, what: &str) -> Error {
-    Error::refused(
+    Error::rejected(
         format!(
             "the garbage collection has removed versions that the {what} needs: the timestamp {timestamp} of the \
              {what} is before the safe point {safe_point}"

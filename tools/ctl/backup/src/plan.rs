@@ -109,7 +109,7 @@ impl Plan {
         let (manifest, cluster) = (&old.manifest, client.scheduler().cluster_id());
         if manifest.cluster != cluster {
             let what = format!("the backup is of the cluster {}, not {cluster}", manifest.cluster);
-            return Err(Error::refused(what, "name the scheduler of that cluster"));
+            return Err(Error::rejected(what, "name the scheduler of that cluster"));
         }
         let mut damaged = folder::damaged(location, &manifest.files)?;
         if let Some(base) = &manifest.since {
@@ -122,9 +122,9 @@ impl Plan {
             plan.since.clone_from(&manifest.since);
         }
         match plan.hold(RESUMABLE).await {
-            Err(Error::Refused { what, .. }) => {
+            Err(Error::Rejected { what, .. }) => {
                 let advice = "delete the folder, and run the backup again without --resume";
-                return Err(Error::refused(what, advice));
+                return Err(Error::rejected(what, advice));
             }
             held => held?,
         }
@@ -164,7 +164,7 @@ impl Plan {
         }
         let is_same = losses.recovery == self.losses.recovery;
         let what = if is_same { "a range was deleted" } else { "the cluster was recovered" };
-        Err(Error::refused(format!("{what} during the backup"), "run the backup again"))
+        Err(Error::rejected(format!("{what} during the backup"), "run the backup again"))
     }
 
     /// Returns the state of the backup before its first file.
@@ -208,14 +208,14 @@ impl Plan {
                     "the garbage collection has removed versions that the backup needs: its timestamp {oldest} is \
                      before the safe point {safe_point}"
                 );
-                Error::refused(what, "choose a later timestamp")
+                Error::rejected(what, "choose a later timestamp")
             }
             Some(base) => {
                 let what = format!(
                     "the garbage collection has removed the records of keys that were deleted since the backup {}",
                     base.folder
                 );
-                Error::refused(what, "make a full backup: run the command without --since")
+                Error::rejected(what, "make a full backup: run the command without --since")
             }
         })
     }
@@ -242,11 +242,11 @@ impl Plan {
 fn check_timestamp(at: Timestamp, now: Timestamp) -> Result<()> {
     if at.physical_ms() < YEAR_2020_MS {
         let what = format!("the number {at} is no timestamp of the last years");
-        return Err(Error::refused(what, "write a time such as 2026-01-31T14:00:00Z"));
+        return Err(Error::rejected(what, "write a time such as 2026-01-31T14:00:00Z"));
     }
     if at > now {
         let what = format!("the timestamp {at} is in the future; it is {now} now");
-        return Err(Error::refused(what, "choose an earlier one"));
+        return Err(Error::rejected(what, "choose an earlier one"));
     }
     Ok(())
 }
@@ -262,11 +262,11 @@ fn find_base(location: &Location, cluster: u64, now: Timestamp) -> Result<Base> 
             "the backup {folder} is of the cluster {}, and this is the cluster {cluster}",
             manifest.cluster
         );
-        return Err(Error::refused(what, FULL));
+        return Err(Error::rejected(what, FULL));
     }
     if manifest.timestamp >= now.get() {
         let what = format!("the backup {folder} is newer than the present time of the cluster");
-        return Err(Error::refused(what, FULL));
+        return Err(Error::rejected(what, FULL));
     }
     Ok(base.as_base())
 }
@@ -296,8 +296,8 @@ mod tests {
             ("monday", 1, 7, "is newer"),
             ("tuesday", 1, 8, "contains no backup"),
         ] {
-            let refused = find(name, cluster, now).unwrap_err();
-            assert!(refused.contains(words), "{refused}");
+            let rejected = find(name, cluster, now).unwrap_err();
+            assert!(rejected.contains(words), "{rejected}");
         }
     }
 }

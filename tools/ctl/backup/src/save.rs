@@ -3,7 +3,7 @@
 //! Several tasks each read one region at a time, and write its pages to data files of their own.
 //!
 //! The scheduler holds the safe point meanwhile ([`crate::hold`]). If the safe point passes the timestamp of the backup
-//! nevertheless, stores refuse its reads. So a backup never misses versions silently.
+//! nevertheless, stores reject its reads. So a backup never misses versions silently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +68,7 @@ pub async fn resume(
     let real = location.real().map_err(|error| location.error("use the folder", &error))?;
     if series::is_name(&real.name()) {
         let what = format!("{location} is one of the backups that --keep makes and deletes");
-        return Err(Error::refused(what, "run `backup --keep` again, which begins anew"));
+        return Err(Error::rejected(what, "run `backup --keep` again, which begins anew"));
     }
     let old = NewFolder::checkpoint(location)?;
     let is_continued = old.manifest.since.is_some();

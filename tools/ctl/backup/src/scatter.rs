@@ -37,7 +37,7 @@ pub(crate) async fn scatter(client: &Client, region: u64) {
     let scheduler = client.scheduler();
     let moved = async {
         loop {
-            // The scheduler refuses until the leader has reported all peers. The report of the split cancels an
+            // The scheduler rejects until the leader has reported all peers. The report of the split cancels an
             // operator that has started before.
             let is_started = scheduler.scatter_region(region).await.is_ok();
             let status = loop {

@@ -163,7 +163,7 @@ impl Series {
             Ok(lock) => Ok(Series { location: location.clone(), lock }),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 let what = format!("another backup into {location} is running");
-                Err(Error::refused(what, location.advice(error.kind())))
+                Err(Error::rejected(what, location.advice(error.kind())))
             }
             Err(error) => Err(location.join(LOCK).error("lock", &error)),
         }
@@ -280,7 +280,7 @@ impl Series {
         let (mut verifier, mut kept) = (Verifier::default(), 1);
         verifier.check(&self.location.join(new), true).map_err(|error| {
             let what = format!("the new backup {new} cannot be restored: {error}");
-            Error::refused(what, "no older backup was deleted; run the backup again")
+            Error::rejected(what, "no older backup was deleted; run the backup again")
         })?;
         while kept < keep.get()
             && let Some(name) = old.pop()
@@ -305,7 +305,7 @@ impl Series {
         self.lock.check().map_err(|error| {
             let what =
                 format!("the new backup {new} is complete, but no older one is deleted: {error}");
-            Error::refused(what, "the next backup deletes them")
+            Error::rejected(what, "the next backup deletes them")
         })?;
         let mut old = Vec::new();
         for name in self.names()?.into_iter().filter(|name| name != new) {
@@ -324,7 +324,7 @@ impl Series {
                 let what = format!(
                     "the new backup {new} is complete, but {name} cannot be deleted: {error}"
                 );
-                Error::refused(what, "check the permissions, or delete the folder yourself")
+                Error::rejected(what, "check the permissions, or delete the folder yourself")
             })?;
             progress(Report::Notice(format!("deleted the old backup {name}")));
         }
@@ -525,11 +525,11 @@ mod tests {
     }
 
     #[test]
-    fn two_backups_at_the_same_time_are_refused() {
+    fn two_backups_at_the_same_time_are_rejected() {
         let home = tempfile::tempdir().unwrap();
         let first = Series::open(&at(home.path())).unwrap();
-        let refused = Series::open(&at(home.path())).map(drop).unwrap_err().to_string();
-        assert!(refused.contains("another backup into"), "{refused}");
+        let rejected = Series::open(&at(home.path())).map(drop).unwrap_err().to_string();
+        assert!(rejected.contains("another backup into"), "{rejected}");
         drop(first);
         Series::open(&at(home.path())).map(drop).unwrap();
         let missing =

@@ -44,9 +44,9 @@ fn sample() -> Vec<Vec<Pair>> {
     vec![first, vec![pair("d", vec![3; 100])]]
 }
 
-fn refusal<T: std::fmt::Debug>(result: crate::Result<T>) -> String {
+fn rejection<T: std::fmt::Debug>(result: crate::Result<T>) -> String {
     match result.unwrap_err() {
-        Error::Refused { what, advice } => format!("{what}; {advice}"),
+        Error::Rejected { what, advice } => format!("{what}; {advice}"),
         error @ (Error::Cluster(_) | Error::Lines { .. } | Error::Damaged(_)) => panic!("{error}"),
     }
 }
@@ -73,7 +73,7 @@ fn a_backup_is_read_as_it_was_written() {
 #[test]
 fn only_a_new_or_empty_folder_is_used() {
     let home = tempfile::tempdir().unwrap();
-    let create = |name: &str| refusal(begin(&at(home.path().join(name))).map(drop));
+    let create = |name: &str| rejection(begin(&at(home.path().join(name))).map(drop));
     fs::create_dir(home.path().join("empty")).unwrap();
     write(&home.path().join("empty"), &sample());
     assert!(create("empty").contains("contains a backup"));
@@ -83,7 +83,7 @@ fn only_a_new_or_empty_folder_is_used() {
     assert!(create("photos/cat.jpg").contains("cannot use the folder"));
     assert!(create("photos/cat.jpg/backup").contains("cannot create the folder"));
     assert!(create("unmounted/backup").contains("its disk is mounted"));
-    assert!(refusal(open(&at(home.path().join("photos")))).contains("contains no backup"));
+    assert!(rejection(open(&at(home.path().join("photos")))).contains("contains no backup"));
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn an_interrupted_backup_is_incomplete() {
     let folder = begin(&at(&path)).unwrap();
     folder.data_file().unwrap().add(&sample()[0]).unwrap();
     drop(folder);
-    for refused in [refusal(open(&at(&path))), refusal(begin(&at(&path)).map(drop))] {
-        assert!(refused.contains("incomplete backup; if no backup is running"), "{refused}");
+    for rejected in [rejection(open(&at(&path))), rejection(begin(&at(&path)).map(drop))] {
+        assert!(rejected.contains("incomplete backup; if no backup is running"), "{rejected}");
     }
 }
 
@@ -111,14 +111,14 @@ fn only_the_last_process_completes_a_backup() {
     first.data_file().unwrap().add(&sample()[0]).unwrap();
     let second = NewFolder::take_over(&at(&path), &taken).unwrap();
     assert!(!path.join("000001.data").exists());
-    for refused in [refusal(first.record(&checkpoint)), refusal(first.complete(&manifest))] {
-        assert!(refused.contains("another process continues"), "{refused}");
+    for rejected in [rejection(first.record(&checkpoint)), rejection(first.complete(&manifest))] {
+        assert!(rejected.contains("another process continues"), "{rejected}");
     }
     second.complete(&manifest).unwrap();
     assert_eq!(open(&at(&path)).unwrap(), manifest);
     assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
     assert!(
-        refusal(NewFolder::take_over(&at(&path), &taken).map(drop)).contains("a complete backup")
+        rejection(NewFolder::take_over(&at(&path), &taken).map(drop)).contains("a complete backup")
     );
 }
 
@@ -136,8 +136,8 @@ fn a_backup_fails_if_another_one_has_replaced_its_folder() {
     let (first, lost) = run(1);
     fs::remove_dir_all(&path).unwrap();
     let (second, manifest) = run(2);
-    assert!(refusal(first.complete(&lost)).contains("another process"));
-    assert!(refusal(second.complete(&lost)).contains("cannot be read back"));
+    assert!(rejection(first.complete(&lost)).contains("another process"));
+    assert!(rejection(second.complete(&lost)).contains("cannot be read back"));
     second.complete(&manifest).unwrap();
     assert!(is_intact(&path));
 }
@@ -149,16 +149,17 @@ fn a_folder_that_disappears_is_an_error() {
     let folder = begin(&at(&path)).unwrap();
     fs::remove_dir_all(&path).unwrap();
     let manifest = Manifest::default();
-    for refused in [refusal(folder.data_file().map(drop)), refusal(folder.complete(&manifest))] {
-        assert!(refused.contains("its disk is mounted"), "{refused}");
+    for rejected in [rejection(folder.data_file().map(drop)), rejection(folder.complete(&manifest))]
+    {
+        assert!(rejected.contains("its disk is mounted"), "{rejected}");
     }
 }
 
 #[test]
-fn a_manifest_of_a_newer_version_is_refused() {
+fn a_manifest_of_a_newer_version_is_rejected() {
     let home = tempfile::tempdir().unwrap();
     fs::write(home.path().join("manifest"), of_the_future("a form\nthat is unknown")).unwrap();
-    assert!(refusal(open(&at(home.path()))).contains("too old for"));
+    assert!(rejection(open(&at(home.path()))).contains("too old for"));
 }
 
 #[test]
@@ -243,8 +244,8 @@ fn an_incremental_backup_is_read_with_those_before_it() {
     assert_eq!(read("wednesday").unwrap(), manifests);
     assert_eq!(read("monday").unwrap(), manifests[..1]);
     let first_line = |name: &str| fs::read_to_string(path(name).join("manifest")).unwrap();
-    assert!(first_line("monday").starts_with("tinykv-backup 3 "), "older programs refuse it");
-    assert!(first_line("tuesday").starts_with("tinykv-backup 3 "), "older programs refuse it");
+    assert!(first_line("monday").starts_with("tinykv-backup 3 "), "older programs reject it");
+    assert!(first_line("tuesday").starts_with("tinykv-backup 3 "), "older programs reject it");
 
     fs::rename(path("monday"), path("for good")).unwrap();
     assert_eq!(read("wednesday").unwrap(), manifests, "the name does not matter");
@@ -268,16 +269,16 @@ fn a_missing_backup_of_a_chain_is_named() {
     fs::rename(path("tuesday"), path("moved")).unwrap();
     let parent = tempfile::tempdir().unwrap();
     fs::rename(path("moved"), parent.path().join("tuesday")).unwrap();
-    let missing = refusal(chain::open(&at(path("wednesday"))));
+    let missing = rejection(chain::open(&at(path("wednesday"))));
     assert!(missing.contains("since the backup tuesday, which is missing"), "{missing}");
     assert!(missing.contains("put a copy of tuesday into"), "{missing}");
 
     // Another backup with the same name does not take its place.
     write(&path("tuesday"), &sample());
-    let missing = refusal(chain::open(&at(path("wednesday"))));
+    let missing = rejection(chain::open(&at(path("wednesday"))));
     assert!(missing.contains("another backup in its place"), "{missing}");
     fs::write(path("tuesday/manifest"), "damaged").unwrap();
-    let missing = refusal(chain::open(&at(path("wednesday"))));
+    let missing = rejection(chain::open(&at(path("wednesday"))));
     assert!(missing.contains("tuesday/manifest is damaged"), "{missing}");
 }
 
@@ -288,9 +289,9 @@ fn an_incremental_backup_belongs_beside_the_one_before() {
     write(&path("monday"), &sample());
     fs::create_dir(path("other")).unwrap();
     chain::check_same_parent(&at(path("tuesday")), &at(path("monday"))).unwrap();
-    let refused =
-        refusal(chain::check_same_parent(&at(path("other/tuesday")), &at(path("monday"))));
-    assert!(refused.contains("in different folders"), "{refused}");
-    let refused = refusal(chain::check_same_parent(&at(path("tuesday")), &at(path("away"))));
-    assert!(refused.contains("its disk is mounted"), "{refused}");
+    let rejected =
+        rejection(chain::check_same_parent(&at(path("other/tuesday")), &at(path("monday"))));
+    assert!(rejected.contains("in different folders"), "{rejected}");
+    let rejected = rejection(chain::check_same_parent(&at(path("tuesday")), &at(path("away"))));
+    assert!(rejected.contains("its disk is mounted"), "{rejected}");
 }

@@ -137,8 +137,8 @@ mod tests {
     /// The messages with an address of their own.
     const ADDRESSES: [&str; 3] = [".metapb.Store", ".schedulerpb.Member", ".etcdserverpb.Member"];
 
-    /// Our schedulers refuse these calls.
-    const REFUSED: [&str; 4] = ["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"];
+    /// Our schedulers reject these calls.
+    const REJECTED: [&str; 4] = ["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"];
 
     #[test]
     fn every_answer_with_an_address_has_a_rewriter() {
@@ -168,7 +168,7 @@ mod tests {
                 for method in &service.method {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
                     let needed =
-                        has_address(method.output_type()) && !REFUSED.contains(&method.name());
+                        has_address(method.output_type()) && !REJECTED.contains(&method.name());
                     assert_eq!(rewriter(&path).is_some(), needed, "{path}");
                     found += usize::from(needed);
                 }

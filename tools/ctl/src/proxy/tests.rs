@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::responses::framed;
 use super::*;
 
-/// Returns the answer of a scheduler at `address`, which is its name. A follower refuses calls in the trailers, as it
+/// Returns the answer of a scheduler at `address`, which is its name. A follower rejects calls in the trailers, as it
 /// does with streams.
 fn answer(path: &str, address: &str, leader: &str) -> Response<Body> {
     let (message, status) = if path.ends_with("/GetMembers") {
@@ -71,8 +71,8 @@ async fn calls_follow_the_leader_of_the_schedulers() {
     };
     assert_eq!(ask().await, addresses[0]);
     leader.send_replace(addresses[1].clone());
-    assert_eq!(ask().await, "", "the old leader refuses the call");
-    // The search begins a moment after the refusal.
+    assert_eq!(ask().await, "", "the old leader rejects the call");
+    // The search begins a moment after the rejection.
     while ask().await != addresses[1] {
         tokio::task::yield_now().await;
     }

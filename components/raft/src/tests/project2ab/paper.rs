@@ -110,9 +110,9 @@ fn follower_commit_entry() {
 
 #[test]
 fn follower_check_message_type_msg_append() {
-    // The term and index of the base, and whether the follower refuses the append.
+    // The term and index of the base, and whether the follower rejects the append.
     let table = [(0, 0, false), (1, 1, false), (2, 2, false), (1, 2, true), (3, 3, true)];
-    for (base_term, base_index, refused) in table {
+    for (base_term, base_index, rejected) in table {
         let mut raft = raft_over(storage_with(&[1, 2]), 1, &[1, 2, 3], 10, 1);
         raft.core.log.committed = 1;
         raft.become_follower(2, Some(2));
@@ -120,8 +120,8 @@ fn follower_check_message_type_msg_append() {
         raft.step(message(2, 1, 2, append(base_index, base_term, &[], 0))).unwrap();
         let [answer] = &raft.take_messages()[..] else { panic!("not one answer") };
         assert_eq!(answer.term, 2);
-        let is_refusal = matches!(answer.body, Body::AppendRefuse { .. });
-        assert_eq!(is_refusal, refused, "base {base_index}@{base_term}");
+        let is_rejection = matches!(answer.body, Body::AppendReject { .. });
+        assert_eq!(is_rejection, rejected, "base {base_index}@{base_term}");
     }
 }
 
@@ -220,7 +220,7 @@ fn vote_request() {
 #[test]
 fn voter() {
     // The voter's log, the term and index of the candidate's last entry, and whether the voter
-    // refuses.
+    // rejects.
     let table: &[(&[Term], Term, Index, bool)] = &[
         (&[1], 1, 1, false),
         (&[1], 1, 2, false),
@@ -232,10 +232,10 @@ fn voter() {
         (&[2], 1, 2, true),
         (&[2, 1], 1, 1, true),
     ];
-    for (terms, last_term, last_index, refused) in table {
+    for (terms, last_term, last_index, rejected) in table {
         let mut raft = raft_over(storage_with(terms), 1, &[1, 2], 10, 1);
         raft.step(message(2, 1, 3, request_vote(*last_index, *last_term))).unwrap();
-        let want = [message(1, 2, 3, Body::VoteResponse { granted: !refused })];
+        let want = [message(1, 2, 3, Body::VoteResponse { granted: !rejected })];
         assert_eq!(raft.take_messages(), want, "{terms:?} asked with {last_index}@{last_term}");
     }
 }

@@ -198,7 +198,7 @@ type Sent = [(Index, Term)];
 #[test]
 fn handle_message_type_msg_append() {
     // Base term, base index, commit index and entries; then the expected last index, commit index,
-    // and whether the follower refuses.
+    // and whether the follower rejects.
     let table: &[(Term, Index, Index, &Sent, Index, Index, bool)] = &[
         // The base does not match: the term differs, or the entry does not exist.
         (3, 2, 3, &[], 2, 0, true),
@@ -215,7 +215,7 @@ fn handle_message_type_msg_append() {
         (2, 2, 3, &[], 2, 2, false),
         (2, 2, 4, &[], 2, 2, false),
     ];
-    for (n, (base_term, base_index, commit, sent, last, committed, refused)) in
+    for (n, (base_term, base_index, commit, sent, last, committed, rejected)) in
         table.iter().enumerate()
     {
         let mut raft = raft_over(storage_with(&[1, 2]), 1, &[1], 10, 1);
@@ -224,7 +224,7 @@ fn handle_message_type_msg_append() {
         raft.handle_append(2, append(*base_index, *base_term, &sent, *commit));
         assert_eq!((raft.last_index(), raft.committed()), (*last, *committed), "case {n}");
         let [answer] = &raft.take_messages()[..] else { panic!("case {n}: not one answer") };
-        assert_eq!(matches!(answer.body, Body::AppendRefuse { .. }), *refused, "case {n}");
+        assert_eq!(matches!(answer.body, Body::AppendReject { .. }), *rejected, "case {n}");
     }
 }
 
@@ -253,14 +253,14 @@ fn recv_message_type_msg_request_vote() {
         (Leader, 3, 3, Some(1), true),
         (Candidate, 3, 3, Some(1), true),
     ];
-    for (role, index, log_term, vote, refused) in table {
+    for (role, index, log_term, vote, rejected) in table {
         let mut raft = raft(1, &[1, 2], 10, 1);
         raft.force_log(storage_with(&[2, 2]));
         raft.core.vote = vote;
         raft.force_role(role);
         raft.core.term = log_term.max(2);
         raft.step(message(2, 1, raft.term(), request_vote(index, log_term))).unwrap();
-        let want = [message(1, 2, raft.term(), Body::VoteResponse { granted: !refused })];
+        let want = [message(1, 2, raft.term(), Body::VoteResponse { granted: !rejected })];
         assert_eq!(raft.take_messages(), want, "{role:?} {index}@{log_term} {vote:?}");
     }
 }

@@ -157,8 +157,8 @@ fn a_condemned_snapshot_goes_with_its_last_user_and_gets_no_new_one() {
     assert!(Outgoing::open(&pair.sender, KEY, &pair.data, 16).unwrap().last().unwrap().is_err());
     assert_eq!(pair.sender.stage(KEY, Side::Built), Some(Stage::Sending));
     assert!(!pair.sender.exists(KEY, Side::Built) && name.exists());
-    let refused = Outgoing::open(&pair.sender, KEY, &pair.data, 16).unwrap_err();
-    assert!(matches!(refused, Error::Missing { .. }), "{refused}");
+    let rejected = Outgoing::open(&pair.sender, KEY, &pair.data, 16).unwrap_err();
+    assert!(matches!(rejected, Error::Missing { .. }), "{rejected}");
     drop(other);
     assert_eq!(pair.sender.stage(KEY, Side::Built), None);
     assert!(!name.exists());
@@ -193,7 +193,7 @@ fn another_snapshot_of_the_same_name_is_not_mistaken_for_this_one() {
     missing(ingest(&Memory::new(Layout::Kv), to, KEY, &second.data));
     missing(Outgoing::open(&first.sender, KEY, &second.data, 16).map(drop));
 
-    // Another snapshot with the same key is refused during the install, and accepted afterwards.
+    // Another snapshot with the same key is rejected during the install, and accepted afterwards.
     let hold = to.accept(KEY, &first.data).unwrap();
     assert!(Incoming::open(to, KEY, &second.data).unwrap_err().is_busy());
     verify(to, KEY, &first.data).unwrap();
@@ -218,7 +218,7 @@ fn announcement(files: &[(&str, u64, u32)]) -> RaftSnapshotData {
     }
 }
 
-fn refused(manager: &SnapManager, data: &RaftSnapshotData) -> String {
+fn rejected(manager: &SnapManager, data: &RaftSnapshotData) -> String {
     let outcomes = [
         Incoming::open(manager, KEY, data).map(drop),
         Outgoing::open(manager, KEY, data, 16).map(drop),
@@ -232,7 +232,7 @@ fn refused(manager: &SnapManager, data: &RaftSnapshotData) -> String {
 }
 
 #[test]
-fn descriptions_that_make_no_sense_are_refused_with_a_reason() {
+fn descriptions_that_make_no_sense_are_rejected_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let manager = manager(dir.path());
     let good = announcement(&[("lock", 2, 9), ("default", 0, 0)]);
@@ -259,7 +259,7 @@ fn descriptions_that_make_no_sense_are_refused_with_a_reason() {
         (wrong(&|data| data.data.push(KeyValue::default())), "pairs beside files"),
     ];
     for (data, reason) in cases {
-        let text = refused(&manager, &data);
+        let text = rejected(&manager, &data);
         assert!(text.contains(reason), "{text}");
     }
     assert_eq!(names(dir.path()), Vec::<String>::new());
@@ -294,7 +294,7 @@ proptest! {
         prop_assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
-    /// A list of files can be read back. Other bytes are refused.
+    /// A list of files can be read back. Other bytes are rejected.
     #[test]
     fn lists_of_files_read_back(sizes in prop::array::uniform4(1_u64..1000), junk in any::<Vec<u8>>()) {
         let names = Cf::DATA.map(Cf::name);

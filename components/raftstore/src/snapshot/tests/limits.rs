@@ -43,20 +43,20 @@ fn so_many_are_sent_and_received_and_built_at_a_time() {
     let manager = limited(&pair, Limits { sends: 2, receives: 2, builds: 1, ..ROOMY });
     let incoming: Vec<_> =
         (0..2).map(|n| Incoming::open(&manager, at(n), &pair.data).unwrap().unwrap()).collect();
-    let refused = Incoming::open(&manager, at(2), &pair.data).unwrap_err();
-    assert!(refused.to_string().contains("too many are being received"), "{refused}");
+    let rejected = Incoming::open(&manager, at(2), &pair.data).unwrap_err();
+    assert!(rejected.to_string().contains("too many are being received"), "{rejected}");
 
     build_all(&pair.engine, &manager);
     let outgoing: Vec<_> =
         (0..2).map(|_| Outgoing::open(&manager, KEY, &pair.data, 16).unwrap()).collect();
-    let refused = Outgoing::open(&manager, KEY, &pair.data, 16).unwrap_err();
-    assert!(refused.to_string().contains("too many are being sent"), "{refused}");
+    let rejected = Outgoing::open(&manager, KEY, &pair.data, 16).unwrap_err();
+    assert!(rejected.to_string().contains("too many are being sent"), "{rejected}");
 
     let building = manager.write(SnapId { key: at(5), side: Side::Built }, 0).unwrap();
     let snapshot = pair.engine.snapshot().unwrap();
     let again = || build(&*snapshot, &pair.engine, &region(b"", b""), at(6), &manager);
-    let refused = again().unwrap_err();
-    assert!(refused.to_string().contains("too many are being built"), "{refused}");
+    let rejected = again().unwrap_err();
+    assert!(rejected.to_string().contains("too many are being built"), "{rejected}");
 
     drop((incoming, outgoing, building));
     assert_eq!(manager.list(), [(SnapId { key: KEY, side: Side::Built }, Stage::Built)]);
@@ -66,19 +66,19 @@ fn so_many_are_sent_and_received_and_built_at_a_time() {
 }
 
 #[test]
-fn a_reception_that_does_not_fit_waits_and_one_that_never_will_is_refused() {
+fn a_reception_that_does_not_fit_waits_and_one_that_never_will_is_rejected() {
     let pair = Pair::new();
     let size = pair.data.file_size;
     let manager = limited(&pair, Limits { space_bytes: 2 * size - 1, ..ROOMY });
     let first = Incoming::open(&manager, at(1), &pair.data).unwrap();
-    let refused = Incoming::open(&manager, at(2), &pair.data).unwrap_err();
-    assert!(refused.is_busy() && refused.to_string().contains("space is used up"), "{refused}");
+    let rejected = Incoming::open(&manager, at(2), &pair.data).unwrap_err();
+    assert!(rejected.is_busy() && rejected.to_string().contains("space is used up"), "{rejected}");
     drop(first);
     assert!(Incoming::open(&manager, at(2), &pair.data).unwrap().is_some());
 
     let small = limited(&pair, Limits { space_bytes: size - 1, ..ROOMY });
-    let refused = Incoming::open(&small, KEY, &pair.data).unwrap_err();
-    assert!(matches!(refused, Error::Invalid(_)), "{refused}");
+    let rejected = Incoming::open(&small, KEY, &pair.data).unwrap_err();
+    assert!(matches!(rejected, Error::Invalid(_)), "{rejected}");
     assert_eq!(small.bytes(), 0);
 }
 
@@ -110,8 +110,8 @@ fn a_build_stops_as_soon_as_its_space_is_used_up() {
     let manager = limited(&pair, Limits { space_bytes: 2 << 20, ..ROOMY });
     let engine = engine_with(&pairs);
     let first = FirstCf(engine.snapshot().unwrap());
-    let refused = build(&first, &engine, &region(b"", b""), KEY, &manager).unwrap_err();
-    assert!(refused.is_busy(), "it does not come to the second family: {refused}");
+    let rejected = build(&first, &engine, &region(b"", b""), KEY, &manager).unwrap_err();
+    assert!(rejected.is_busy(), "it does not come to the second family: {rejected}");
     assert_eq!((manager.bytes(), names(manager.dir())), (0, vec![]));
 
     let third = region(b"", &[20]);
@@ -154,8 +154,8 @@ fn snapshots_for_others_leave_half_of_the_room_to_those_that_arrive() {
     };
     let first = offer(1).unwrap();
     let second = offer(2).unwrap();
-    let refused = offer(3).unwrap_err();
-    assert!(refused.is_busy() && refused.to_string().contains("wait to be sent"), "{refused}");
+    let rejected = offer(3).unwrap_err();
+    assert!(rejected.is_busy() && rejected.to_string().contains("wait to be sent"), "{rejected}");
     let arriving =
         [1, 2].map(|index| Incoming::open(&manager, at(index), &pair.data).unwrap().unwrap());
     drop(first);
@@ -172,8 +172,8 @@ fn small_snapshots_are_counted_too() {
     for index in 0..SNAPSHOTS_MAX {
         registry.begin_write(id(index), 0).unwrap();
     }
-    let refused = registry.begin_write(id(SNAPSHOTS_MAX), 0).unwrap_err();
-    assert!(refused.to_string().contains("too many of them"), "{refused}");
+    let rejected = registry.begin_write(id(SNAPSHOTS_MAX), 0).unwrap_err();
+    assert!(rejected.to_string().contains("too many of them"), "{rejected}");
     registry.forget(id(0));
     registry.begin_write(id(SNAPSHOTS_MAX), 0).unwrap();
 }
@@ -260,9 +260,9 @@ fn the_folder_is_its_owners() {
     assert!(matches!(SnapManager::open(&file, ROOMY, log()), Err(Error::Io { .. })));
 }
 
-/// Several threads use the same snapshots. Each call returns a complete snapshot, or is refused.
+/// Several threads use the same snapshots. Each call returns a complete snapshot, or is rejected.
 #[test]
-fn threads_get_whole_snapshots_or_refusals() {
+fn threads_get_whole_snapshots_or_rejections() {
     let pair = Pair::new();
     let tolerated = |outcome: Result<(), Error>| match outcome {
         Ok(()) | Err(Error::Busy { .. } | Error::Missing { .. }) => outcome.is_ok(),

@@ -5,7 +5,7 @@
 //! | timestamps, up to all of a millisecond | none repeats; all are greater than those issued before the request |
 //! | an id | none repeats |
 //! | the bootstrap state, the safe point, the stores | the response contains what was confirmed before |
-//! | a new safe point, also one in the far future | a safe point in the future is refused |
+//! | a new safe point, also one in the far future | a safe point in the future is rejected |
 //!
 //! *Before the request* is important: of two concurrent requests, either one may be executed first.
 

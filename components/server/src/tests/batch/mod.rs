@@ -1,4 +1,4 @@
-//! The stream of batches: the order of responses, refused requests, and the ways in which a stream ends.
+//! The stream of batches: the order of responses, rejected requests, and the ways in which a stream ends.
 //!
 //! The node runs in the process of the test, behind a real socket. Its writes wait until the test calls
 //! [`open`](node::Node::open), so a request can be in progress for as long as the test needs.
@@ -121,8 +121,8 @@ async fn a_failed_request_gets_a_response_and_the_others_succeed() {
     answers.sort_unstable_by_key(|answer| answer.id);
     assert_eq!(code(&answers[0]), Code::DataLoss, "as the call would end");
     assert_eq!(code(&answers[1]), Code::Unimplemented);
-    let Some(AnyResponse::RawPut(refused)) = &answers[2].response else { panic!("{answers:?}") };
-    assert!(refused.error.contains("the key is empty"), "{refused:?}");
+    let Some(AnyResponse::RawPut(rejected)) = &answers[2].response else { panic!("{answers:?}") };
+    assert!(rejected.error.contains("the key is empty"), "{rejected:?}");
     assert_eq!(written(&answers[3]), Ok(()));
 }
 
@@ -160,23 +160,23 @@ async fn a_disconnected_client_holds_no_permits() {
 }
 
 #[tokio::test]
-async fn requests_over_the_limits_are_refused_as_busy() {
+async fn requests_over_the_limits_are_rejected_as_busy() {
     let node = Node::start(Limiter::new(3, 10_000)).await;
     let mut stream = node.stream().await;
     let large = request(2, put("b", 9_900));
     stream.send(vec![request(1, put("a", 100)), large, request(3, put("c", 1))]).await;
-    let refused = stream.answers(1).await;
-    assert_eq!(ids(&refused), [2], "its bytes are too many");
-    assert!(written(&refused[0]).unwrap_err().contains("bytes of requests"), "{refused:?}");
+    let rejected = stream.answers(1).await;
+    assert_eq!(ids(&rejected), [2], "its bytes are too many");
+    assert!(written(&rejected[0]).unwrap_err().contains("bytes of requests"), "{rejected:?}");
     stream.send(vec![request(4, put("d", 1)), request(5, get("e")), request(6, get("f"))]).await;
-    let refused = stream.answers(2).await;
-    assert_eq!(ids(&refused), [5, 6], "there is no place");
-    for answer in refused {
+    let rejected = stream.answers(2).await;
+    assert_eq!(ids(&rejected), [5, 6], "there is no place");
+    for answer in rejected {
         let Some(AnyResponse::RawGet(get)) = answer.response else { panic!("{answer:?}") };
         assert!(get.region_error.is_some_and(|error| error.message.contains("too many calls")));
     }
     // A unary call finds the same limit.
-    let alone = node.raw_get("x").await.region_error.expect("it is refused");
+    let alone = node.raw_get("x").await.region_error.expect("it is rejected");
     assert!(alone.message.contains("too many calls"), "{alone:?}");
     node.open();
     let mut done = ids(&stream.answers(3).await);

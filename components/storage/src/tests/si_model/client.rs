@@ -92,7 +92,7 @@ impl Client {
                         return true;
                     }
                     Some(Err(KeyError::Locked(locked))) => locked,
-                    Some(Err(error)) => panic!("a read is never refused for {error}"),
+                    Some(Err(error)) => panic!("a read is never rejected for {error}"),
                     None => return false,
                 }
             };
@@ -147,21 +147,22 @@ impl Client {
         let world = Rc::clone(&self.world);
         let prewrite = Prewrite { mutations, primary: primary.clone(), start_ts, ttl };
         for _ in 0..ATTEMPTS_MAX {
-            let refused = world.ask(async |kv| kv.run(&Context::default(), prewrite.clone()).await);
-            let Some(Ok(refused)) = refused.await else { return false };
-            if refused.is_empty() {
+            let rejected =
+                world.ask(async |kv| kv.run(&Context::default(), prewrite.clone()).await);
+            let Some(Ok(rejected)) = rejected.await else { return false };
+            if rejected.is_empty() {
                 if self.rng.chance(1, 6) {
                     continue; // as if the answer were lost
                 }
                 return true;
             }
-            for error in refused {
+            for error in rejected {
                 match error {
                     KeyError::Locked(locked) => {
                         world.settle(&locked, world.next_ts()).await;
                     }
                     KeyError::Conflict(_) | KeyError::Retryable(_) | KeyError::Abort(_) => {
-                        world.seen.borrow_mut().refused += 1;
+                        world.seen.borrow_mut().rejected += 1;
                         return false;
                     }
                     KeyError::Held(_)
@@ -185,7 +186,7 @@ impl Client {
             Some(Ok(())) => true,
             Some(Err(_)) => {
                 world.with(self.id, |transaction| {
-                    assert_eq!(transaction.outcome, None, "a committed transaction is refused");
+                    assert_eq!(transaction.outcome, None, "a committed transaction is rejected");
                     transaction.outcome = Some(Outcome::RolledBack);
                 });
                 false
@@ -205,7 +206,7 @@ impl Client {
                 world.with(self.id, |transaction| transaction.outcome = Some(Outcome::RolledBack));
             }
             // Only this client can commit the transaction, and it has not done so.
-            Some(Err(error)) => panic!("a rollback was refused: {error}"),
+            Some(Err(error)) => panic!("a rollback was rejected: {error}"),
             None => {}
         }
     }

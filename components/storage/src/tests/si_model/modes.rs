@@ -73,7 +73,7 @@ impl Client {
                     self.world.seen.borrow_mut().one_phase += 1;
                     return self.report(Outcome::CommittedAt(commit_ts));
                 }
-                Some(Prewritten::Refused(_)) | None => return self.decide(mutations).await,
+                Some(Prewritten::Rejected(_)) | None => return self.decide(mutations).await,
             }
         }
         self.world.seen.borrow_mut().declined += u64::from(options.try_one_pc);
@@ -124,7 +124,7 @@ impl Client {
             let answer = world
                 .ask(async |kv| kv.prewrite(&context, prewrite.clone(), options.clone()).await);
             let answer = answer.await?.ok()?;
-            let Prewritten::Refused(errors) = &answer else { return Some(answer) };
+            let Prewritten::Rejected(errors) = &answer else { return Some(answer) };
             for error in errors {
                 world.clear(error).await?;
             }

@@ -37,7 +37,7 @@ pub(super) enum Outcome {
 pub(super) struct Seen {
     pub(super) committed: u64,
     pub(super) rolled_back: u64,
-    pub(super) refused: u64,
+    pub(super) rejected: u64,
     pub(super) deaths: u64,
     pub(super) waited: u64,
     pub(super) expired: u64,
@@ -155,7 +155,7 @@ impl Seen {
     pub(super) fn add(&mut self, other: &Seen) {
         self.committed += other.committed;
         self.rolled_back += other.rolled_back;
-        self.refused += other.refused;
+        self.rejected += other.rejected;
         self.deaths += other.deaths;
         self.waited += other.waited;
         self.expired += other.expired;
@@ -172,10 +172,10 @@ impl Seen {
 
     /// Checks that the worlds have reached the interesting cases.
     pub(super) fn assert_interesting(&self) {
-        let Seen { committed, rolled_back, refused, deaths, waited, .. } = *self;
+        let Seen { committed, rolled_back, rejected, deaths, waited, .. } = *self;
         let Seen { expired, unknown, leaders, collected, write_skew, .. } = *self;
         let Seen { one_phase, declined, forced, released, late, .. } = *self;
-        let all = [committed, rolled_back, refused, deaths, waited, expired, unknown];
+        let all = [committed, rolled_back, rejected, deaths, waited, expired, unknown];
         let rare = [leaders, collected, write_skew, one_phase, declined, forced, released, late];
         assert!(all.iter().chain(&rare).all(|count| *count >= 100), "{self:?}");
         assert!(committed > rolled_back / 4, "most transactions get somewhere: {self:?}");

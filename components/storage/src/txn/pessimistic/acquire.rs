@@ -12,7 +12,7 @@ use crate::mvcc::{MvccReader, TS_MAX, WriteKind, encode_user_key};
 use crate::txn::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
 use crate::yield_now::YieldNow;
 
-/// Locks keys before the prewrite. If one key is refused, none is locked.
+/// Locks keys before the prewrite. If one key is rejected, none is locked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent options of the protocol")]
 pub struct AcquireLocks {
@@ -70,8 +70,8 @@ impl Command for AcquireLocks {
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<Vec<Acquired>>> {
         let AcquireLocks { start_ts, ttl, .. } = *self;
         if view.may_be_collected(start_ts) {
-            let refused = Abort::BelowSafePoint { ts: start_ts, safe_point: view.safe_point };
-            return Err(KeyError::Abort(refused).into());
+            let rejected = Abort::BelowSafePoint { ts: start_ts, safe_point: view.safe_point };
+            return Err(KeyError::Abort(rejected).into());
         }
         let mut reader = MvccReader::new(view.reader);
         // Values count against the memory of the call until it ends, so an attempt that must wait reads none.
@@ -110,7 +110,7 @@ impl Command for AcquireLocks {
 impl AcquireLocks {
     fn check_locks(&self, view: &View<'_>, reader: &MvccReader<'_>, key: &Bytes) -> Result<()> {
         let start_ts = self.start_ts;
-        let refused = match (reader.lock(key)?, view.locks.get(view.reader, key)) {
+        let rejected = match (reader.lock(key)?, view.locks.get(view.reader, key)) {
             (Some(lock), _) if lock.ts == start_ts => {
                 KeyError::Abort(Abort::Prewritten { start_ts })
             }
@@ -120,7 +120,7 @@ impl AcquireLocks {
             }
             (None, _) => return Ok(()),
         };
-        Err(refused.into())
+        Err(rejected.into())
     }
 
     /// Returns the timestamp of the newest commit since the start, or zero. Fails if the transaction has ended.
@@ -138,14 +138,14 @@ impl AcquireLocks {
             }
             ControlFlow::Continue(())
         })?;
-        let refused = match ended.flatten() {
+        let rejected = match ended.flatten() {
             None => return Ok(newest),
             Some((WriteKind::Rollback, _)) => {
                 KeyError::Retryable(Retryable::RolledBack { start_ts })
             }
             Some((_, commit_ts)) => KeyError::Abort(Abort::Committed { start_ts, commit_ts }),
         };
-        Err(refused.into())
+        Err(rejected.into())
     }
 
     fn check_value(

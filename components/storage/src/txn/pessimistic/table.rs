@@ -9,7 +9,7 @@ use proto::region::is_before_end;
 use crate::mvcc::{encode_user_key, physical_ms};
 use crate::storage::Reader;
 
-/// The maximum size of all locks. Beyond it, the older locks are dropped. Refusing new locks instead would let the
+/// The maximum size of all locks. Beyond it, the older locks are dropped. Rejecting new locks instead would let the
 /// locks of dead clients fill the table for ever.
 const TABLE_BYTES_MAX: usize = 32 << 20;
 

@@ -32,8 +32,8 @@ struct Cluster {
     begun: Moment,
     /// The acknowledgement of the write, or `None` if the result is unknown.
     ended: Option<Moment>,
-    /// Whether the write was refused. No client may then read the value.
-    is_refused: bool,
+    /// Whether the write was rejected. No client may then read the value.
+    is_rejected: bool,
     is_read: bool,
     /// The first end of any operation.
     first_end: Option<Moment>,
@@ -71,15 +71,15 @@ impl Registers {
     }
 
     /// Records that a write had no effect.
-    pub fn refused(&mut self, key: usize, value: u64) {
-        self.cluster(key, value).is_refused = true;
+    pub fn rejected(&mut self, key: usize, value: u64) {
+        self.cluster(key, value).is_rejected = true;
     }
 
     /// Checks and records a read that began at `begun` and returns the value `value` at `now`.
     pub fn read(&mut self, key: usize, value: u64, begun: Moment, now: Moment) -> Verdict {
         let cluster = self.cluster(key, value);
-        PROPERTY.require(!cluster.is_refused, || {
-            format!("{value} was read from key {key}, but its write was refused")
+        PROPERTY.require(!cluster.is_rejected, || {
+            format!("{value} was read from key {key}, but its write was rejected")
         })?;
         PROPERTY.require(value == 0 || cluster.begun > 0, || {
             format!("{value} was read from key {key}, but no client wrote it")
@@ -102,11 +102,11 @@ type Zone = (Moment, Moment, u64);
 fn verify(key: usize, values: &BTreeMap<u64, Cluster>) -> Verdict {
     let (mut forward, mut backward) = (Vec::<Zone>::new(), Vec::<Zone>::new());
     for (value, cluster) in values {
-        PROPERTY.require(!(cluster.is_refused && cluster.is_read), || {
-            format!("{value} was read from key {key}, but its write was refused")
+        PROPERTY.require(!(cluster.is_rejected && cluster.is_read), || {
+            format!("{value} was read from key {key}, but its write was rejected")
         })?;
         let Some(first_end) = cluster.first_end else { continue };
-        if cluster.is_refused {
+        if cluster.is_rejected {
             continue;
         }
         if first_end < cluster.last_begin {

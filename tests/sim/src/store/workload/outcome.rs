@@ -36,7 +36,7 @@ impl Workload {
                 answers::check_epoch(header.epoch, &command, done)?;
             }
             Err(RegionError::StaleCommand) => world.counts.unknown += 1,
-            Err(_) => world.counts.refused += 1,
+            Err(_) => world.counts.rejected += 1,
         }
         match operation {
             Operation::Write { id, keys } => self.settle_write(checks, id, &keys, &outcome),
@@ -100,7 +100,7 @@ impl Workload {
             match outcome {
                 Ok(_) => checks.registers.written(*key, id, now),
                 Err(error) if error.is_undetermined() => {}
-                Err(_) => checks.registers.refused(*key, id),
+                Err(_) => checks.registers.rejected(*key, id),
             }
         }
     }

@@ -9,7 +9,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use proto::metapb::Region;
 
-/// The reason why a report is refused.
+/// The reason why a report is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum InvalidReport {
     /// The report is older than the known state. This occurs in normal operation.

@@ -326,7 +326,7 @@ impl Growth<'_> {
         mut stores: Vec<Wrapper>,
     ) -> Result<Cluster<'static>> {
         for wrapper in &mut stores {
-            // Earlier versions ignore an unknown variable, but refuse an unknown flag.
+            // Earlier versions ignore an unknown variable, but reject an unknown flag.
             wrapper.insert(0, "TINYKV_HOT_REGIONS_CALLS=0".to_owned());
         }
         Ok(Box::pin(Cluster::start_wrapped(&self.context.clock, stores, settings)).await?)

@@ -3,7 +3,7 @@
 //! The owner writes the object again every five minutes. If it has not done so for half an hour, it has probably been
 //! killed, and the next one takes the lock over. S3 compares versions, so only one of several takes it.
 //!
-//! The age of the object is the difference of two clocks, of this machine and of S3. S3 refuses the requests of a machine
+//! The age of the object is the difference of two clocks, of this machine and of S3. S3 rejects the requests of a machine
 //! whose clock differs by more than a quarter of an hour.
 //!
 //! An owner without a network for half an hour can lose the lock, and continues. So it checks the lock again before it

@@ -45,7 +45,7 @@ pub(crate) fn open(path: &Path) -> crate::Result<Location> {
     let opened = parse(path).and_then(|(name, _)| Bucket::new(AmazonS3Builder::from_env(), &name));
     match opened {
         Ok(bucket) => Ok(Location::new(Arc::new(bucket), path)),
-        Err(error) => Err(Error::Refused {
+        Err(error) => Err(Error::Rejected {
             what: format!("cannot use {}: {error}", path.display()),
             advice: advice(error.kind()).to_owned(),
         }),

@@ -1,4 +1,4 @@
-//! Every way in which a connection is refused: the client reads why, the log has one line, and others are served.
+//! Every way in which a connection is rejected: the client reads why, the log has one line, and others are served.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::authority::Authority;
 use crate::credentials::provider;
 use crate::{Config, MinTls, Role, Security};
 
-/// Expects that a client is refused, with one text in its error and another in the log.
-async fn assert_refused(
+/// Expects that a client is rejected, with one text in its error and another in the log.
+async fn assert_rejected(
     fixture: &Fixture,
     client: &Security,
     server: &Server,
@@ -38,7 +38,7 @@ fn clock_ahead(of: &ManualClock, distance: Duration) -> ManualClock {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_refused() {
+async fn an_expired_certificate_is_rejected() {
     let fixture = Fixture::new();
     let client = fixture.client(Role::Client);
     fixture.clock.advance(DAY * 300);
@@ -50,11 +50,11 @@ async fn an_expired_certificate_is_refused() {
     let server = fixture.serve(&store).await;
     let texts =
         ("has expired or is not valid yet", "of the client expired 5 days ago; make a new one");
-    assert_refused(&fixture, &client, &server, texts).await;
+    assert_rejected(&fixture, &client, &server, texts).await;
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_not_valid_yet_is_refused() {
+async fn a_certificate_that_is_not_valid_yet_is_rejected() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let ahead = clock_ahead(&fixture.clock, DAY * 10);
@@ -62,11 +62,11 @@ async fn a_certificate_that_is_not_valid_yet_is_refused() {
     let client = Fixture::config(fixture.home.path(), made);
     let client = fixture.client_security_at(&client, &ahead);
     let texts = ("has expired or is not valid yet", "is valid only in 9 days; compare the clocks");
-    assert_refused(&fixture, &client, &server, texts).await;
+    assert_rejected(&fixture, &client, &server, texts).await;
 }
 
 #[tokio::test]
-async fn a_revoked_certificate_is_refused() {
+async fn a_revoked_certificate_is_rejected() {
     let fixture = Fixture::new();
     let (ada, store) = (fixture.client(Role::Client), fixture.store());
     let made = fixture.authority.client("bob", Role::Client, fixture.clock.wall()).unwrap();
@@ -74,15 +74,15 @@ async fn a_revoked_certificate_is_refused() {
     let revoked = fixture.authority.revoke(&ada.certificate, fixture.clock.wall()).unwrap().list;
     let server = fixture.serve(&Config { revoked, ..store }).await;
     let texts = ("it is revoked", "the certificate of the client is revoked");
-    assert_refused(&fixture, &fixture.client_security(&ada), &server, texts).await;
+    assert_rejected(&fixture, &fixture.client_security(&ada), &server, texts).await;
 
     let bob_security = fixture.client_security(&bob);
     assert_eq!(call(&bob_security, &server.url(), GET).await.as_deref(), Ok("bob"));
     // The server reads the longer list without a restart.
     fixture.authority.revoke(&bob.certificate, fixture.clock.wall()).unwrap();
     fixture.clock.advance(Duration::from_secs(1));
-    assert_refused(&fixture, &bob_security, &server, texts).await;
-    assert_refused(&fixture, &fixture.client_security(&ada), &server, texts).await;
+    assert_rejected(&fixture, &bob_security, &server, texts).await;
+    assert_rejected(&fixture, &fixture.client_security(&ada), &server, texts).await;
 }
 
 #[tokio::test]
@@ -103,18 +103,18 @@ async fn replaced_certificates_are_revoked_also_after_a_rotation() {
     let server = fixture.serve(&Config { revoked, ..store }).await;
     assert_eq!(call(&newest, &server.url(), GET).await.as_deref(), Ok("ada"));
     let texts = ("it is revoked", "the certificate of the client is revoked");
-    assert_refused(&fixture, &recorded, &server, texts).await;
+    assert_rejected(&fixture, &recorded, &server, texts).await;
 
     assert_eq!(fixture.authority.revoke(&ada.certificate, now).unwrap().count, 3);
     fixture.clock.advance(Duration::from_secs(1));
     for client in [&unrecorded, &recorded, &newest] {
-        assert_refused(&fixture, client, &server, texts).await;
+        assert_rejected(&fixture, client, &server, texts).await;
     }
     assert_eq!(call(&other_role, &server.url(), GET).await.as_deref(), Ok("ada"));
 }
 
 #[tokio::test]
-async fn certificates_of_another_authority_are_refused_by_both_ends() {
+async fn certificates_of_another_authority_are_rejected_by_both_ends() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let home = tempfile::tempdir().unwrap();
@@ -122,45 +122,45 @@ async fn certificates_of_another_authority_are_refused_by_both_ends() {
     let foreign = Authority::create(home.path(), "shop", fixture.clock.wall()).unwrap();
     let made = foreign.client("eve", Role::Admin, fixture.clock.wall()).unwrap();
     let client = Fixture::config(home.path(), made);
-    let texts = ("the certificate of the server is from an authority", "the client refused our");
-    assert_refused(&fixture, &fixture.client_security(&client), &server, texts).await;
+    let texts = ("the certificate of the server is from an authority", "the client rejected our");
+    assert_rejected(&fixture, &fixture.client_security(&client), &server, texts).await;
 
-    // A client that trusts the server is still refused.
+    // A client that trusts the server is still rejected.
     let trusted = home.path().join("both.pem");
     let authorities = [home.path(), fixture.home.path()].map(|folder| folder.join("ca.pem"));
     let both = authorities.map(|path| std::fs::read_to_string(path).unwrap()).concat();
     std::fs::write(&trusted, both).unwrap();
     let client = fixture.client_security(&Config { ca: trusted, ..client });
     let texts = ("from an authority that is not in security.ca there", "is from an authority");
-    assert_refused(&fixture, &client, &server, texts).await;
+    assert_rejected(&fixture, &client, &server, texts).await;
 }
 
 #[tokio::test]
-async fn certificates_of_another_cluster_are_refused_even_from_the_same_authority() {
+async fn certificates_of_another_cluster_are_rejected_even_from_the_same_authority() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let authority = Authority::open(fixture.home.path()).unwrap().of_cluster("bank").unwrap();
     let made = authority.store(&["bank.example".to_owned()], fixture.clock.wall()).unwrap();
     let store = Fixture::config(fixture.home.path(), made);
     let client = fixture.server_security(&store);
-    let texts = ("localhost has a certificate of the cluster \"shop\"", "the client refused our");
-    assert_refused(&fixture, &client, &server, texts).await;
+    let texts = ("localhost has a certificate of the cluster \"shop\"", "the client rejected our");
+    assert_rejected(&fixture, &client, &server, texts).await;
 
     let client = fixture.server_security(&Config { cluster: "*".to_owned(), ..store });
     let text =
         "bank.example has a certificate of the cluster \"bank\", and this is the cluster \"shop\"";
-    assert_refused(&fixture, &client, &server, ("belongs to another cluster", text)).await;
+    assert_rejected(&fixture, &client, &server, ("belongs to another cluster", text)).await;
 }
 
 #[tokio::test]
-async fn a_certificate_without_a_role_is_refused() {
+async fn a_certificate_without_a_role_is_rejected() {
     let fixture = Fixture::new();
     let mut store = fixture.store();
     store.roles.client = vec!["CN=bob".parse().unwrap()];
     let server = fixture.serve(&store).await;
     let client = fixture.client_security(&fixture.client(Role::Client));
     let texts = ("has no role there", "ada has no role in this cluster: no rule");
-    assert_refused(&fixture, &client, &server, texts).await;
+    assert_rejected(&fixture, &client, &server, texts).await;
     let client = fixture.client_security(&fixture.client(Role::Viewer));
     let error = call(&client, &server.url(), GET).await.unwrap_err();
     assert_eq!(
@@ -170,7 +170,7 @@ async fn a_certificate_without_a_role_is_refused() {
 }
 
 #[tokio::test]
-async fn a_server_with_another_name_is_refused() {
+async fn a_server_with_another_name_is_rejected() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let client = fixture.client_security(&fixture.client(Role::Client));
@@ -264,7 +264,7 @@ async fn shake_hands(
 }
 
 #[tokio::test]
-async fn clients_with_another_version_or_protocol_or_no_certificate_are_refused() {
+async fn clients_with_another_version_or_protocol_or_no_certificate_are_rejected() {
     let fixture = Fixture::new();
     let store = fixture.store();
     let server = fixture.serve(&store).await;
@@ -326,7 +326,7 @@ async fn a_slow_handshake_ends_and_does_not_delay_other_clients() {
 }
 
 #[test]
-fn files_that_do_not_fit_are_refused_at_the_start() {
+fn files_that_do_not_fit_are_rejected_at_the_start() {
     let fixture = Fixture::new();
     let (store, client) = (fixture.store(), fixture.client(Role::Admin));
     let open = |config: &Config| {

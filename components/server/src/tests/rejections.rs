@@ -1,4 +1,4 @@
-//! Missing features are refused by name, and unknown outcomes have the forms that TiKV's clients understand.
+//! Missing features are rejected by name, and unknown outcomes have the forms that TiKV's clients understand.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ fn raw_put(context: Option<Context>) -> RawPutRequest {
 }
 
 #[tokio::test]
-async fn a_missing_feature_is_refused_by_name_and_nothing_is_written() {
+async fn a_missing_feature_is_rejected_by_name_and_nothing_is_written() {
     let service = service();
     let with = |context| Request::RawPut(raw_put(Some(context)).into());
     let pairs = vec![KvPair { key: "k".into(), ..Default::default() }];

@@ -1,4 +1,4 @@
-//! Invalid messages and states, and how a node refuses them.
+//! Invalid messages and states, and how a node rejects them.
 
 use util_core::mark;
 
@@ -6,27 +6,27 @@ use super::*;
 use crate::{Error, RawNode};
 
 #[test]
-fn a_second_leader_of_a_term_is_refused() {
+fn a_second_leader_of_a_term_is_rejected() {
     let mut raft = raft(1, &[1, 2, 3], 10, 1);
     raft.lead();
     for body in [append(0, 0, &[entry(1, 1)], 1), heartbeat(1)] {
-        let refused = raft.step(message(2, 1, 1, body));
-        assert!(matches!(refused, Err(Error::Impossible { from: 2, .. })), "{refused:?}");
+        let rejected = raft.step(message(2, 1, 1, body));
+        assert!(matches!(rejected, Err(Error::Impossible { from: 2, .. })), "{rejected:?}");
     }
     assert!(raft.is_leader());
 }
 
 #[test]
-fn an_acknowledgement_of_entries_that_do_not_exist_is_refused() {
+fn an_acknowledgement_of_entries_that_do_not_exist_is_rejected() {
     let mut raft = raft(1, &[1, 2, 3], 10, 1);
     raft.lead();
-    let refused = raft.step(message(2, 1, 1, Body::AppendAccept { match_index: 9 }));
-    assert!(matches!(refused, Err(Error::Impossible { from: 2, .. })), "{refused:?}");
+    let rejected = raft.step(message(2, 1, 1, Body::AppendAccept { match_index: 9 }));
+    assert!(matches!(rejected, Err(Error::Impossible { from: 2, .. })), "{rejected:?}");
     assert_eq!(raft.committed(), 0);
 }
 
 #[test]
-fn local_messages_from_the_network_are_refused() {
+fn local_messages_from_the_network_are_rejected() {
     let mut node =
         RawNode::new(test_config(1, &[1], 10, 1), MemoryStorage::new(), quiet()).unwrap();
     for local in [campaign(1), beat(1), propose(1, "a")] {
@@ -36,31 +36,31 @@ fn local_messages_from_the_network_are_refused() {
 }
 
 #[test]
-fn messages_for_others_and_from_oneself_are_refused() {
+fn messages_for_others_and_from_oneself_are_rejected() {
     let config = test_config(1, &[1, 2, 3], 10, 1);
     let mut node = RawNode::new(config, MemoryStorage::new(), quiet()).unwrap();
     for (from, to) in [(3, 2), (1, 1), (1, 2)] {
-        let refused = node.step(message(from, to, 7, heartbeat(0)));
-        assert!(matches!(refused, Err(Error::Impossible { .. })), "{from} to {to}: {refused:?}");
+        let rejected = node.step(message(from, to, 7, heartbeat(0)));
+        assert!(matches!(rejected, Err(Error::Impossible { .. })), "{from} to {to}: {rejected:?}");
     }
     assert_eq!(node.raft().term(), 0, "they have not even shown their term");
     assert!(!node.has_ready());
 }
 
 #[test]
-fn an_invalid_membership_change_is_refused() {
+fn an_invalid_membership_change_is_rejected() {
     let config = test_config(1, &[1], 10, 1);
     let mut node = RawNode::new(config, MemoryStorage::new(), quiet()).unwrap();
     node.campaign().unwrap();
     for change in [remove_node(0), ConfChange { change_type: 7, ..add_node(2) }] {
-        let refused = node.propose_conf_change(&change);
-        assert!(matches!(refused, Err(Error::Malformed(_))), "{refused:?}");
+        let rejected = node.propose_conf_change(&change);
+        assert!(matches!(rejected, Err(Error::Malformed(_))), "{rejected:?}");
     }
     assert_eq!(node.raft().log().last_index(), 1, "only the empty entry of the term");
 }
 
 #[test]
-fn a_read_with_a_long_context_is_refused() {
+fn a_read_with_a_long_context_is_rejected() {
     let mut node =
         RawNode::new(test_config(1, &[1], 10, 1), MemoryStorage::new(), quiet()).unwrap();
     node.campaign().unwrap();
@@ -69,17 +69,17 @@ fn a_read_with_a_long_context_is_refused() {
 }
 
 #[test]
-fn a_log_that_ends_before_its_commit_index_is_refused() {
+fn a_log_that_ends_before_its_commit_index_is_rejected() {
     let mut storage = storage_with(&[1, 1]);
     storage.set_hard_state(HardState { term: 1, vote: 0, commit: 3 });
-    let refused = Raft::new(test_config(1, &[1], 10, 1), storage, quiet());
-    assert!(matches!(refused, Err(Error::Malformed(_))));
+    let rejected = Raft::new(test_config(1, &[1], 10, 1), storage, quiet());
+    assert!(matches!(rejected, Err(Error::Malformed(_))));
 }
 
 #[test]
-fn an_unusable_configuration_is_refused() {
-    let refused = Raft::new(test_config(0, &[1], 10, 10), MemoryStorage::new(), quiet());
-    let Err(Error::Config(problems)) = refused else { panic!("it was accepted") };
+fn an_unusable_configuration_is_rejected() {
+    let rejected = Raft::new(test_config(0, &[1], 10, 10), MemoryStorage::new(), quiet());
+    let Err(Error::Config(problems)) = rejected else { panic!("it was accepted") };
     assert_eq!(problems.0.len(), 2);
 }
 
