@@ -41,7 +41,7 @@ image:
 
 ## The course (docs/course/README.md)
 
-# Not every shell expands the tilde in DIR=~/folder.
+# Not every shell expands the tilde in DIR=~/directory.
 workspace = $(patsubst ~/%,$(HOME)/%,$(DIR))
 
 .PHONY: course progress

@@ -1,6 +1,6 @@
 // Writes two keys in one transaction and reads them again, with TiKV's official Go client.
 //
-// Start a cluster with `make playground`, and then run `go run .` in this folder.
+// Start a cluster with `make playground`, and then run `go run .` in this directory.
 package main
 
 import (

@@ -13,8 +13,8 @@ use prost_types::FileDescriptorSet;
 mod lists;
 mod stubs;
 
-/// The folders with .proto files.
-const FOLDERS: [&str; 5] = ["tinykv", "tikv", "tipb", "etcd", "tinykvext"];
+/// The directories with .proto files.
+const DIRECTORIES: [&str; 5] = ["tinykv", "tikv", "tipb", "etcd", "tinykvext"];
 
 /// Large messages that are rarely set. Fields of these types are boxed, so that responses and pairs without
 /// an error stay small.
@@ -47,13 +47,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns all .proto files. They are sorted, because the order of a folder differs between machines.
+/// Returns all .proto files. They are sorted, because the order of a directory differs between machines.
 #[expect(clippy::print_stdout, reason = "this is how a build script speaks to Cargo")]
 fn files() -> Result<Vec<PathBuf>, Box<dyn Error>> {
     let mut files = Vec::new();
-    for folder in FOLDERS {
-        println!("cargo::rerun-if-changed={folder}");
-        for entry in fs::read_dir(Path::new(folder))? {
+    for directory in DIRECTORIES {
+        println!("cargo::rerun-if-changed={directory}");
+        for entry in fs::read_dir(Path::new(directory))? {
             files.push(entry?.path());
         }
     }

@@ -110,7 +110,7 @@ pub(crate) struct Environment {
     pub(crate) recorder: Recorder,
     log: Logger,
     /// Goes last, with everything in it.
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 /// The region that every store of a new cluster holds.
@@ -121,7 +121,7 @@ impl Environment {
     pub(crate) fn bootstrap(
         stores: u64,
         config: Config,
-        folder: TempDir,
+        directory: TempDir,
         (rng, log, recorder): (Rng, Logger, Recorder),
         open: impl Fn(&Path) -> Medium,
     ) -> Self {
@@ -130,7 +130,7 @@ impl Environment {
         let region = Region::new(FIRST_REGION.into(), "", "").with_peers(peers);
         let scheduler = Scripted::new(stores + 1);
         let disks = ids.map(|store| {
-            let home = folder.path().join(store.get().to_string());
+            let home = directory.path().join(store.get().to_string());
             let medium = open(&home);
             let engines = medium.engines();
             bootstrap::bootstrap_store(&engines, 0, store).expect("the disks are empty");
@@ -146,7 +146,7 @@ impl Environment {
         }
         let network = Arc::new(Network::new(rng.fork("network"), recorder.clone()));
         let scheduler = Arc::new(scheduler);
-        Environment { config, disks, network, scheduler, rng, recorder, log, _folder: folder }
+        Environment { config, disks, network, scheduler, rng, recorder, log, _directory: directory }
     }
 
     /// The disks of a store.
@@ -171,7 +171,7 @@ impl Environment {
             age: config.snapshot_age_max.get(),
         };
         let snapshots = SnapManager::open(&disks.snapshots, limits, self.log.clone());
-        let snapshots = Arc::new(snapshots.expect("the folder can be used"));
+        let snapshots = Arc::new(snapshots.expect("the directory can be used"));
         let setup = Setup {
             config,
             engines: disks.engines(),
@@ -200,6 +200,6 @@ impl Environment {
 
     /// Where the store keeps its files.
     pub(crate) fn home(&self, store: StoreId) -> &Path {
-        self.disks(store).snapshots.parent().expect("it lies in the store's folder")
+        self.disks(store).snapshots.parent().expect("it lies in the store's directory")
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster as it is: threads, RocksDB in temporary folders, and the clock on the wall.
+//! The cluster as it is: threads, RocksDB in temporary directories, and the clock on the wall.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ pub(crate) fn open(home: &Path) -> Medium {
         ..engine::Config::default()
     };
     let engines = Engines::open(home, &config, OpenMode::CreateIfMissing);
-    Medium::Files(engines.expect("a new folder can be opened"))
+    Medium::Files(engines.expect("a new directory can be opened"))
 }
 
 impl Real {
@@ -133,7 +133,7 @@ impl Backend for Real {
 }
 
 impl Drop for Real {
-    /// Also after a failure no thread is left, so that the folders can go.
+    /// Also after a failure no thread is left, so that the directories can go.
     fn drop(&mut self) {
         for (store, node) in self.nodes.take() {
             self.env.disconnect(store);

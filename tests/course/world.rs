@@ -82,11 +82,11 @@ impl<B: AsyncFn(Rc<Cluster>)> Scenario<'_, B> {
     ) -> Result<(), Panic> {
         self.play(|| {
             // The files of snapshots live shortly, and need no disk where there is a file system in memory.
-            let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-            let folder = folder.expect("there is room for files");
+            let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+            let directory = directory.expect("there is room for files");
             let (config, rest) = (self.config.clone(), (Rng::new(seed), log, recorder));
             let env =
-                Environment::bootstrap(self.stores, config, folder, rest, |_| Medium::memory());
+                Environment::bootstrap(self.stores, config, directory, rest, |_| Medium::memory());
             let (env, notifier) = (Rc::new(env), Arc::new(Notifier::default()));
             let backend = Simulated::new(Rc::clone(&env), Arc::clone(&notifier), clock);
             Cluster::start_all(env, Box::new(backend), notifier)
@@ -121,9 +121,9 @@ impl<B: AsyncFn(Rc<Cluster>)> Scenario<'_, B> {
         let (log, capture) =
             Capture::open(setting("LOG_LEVEL", Level::Info), setting("LINES", 40), clock);
         let result = self.play(|| {
-            let folder = tempfile::tempdir().expect("there is room for files");
+            let directory = tempfile::tempdir().expect("there is room for files");
             let (config, rest) = (self.config.clone(), (Rng::new(0), log, Recorder::default()));
-            let env = Environment::bootstrap(self.stores, config, folder, rest, open);
+            let env = Environment::bootstrap(self.stores, config, directory, rest, open);
             let (env, notifier) = (Rc::new(env), Arc::new(Notifier::default()));
             let backend = Real::new(Rc::clone(&env), Arc::clone(&notifier));
             Cluster::start_all(env, Box::new(backend), notifier)

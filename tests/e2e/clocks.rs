@@ -24,22 +24,22 @@ const DAY: i64 = 24 * 60 * 60;
 
 /// The wall clocks of a cluster's programs.
 struct Clocks {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Clocks {
     /// Compiles the library that moves the clocks, and returns what the programs need in their environment.
-    fn new(folder: &Path) -> (Clocks, Vec<(&'static str, PathBuf)>) {
-        let library = preload_library("tests/e2e/clock.c", folder);
-        let clocks = Clocks { folder: folder.to_owned() };
+    fn new(directory: &Path) -> (Clocks, Vec<(&'static str, PathBuf)>) {
+        let library = preload_library("tests/e2e/clock.c", directory);
+        let clocks = Clocks { directory: directory.to_owned() };
         clocks.set(0, 0);
-        (clocks, vec![("LD_PRELOAD", library), ("CLOCKS", folder.to_owned())])
+        (clocks, vec![("LD_PRELOAD", library), ("CLOCKS", directory.to_owned())])
     }
 
     /// Sets how many seconds the clocks of the scheduler and of the stores are ahead.
     fn set(&self, scheduler: i64, stores: i64) {
         for (program, ahead) in [("tinyscheduler-server", scheduler), ("tinykv-server", stores)] {
-            let path = self.folder.join(program);
+            let path = self.directory.join(program);
             let file = File::options().write(true).create(true).truncate(false).open(path);
             file.unwrap().write_all_at(&ahead.to_ne_bytes(), 0).unwrap();
         }
@@ -89,8 +89,8 @@ async fn audit(client: &Client) -> tinykv_client::Result<Timestamp> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wall_clocks_jump_and_timestamps_only_grow() {
-    let folder = tempfile::tempdir().unwrap();
-    let (clocks, environment) = Clocks::new(folder.path());
+    let directory = tempfile::tempdir().unwrap();
+    let (clocks, environment) = Clocks::new(directory.path());
     let settings = Settings { environment, ..quick() };
     let mut world = World::with(Cluster::start(3, &settings)).await;
     world.wait_for_replicas().await;

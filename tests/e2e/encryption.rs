@@ -13,30 +13,30 @@ use crate::world::{World, quick};
 
 /// An authority, a certificate that all servers share, and one of a client.
 pub(crate) struct Certificates {
-    pub(crate) folder: PathBuf,
+    pub(crate) directory: PathBuf,
     pub(crate) authority: Authority,
     server: CertificateFiles,
     pub(crate) client: CertificateFiles,
 }
 
 impl Certificates {
-    pub(crate) fn new(folder: &Path, role: Role) -> Self {
-        let authority = Authority::create(folder, "e2e", SystemClock.wall()).unwrap();
-        Self::of(folder, authority, role)
+    pub(crate) fn new(directory: &Path, role: Role) -> Self {
+        let authority = Authority::create(directory, "e2e", SystemClock.wall()).unwrap();
+        Self::of(directory, authority, role)
     }
 
     /// Makes the certificates, which replaces the files of an earlier authority.
-    pub(crate) fn of(folder: &Path, authority: Authority, role: Role) -> Self {
+    pub(crate) fn of(directory: &Path, authority: Authority, role: Role) -> Self {
         let now = SystemClock.wall();
         let server = authority.store(&[], now).unwrap();
         let client = authority.client("writer", role, now).unwrap();
-        Certificates { folder: folder.to_owned(), authority, server, client }
+        Certificates { directory: directory.to_owned(), authority, server, client }
     }
 
     /// The settings of the servers, as variables of their environment.
     pub(crate) fn environment(&self) -> Vec<(&'static str, PathBuf)> {
         let (ca, CertificateFiles { certificate, key }) =
-            (self.folder.join("ca.pem"), self.server.clone());
+            (self.directory.join("ca.pem"), self.server.clone());
         vec![
             ("TINYKV_SECURITY_CA", ca.clone()),
             ("TINYKV_SECURITY_CERTIFICATE", certificate.clone()),
@@ -49,7 +49,7 @@ impl Certificates {
 
     async fn connect(&self, cluster: &Cluster) -> tinykv_client::Result<Client> {
         let CertificateFiles { certificate, key } = &self.client;
-        let ca = self.folder.join("ca.pem");
+        let ca = self.directory.join("ca.pem");
         let config = Config::default().with_certificates(ca, certificate, key).unwrap();
         Client::connect_with(cluster.address(), config).await
     }
@@ -71,8 +71,8 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn all_certificates_are_replaced_under_load_and_no_write_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::new(folder.path(), Role::Client);
+    let directory = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new(directory.path(), Role::Client);
     let settings = Settings { environment: certificates.environment(), ..quick() };
     let cluster = Cluster::start(3, &settings);
     let client = certificates.connect(&cluster).await.unwrap();
@@ -91,7 +91,7 @@ async fn all_certificates_are_replaced_under_load_and_no_write_fails() {
     // As docs/security.md says. Each server trusts both authorities before it sees a certificate of the new one.
     let authority = certificates.authority.rotate(SystemClock.wall()).unwrap();
     load.wait_for_writes(50).await;
-    let certificates = Certificates::of(folder.path(), authority, Role::Client);
+    let certificates = Certificates::of(directory.path(), authority, Role::Client);
     for index in 0..3 {
         world.cluster.kill_store(index);
         load.wait_for_writes(20).await;
@@ -106,8 +106,8 @@ async fn all_certificates_are_replaced_under_load_and_no_write_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn encryption_is_switched_on_under_load_and_no_write_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::new(folder.path(), Role::Client);
+    let directory = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new(directory.path(), Role::Client);
     let mut world = World::start(3).await;
     let load = Load::start(&world.client);
     load.wait_for_writes(50).await;

@@ -17,7 +17,7 @@ use crate::world::{World, quick};
 fn start_proxy(cluster: &Cluster, certificates: &Certificates) -> (Process, String) {
     let mut command = Command::new(program("tinykv-ctl"));
     command.args(["--scheduler", cluster.address(), "proxy", "--listen", "127.0.0.1:0"]);
-    command.arg("--ca").arg(certificates.folder.join("ca.pem"));
+    command.arg("--ca").arg(certificates.directory.join("ca.pem"));
     command.arg("--certificate").arg(&certificates.client.certificate);
     command.arg("--key").arg(&certificates.client.key);
     let mut proxy = Process::start(&mut command);
@@ -28,8 +28,8 @@ fn start_proxy(cluster: &Cluster, certificates: &Certificates) -> (Process, Stri
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_client_without_certificates_uses_an_encrypted_cluster_and_no_write_fails() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::new(folder.path(), Role::Admin);
+    let directory = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new(directory.path(), Role::Admin);
     let settings = Settings { environment: certificates.environment(), ..quick() };
     let cluster = Cluster::start(3, &settings);
     let (proxy, address) = start_proxy(&cluster, &certificates);
@@ -42,7 +42,7 @@ async fn a_client_without_certificates_uses_an_encrypted_cluster_and_no_write_fa
     // After the second restart, the servers reject the certificate with which the proxy has started.
     let authority = certificates.authority.rotate(SystemClock.wall()).unwrap();
     load.wait_for_writes(50).await;
-    let certificates = Certificates::of(folder.path(), authority, Role::Admin);
+    let certificates = Certificates::of(directory.path(), authority, Role::Admin);
     world.restart_all(&load).await;
     certificates.authority.retire_previous().unwrap();
     world.restart_all(&load).await;

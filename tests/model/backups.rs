@@ -48,9 +48,9 @@ struct Begun {
     has_seen_loss: bool,
 }
 
-/// The backups of a run. All of them are in one folder, so each may continue any other.
+/// The backups of a run. All of them are in one directory, so each may continue any other.
 pub(crate) struct Backups {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The backups by their names, including deleted ones.
     complete: BTreeMap<String, Complete>,
     interrupted: Option<Begun>,
@@ -59,9 +59,9 @@ pub(crate) struct Backups {
 
 impl Backups {
     pub(crate) fn new(home: &Path) -> Self {
-        let folder = home.join("backups");
-        fs::create_dir(&folder).unwrap();
-        Backups { folder, complete: BTreeMap::new(), interrupted: None, begun: 0 }
+        let directory = home.join("backups");
+        fs::create_dir(&directory).unwrap();
+        Backups { directory, complete: BTreeMap::new(), interrupted: None, begun: 0 }
     }
 
     pub(crate) fn note_loss(&mut self) {
@@ -71,7 +71,7 @@ impl Backups {
     }
 
     fn exists(&self, name: &str) -> bool {
-        self.folder.join(name).join("manifest").exists()
+        self.directory.join(name).join("manifest").exists()
     }
 
     fn existing(&self) -> Vec<String> {
@@ -86,13 +86,13 @@ impl Backups {
     }
 
     fn files(&self) -> usize {
-        list(&self.folder).iter().map(|backup| list(backup).len()).sum()
+        list(&self.directory).iter().map(|backup| list(backup).len()).sum()
     }
 }
 
-/// Lists a folder, which another process may be deleting.
-fn list(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Lists a directory, which another process may be deleting.
+fn list(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     paths.sort();
     paths
@@ -130,7 +130,7 @@ impl World<'_> {
             self.history.count("backup: during writes", fault == Fault::Writes);
         } else if fault == Fault::Kill {
             self.history.count("backup: killed", true);
-            if self.backups.folder.join(&begun.name).exists() {
+            if self.backups.directory.join(&begun.name).exists() {
                 self.backups.interrupted = Some(begun);
             }
         } else {
@@ -189,8 +189,8 @@ impl World<'_> {
 
     /// M1: restores a backup that has just reported success.
     async fn check_backup(&mut self, begun: &Begun, output: &Value) {
-        let folder = output["folder"].as_str().unwrap_or(&begun.name);
-        let name = folder.rsplit('/').next().unwrap();
+        let directory = output["directory"].as_str().unwrap_or(&begun.name);
+        let name = directory.rsplit('/').next().unwrap();
         let timestamp = output["timestamp"].as_u64().unwrap();
         let content = self.restore(name, false).await.expect("M1: a new backup can be restored");
         let expected = self.model.backup(timestamp, begun.changes, &content);
@@ -209,14 +209,14 @@ impl World<'_> {
             assert!(self.backups.exists(base), "M2: {base} is deleted, but another one needs it");
         }
         // A backup that was killed may be complete, too.
-        let folders = list(&self.backups.folder);
-        for name in folders.iter().rev().filter_map(|path| path.file_name()?.to_str()) {
+        let directories = list(&self.backups.directory);
+        for name in directories.iter().rev().filter_map(|path| path.file_name()?.to_str()) {
             let is_in_series = !name.starts_with("backup");
             if is_in_series && self.restore(name, false).await.is_some() {
                 return;
             }
         }
-        panic!("M2: no backup of the series can be restored: {folders:?}");
+        panic!("M2: no backup of the series can be restored: {directories:?}");
     }
 
     /// Flips a bit in a backup, and lets the next backup meet the damage.
@@ -232,7 +232,7 @@ impl World<'_> {
         }
         let Some(name) = self.rng.pick(&names) else { return };
         // Timing decides which range is in which file. Damage to all data files is the same in each replay.
-        let mut files = list(&self.backups.folder.join(name));
+        let mut files = list(&self.backups.directory.join(name));
         if self.rng.chance(1, 2) {
             files.retain(|path| path.extension().is_some_and(|extension| extension == "data"));
         } else {

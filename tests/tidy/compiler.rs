@@ -14,48 +14,48 @@ fn source(number: usize) -> String {
 
 /// Creates a library in the form in which the crate of RocksDB has it. Two files cannot share a unit if they
 /// `collide`. All files contain a function that says whether the compiler has optimised it.
-fn library(folder: &Path, collide: bool) {
-    fs::create_dir_all(folder.join("rocksdb/db")).expect("a new folder");
-    fs::create_dir_all(folder.join("rocksdb/utilities")).expect("a new folder");
+fn library(directory: &Path, collide: bool) {
+    fs::create_dir_all(directory.join("rocksdb/db")).expect("a new directory");
+    fs::create_dir_all(directory.join("rocksdb/utilities")).expect("a new directory");
     let shared = "#pragma once\n\
         #ifdef __OPTIMIZE__\n\
         __attribute__((noinline)) inline int optimised() { return 1; }\n\
         #else\n\
         __attribute__((noinline)) inline int optimised() { return 0; }\n\
         #endif\n";
-    fs::write(folder.join("shared.h"), shared).expect("a new file");
+    fs::write(directory.join("shared.h"), shared).expect("a new file");
     let mut list = String::from("util/build_version.cc\n");
     for number in 1..10 {
         let own = if collide { format!("static char own[{number}];") } else { String::new() };
         let text = format!(
             "#include \"shared.h\"\n{own} int f{number}() {{ return {number} * optimised(); }}\n"
         );
-        fs::write(folder.join("rocksdb").join(source(number)), text).expect("a new file");
+        fs::write(directory.join("rocksdb").join(source(number)), text).expect("a new file");
         writeln!(list, "{}", source(number)).expect("a string takes all text");
     }
-    fs::write(folder.join("rocksdb_lib_sources.txt"), list).expect("a new file");
+    fs::write(directory.join("rocksdb_lib_sources.txt"), list).expect("a new file");
 }
 
 /// Compiles a file as the crate does; answers how large the object is.
-fn compile(folder: &Path, source: &str, object: &str) -> u64 {
+fn compile(directory: &Path, source: &str, object: &str) -> u64 {
     let mut command = Command::new(root().join("scripts/c++"));
-    command.args(["-O1", "-I", ".", "-o", object, "-c", source]).current_dir(folder);
+    command.args(["-O1", "-I", ".", "-o", object, "-c", source]).current_dir(directory);
     let output = command.output().expect("the script is there");
     assert!(output.status.success(), "{source}: {}", String::from_utf8_lossy(&output.stderr));
-    fs::metadata(folder.join(object)).expect("the object was written").len()
+    fs::metadata(directory.join(object)).expect("the object was written").len()
 }
 
 #[test]
 fn every_function_of_the_library_is_in_its_units() {
     for collide in [false, true] {
         let home = tempfile::tempdir().unwrap();
-        let folder = home.path();
-        library(folder, collide);
+        let directory = home.path();
+        library(directory, collide);
         let objects: Vec<String> = (1..10).map(|number| format!("an object {number}.o")).collect();
         let sizes: Vec<u64> = (1..10)
             .map(|number| {
                 let source = format!("rocksdb/{}", source(number));
-                compile(folder, &source, &objects[number - 1])
+                compile(directory, &source, &objects[number - 1])
             })
             .collect();
         assert!(sizes[1..].iter().all(|size| *size < sizes[0]), "empty objects: {sizes:?}");
@@ -64,11 +64,11 @@ fn every_function_of_the_library_is_in_its_units() {
         let calls: Vec<String> = (1..10).map(|number| format!("f{number}()")).collect();
         let declared = calls.join(", ");
         let main = format!("int {declared};\nint main() {{ return {}; }}\n", calls.join(" + "));
-        fs::write(folder.join("main.cc"), main).unwrap();
+        fs::write(directory.join("main.cc"), main).unwrap();
         let mut link = Command::new(root().join("scripts/c++"));
-        link.args(["-o", "all"]).args(&objects).arg("main.cc").current_dir(folder);
+        link.args(["-o", "all"]).args(&objects).arg("main.cc").current_dir(directory);
         assert!(link.status().unwrap().success(), "collide: {collide}");
-        let status = Command::new(folder.join("all")).status().unwrap();
+        let status = Command::new(directory.join("all")).status().unwrap();
         assert_eq!(status.code(), Some(45), "one to nine");
     }
 }

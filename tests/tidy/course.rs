@@ -74,18 +74,18 @@ fn tests(source: &str) -> Vec<&str> {
 fn paths(ours: &str) -> Vec<String> {
     let mut modules: Vec<&str> = ours.split("::").collect();
     modules.pop();
-    let folder = match modules.remove(0) {
+    let directory = match modules.remove(0) {
         name @ ("course" | "programs") => format!("tests/{name}"),
         "served" => "components/scheduler/tests/served".to_owned(),
         name => format!("components/{name}/src"),
     };
     let mut paths = Vec::new();
     while !modules.is_empty() {
-        let path = format!("{folder}/{}", modules.join("/"));
+        let path = format!("{directory}/{}", modules.join("/"));
         paths.extend([format!("{path}.rs"), format!("{path}/mod.rs")]);
         modules.pop();
     }
-    paths.extend([format!("{folder}/lib.rs"), format!("{folder}/main.rs")]);
+    paths.extend([format!("{directory}/lib.rs"), format!("{directory}/main.rs")]);
     paths
 }
 

@@ -117,13 +117,13 @@ const RESERVED: &[(&str, &[&str])] = &[
 ];
 
 struct Manifest {
-    folder: String,
+    directory: String,
     table: Table,
 }
 
 fn manifests() -> Vec<Manifest> {
     let parse = |file: File| Manifest {
-        folder: file.path.trim_end_matches("/Cargo.toml").to_owned(),
+        directory: file.path.trim_end_matches("/Cargo.toml").to_owned(),
         table: file.text.parse().expect("cargo read it, so it is TOML"),
     };
     // Packages that use TiKV's client are outside the workspace.
@@ -183,10 +183,12 @@ fn check_reserved(manifests: &[Manifest]) -> Vec<String> {
 fn check_common(manifest: &Manifest) -> Vec<String> {
     let mut complaints = Vec::new();
     let name = manifest.name();
-    let folder = manifest.folder.rsplit('/').next().unwrap_or_default();
-    if folder != name && !name.ends_with(&format!("-{folder}")) {
-        complaints
-            .push(format!("{}: a package is named as its folder, not {name}", manifest.folder));
+    let directory = manifest.directory.rsplit('/').next().unwrap_or_default();
+    if directory != name && !name.ends_with(&format!("-{directory}")) {
+        complaints.push(format!(
+            "{}: a package is named as its directory, not {name}",
+            manifest.directory
+        ));
     }
     let inherited = |section: &str, key: &str| {
         let value = manifest.table.get(section).and_then(|table| table.get(key));
@@ -272,8 +274,8 @@ fn no_toolchain_is_pinned() {
 
 #[test]
 fn the_checks_of_manifests_can_fail() {
-    let manifest = |folder: &str, text: &str| Manifest {
-        folder: folder.to_owned(),
+    let manifest = |directory: &str, text: &str| Manifest {
+        directory: directory.to_owned(),
         table: text.parse().expect("written here"),
     };
     let raft = manifest(

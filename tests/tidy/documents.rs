@@ -41,14 +41,14 @@ fn anchor(heading: &str) -> String {
 }
 
 fn check_links(file: &File, read: &dyn Fn(&str) -> Option<String>) -> Vec<String> {
-    let folder = Path::new(&file.path).parent().unwrap_or(Path::new(""));
+    let directory = Path::new(&file.path).parent().unwrap_or(Path::new(""));
     let mut complaints = Vec::new();
     for (number, target) in links(&file.text) {
         if target.starts_with("https://") || target.starts_with("mailto:") {
             continue;
         }
         let (path, fragment) = target.split_once('#').unwrap_or((&target, ""));
-        let path = if path.is_empty() { file.path.clone() } else { join(folder, path) };
+        let path = if path.is_empty() { file.path.clone() } else { join(directory, path) };
         let Some(text) = read(&path) else {
             complaints.push(format!("{}:{number}: {target} leads nowhere", file.path));
             continue;
@@ -63,8 +63,8 @@ fn check_links(file: &File, read: &dyn Fn(&str) -> Option<String>) -> Vec<String
 }
 
 /// Joins and resolves `..` without asking the disk.
-fn join(folder: &Path, target: &str) -> String {
-    let mut parts: Vec<&str> = folder.to_str().unwrap_or_default().split('/').collect();
+fn join(directory: &Path, target: &str) -> String {
+    let mut parts: Vec<&str> = directory.to_str().unwrap_or_default().split('/').collect();
     parts.retain(|part| !part.is_empty());
     for part in target.split('/') {
         match part {
@@ -127,7 +127,7 @@ fn check_commands(file: &File, makefile: &str) -> Vec<String> {
 
 fn read(path: &str) -> Option<String> {
     let full = root().join(path);
-    // Folders and pictures exist, but have no text.
+    // Directories and pictures exist, but have no text.
     full.exists().then(|| std::fs::read_to_string(full).unwrap_or_default())
 }
 

@@ -45,11 +45,11 @@ pub(crate) fn files_where(wanted: &dyn Fn(&str) -> bool) -> Vec<File> {
     found
 }
 
-/// Folders in the root that are not part of the repository.
+/// Directories in the root that are not part of the repository.
 const NOT_OURS: [&str; 3] = [".git", "bin", "data"];
 
-fn collect(folder: &Path, prefix: &str, wanted: &dyn Fn(&str) -> bool, found: &mut Vec<File>) {
-    for entry in fs::read_dir(folder).expect("the repository can be read") {
+fn collect(directory: &Path, prefix: &str, wanted: &dyn Fn(&str) -> bool, found: &mut Vec<File>) {
+    for entry in fs::read_dir(directory).expect("the repository can be read") {
         let entry = entry.expect("the repository can be read");
         let name = entry.file_name().into_string().expect("our file names are text");
         let path = format!("{prefix}{name}");

@@ -115,7 +115,8 @@ fn the_checks_of_sources_can_fail() {
         check_words(&file("// TODO\n\n// see /root/x\n")),
         ["a.rs:1: TODO", "a.rs:3: /root/"]
     );
-    let spawns = |folder| File::new(&format!("components/{folder}/a.rs"), "tokio::spawn(work);");
+    let spawns =
+        |directory| File::new(&format!("components/{directory}/a.rs"), "tokio::spawn(work);");
     let complaints = ["client", "engine", "raft"].map(|name| check_effects(&spawns(name)).len());
     assert_eq!(complaints, [0, 1, 2]);
     assert!(check_script(&file("# Shows a thing.\n")).is_none());

@@ -1,6 +1,6 @@
 //! Makes the certificates of a cluster: the functions behind `tinykv-ctl cert`.
 //!
-//! An authority is a folder:
+//! An authority is a directory:
 //!
 //! ```text
 //! ca.pem                  certificate of the authority; every process of the cluster gets a copy
@@ -14,7 +14,7 @@
 //!
 //! Making a certificate again replaces its files. Only the owner of the files can read the keys.
 //!
-//! Every certificate that the processes accept can be revoked. So the folder keeps replaced certificates, and
+//! Every certificate that the processes accept can be revoked. So the directory keeps replaced certificates, and
 //! `ca-key.pem` keeps the key of a previous authority for as long as `ca.pem` contains this authority.
 
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ const BY_ALL: u32 = 0o644;
 
 /// An authority that signs certificates.
 pub struct Authority {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The cluster whose name new certificates get.
     cluster: String,
     own: Certificate,
@@ -109,47 +109,51 @@ fn set_validity(params: &mut CertificateParams, begins: Duration, ends: Duration
 }
 
 impl Authority {
-    /// Makes an authority for a cluster of this name, in a folder without one. `now` is the time since the beginning
+    /// Makes an authority for a cluster of this name, in a directory without one. `now` is the time since the beginning
     /// of 1970.
-    pub fn create(folder: &Path, cluster: &str, now: Duration) -> Result<Self, CredentialsError> {
+    pub fn create(
+        directory: &Path,
+        cluster: &str,
+        now: Duration,
+    ) -> Result<Self, CredentialsError> {
         check_cluster(cluster)?;
-        let path = folder.join(CA_KEY);
+        let path = directory.join(CA_KEY);
         if path.exists() {
             return Err(CredentialsError(format!(
-                "there is an authority in {} already; choose another folder, or replace it with \
+                "there is an authority in {} already; choose another directory, or replace it with \
                  tinykv-ctl cert rotate",
-                folder.display()
+                directory.display()
             )));
         }
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-        created.map_err(|error| failed(folder, &error))?;
-        Self::write(folder, cluster, now, "")
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        created.map_err(|error| failed(directory, &error))?;
+        Self::write(directory, cluster, now, "")
     }
 
     /// Replaces the key and the certificate of an authority. The processes trust the previous authority, too, until
     /// [`Authority::retire_previous`]; so first copy `ca.pem` to all of them, and then make all certificates again.
     pub fn rotate(self, now: Duration) -> Result<Self, CredentialsError> {
-        let path = self.folder.join(CA);
+        let path = self.directory.join(CA);
         let previous = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
         let cluster = self.own.organisation().unwrap_or_default();
-        Self::write(&self.folder, cluster, now, &previous)
+        Self::write(&self.directory, cluster, now, &previous)
     }
 
     /// Removes the previous authorities from `ca.pem`. Processes that receive this file reject their certificates.
     pub fn retire_previous(&self) -> Result<(), CredentialsError> {
-        let path = self.folder.join(CA);
+        let path = self.directory.join(CA);
         let text = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
         write(&path, &blocks(&text).next().unwrap_or_default(), BY_ALL)?;
-        write(&self.folder.join(CA_KEY), &self.issuer.key().serialize_pem(), BY_OWNER)
+        write(&self.directory.join(CA_KEY), &self.issuer.key().serialize_pem(), BY_OWNER)
     }
 
     fn write(
-        folder: &Path,
+        directory: &Path,
         cluster: &str,
         now: Duration,
         previous: &str,
     ) -> Result<Self, CredentialsError> {
-        let key = new_key().map_err(|error| failed(folder, &error))?;
+        let key = new_key().map_err(|error| failed(directory, &error))?;
         let mut params = CertificateParams::default();
         // Each authority has another name. Otherwise a certificate of the previous one would seem to be forged, and
         // not foreign.
@@ -161,21 +165,24 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         set_validity(&mut params, now, now + AUTHORITY_PERIOD);
-        let own = params.self_signed(&key).map_err(|error| failed(folder, &error))?;
-        let keys = folder.join(CA_KEY);
+        let own = params.self_signed(&key).map_err(|error| failed(directory, &error))?;
+        let keys = directory.join(CA_KEY);
         write(&keys, &format!("{}{}", key.serialize_pem(), read_or_empty(&keys)?), BY_OWNER)?;
-        write(&folder.join(CA), &format!("{}{previous}", own.pem()), BY_ALL)?;
-        Self::open(folder)
+        write(&directory.join(CA), &format!("{}{previous}", own.pem()), BY_ALL)?;
+        Self::open(directory)
     }
 
-    /// Opens the authority in a folder.
-    pub fn open(folder: &Path) -> Result<Self, CredentialsError> {
-        Self::with_certificate(folder, &certificates(&folder.join(CA))?[0])
+    /// Opens the authority in a directory.
+    pub fn open(directory: &Path) -> Result<Self, CredentialsError> {
+        Self::with_certificate(directory, &certificates(&directory.join(CA))?[0])
     }
 
     /// Opens one of the authorities in `ca.pem`.
-    fn with_certificate(folder: &Path, der: &CertificateDer<'_>) -> Result<Self, CredentialsError> {
-        let (path, key_path) = (folder.join(CA), folder.join(CA_KEY));
+    fn with_certificate(
+        directory: &Path,
+        der: &CertificateDer<'_>,
+    ) -> Result<Self, CredentialsError> {
+        let (path, key_path) = (directory.join(CA), directory.join(CA_KEY));
         let own = Certificate::read(der).ok_or_else(|| failed(&path, &"it is malformed"))?;
         let parsed = ParsedCertificate::try_from(der).map_err(|error| failed(&path, &error))?;
         let keys = fs::read_to_string(&key_path).map_err(|error| failed(&key_path, &error))?;
@@ -190,7 +197,12 @@ impl Authority {
         let name = own.values(Field::CommonName).next().unwrap_or_default();
         let cluster = own.organisation().unwrap_or_default().to_owned();
         params.distinguished_name = subject(&cluster, None, name);
-        Ok(Authority { folder: folder.to_owned(), cluster, own, issuer: Issuer::new(params, key) })
+        Ok(Authority {
+            directory: directory.to_owned(),
+            cluster,
+            own,
+            issuer: Issuer::new(params, key),
+        })
     }
 
     /// The same authority, which makes certificates for another cluster from here on. Each of the two clusters rejects
@@ -279,17 +291,17 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, now, (now + CERTIFICATE_PERIOD).min(self.own.ends));
 
-        let rejected = |error: rcgen::Error| failed(&self.folder, &error);
+        let rejected = |error: rcgen::Error| failed(&self.directory, &error);
         let key = new_key().map_err(rejected)?;
         let made = params.signed_by(&key, &self.issuer).map_err(rejected)?;
         let read = Certificate::read(made.der()).expect("it was made here");
         if read.issuer != self.own.subject {
             return Err(failed(
-                &self.folder.join(CA),
+                &self.directory.join(CA),
                 &"tinykv-ctl cert init did not make it; make certificates with the tool that did",
             ));
         }
-        let path = |ending| self.folder.join(format!("{role}-{name}{ending}"));
+        let path = |ending| self.directory.join(format!("{role}-{name}{ending}"));
         let files = CertificateFiles { certificate: path(".pem"), key: path("-key.pem") };
         self.record(&files.certificate, &made.pem())?;
         write(&files.key, &key.serialize_pem(), BY_OWNER)?;
@@ -299,8 +311,8 @@ impl Authority {
 
     /// Adds a new certificate to `issued.pem`, after the one that it replaces in `file`.
     fn record(&self, file: &Path, new: &str) -> Result<(), CredentialsError> {
-        let path = self.folder.join(ISSUED);
-        // The folders of version 0.1.0 have certificates, and no record of them.
+        let path = self.directory.join(ISSUED);
+        // The directories of version 0.1.0 have certificates, and no record of them.
         let mut text = read_or_empty(file)?;
         if read_or_empty(&path)?.contains(&text) {
             text.clear();
@@ -336,7 +348,7 @@ impl Authority {
     fn history(&self, file: &Path) -> Result<(Certificate, Vec<Certificate>), CredentialsError> {
         let malformed = || failed(file, &"it is malformed");
         let named = Certificate::read(&certificates(file)?[0]).ok_or_else(malformed)?;
-        let issued = read_or_empty(&self.folder.join(ISSUED))?;
+        let issued = read_or_empty(&self.directory.join(ISSUED))?;
         // An interrupted command may leave half a certificate, whose key nobody has received.
         let mut earlier: Vec<Certificate> = blocks(&issued)
             .filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok())
@@ -354,14 +366,14 @@ impl Authority {
         now: Duration,
     ) -> Result<Option<Revoked>, CredentialsError> {
         let mut count = 0;
-        for der in certificates(&self.folder.join(CA))? {
+        for der in certificates(&self.directory.join(CA))? {
             let Some(trusted) = Certificate::read(&der) else { continue };
             let part = all.iter().filter(|one| one.issuer == trusted.subject);
             let serials: BTreeMap<_, _> = part.map(|one| (one.serial.clone(), now)).collect();
             if serials.is_empty() {
                 continue;
             }
-            let authority = Self::with_certificate(&self.folder, &der).map_err(|error| {
+            let authority = Self::with_certificate(&self.directory, &der).map_err(|error| {
                 CredentialsError(format!(
                     "{error}; tinykv-ctl cert rotate --finish ends all certificates of this authority"
                 ))
@@ -369,7 +381,7 @@ impl Authority {
             count += serials.len();
             authority.extend_list(serials, now)?;
         }
-        Ok((count > 0).then(|| Revoked { list: self.folder.join(REVOKED), count }))
+        Ok((count > 0).then(|| Revoked { list: self.directory.join(REVOKED), count }))
     }
 
     /// Adds serial numbers, each with the time of its revocation, to the list of this authority.
@@ -378,7 +390,7 @@ impl Authority {
         mut all: BTreeMap<Vec<u8>, Duration>,
         now: Duration,
     ) -> Result<(), CredentialsError> {
-        let path = self.folder.join(REVOKED);
+        let path = self.directory.join(REVOKED);
         let text = read_or_empty(&path)?;
         // Lists of other authorities stay as they are.
         let mut others = String::new();

@@ -32,8 +32,9 @@ impl PortOwner {
             let process = entry.file_name().to_str()?.parse().ok()?;
             Some((process, entry.path()))
         });
-        let (process, folder) = processes.find(|(_, folder)| has_one_open(folder, &links))?;
-        let command = fs::read_to_string(folder.join("cmdline")).ok()?;
+        let (process, directory) =
+            processes.find(|(_, directory)| has_one_open(directory, &links))?;
+        let command = fs::read_to_string(directory.join("cmdline")).ok()?;
         let program = Path::new(command.split('\0').next()?).file_name()?.to_str()?.to_owned();
         Some(PortOwner { program, process })
     }
@@ -56,9 +57,9 @@ fn listening(table: &str, port: u16) -> Vec<&str> {
     rows.collect()
 }
 
-/// Returns whether a process has one of these sockets open. `folder` is its folder in `/proc`.
-fn has_one_open(folder: &Path, links: &[String]) -> bool {
-    let Ok(files) = fs::read_dir(folder.join("fd")) else { return false };
+/// Returns whether a process has one of these sockets open. `directory` is its directory in `/proc`.
+fn has_one_open(directory: &Path, links: &[String]) -> bool {
+    let Ok(files) = fs::read_dir(directory.join("fd")) else { return false };
     let targets = files.flatten().filter_map(|file| fs::read_link(file.path()).ok());
     targets.into_iter().any(|target| links.iter().any(|link| target.as_os_str() == link.as_str()))
 }

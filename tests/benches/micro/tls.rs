@@ -12,10 +12,10 @@ use util::clock::{Clock as _, SystemClock};
 
 /// Measures a new connection: both ends, on one thread.
 pub(crate) fn handshake(criterion: &mut Criterion) {
-    let (folder, now) = (tempfile::tempdir().expect("a folder"), SystemClock.wall());
-    let authority = Authority::create(folder.path(), "bench", now).expect("an authority");
+    let (directory, now) = (tempfile::tempdir().expect("a directory"), SystemClock.wall());
+    let authority = Authority::create(directory.path(), "bench", now).expect("an authority");
     let files = |CertificateFiles { certificate, key }| {
-        let ca = folder.path().join("ca.pem");
+        let ca = directory.path().join("ca.pem");
         Config { ca, certificate, key, ..Config::default() }
     };
     let server = files(authority.store(&[], now).expect("a certificate"));

@@ -12,12 +12,12 @@ import (
 
 func TestRolesHoldOverTLS(t *testing.T) {
 	c := startCluster(t, "--stores=1", "--tls")
-	folder := filepath.Join(c.dir, "certificates")
+	directory := filepath.Join(c.dir, "certificates")
 	become := func(role string) {
-		c.ctl(nil, "cert", "client", "ada", "--role", role, "--folder", folder)
-		own := filepath.Join(folder, role+"-ada")
+		c.ctl(nil, "cert", "client", "ada", "--role", role, "--directory", directory)
+		own := filepath.Join(directory, role+"-ada")
 		t.Cleanup(config.UpdateGlobal(func(settings *config.Config) {
-			settings.Security = config.NewSecurity(filepath.Join(folder, "ca.pem"), own+".pem", own+"-key.pem", nil)
+			settings.Security = config.NewSecurity(filepath.Join(directory, "ca.pem"), own+".pem", own+"-key.pem", nil)
 		}))
 	}
 	// The client repeats a request that is not permitted until its time is over.

@@ -44,13 +44,13 @@ class Machine:
     def __init__(self, network, address):
         self.network, self.address = network, address
         self.name = "machine-" + address.rpartition(".")[2]
-        self.folder = network.work / self.name
-        self.root = self.folder / "root"
+        self.directory = network.work / self.name
+        self.root = self.directory / "root"
         self.cgroup = network.cgroup / self.name
         self.cgroup.mkdir(exist_ok=True)
         for name in ("root", "changes", "work"):
-            (self.folder / name).mkdir(parents=True)
-        disk = f"lowerdir={network.work}/disk,upperdir={self.folder}/changes,workdir={self.folder}/work,volatile"
+            (self.directory / name).mkdir(parents=True)
+        disk = f"lowerdir={network.work}/disk,upperdir={self.directory}/changes,workdir={self.directory}/work,volatile"
         run("mount", "-t", "overlay", "-o", disk, "overlay", self.root)
         (self.root / "etc/hostname").write_text(f"{self.name}\n", encoding="utf-8")
         (self.root / "etc/hosts").write_text(f"127.0.0.1 localhost {self.name}\n", encoding="utf-8")
@@ -104,7 +104,7 @@ class Machine:
         # The kernel removes the links of a namespace only later, and the next machine may need this name at once.
         run("ip", "link", "delete", self.name)
         run("ip", "netns", "delete", self.name)
-        run("rm", "-r", "--one-file-system", self.folder)
+        run("rm", "-r", "--one-file-system", self.directory)
         del self.network.machines[self.address]
 
     def run(self, block):

@@ -47,20 +47,21 @@ fn data_is_saved_verified_and_restored() {
     assert_eq!((field(&saved, "since"), field(&saved, "deletes")), ("monday", "1"));
 
     // With two to keep, every second backup is full. The last one needs the one before.
-    let mut folders = Vec::new();
+    let mut directories = Vec::new();
     for (is_full, deleted) in [(true, "0"), (false, "0"), (true, "0"), (false, "2")] {
         let saved = success(&old, "backup s3://backups/nightly --keep 2 --since last");
         assert_eq!((!saved.contains("since "), field(&saved, "deleted")), (is_full, deleted));
-        folders.push(field(&saved, "folder").to_owned());
+        directories.push(field(&saved, "directory").to_owned());
     }
-    let exists =
-        |folder: &String| server.file(&folder["s3://backups/".len()..]).join("manifest").exists();
-    assert_eq!(folders.iter().map(exists).collect::<Vec<_>>(), [false, false, true, true]);
+    let exists = |directory: &String| {
+        server.file(&directory["s3://backups/".len()..]).join("manifest").exists()
+    };
+    assert_eq!(directories.iter().map(exists).collect::<Vec<_>>(), [false, false, true, true]);
     assert!(!server.file("nightly/.lock").exists());
     drop(old);
 
     let new = Cluster::start(1, &Settings::default());
-    let restored = success(&new, &format!("restore {}", folders[3]));
+    let restored = success(&new, &format!("restore {}", directories[3]));
     assert_eq!(field(&restored, "backups"), "2");
     assert_eq!(field(&success(&new, "txn get b"), "value"), "2");
     assert_eq!(run(new.address(), &server, SECRET, "txn get a").0, 4);

@@ -27,11 +27,11 @@ fn create(files: &dyn Files, file: &Path, content: &str) -> std::io::Result<()> 
     new.finish()
 }
 
-/// Returns the names in a folder, with a slash after those of folders.
-fn names(files: &dyn Files, folder: &Path) -> BTreeSet<String> {
-    let entries = files.list(folder).unwrap();
+/// Returns the names in a directory, with a slash after those of directories.
+fn names(files: &dyn Files, directory: &Path) -> BTreeSet<String> {
+    let entries = files.list(directory).unwrap();
     let name = |entry: &Entry| {
-        entry.name.to_str().unwrap().to_owned() + if entry.is_folder { "/" } else { "" }
+        entry.name.to_str().unwrap().to_owned() + if entry.is_directory { "/" } else { "" }
     };
     entries.iter().map(name).collect()
 }
@@ -41,13 +41,13 @@ fn a_bucket_behaves_like_a_disk() {
     let (home, server) = (tempfile::tempdir().unwrap(), Server::start());
     let in_s3 = Arc::new(bucket(&server, BUCKET, SECRET));
     for location in [Location::local(home.path()), Location::new(in_s3, format!("s3://{BUCKET}"))] {
-        let (files, folder) = (location.files(), location.path().join("monday"));
-        let path = |name: &str| folder.join(name);
+        let (files, directory) = (location.files(), location.path().join("monday"));
+        let path = |name: &str| directory.join(name);
         let kind = |error: std::io::Error| error.kind();
-        files.create_folder(&folder).unwrap();
+        files.create_directory(&directory).unwrap();
         create(files, &path("a"), "one").unwrap();
         assert_eq!(create(files, &path("a"), "two").map_err(kind), Err(ErrorKind::AlreadyExists));
-        assert_eq!(files.create_folder(&folder).map_err(kind), Err(ErrorKind::AlreadyExists));
+        assert_eq!(files.create_directory(&directory).map_err(kind), Err(ErrorKind::AlreadyExists));
         assert_eq!(
             (files.length(&path("a")).unwrap(), files.read(&path("a")).unwrap()),
             (3, "one".into())
@@ -61,9 +61,9 @@ fn a_bucket_behaves_like_a_disk() {
         ] {
             assert_eq!(missing.map_err(kind), Err(ErrorKind::NotFound));
         }
-        assert_eq!(names(files, &folder), BTreeSet::from(["b c".to_owned()]));
+        assert_eq!(names(files, &directory), BTreeSet::from(["b c".to_owned()]));
         assert_eq!(names(files, location.path()), BTreeSet::from(["monday/".to_owned()]));
-        let dots = files.real_path(&folder.join(".")).unwrap();
+        let dots = files.real_path(&directory.join(".")).unwrap();
         assert_eq!(dots, files.real_path(location.path()).unwrap().join("monday"));
 
         let lock = files.lock(&path("lock")).unwrap();
@@ -72,7 +72,7 @@ fn a_bucket_behaves_like_a_disk() {
         drop(files.lock(&path("lock")).unwrap());
         let _ = files.remove(&path("lock"));
         files.remove(&path("b c")).unwrap();
-        files.remove_folder(&folder).unwrap();
+        files.remove_directory(&directory).unwrap();
         assert_eq!(names(files, location.path()), BTreeSet::new());
     }
 }
@@ -135,6 +135,6 @@ fn errors_say_what_the_server_rejects() {
     assert_eq!(other.to_string(), "it is not in the bucket backups");
     for path in ["s3://", "s3://b/../c"] {
         let rejected = Location::open(path.as_ref()).unwrap_err().to_string();
-        assert!(rejected.contains("the form s3://BUCKET/FOLDER"), "{rejected}");
+        assert!(rejected.contains("the form s3://BUCKET/DIRECTORY"), "{rejected}");
     }
 }

@@ -1,4 +1,4 @@
-//! A server with the protocol of S3, for tests. Each object is a file in a folder, so tests can damage it.
+//! A server with the protocol of S3, for tests. Each object is a file in a directory, so tests can damage it.
 
 use std::path::PathBuf;
 
@@ -24,16 +24,16 @@ pub(crate) const BUCKET: &str = "backups";
 /// A running server. It ends when this is dropped, and its objects are deleted.
 pub(crate) struct Server {
     endpoint: String,
-    folder: TempDir,
+    directory: TempDir,
     _runtime: Runtime,
 }
 
 impl Server {
     /// Starts a server with an empty bucket.
     pub(crate) fn start() -> Self {
-        let folder = tempfile::tempdir().expect("there is space");
-        std::fs::create_dir(folder.path().join(BUCKET)).expect("there is space");
-        let files = FileSystem::new(folder.path()).expect("the folder exists");
+        let directory = tempfile::tempdir().expect("there is space");
+        std::fs::create_dir(directory.path().join(BUCKET)).expect("there is space");
+        let files = FileSystem::new(directory.path()).expect("the directory exists");
         let mut service = S3ServiceBuilder::new(files);
         service.set_auth(SimpleAuth::from_single(KEY_ID, SECRET));
         let service = service.build();
@@ -42,7 +42,7 @@ impl Server {
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port is free");
         let address = listener.local_addr().expect("it is bound");
         runtime.spawn(serve(listener, service));
-        Server { endpoint: format!("http://{address}"), folder, _runtime: runtime }
+        Server { endpoint: format!("http://{address}"), directory, _runtime: runtime }
     }
 
     /// Returns the address, as clients expect it.
@@ -52,7 +52,7 @@ impl Server {
 
     /// Returns the file with the content of an object.
     pub(crate) fn file(&self, key: &str) -> PathBuf {
-        self.folder.path().join(BUCKET).join(key)
+        self.directory.path().join(BUCKET).join(key)
     }
 }
 

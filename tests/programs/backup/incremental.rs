@@ -144,16 +144,16 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
 async fn a_series_begins_again_with_a_full_backup() {
     let home = tempfile::tempdir().unwrap();
     let (_cluster, client) = start(1).await;
-    let (mut told, mut folders) = (Vec::new(), Vec::new());
+    let (mut told, mut directories) = (Vec::new(), Vec::new());
     let mut save = async |told: &mut Vec<String>| {
-        change(&client, folders.len()).await;
+        change(&client, directories.len()).await;
         let keep = NonZeroUsize::new(3).unwrap();
         let progress = &mut |line: backup::Report| told.push(line.into_text());
         let saved =
             save_and_keep(&client, &Location::local(home.path()), keep, true, None, progress)
                 .await
                 .unwrap();
-        folders.push(saved.path);
+        directories.push(saved.path);
         (saved.manifest.since.is_some(), saved.deleted)
     };
     assert_eq!(save(&mut told).await, (false, 0));

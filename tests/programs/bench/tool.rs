@@ -14,16 +14,16 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn file(folder: &Path, name: &str) -> String {
-    folder.join(name).display().to_string()
+fn file(directory: &Path, name: &str) -> String {
+    directory.join(name).display().to_string()
 }
 
 /// Uses the server that stores nothing, so that no other program must exist.
 #[test]
 fn a_benchmark_prints_tables_and_writes_files_that_can_be_compared() {
-    let folder = tempfile::tempdir().unwrap();
-    let [json, csv, html] = ["a.json", "a.csv", "a.html"].map(|name| file(folder.path(), name));
-    let nowhere = file(folder.path(), "nowhere");
+    let directory = tempfile::tempdir().unwrap();
+    let [json, csv, html] = ["a.json", "a.csv", "a.html"].map(|name| file(directory.path(), name));
+    let nowhere = file(directory.path(), "nowhere");
     let output = tool(&[
         "--peer=bare,etcd",
         "--workload=mixed,timestamps",

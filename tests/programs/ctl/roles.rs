@@ -11,10 +11,10 @@ use util::clock::{Clock as _, SystemClock};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn the_role_decides_about_peers_holds_and_hashes() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let now = SystemClock.wall();
-    let authority = Authority::create(folder.path(), "shop", now).unwrap();
-    let ca = folder.path().join("ca.pem");
+    let authority = Authority::create(directory.path(), "shop", now).unwrap();
+    let ca = directory.path().join("ca.pem");
     let server = authority.store(&[], now).unwrap();
     let variables = |prefix: &str, made: &CertificateFiles| {
         let files = [("CA", &ca), ("CERTIFICATE", &made.certificate), ("KEY", &made.key)];

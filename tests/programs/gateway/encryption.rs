@@ -38,10 +38,10 @@ fn status_of(url: &str, ca: &Path, made: Option<&CertificateFiles>, token: Optio
 
 #[tokio::test]
 async fn only_certificates_and_tokens_that_permit_it_read_data() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let now = SystemClock.wall();
-    let authority = Authority::create(folder.path(), "shop", now).unwrap();
-    let ca = folder.path().join("ca.pem");
+    let authority = Authority::create(directory.path(), "shop", now).unwrap();
+    let ca = directory.path().join("ca.pem");
     let server = authority.store(&[], now).unwrap();
     let client = |name, role| authority.client(name, role, now).unwrap();
     let (writer, viewer) = (client("ada", Role::Client), client("eve", Role::Viewer));
@@ -90,7 +90,7 @@ async fn only_certificates_and_tokens_that_permit_it_read_data() {
     let token = ctl(&["token", "create", "bob"]);
     wait_for(&token, "404").await;
     // Schedulers and stores accept it, too.
-    let file = folder.path().join("token");
+    let file = directory.path().join("token");
     std::fs::write(&file, &token).unwrap();
     let with_token = |arguments: &[&str]| {
         let mut ctl = Command::new(program("tinykv-ctl"));

@@ -13,19 +13,19 @@ const ADA: &str = "--cert client-ada.pem --key client-ada-key.pem";
 const EVE: &str = "--cert client-eve.pem --key client-eve-key.pem";
 const ROOT: &str = "--certificate admin-root.pem --key admin-root-key.pem";
 
-/// An encrypted cluster with a gateway. All commands run in the folder of the certificates.
+/// An encrypted cluster with a gateway. All commands run in the directory of the certificates.
 struct Encrypted {
     address: String,
     /// The token of Bob.
     token: String,
     _gateway: Process,
     cluster: Cluster,
-    folder: TempDir,
+    directory: TempDir,
 }
 
-fn ctl(folder: &TempDir, line: &str) -> Output {
+fn ctl(directory: &TempDir, line: &str) -> Output {
     let mut ctl = Command::new(program("tinykv-ctl"));
-    ctl.current_dir(folder).args(line.split_whitespace()).output().expect("it is built")
+    ctl.current_dir(directory).args(line.split_whitespace()).output().expect("it is built")
 }
 
 fn printed(output: Output) -> String {
@@ -35,7 +35,7 @@ fn printed(output: Output) -> String {
 
 impl Encrypted {
     async fn start() -> Self {
-        let folder = tempfile::tempdir().expect("there is room");
+        let directory = tempfile::tempdir().expect("there is room");
         for line in [
             "init shop",
             "store",
@@ -44,12 +44,12 @@ impl Encrypted {
             "client eve",
             "client root --role admin",
         ] {
-            printed(ctl(&folder, &format!("cert --folder . {line}")));
+            printed(ctl(&directory, &format!("cert --directory . {line}")));
         }
         let variables = |prefix: &str, role: &str| {
             let (own, key) = (format!("{role}-localhost.pem"), format!("{role}-localhost-key.pem"));
             [("CA", "ca.pem".to_owned()), ("CERTIFICATE", own), ("KEY", key)].map(|(name, file)| {
-                (format!("{prefix}_SECURITY_{name}").leak() as &str, folder.path().join(file))
+                (format!("{prefix}_SECURITY_{name}").leak() as &str, directory.path().join(file))
             })
         };
         let environment =
@@ -57,12 +57,12 @@ impl Encrypted {
         let cluster = Cluster::start(1, &Settings { environment, ..Settings::default() });
         let create =
             format!("--scheduler {} --ca ca.pem {ROOT} token create bob", cluster.address());
-        let token = printed(ctl(&folder, &create));
+        let token = printed(ctl(&directory, &create));
         let mut gateway = command(cluster.address());
         gateway.arg("--set=limits.bytes=64MiB").envs(variables("TINYGATEWAY", "client"));
         let mut gateway = Process::start(&mut gateway);
         let address = gateway.wait_until_serving();
-        let world = Encrypted { address, token, _gateway: gateway, cluster, folder };
+        let world = Encrypted { address, token, _gateway: gateway, cluster, directory };
         let is_known = async || (world.send(&world.bob(), "GET", "/") == "200").then_some(());
         eventually("the gateway knows the token", is_known).await;
         world
@@ -77,12 +77,12 @@ impl Encrypted {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--output", "body", "--write-out", "%{http_code}"]);
         curl.args(["--cacert", "ca.pem", "--request", method]).args(flags.split_whitespace());
-        curl.arg(format!("https://{}{path}", self.address)).current_dir(&self.folder);
+        curl.arg(format!("https://{}{path}", self.address)).current_dir(&self.directory);
         String::from_utf8(curl.output().expect("curl is installed").stdout).expect("a number")
     }
 
     fn read(&self, file: &str) -> String {
-        std::fs::read_to_string(self.folder.path().join(file)).expect("curl has written it")
+        std::fs::read_to_string(self.directory.path().join(file)).expect("curl has written it")
     }
 
     /// Begins a transaction, and returns its path.
@@ -115,7 +115,7 @@ async fn only_its_owner_uses_a_transaction() {
 #[tokio::test]
 async fn one_identity_cannot_take_all_memory() {
     let world = Encrypted::start().await;
-    std::fs::write(world.folder.path().join("value"), vec![0_u8; 4 << 20]).unwrap();
+    std::fs::write(world.directory.path().join("value"), vec![0_u8; 4 << 20]).unwrap();
     let put = |caller: &str| {
         let key = format!("{}/keys/a", world.begin(caller));
         world.send(&format!("{caller} --data-binary @value"), "PUT", &key)
@@ -145,13 +145,13 @@ async fn a_cookie_serves_the_pages_of_the_gateway_until_the_sign_out() {
 #[tokio::test]
 async fn ctl_rejects_a_revoked_server() {
     let world = Encrypted::start().await;
-    std::fs::write(world.folder.path().join("token"), &world.token).unwrap();
-    printed(ctl(&world.folder, "cert --folder . revoke store-localhost.pem"));
+    std::fs::write(world.directory.path().join("token"), &world.token).unwrap();
+    printed(ctl(&world.directory, "cert --directory . revoke store-localhost.pem"));
     for own in [ROOT, "--token token"] {
         let scheduler = world.cluster.address();
         let line =
             format!("--scheduler {scheduler} --ca ca.pem {own} --revoked revoked.pem stores");
-        let output = ctl(&world.folder, &line);
+        let output = ctl(&world.directory, &line);
         assert!(String::from_utf8_lossy(&output.stderr).contains("is revoked"), "{output:?}");
     }
 }

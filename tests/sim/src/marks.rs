@@ -31,9 +31,9 @@ pub fn missing(reached: &Reached) -> Option<String> {
     Some(format!("{count} of {all} marks were never reached:{}", names.concat()))
 }
 
-/// Adds the marks in the source files of a folder, except those of tests.
-fn collect(folder: &Path, known: &mut BTreeSet<String>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+/// Adds the marks in the source files of a directory, except those of tests.
+fn collect(directory: &Path, known: &mut BTreeSet<String>) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         if path.is_dir() {
             if !path.ends_with("tests") {

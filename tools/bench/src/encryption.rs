@@ -17,11 +17,11 @@ pub(crate) struct Encryption {
 }
 
 impl Encryption {
-    /// Makes certificates in a folder.
-    pub(crate) fn new(folder: &Path) -> Result<Self, CredentialsError> {
+    /// Makes certificates in a directory.
+    pub(crate) fn new(directory: &Path) -> Result<Self, CredentialsError> {
         let now = SystemClock.wall();
-        let authority = Authority::create(folder, "bench", now)?;
-        let ca = folder.join("ca.pem");
+        let authority = Authority::create(directory, "bench", now)?;
+        let ca = directory.join("ca.pem");
         let CertificateFiles { certificate, key } = authority.store(&[], now)?;
         let files = [("ca", &ca), ("certificate", &certificate), ("key", &key)];
         let files = files.map(|(name, path)| format!("security.{name}={}", path.display()));

@@ -142,8 +142,8 @@ fn find(debian: &Path, name: &str, hint: &'static str) -> Result<PathBuf, StartE
 /// Lets a program find the libraries that were unpacked with it.
 fn with_libraries(program: &Path, debian: &Path) -> Command {
     let mut command = Command::new(program);
-    let folder = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
-    command.env("LD_LIBRARY_PATH", debian.join(folder));
+    let directory = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+    command.env("LD_LIBRARY_PATH", debian.join(directory));
     command
 }
 

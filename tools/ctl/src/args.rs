@@ -195,7 +195,7 @@ pub enum Command {
     /// List and release the holds with which backups, exports and transactions keep old versions.
     #[command(subcommand)]
     Hold(HoldCommand),
-    /// Copy all data into a new folder, and with --keep also delete old copies.
+    /// Copy all data into a new directory, and with --keep also delete old copies.
     Backup(Backup),
     /// Write the data of a backup into an empty cluster.
     Restore(Restore),
@@ -459,7 +459,8 @@ mod tests {
         let gc = |keep: Option<u64>, safe_point| {
             Command::Gc(Gc { keep: keep.map(Period::secs), safe_point })
         };
-        let cert = |folder: &str, command| Command::Cert(Cert { folder: folder.into(), command });
+        let cert =
+            |directory: &str, command| Command::Cert(Cert { directory: directory.into(), command });
         let cases = [
             (
                 "regions -o json",
@@ -502,7 +503,10 @@ mod tests {
                 },
             ),
             ("cert store a", cert("certificates", CertCommand::Store { hosts: vec![text("a")] })),
-            ("cert init shop --folder f", cert("f", CertCommand::Init { cluster: text("shop") })),
+            (
+                "cert init shop --directory f",
+                cert("f", CertCommand::Init { cluster: text("shop") }),
+            ),
             (
                 "proxy --listen 127.0.0.1:1",
                 Command::Proxy(Proxy { listen: "127.0.0.1:1".parse().unwrap() }),

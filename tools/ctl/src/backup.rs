@@ -1,4 +1,4 @@
-//! Copies all data into a folder, and back.
+//! Copies all data into a directory, and back.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -16,14 +16,14 @@ use crate::{Form, Progress, Result, Session};
 /// The arguments of `backup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct Backup {
-    /// New folder for the backup, also in S3: `s3://BUCKET/FOLDER`. Its parent must exist. With --keep: existing folder
+    /// New directory for the backup, also in S3: `s3://BUCKET/DIRECTORY`. Its parent must exist. With --keep: existing directory
     /// that contains all backups.
     pub dir: PathBuf,
-    /// Make the backup in a new folder inside DIR, named by the time in UTC, and verify it. Then delete the oldest
+    /// Make the backup in a new directory inside DIR, named by the time in UTC, and verify it. Then delete the oldest
     /// complete backups of this cluster in DIR, so that this number is left.
     #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
     pub keep: Option<NonZeroUsize>,
-    /// Save only what has changed since this backup, a folder beside DIR. With --keep, write `last` for the newest backup
+    /// Save only what has changed since this backup, a directory beside DIR. With --keep, write `last` for the newest backup
     /// in DIR; every seventh backup is full nevertheless. Raw keys are always saved in full.
     #[arg(long, value_name = "BACKUP", conflicts_with = "at")]
     pub since: Option<PathBuf>,
@@ -46,7 +46,7 @@ pub struct Backup {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Restore {
-    /// Folder of the backup, also in S3: `s3://BUCKET/FOLDER`.
+    /// Directory of the backup, also in S3: `s3://BUCKET/DIRECTORY`.
     #[arg(required_unless_present = "abandon")]
     pub dir: Option<PathBuf>,
     /// Only verify the backup. This needs no cluster.
@@ -85,7 +85,7 @@ impl From<Error> for CtlError {
     }
 }
 
-/// Copies all data into a new folder.
+/// Copies all data into a new directory.
 pub(crate) async fn save(
     session: &Session,
     args: &Backup,
@@ -111,7 +111,7 @@ pub(crate) async fn save(
         let client = &session.client;
         let saved =
             backup::save_and_keep(client, &location, keep, is_incremental, rate, progress).await?;
-        let mut fields = vec![("folder", Cell::Text(saved.path.display().to_string()))];
+        let mut fields = vec![("directory", Cell::Text(saved.path.display().to_string()))];
         fields.extend(summary(&saved.manifest));
         fields.push(("deleted", Cell::Number(saved.deleted as u64)));
         return Ok(Output::Record(fields));
@@ -148,7 +148,7 @@ pub(crate) async fn restore(
 
 /// Verifies a backup without a cluster.
 pub(crate) fn check(args: &Restore, form: Form) -> Result<Output> {
-    let dir = args.dir.as_ref().ok_or_else(|| CtlError::usage("name the folder of a backup"))?;
+    let dir = args.dir.as_ref().ok_or_else(|| CtlError::usage("name the directory of a backup"))?;
     let checked = backup::check(&Location::open(dir)?)?;
     if checked.missing.is_empty() {
         return Ok(Output::Record(chain_summary(&checked)));
@@ -173,7 +173,7 @@ fn summary(manifest: &Manifest) -> Vec<(&'static str, Cell)> {
         ("bytes", Cell::Number(manifest.bytes())),
     ];
     if let Some(base) = &manifest.since {
-        fields.push(("since", Cell::Text(base.folder.clone())));
+        fields.push(("since", Cell::Text(base.directory.clone())));
         fields.push(("deletes", Cell::Number(manifest.deleted())));
     }
     fields

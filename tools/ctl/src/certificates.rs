@@ -1,4 +1,4 @@
-//! Makes the certificates of a cluster. The folder of the authority is the only thing that these commands need.
+//! Makes the certificates of a cluster. The directory of the authority is the only thing that these commands need.
 
 use std::path::{Path, PathBuf};
 
@@ -14,9 +14,9 @@ use crate::output::{Cell, Output};
 /// The arguments of `cert`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Cert {
-    /// Folder of the authority. New certificates are written into it.
+    /// Directory of the authority. New certificates are written into it.
     #[arg(long, global = true, default_value = "certificates", value_name = "DIR")]
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The command.
     #[command(subcommand)]
     pub command: CertCommand,
@@ -97,37 +97,39 @@ impl From<CredentialsError> for CtlError {
 
 /// Runs a command.
 pub(crate) fn run(args: &Cert) -> Result<Output> {
-    let (folder, now) = (&args.folder, SystemClock.wall());
+    let (directory, now) = (&args.directory, SystemClock.wall());
     let file = |name, path: &Path| (name, Cell::Text(path.display().to_string()));
     let written = |made: &CertificateFiles| {
         vec![
-            file("ca", &folder.join("ca.pem")),
+            file("ca", &directory.join("ca.pem")),
             file("certificate", &made.certificate),
             file("key", &made.key),
         ]
     };
     let fields = match &args.command {
         CertCommand::Init { cluster } => {
-            Authority::create(folder, cluster, now)?;
-            vec![file("ca", &folder.join("ca.pem")), file("key", &folder.join("ca-key.pem"))]
+            Authority::create(directory, cluster, now)?;
+            vec![file("ca", &directory.join("ca.pem")), file("key", &directory.join("ca-key.pem"))]
         }
-        CertCommand::Store { hosts } => written(&Authority::open(folder)?.store(hosts, now)?),
-        CertCommand::Gateway { hosts } => written(&Authority::open(folder)?.gateway(hosts, now)?),
+        CertCommand::Store { hosts } => written(&Authority::open(directory)?.store(hosts, now)?),
+        CertCommand::Gateway { hosts } => {
+            written(&Authority::open(directory)?.gateway(hosts, now)?)
+        }
         CertCommand::Client { name, role } => {
-            written(&Authority::open(folder)?.client(name, (*role).into(), now)?)
+            written(&Authority::open(directory)?.client(name, (*role).into(), now)?)
         }
         CertCommand::Rotate { finish } => {
-            let authority = Authority::open(folder)?;
+            let authority = Authority::open(directory)?;
             if *finish {
                 authority.retire_previous()?;
             } else {
                 authority.rotate(now)?;
             }
-            vec![file("ca", &folder.join("ca.pem"))]
+            vec![file("ca", &directory.join("ca.pem"))]
         }
         CertCommand::Revoke { certificate, replaced } => {
             let revoke = if *replaced { Authority::revoke_replaced } else { Authority::revoke };
-            let Revoked { list, count } = revoke(&Authority::open(folder)?, certificate, now)?;
+            let Revoked { list, count } = revoke(&Authority::open(directory)?, certificate, now)?;
             vec![file("revoked", &list), ("certificates", Cell::Number(count as u64))]
         }
     };
@@ -141,8 +143,8 @@ mod tests {
     #[test]
     fn an_authority_makes_replaces_and_revokes_certificates() {
         let home = tempfile::tempdir().unwrap();
-        let folder = home.path().join("certificates");
-        let run = |command| run(&Cert { folder: folder.clone(), command });
+        let directory = home.path().join("certificates");
+        let run = |command| run(&Cert { directory: directory.clone(), command });
         let store = || CertCommand::Store { hosts: vec!["10.0.0.1".to_owned()] };
         let rejected = run(store()).unwrap_err();
         assert!(rejected.what.contains("ca.pem"), "{rejected}");
@@ -153,23 +155,23 @@ mod tests {
             assert!(Path::new(path).is_file(), "{name}: {path}");
         }
         run(CertCommand::Gateway { hosts: Vec::new() }).unwrap();
-        assert!(folder.join("client-localhost.pem").is_file());
+        assert!(directory.join("client-localhost.pem").is_file());
         let (name, role) = ("ada".to_owned(), ClientRole::Admin);
         run(CertCommand::Client { name, role }).unwrap();
-        let certificate = folder.join("admin-ada.pem");
+        let certificate = directory.join("admin-ada.pem");
         let revoke =
             |replaced| run(CertCommand::Revoke { certificate: certificate.clone(), replaced });
         assert!(revoke(true).unwrap_err().what.contains("no earlier certificate"));
         revoke(false).unwrap();
-        assert!(folder.join("revoked.pem").is_file());
+        assert!(directory.join("revoked.pem").is_file());
         let authorities = || {
-            let text = std::fs::read_to_string(folder.join("ca.pem")).unwrap();
+            let text = std::fs::read_to_string(directory.join("ca.pem")).unwrap();
             text.matches("BEGIN CERTIFICATE").count()
         };
         for (finish, expected) in [(false, 2), (true, 1)] {
             run(CertCommand::Rotate { finish }).unwrap();
             assert_eq!(authorities(), expected);
-            let keys = std::fs::read_to_string(folder.join("ca-key.pem")).unwrap();
+            let keys = std::fs::read_to_string(directory.join("ca-key.pem")).unwrap();
             assert_eq!(keys.matches("-----BEGIN").count(), expected);
         }
     }

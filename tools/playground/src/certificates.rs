@@ -17,14 +17,14 @@ pub(crate) struct Certificates {
 impl Certificates {
     /// Makes new certificates. The authority may exist from an earlier start.
     pub(crate) fn make(dir: &Path) -> Result<Self, CredentialsError> {
-        let (folder, now) = (dir.join("certificates"), SystemClock.wall());
-        let authority = if folder.join("ca.pem").exists() {
-            Authority::open(&folder)?
+        let (directory, now) = (dir.join("certificates"), SystemClock.wall());
+        let authority = if directory.join("ca.pem").exists() {
+            Authority::open(&directory)?
         } else {
-            Authority::create(&folder, "playground", now)?
+            Authority::create(&directory, "playground", now)?
         };
         let files = |made: CertificateFiles| Files {
-            ca: Some(folder.join("ca.pem")),
+            ca: Some(directory.join("ca.pem")),
             certificate: Some(made.certificate),
             key: Some(made.key),
             ..Files::default()

@@ -43,7 +43,7 @@ impl Bug {
     /// Plants the bug in a copy of the sources.
     pub fn plant(&self, workspace: &Path) -> Result<()> {
         let patch = root().join(format!("tests/mutants/{}.patch", self.name));
-        // In a folder of some repository, git would skip the patch and report no error.
+        // In a directory of some repository, git would skip the patch and report no error.
         let mut git = Command::new("git");
         git.env("GIT_DIR", "none").current_dir(workspace).arg("apply").arg(patch);
         if !git.status().map_err(|error| format!("cannot run git: {error}"))?.success() {

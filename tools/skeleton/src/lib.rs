@@ -24,10 +24,10 @@ fn read(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()).into())
 }
 
-/// Returns the name and the text of each file with this ending in a folder of the repository, in the order of the names.
-fn read_all(folder: &str, ending: &str) -> Result<Vec<(String, String)>> {
+/// Returns the name and the text of each file with this ending in a directory of the repository, in the order of the names.
+fn read_all(directory: &str, ending: &str) -> Result<Vec<(String, String)>> {
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(root().join(folder))? {
+    for entry in std::fs::read_dir(root().join(directory))? {
         let entry = entry?;
         if let Some(name) = entry.file_name().to_string_lossy().strip_suffix(ending) {
             files.push((name.to_owned(), read(&entry.path())?));

@@ -12,8 +12,8 @@ const USAGE: &str = "make course DIR=../my-tinykv, with either FROM=lesson or BU
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match &arguments[..] {
-        [folder, from, bug] if !folder.is_empty() && (from.is_empty() || bug.is_empty()) => {
-            create(Path::new(folder), from, bug)
+        [directory, from, bug] if !directory.is_empty() && (from.is_empty() || bug.is_empty()) => {
+            create(Path::new(directory), from, bug)
         }
         _ => Err(format!("the command is: {USAGE}").into()),
     };
@@ -30,11 +30,11 @@ fn main() -> ExitCode {
 }
 
 /// Writes the workspace, and returns what the student does next.
-fn create(folder: &Path, from: &str, bug: &str) -> Result<String> {
-    let (lessons, shown) = (lesson::all()?, folder.display());
+fn create(directory: &Path, from: &str, bug: &str) -> Result<String> {
+    let (lessons, shown) = (lesson::all()?, directory.display());
     if bug.is_empty() {
         let open = if from.is_empty() { &lessons } else { lesson::from(&lessons, from)? };
-        workspace::create(folder, |folder| open.iter().try_for_each(|it| it.cut(folder)))?;
+        workspace::create(directory, |directory| open.iter().try_for_each(|it| it.cut(directory)))?;
         let first = &open[0].name;
         return Ok(format!(
             "Your TinyKV is in {shown}. Read docs/course/README.md and docs/course/{first}.md there, and run:\n    \
@@ -45,9 +45,9 @@ fn create(folder: &Path, from: &str, bug: &str) -> Result<String> {
     let bug = bug::numbered(&bugs, bug)?;
     let task =
         format!("This TinyKV has one bug. Find it, so that this passes:\n\n    {}", bug.command());
-    workspace::create(folder, |folder| {
-        bug.plant(folder)?;
-        Ok(std::fs::write(folder.join("README.md"), format!("# Find the bug\n\n{task}\n"))?)
+    workspace::create(directory, |directory| {
+        bug.plant(directory)?;
+        Ok(std::fs::write(directory.join("README.md"), format!("# Find the bug\n\n{task}\n"))?)
     })?;
     Ok(format!("Go to {shown}. {task}"))
 }

@@ -47,49 +47,52 @@ const OWN: [(&str, &str); 3] = [
 /// The beginning of its manifest.
 const MANIFEST: &str = include_str!("../template/manifest.toml");
 
-/// Creates a solved workspace in a new folder, and calls `change` with it. After an error, the folder is gone again.
-pub fn create(folder: &Path, change: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    if folder.symlink_metadata().is_ok() {
-        return Err(format!("{} exists already; choose another DIR", folder.display()).into());
+/// Creates a solved workspace in a new directory, and calls `change` with it. After an error, the directory is gone again.
+pub fn create(directory: &Path, change: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    if directory.symlink_metadata().is_ok() {
+        return Err(format!("{} exists already; choose another DIR", directory.display()).into());
     }
-    let absolute = std::path::absolute(folder)?;
+    let absolute = std::path::absolute(directory)?;
     let parent = absolute.ancestors().find_map(|parent| parent.canonicalize().ok());
     if parent.unwrap_or_default().starts_with(root().canonicalize()?) {
         return Err("DIR must be outside of this repository, such as DIR=../my-tinykv".into());
     }
-    fs::create_dir_all(folder)
-        .map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
-    let result = fill(folder).and_then(|()| change(folder));
+    fs::create_dir_all(directory)
+        .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
+    let result = fill(directory).and_then(|()| change(directory));
     if result.is_err() {
-        fs::remove_dir_all(folder)?;
+        fs::remove_dir_all(directory)?;
     }
     result
 }
 
-fn fill(folder: &Path) -> Result<()> {
+fn fill(directory: &Path) -> Result<()> {
     let mut files = Vec::new();
     for path in COPIED {
-        copy(&root().join(path), &folder.join(path), &mut files)?;
+        copy(&root().join(path), &directory.join(path), &mut files)?;
     }
     for document in files.iter().filter(|file| file.extension().is_some_and(|it| it == "md")) {
         let exists = |target: &str| document.with_file_name(target).exists();
         fs::write(document, without_dead_links(&read(document)?, exists))?;
     }
     for (path, text) in OWN {
-        fs::write(folder.join(path), text)?;
+        fs::write(directory.join(path), text)?;
     }
-    fs::write(folder.join("Cargo.toml"), format!("{MANIFEST}\n{}", shared_manifest(folder)?))?;
+    fs::write(
+        directory.join("Cargo.toml"),
+        format!("{MANIFEST}\n{}", shared_manifest(directory)?),
+    )?;
     Ok(())
 }
 
-/// Returns the version and the dependencies from our manifest, without the crates that are not in `folder`.
-fn shared_manifest(folder: &Path) -> Result<String> {
+/// Returns the version and the dependencies from our manifest, without the crates that are not in `directory`.
+fn shared_manifest(directory: &Path) -> Result<String> {
     let ours = read(&root().join("Cargo.toml"))?;
     let lines = ours.lines().skip_while(|line| *line != "[workspace.package]");
     let lines = lines.take_while(|line| !line.starts_with("[workspace.lints"));
     let is_there = |line: &&str| {
         let path = line.split("path = \"").nth(1).and_then(|rest| rest.split('"').next());
-        path.is_none_or(|path| folder.join(path).exists())
+        path.is_none_or(|path| directory.join(path).exists())
     };
     Ok(lines.filter(is_there).collect::<Vec<_>>().join("\n"))
 }
@@ -112,7 +115,7 @@ fn without_dead_links(document: &str, exists: impl Fn(&str) -> bool) -> String {
     result
 }
 
-/// Copies a file or a folder, and adds the new files to `files`.
+/// Copies a file or a directory, and adds the new files to `files`.
 fn copy(from: &Path, to: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     if from.is_dir() {
         for entry in fs::read_dir(from)? {

@@ -7,9 +7,9 @@ use std::process::Command;
 use skeleton::{bug, lesson, root};
 
 /// Runs the program, and returns its output or its error.
-fn course(folder: &Path, from: &str, bug: &str) -> Result<String, String> {
+fn course(directory: &Path, from: &str, bug: &str) -> Result<String, String> {
     let mut program = Command::new(env!("CARGO_BIN_EXE_skeleton"));
-    let output = program.arg(folder).args([from, bug]).output().expect("the program starts");
+    let output = program.arg(directory).args([from, bug]).output().expect("the program starts");
     let text = |bytes| String::from_utf8(bytes).expect("it prints text");
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
@@ -21,14 +21,14 @@ fn source(workspace: &Path, file: &str) -> String {
 #[test]
 fn every_exercise_has_its_function_and_is_in_the_handout() {
     let home = tempfile::tempdir().unwrap();
-    let folder = home.path().join("mine");
-    course(&folder, "", "").unwrap();
+    let directory = home.path().join("mine");
+    course(&directory, "", "").unwrap();
     for lesson in lesson::all().unwrap() {
         let handout = root().join(format!("docs/course/{}.md", lesson.name));
         let handout = fs::read_to_string(handout).unwrap();
         for exercise in &lesson.exercises {
             let todo = format!("todo!(\"{}: {}\")", lesson.name.to_uppercase(), exercise.function);
-            assert!(source(&folder, &exercise.file).contains(&todo), "{todo}");
+            assert!(source(&directory, &exercise.file).contains(&todo), "{todo}");
             assert!(handout.contains(&format!("`{}`", exercise.function)), "no handout has {todo}");
         }
     }
@@ -37,9 +37,9 @@ fn every_exercise_has_its_function_and_is_in_the_handout() {
 #[test]
 fn earlier_lessons_stay_solved() {
     let home = tempfile::tempdir().unwrap();
-    let folder = home.path().join("mine");
-    assert!(course(&folder, "3A", "").unwrap().contains("make project3a"));
-    let leader = source(&folder, "raft/src/leader.rs");
+    let directory = home.path().join("mine");
+    assert!(course(&directory, "3A", "").unwrap().contains("make project3a"));
+    let leader = source(&directory, "raft/src/leader.rs");
     assert!(leader.contains("todo!(\"3A:") && !leader.contains("todo!(\"2"));
 }
 
@@ -47,11 +47,11 @@ fn earlier_lessons_stay_solved() {
 fn a_bug_is_planted_also_inside_a_repository_and_is_not_named() {
     let home = tempfile::tempdir().unwrap();
     assert!(Command::new("git").args(["init", "-q"]).arg(home.path()).status().unwrap().success());
-    let folder = home.path().join("mine");
-    let said = course(&folder, "", "1").unwrap();
+    let directory = home.path().join("mine");
+    let said = course(&directory, "", "1").unwrap();
     assert!(said.contains("cargo test") && !said.contains("old-term-commit"), "{said}");
-    assert_ne!(source(&folder, "raft/src/leader.rs"), source(root(), "raft/src/leader.rs"));
-    assert!(!folder.join("tests/mutants").exists());
+    assert_ne!(source(&directory, "raft/src/leader.rs"), source(root(), "raft/src/leader.rs"));
+    assert!(!directory.join("tests/mutants").exists());
 }
 
 #[test]
@@ -68,8 +68,8 @@ fn bad_input_says_what_to_do_and_writes_nothing() {
         (Path::new(""), "", "", "DIR=../my-tinykv"),
         (&inside, "", "", "outside"),
     ];
-    for (folder, from, bug, expected) in cases {
-        let error = course(folder, from, bug).unwrap_err();
+    for (directory, from, bug, expected) in cases {
+        let error = course(directory, from, bug).unwrap_err();
         assert!(error.contains(expected), "{error}");
         assert_eq!(fs::read_dir(home.path()).unwrap().count(), 0);
     }

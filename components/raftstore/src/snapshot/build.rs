@@ -75,7 +75,7 @@ impl CfFile<'_> {
             return Ok(FileMeta::empty(self.cf));
         }
         let name = self.writing.name(self.cf);
-        let mut writer = engine.sst_writer(self.cf, &self.writing.folder().path(name))?;
+        let mut writer = engine.sst_writer(self.cf, &self.writing.directory().path(name))?;
         let mut unreserved = 0;
         loop {
             let (key, value) = cursor.entry();
@@ -91,7 +91,7 @@ impl CfFile<'_> {
         }
         writer.finish()?;
         // The engine decides the content of the file, so the checksum is computed from the file.
-        let (size, checksum) = self.writing.folder().measure(name)?;
+        let (size, checksum) = self.writing.directory().measure(name)?;
         Ok(FileMeta { cf: self.cf, size, checksum })
     }
 }

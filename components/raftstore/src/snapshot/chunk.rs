@@ -66,7 +66,7 @@ impl Outgoing {
                 None => return Ok(None),
             },
         };
-        let path = self.hold.folder().path(self.hold.name(open.meta.cf));
+        let path = self.hold.directory().path(self.hold.name(open.meta.cf));
         let length = usize::try_from(open.left).unwrap_or(usize::MAX).min(self.chunk_bytes_max);
         assert!(length > 0, "a chunk is never empty, so the stream ends");
         let mut chunk = vec![0; length];
@@ -94,9 +94,9 @@ impl Outgoing {
         let meta = files[skipped];
         self.next += skipped + 1;
         let name = self.hold.name(meta.cf);
-        let (file, size) = self.hold.folder().open_file(name)?;
+        let (file, size) = self.hold.directory().open_file(name)?;
         // The checksum is known only when the file has been read. The size shows most damage earlier.
-        meta.check(&self.hold.folder().path(name), size, meta.checksum)?;
+        meta.check(&self.hold.directory().path(name), size, meta.checksum)?;
         Ok(Some(OpenFile { meta, file, left: size, checksum: crc32fast::Hasher::new() }))
     }
 }
@@ -176,7 +176,7 @@ impl Incoming {
     /// Completes the snapshot. From now on, it also survives a crash.
     pub fn finish(self) -> Result<()> {
         if let Some(meta) = self.manifest.files().get(self.file_index) {
-            let path = self.writing.folder().path(self.writing.name(meta.cf));
+            let path = self.writing.directory().path(self.writing.name(meta.cf));
             let written = self.file.as_ref().map_or(0, |file| file.written);
             let why = format!("{written} of {} bytes arrived", meta.size);
             return Err(Error::damaged(&path, why));
@@ -202,7 +202,7 @@ impl Incoming {
             assert!(file.written < meta.size, "G3: a file gets only the announced bytes");
             let room = usize::try_from(meta.size - file.written).unwrap_or(usize::MAX);
             let (now, later) = bytes.split_at(room.min(bytes.len()));
-            let path = self.writing.folder().path(self.writing.name(meta.cf));
+            let path = self.writing.directory().path(self.writing.name(meta.cf));
             file.write(now).map_err(|source| Error::io(&path, "writing a chunk", source))?;
             bytes = later;
             if file.written < meta.size {
@@ -228,7 +228,7 @@ impl Incoming {
 
 impl IncomingFile {
     fn create(writing: &Writing, meta: FileMeta) -> Result<Self> {
-        let file = writing.folder().create(writing.name(meta.cf))?;
+        let file = writing.directory().create(writing.name(meta.cf))?;
         Ok(IncomingFile { file, written: 0, checksum: crc32fast::Hasher::new() })
     }
 

@@ -28,8 +28,8 @@ pub fn ingest(
         let name = hold.name(file.cf);
         let link = name.in_phase(Phase::Ingest);
         // A failed attempt may have left this link.
-        hold.folder().remove(link)?;
-        engine.ingest(file.cf, &[hold.folder().link(name, link)?])?;
+        hold.directory().remove(link)?;
+        engine.ingest(file.cf, &[hold.directory().link(name, link)?])?;
     }
     Ok(())
 }

@@ -9,8 +9,8 @@ use proto::raft_serverpb::RaftSnapshotData;
 use slog::{Logger, warn};
 use util::clock::Instant;
 
+use super::directory::Directory;
 use super::error::{Error, Result};
-use super::folder::Folder;
 use super::key::{FileName, Part, Phase, Side, SnapId, SnapKey};
 use super::meta::{FileMeta, Manifest};
 use super::registry::{Limits, Registry, Stage};
@@ -25,7 +25,7 @@ pub struct SnapManager {
 
 #[derive(Debug)]
 struct Shared {
-    folder: Folder,
+    directory: Directory,
     registry: Mutex<Registry>,
     log: Logger,
 }
@@ -33,10 +33,10 @@ struct Shared {
 impl SnapManager {
     /// Opens the directory `dir`, and deletes incomplete snapshots that a crash has left. Other files remain.
     pub fn open(dir: impl Into<PathBuf>, limits: Limits, log: Logger) -> Result<Self> {
-        let folder = Folder::open(dir.into())?;
-        let listing = folder.list()?;
+        let directory = Directory::open(dir.into())?;
+        let listing = directory.list()?;
         if let Some(first) = listing.others.first() {
-            let path = folder.root().join(first).display().to_string();
+            let path = directory.root().join(first).display().to_string();
             let count = listing.others.len();
             warn!(log, "unknown files among snapshots ignored"; "count" => count, "path" => path);
         }
@@ -46,20 +46,20 @@ impl SnapManager {
             let (complete, others): (Vec<_>, Vec<_>) =
                 of_one.iter().partition(|name| name.phase == Phase::Final);
             for name in others {
-                folder.remove(name)?;
+                directory.remove(name)?;
             }
-            match load_manifest(&folder, id, &complete) {
+            match load_manifest(&directory, id, &complete) {
                 Ok(Some(manifest)) => registry.found(id, manifest),
-                Ok(None) => remove_files(&folder, id)?,
+                Ok(None) => remove_files(&directory, id)?,
                 Err(error @ Error::Damaged { .. }) => {
                     warn!(log, "damaged snapshot discarded"; "error" => error.to_string());
-                    remove_files(&folder, id)?;
+                    remove_files(&directory, id)?;
                 }
                 Err(error) => return Err(error),
             }
         }
         let registry = Mutex::new(registry);
-        Ok(SnapManager { shared: Arc::new(Shared { folder, registry, log }) })
+        Ok(SnapManager { shared: Arc::new(Shared { directory, registry, log }) })
     }
 
     /// Returns the stage of a snapshot, or `None` if it does not exist.
@@ -84,7 +84,7 @@ impl SnapManager {
 
     /// Returns the directory.
     pub fn dir(&self) -> &Path {
-        self.shared.folder.root()
+        self.shared.directory.root()
     }
 
     /// Protects a received snapshot, which `data` announces, until it is installed. The store calls this
@@ -159,7 +159,7 @@ impl SnapManager {
         self.registry().begin_write(id, bytes)?;
         let writing = Writing { manager: self.clone(), id, complete: false };
         // An earlier removal may have failed.
-        remove_files(&self.shared.folder, id)?;
+        remove_files(&self.shared.directory, id)?;
         Ok(writing)
     }
 
@@ -183,8 +183,8 @@ impl SnapManager {
         Ok(())
     }
 
-    pub(super) fn folder(&self) -> &Folder {
-        &self.shared.folder
+    pub(super) fn directory(&self) -> &Directory {
+        &self.shared.directory
     }
 
     /// Deletes the files after [`Registry::begin_remove`].
@@ -192,7 +192,7 @@ impl SnapManager {
         let stage = self.stage(id.key, id.side);
         let is_unused = matches!(stage, Some(Stage::Building | Stage::Receiving | Stage::Removing));
         assert!(is_unused, "G2: {id} is not removed in the stage {stage:?}");
-        let removed = remove_files(&self.shared.folder, id);
+        let removed = remove_files(&self.shared.directory, id);
         self.registry().forget(id);
         removed
     }
@@ -254,8 +254,8 @@ impl SnapGuard {
         FileName::new(self.id, Part::Data(cf))
     }
 
-    pub(super) fn folder(&self) -> &Folder {
-        self.manager.folder()
+    pub(super) fn directory(&self) -> &Directory {
+        self.manager.directory()
     }
 
     fn check_file(&self, file: &FileMeta) -> Result<()> {
@@ -263,8 +263,8 @@ impl SnapGuard {
             return Ok(());
         }
         let name = self.name(file.cf);
-        let (size, checksum) = self.folder().measure(name)?;
-        file.check(&self.folder().path(name), size, checksum)
+        let (size, checksum) = self.directory().measure(name)?;
+        file.check(&self.directory().path(name), size, checksum)
     }
 }
 
@@ -291,8 +291,8 @@ impl Writing {
         FileName::new(self.id, Part::Data(cf)).in_phase(Phase::Temporary)
     }
 
-    pub(super) fn folder(&self) -> &Folder {
-        self.manager.folder()
+    pub(super) fn directory(&self) -> &Directory {
+        self.manager.directory()
     }
 
     /// Sets the space that the snapshot needs at least.
@@ -304,14 +304,14 @@ impl Writing {
     /// Gives the files their final names. They are synced already. The list of files gets its name last; from
     /// then on, the snapshot also survives a crash.
     pub(super) fn complete(mut self, manifest: Manifest) -> Result<()> {
-        let folder = self.manager.folder();
+        let directory = self.manager.directory();
         let meta = FileName::new(self.id, Part::Meta);
-        folder.write(meta.in_phase(Phase::Temporary), &manifest.encode())?;
+        directory.write(meta.in_phase(Phase::Temporary), &manifest.encode())?;
         for file in manifest.files().iter().filter(|file| file.size > 0) {
-            folder.rename(self.name(file.cf), self.name(file.cf).in_phase(Phase::Final))?;
+            directory.rename(self.name(file.cf), self.name(file.cf).in_phase(Phase::Final))?;
         }
-        folder.rename(meta.in_phase(Phase::Temporary), meta)?;
-        folder.sync()?;
+        directory.rename(meta.in_phase(Phase::Temporary), meta)?;
+        directory.sync()?;
         self.manager.registry().complete(self.id, manifest);
         self.complete = true;
         Ok(())
@@ -328,19 +328,23 @@ impl Drop for Writing {
 
 /// Returns the list of a snapshot in the directory, if the snapshot is complete. It is not if the list is
 /// missing. If the list exists but another file does not match it, the snapshot is damaged.
-fn load_manifest(folder: &Folder, id: SnapId, files: &[FileName]) -> Result<Option<Manifest>> {
+fn load_manifest(
+    directory: &Directory,
+    id: SnapId,
+    files: &[FileName],
+) -> Result<Option<Manifest>> {
     let meta = FileName::new(id, Part::Meta);
     if !files.contains(&meta) {
         return Ok(None);
     }
-    let manifest = Manifest::decode(&folder.path(meta), &folder.read_meta(meta)?)?;
+    let manifest = Manifest::decode(&directory.path(meta), &directory.read_meta(meta)?)?;
     for cf in Cf::DATA {
         let name = FileName::new(id, Part::Data(cf));
-        let found = if files.contains(&name) { folder.open_file(name)?.1 } else { 0 };
+        let found = if files.contains(&name) { directory.open_file(name)?.1 } else { 0 };
         let listed = manifest.files().iter().find(|file| file.cf == cf).map_or(0, |file| file.size);
         if found != listed {
             let why = format!("it has {found} bytes instead of {listed}");
-            return Err(Error::damaged(&folder.path(name), why));
+            return Err(Error::damaged(&directory.path(name), why));
         }
     }
     Ok(Some(manifest))
@@ -348,7 +352,7 @@ fn load_manifest(folder: &Folder, id: SnapId, files: &[FileName]) -> Result<Opti
 
 /// Deletes all files of a snapshot, and returns the first error. The list is deleted first, so that a crash
 /// leaves an incomplete snapshot, which the next start deletes.
-fn remove_files(folder: &Folder, id: SnapId) -> Result<()> {
-    let outcomes: Vec<_> = FileName::all_of(id).map(|name| folder.remove(name)).collect();
+fn remove_files(directory: &Directory, id: SnapId) -> Result<()> {
+    let outcomes: Vec<_> = FileName::all_of(id).map(|name| directory.remove(name)).collect();
     outcomes.into_iter().collect()
 }

@@ -78,8 +78,8 @@
 
 mod build;
 mod chunk;
+mod directory;
 mod error;
-mod folder;
 mod install;
 mod key;
 mod manager;

@@ -27,7 +27,7 @@ pub(super) struct Stepped {
     worker: Inline<RegionWorker>,
     pub(super) completions: Queue<Completion>,
     pub(super) faults: Arc<Faults>,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Stepped {
@@ -39,16 +39,16 @@ impl Stepped {
         let faults = Faults::none();
         let kv = Arc::new(Faulty::new(Layout::Kv, Arc::clone(&faults)));
         let engines = Engines::new(kv, Arc::new(Memory::new(Layout::Raft)));
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let log = Logger::root(Discard, o!());
         let age = config.snapshot_age_max.get();
         let limits = Limits { space_bytes: 0, builds: 1, sends: 1, receives: 1, age };
-        let snapshots = Arc::new(SnapManager::open(folder.path(), limits, log.clone()).unwrap());
+        let snapshots = Arc::new(SnapManager::open(directory.path(), limits, log.clone()).unwrap());
         let (reports, completions) = worker::queue(16, true);
         let clock = Arc::new(ManualClock::new());
         let worker = RegionWorker::new(engines.clone(), snapshots, clock, config, reports, log);
         let (tasks, worker) = Inline::new(16, change(worker));
-        Stepped { engines, tasks, worker, completions, faults, _folder: folder }
+        Stepped { engines, tasks, worker, completions, faults, _directory: directory }
     }
 
     pub(super) fn run(&mut self, task: RegionTask) {

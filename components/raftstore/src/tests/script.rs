@@ -43,10 +43,10 @@ use crate::state;
 
 type Output = Result<String, Box<dyn Error>>;
 
-/// Runs all scripts in a folder of `testscripts`, and returns how many there are.
-fn run_scripts(folder: &str) -> usize {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts").join(folder);
-    test_util::scripts::run_all(&folder, Script::default)
+/// Runs all scripts in a directory of `testscripts`, and returns how many there are.
+fn run_scripts(directory: &str) -> usize {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts").join(directory);
+    test_util::scripts::run_all(&directory, Script::default)
 }
 
 #[test]

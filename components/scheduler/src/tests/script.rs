@@ -55,11 +55,11 @@ const TICK: Duration = Duration::from_millis(100);
 /// Interval between two heartbeats of a store, in seconds.
 const REPORT: u64 = 10;
 
-/// Runs all scripts in a folder of `testscripts`, and returns their number.
-fn run_scripts(folder: &str) -> usize {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts").join(folder);
+/// Runs all scripts in a directory of `testscripts`, and returns their number.
+fn run_scripts(directory: &str) -> usize {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts").join(directory);
     let mut paths: Vec<_> =
-        fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
+        fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()).collect();
     paths.sort();
     for path in &paths {
         let text = fs::read_to_string(path).unwrap();

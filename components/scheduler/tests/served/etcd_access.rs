@@ -20,9 +20,9 @@ use crate::fixture::config;
 
 /// Makes an authority, and returns the settings of one of its servers.
 fn authority(home: &Path, name: &str) -> security::Config {
-    let (folder, now) = (home.join(name), SystemClock.wall());
-    let made = Authority::create(&folder, name, now).unwrap().store(&[], now).unwrap();
-    let (ca, certificate, key) = (folder.join("ca.pem"), made.certificate, made.key);
+    let (directory, now) = (home.join(name), SystemClock.wall());
+    let made = Authority::create(&directory, name, now).unwrap().store(&[], now).unwrap();
+    let (ca, certificate, key) = (directory.join("ca.pem"), made.certificate, made.key);
     security::Config { ca, certificate, key, ..security::Config::default() }
 }
 

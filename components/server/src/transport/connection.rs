@@ -187,12 +187,12 @@ mod tests {
         }
     }
 
-    fn shared(folder: &Path, resolver: Arc<dyn Resolver>) -> Arc<Shared> {
+    fn shared(directory: &Path, resolver: Arc<dyn Resolver>) -> Arc<Shared> {
         let log = Logger::root(Discard, o!());
         let (builds, sends, receives) = (1, 1, 1);
         let age = Duration::from_mins(1);
         let limits = Limits { space_bytes: 1, builds, sends, receives, age };
-        let snapshots = SnapManager::open(folder.join("snap"), limits, log.clone()).unwrap();
+        let snapshots = SnapManager::open(directory.join("snap"), limits, log.clone()).unwrap();
         Arc::new(Shared {
             cluster: 1,
             security: security::Security::default(),

@@ -46,8 +46,8 @@ type Output = Result<String, Box<dyn Error>>;
 
 #[test]
 fn percolator() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
-    let count = test_util::scripts::run_all(&folder, Script::new);
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
+    let count = test_util::scripts::run_all(&directory, Script::new);
     assert!(count >= 20, "{count} stories");
 }
 

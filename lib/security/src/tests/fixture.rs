@@ -50,10 +50,10 @@ impl Fixture {
         Fixture { home, authority, clock, log, capture }
     }
 
-    /// Settings with a certificate and the authority in a folder.
-    pub(super) fn config(folder: &Path, made: CertificateFiles) -> Config {
+    /// Settings with a certificate and the authority in a directory.
+    pub(super) fn config(directory: &Path, made: CertificateFiles) -> Config {
         let CertificateFiles { certificate, key } = made;
-        Config { ca: folder.join("ca.pem"), certificate, key, ..Config::default() }
+        Config { ca: directory.join("ca.pem"), certificate, key, ..Config::default() }
     }
 
     pub(super) fn store(&self) -> Config {

@@ -127,7 +127,7 @@ async fn certificates_of_another_authority_are_rejected_by_both_ends() {
 
     // A client that trusts the server is still rejected.
     let trusted = home.path().join("both.pem");
-    let authorities = [home.path(), fixture.home.path()].map(|folder| folder.join("ca.pem"));
+    let authorities = [home.path(), fixture.home.path()].map(|directory| directory.join("ca.pem"));
     let both = authorities.map(|path| std::fs::read_to_string(path).unwrap()).concat();
     std::fs::write(&trusted, both).unwrap();
     let client = fixture.client_security(&Config { ca: trusted, ..client });

@@ -31,7 +31,7 @@ pub(crate) struct Machine {
     /// Whether a disk has a planned failure. The store may then stop with an error.
     pub(crate) has_disk_fault: bool,
     pub(crate) outbox: Arc<Outbox>,
-    folder: PathBuf,
+    directory: PathBuf,
     clock: ManualClock,
     /// The speed of the clock, in thousandths of the simulated time.
     rate: u64,
@@ -79,8 +79,8 @@ pub(crate) struct Start {
 }
 
 impl Machine {
-    /// Creates an empty machine. Its snapshot files are in `folder`.
-    pub(crate) fn new(id: u64, folder: &Path, rate: u64, halts: [u64; 4]) -> Self {
+    /// Creates an empty machine. Its snapshot files are in `directory`.
+    pub(crate) fn new(id: u64, directory: &Path, rate: u64, halts: [u64; 4]) -> Self {
         let faults = [Faults::none(), Faults::none()];
         Machine {
             id,
@@ -89,7 +89,7 @@ impl Machine {
             faults,
             has_disk_fault: false,
             outbox: Outbox::new(),
-            folder: folder.join(format!("store-{id}")),
+            directory: directory.join(format!("store-{id}")),
             clock: ManualClock::new(),
             rate,
             shown: Duration::ZERO,
@@ -121,9 +121,9 @@ impl Machine {
         Engines::new(kv, raft)
     }
 
-    /// Returns the folder of the snapshot files.
-    pub(crate) fn folder(&self) -> &Path {
-        &self.folder
+    /// Returns the directory of the snapshot files.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Advances the machine's clock to a simulated time, and returns the time that it shows.
@@ -154,7 +154,7 @@ impl Machine {
         let _ = self.clock_at(now);
         let Start { settings: StoreSettings { config, snapshots, queues }, scheduler, rng, log } =
             start;
-        let snapshots = SnapManager::open(&self.folder, snapshots, log.clone())?;
+        let snapshots = SnapManager::open(&self.directory, snapshots, log.clone())?;
         let snapshots = Arc::new(snapshots);
         let setup = Setup {
             config: config.clone(),

@@ -46,28 +46,28 @@ pub(crate) fn of(message: &RaftMessage) -> Option<(SnapKey, RaftSnapshotData)> {
     Some((SnapKey::of(snapshot, message.region_id), data))
 }
 
-/// Changes one bit of a file in `folder` that is waiting to be sent. Returns whether there was one.
-pub(crate) fn damage_built_file(folder: &Path, which: u64, place: u64) -> bool {
-    let mut files = files(folder);
+/// Changes one bit of a file in `directory` that is waiting to be sent. Returns whether there was one.
+pub(crate) fn damage_built_file(directory: &Path, which: u64, place: u64) -> bool {
+    let mut files = files(directory);
     files.retain(|path| {
         name(path).starts_with("gen_") && path.extension().is_some_and(|ending| ending == "sst")
     });
     files.get(index(which, files.len())).is_some_and(|path| flip_a_bit(path, place))
 }
 
-/// Returns the complete data files in `folder` that came from other stores, each with its region.
-pub(crate) fn received_files(folder: &Path) -> Vec<(u64, PathBuf)> {
+/// Returns the complete data files in `directory` that came from other stores, each with its region.
+pub(crate) fn received_files(directory: &Path) -> Vec<(u64, PathBuf)> {
     let of_region = |path: PathBuf| {
         let name = name(&path);
         let numbers = name.strip_suffix(".sst")?.strip_prefix("rev_")?;
         Some((numbers.split('_').next()?.parse().ok()?, path))
     };
-    files(folder).into_iter().filter_map(of_region).collect()
+    files(directory).into_iter().filter_map(of_region).collect()
 }
 
-/// Returns all files in `folder`, in the order of their names.
-pub(crate) fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten();
+/// Returns all files in `directory`, in the order of their names.
+pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten();
     let mut files: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     files.sort();
     files
@@ -137,15 +137,15 @@ impl World {
         if chunks.take(count).try_for_each(|chunk| incoming.push(&chunk?)).is_err() {
             return false;
         }
-        let folder = target.snapshots.dir().to_owned();
+        let directory = target.snapshots.dir().to_owned();
         self.counts.crashed_receivers += 1;
         self.crash(to);
         // The receiver deletes its files when it is dropped. After a crash they are still there.
         let read = |path: PathBuf| Some((fs::read(&path).ok()?, path));
-        let left: Vec<_> = files(&folder).into_iter().filter_map(read).collect();
+        let left: Vec<_> = files(&directory).into_iter().filter_map(read).collect();
         drop(incoming);
         for (bytes, path) in left {
-            fs::write(path, bytes).expect("the folder of a store is writable");
+            fs::write(path, bytes).expect("the directory of a store is writable");
         }
         true
     }

@@ -73,7 +73,7 @@ pub struct World {
     pub(super) network: Network,
     scheduler: Arc<Scripted>,
     pub(super) commands: Commands,
-    folder: TempDir,
+    directory: TempDir,
     pub(crate) trace: Trace,
     pub(super) log_lines: LogLines,
     pub(crate) counts: Counts,
@@ -86,7 +86,7 @@ impl World {
     pub fn new(seed: u64, settings: Settings, lines: usize) -> Self {
         // The snapshot files are real files. In memory they are fast.
         let memory = std::path::Path::new("/dev/shm");
-        let folder = if memory.is_dir() {
+        let directory = if memory.is_dir() {
             TempDir::with_prefix_in("tinykv-sim-", memory)
         } else {
             TempDir::with_prefix("tinykv-sim-")
@@ -101,7 +101,7 @@ impl World {
             network: Network::default(),
             scheduler: Arc::new(Scripted::new(1)),
             commands: Commands::default(),
-            folder: folder.expect("a folder for snapshots can be made"),
+            directory: directory.expect("a directory for snapshots can be made"),
             trace: Trace::new(lines > 0),
             log_lines: LogLines::default(),
             counts: Counts::default(),
@@ -118,7 +118,7 @@ impl World {
         for id in 1..=stores {
             let skew = self.settings.skew;
             let rate = self.rng.range(1000 - skew..1001 + skew);
-            let machine = Machine::new(id, self.folder.path(), rate, self.settings.halts);
+            let machine = Machine::new(id, self.directory.path(), rate, self.settings.halts);
             if !self.settings.per_store.is_empty() {
                 machine.watch();
             }
@@ -353,17 +353,17 @@ impl World {
     /// `place` the bit. Returns whether there was a file.
     pub fn damage_built_file(&mut self, store: u64, which: u64, place: u64) -> bool {
         self.trace.fault(which, || format!("a bit of a snapshot file on store {store} changes"));
-        super::snapshot_files::damage_built_file(self.machines[&store].folder(), which, place)
+        super::snapshot_files::damage_built_file(self.machines[&store].directory(), which, place)
     }
 
     /// Returns the data files of snapshots that a store has received, each with its region.
     pub fn received_files(&self, store: u64) -> Vec<(u64, PathBuf)> {
-        super::snapshot_files::received_files(self.machines[&store].folder())
+        super::snapshot_files::received_files(self.machines[&store].directory())
     }
 
     /// Returns a snapshot file of a store, if there is one.
     pub fn snapshot_file(&self, store: u64) -> Option<PathBuf> {
-        super::snapshot_files::files(self.machines[&store].folder()).into_iter().next()
+        super::snapshot_files::files(self.machines[&store].directory()).into_iter().next()
     }
 
     /// Repairs all faults, and restores the normal delays. Stores that are down stay down, and

@@ -33,7 +33,7 @@ pub struct Settings {
     pub store: Vec<&'static str>,
     /// Variables in the environment of all programs.
     pub environment: Vec<(&'static str, PathBuf)>,
-    /// The folder with the programs, unless they are those of this build.
+    /// The directory with the programs, unless they are those of this build.
     pub programs: Option<PathBuf>,
     /// Whether many clusters run side by side. Each server then has an IP address of its own, so that no other process
     /// takes its port while it is stopped. The data is in memory, if there is room.
@@ -101,9 +101,9 @@ impl Cluster {
         self.settings.environment = environment;
     }
 
-    /// Starts the programs in this folder from now on.
-    pub fn use_programs_in(&mut self, folder: PathBuf) {
-        self.settings.programs = Some(folder);
+    /// Starts the programs in this directory from now on.
+    pub fn use_programs_in(&mut self, directory: PathBuf) {
+        self.settings.programs = Some(directory);
     }
 
     /// Starts the scheduler, with the address that it had before.
@@ -225,8 +225,8 @@ fn start(server: &mut Server, settings: &Settings) {
     if settings.is_one_of_many && server.address.ends_with(":0") {
         server.address = format!("{}:0", next_loopback());
     }
-    if let Some(folder) = &settings.programs {
-        server.use_program_in(folder);
+    if let Some(directory) = &settings.programs {
+        server.use_program_in(directory);
     }
     let environment = settings.environment.iter().cloned();
     let started = server.start(at_default_level(&mut server.command()).envs(environment));

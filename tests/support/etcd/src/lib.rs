@@ -22,15 +22,19 @@ pub fn program(name: &str) -> PathBuf {
 /// into the target directory. Other systems must have the program on the `PATH`.
 pub fn debian_program(name: &str, main: &str, packages: &[&str]) -> PathBuf {
     let own = std::env::current_exe().unwrap();
-    let folder = own.ancestors().nth(3).expect("a test is in TARGET/PROFILE/deps").join("debian");
+    let directory =
+        own.ancestors().nth(3).expect("a test is in TARGET/PROFILE/deps").join("debian");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../scripts/debian-programs");
-    let download = Command::new(script).arg(&folder).arg(main).args(packages).output().unwrap();
+    let download = Command::new(script).arg(&directory).arg(main).args(packages).output().unwrap();
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let folders = [folder.join("usr/bin")].into_iter().chain(std::env::split_paths(&path));
-    folders.map(|folder| folder.join(name)).find(|program| program.exists()).unwrap_or_else(|| {
-        let reason = String::from_utf8_lossy(&download.stdout);
-        panic!("{reason}This test needs {name}. Install {main}, and put {name} on the PATH.")
-    })
+    let directories = [directory.join("usr/bin")].into_iter().chain(std::env::split_paths(&path));
+    directories
+        .map(|directory| directory.join(name))
+        .find(|program| program.exists())
+        .unwrap_or_else(|| {
+            let reason = String::from_utf8_lossy(&download.stdout);
+            panic!("{reason}This test needs {name}. Install {main}, and put {name} on the PATH.")
+        })
 }
 
 /// Returns a port that is free now.

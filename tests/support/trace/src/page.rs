@@ -42,9 +42,9 @@ impl Page<'_> {
     pub fn write(&self, recording: &Recording) -> String {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("the workspace");
         let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
-        let folder = root.join(target).join("traces");
-        let path = folder.join(format!("{}.html", self.name));
-        match fs::create_dir_all(&folder).and_then(|()| fs::write(&path, self.html(recording))) {
+        let directory = root.join(target).join("traces");
+        let path = directory.join(format!("{}.html", self.name));
+        match fs::create_dir_all(&directory).and_then(|()| fs::write(&path, self.html(recording))) {
             Ok(()) => format!("open in a browser: {}", path.display()),
             Err(error) => format!("cannot write {}: {error}", path.display()),
         }

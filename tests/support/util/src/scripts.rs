@@ -7,8 +7,8 @@ use goldenscript::Runner;
 
 /// Runs every script in a directory with a new runner, and returns the number of scripts. The first line of a script
 /// must be a comment that says what the script shows.
-pub fn run_all<R: Runner>(folder: &Path, runner: impl Fn() -> R) -> usize {
-    let entries = fs::read_dir(folder).expect("the directory exists");
+pub fn run_all<R: Runner>(directory: &Path, runner: impl Fn() -> R) -> usize {
+    let entries = fs::read_dir(directory).expect("the directory exists");
     let mut paths: Vec<_> =
         entries.map(|file| file.expect("the directory can be read").path()).collect();
     paths.sort();

@@ -6,14 +6,14 @@
 //!   all keys            what has changed          what has changed
 //! ```
 //!
-//! The folders of a chain are in the same parent folder, under any names. An incremental backup names the one before it
+//! The directories of a chain are in the same parent directory, under any names. An incremental backup names the one before it
 //! by its id, which contains a checksum of everything in it. So a chain cannot be put together from wrong parts.
 //!
 //! Every backup contains all raw keys, so a restore takes them only from the newest one.
 
 use crate::location::Location;
 use crate::manifest::Base;
-use crate::{Damaged, DataFile, Error, Manifest, Result, folder};
+use crate::{Damaged, DataFile, Error, Manifest, Result, directory};
 
 /// A backup of a chain.
 #[derive(Clone, Debug)]
@@ -32,13 +32,13 @@ impl Link {
     /// Returns how the next backup names this one.
     pub(crate) fn as_base(&self) -> Base {
         let Manifest { timestamp, .. } = self.manifest;
-        Base { folder: self.location.name(), timestamp, id: self.manifest.id() }
+        Base { directory: self.location.name(), timestamp, id: self.manifest.id() }
     }
 }
 
 /// Opens a backup and all that it continues, the full one first.
 pub(crate) fn open(location: &Location) -> Result<Vec<Link>> {
-    let manifest = folder::open(location)?;
+    let manifest = directory::open(location)?;
     // The path may be a link, or end with a dot. Only the real path shows the parent.
     let location = location.real().map_err(|error| location.error("read", &error))?;
     let mut links = vec![Link { location, manifest }];
@@ -56,15 +56,15 @@ pub(crate) fn open(location: &Location) -> Result<Vec<Link>> {
     Ok(links)
 }
 
-/// Finds the backup that the one at `location` continues, in the same parent folder.
+/// Finds the backup that the one at `location` continues, in the same parent directory.
 pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
     let parent = location.parent();
     let open = |location: Location| {
-        let manifest = folder::open(&location)?;
+        let manifest = directory::open(&location)?;
         Ok::<_, Error>(Link { location, manifest })
     };
-    // The folder has probably kept its name.
-    let expected = open(parent.join(&base.folder));
+    // The directory has probably kept its name.
+    let expected = open(parent.join(&base.directory));
     let is_base = |link: &Link| link.manifest.id() == base.id;
     if let Ok(link) = expected.as_ref()
         && is_base(link)
@@ -84,9 +84,9 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
         };
         let what = format!(
             "{location} contains only the changes since the backup {}, which is missing: {reason}",
-            base.folder
+            base.directory
         );
-        let advice = format!("put a copy of {} into {parent}", base.folder);
+        let advice = format!("put a copy of {} into {parent}", base.directory);
         Error::rejected(what, advice)
     })
 }
@@ -94,12 +94,12 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
 /// Checks that a new backup would find the one that it continues.
 pub(crate) fn check_same_parent(new: &Location, base: &Location) -> Result<()> {
     let real = |location: &Location| {
-        location.real().map_err(|error| location.error("read the folder", &error))
+        location.real().map_err(|error| location.error("read the directory", &error))
     };
     if real(base)?.path().parent() == Some(real(&new.parent())?.path()) {
         return Ok(());
     }
-    let what = format!("{new} and {base} are in different folders");
+    let what = format!("{new} and {base} are in different directories");
     let advice = "make an incremental backup beside the one that it continues";
     Err(Error::rejected(what, advice))
 }
@@ -136,7 +136,7 @@ pub(crate) fn damaged(links: &[Link], mut done: usize) -> Result<Vec<Damaged>> {
     let mut damaged = Vec::new();
     for link in links {
         let files = link.files_for(newest);
-        damaged.extend(folder::damaged(&link.location, files.get(done..).unwrap_or_default())?);
+        damaged.extend(directory::damaged(&link.location, files.get(done..).unwrap_or_default())?);
         done = done.saturating_sub(files.len());
     }
     Ok(damaged)

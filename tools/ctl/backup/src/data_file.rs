@@ -45,9 +45,9 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates the file with this number in a folder.
-    pub(crate) fn create(folder: &Location, number: u32) -> io::Result<Self> {
-        let file = folder.create(&DataFile::name_of(number))?;
+    /// Creates the file with this number in a directory.
+    pub(crate) fn create(directory: &Location, number: u32) -> io::Result<Self> {
+        let file = directory.create(&DataFile::name_of(number))?;
         let mut block = Vec::with_capacity(BLOCK_BYTES + BLOCK_BYTES / 4);
         block.resize(HEAD_BYTES, 0);
         let (first, last) = (None, Bytes::new());

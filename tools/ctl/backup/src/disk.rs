@@ -1,4 +1,4 @@
-//! The folders and files of this machine.
+//! The directories and files of this machine.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -18,17 +18,17 @@ impl Files for Disk {
         path.canonicalize()
     }
 
-    fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        DirBuilder::new().mode(0o700).create(folder)?;
-        sync_folder(&folder.join(".."))
+    fn create_directory(&self, directory: &Path) -> io::Result<()> {
+        DirBuilder::new().mode(0o700).create(directory)?;
+        sync_directory(&directory.join(".."))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>> {
+    fn list(&self, directory: &Path) -> io::Result<Vec<Entry>> {
         let entry = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
-            Ok(Entry { name: entry.file_name(), is_folder: entry.file_type()?.is_dir() })
+            Ok(Entry { name: entry.file_name(), is_directory: entry.file_type()?.is_dir() })
         };
-        fs::read_dir(folder)?.map(entry).collect()
+        fs::read_dir(directory)?.map(entry).collect()
     }
 
     fn length(&self, file: &Path) -> io::Result<u64> {
@@ -45,19 +45,19 @@ impl Files for Disk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let folder = to.parent().unwrap_or(to);
-        // The other names in the folder must be on disk before the new one.
-        sync_folder(folder)?;
+        let directory = to.parent().unwrap_or(to);
+        // The other names in the directory must be on disk before the new one.
+        sync_directory(directory)?;
         fs::rename(from, to)?;
-        sync_folder(folder)
+        sync_directory(directory)
     }
 
     fn remove(&self, file: &Path) -> io::Result<()> {
         fs::remove_file(file)
     }
 
-    fn remove_folder(&self, folder: &Path) -> io::Result<()> {
-        fs::remove_dir(folder)
+    fn remove_directory(&self, directory: &Path) -> io::Result<()> {
+        fs::remove_dir(directory)
     }
 
     /// The lock ends with the process, so it needs no cleaning up.
@@ -82,9 +82,9 @@ impl Files for Disk {
         };
         let is = |kinds: &[ErrorKind]| kinds.contains(&error);
         if is(&[StorageFull, QuotaExceeded, FileTooLarge]) {
-            "free some space, or choose another folder"
+            "free some space, or choose another directory"
         } else if is(&[PermissionDenied, ReadOnlyFilesystem]) {
-            "check the permissions, or choose another folder"
+            "check the permissions, or choose another directory"
         } else if is(&[NotFound]) {
             "check the path, and that its disk is mounted"
         } else if is(&[WouldBlock]) {
@@ -135,8 +135,8 @@ impl Lock for File {
     }
 }
 
-/// Makes the names in a folder durable, except on network file systems that do this by themselves.
-fn sync_folder(path: &Path) -> io::Result<()> {
+/// Makes the names in a directory durable, except on network file systems that do this by themselves.
+fn sync_directory(path: &Path) -> io::Result<()> {
     match File::open(path)?.sync_all() {
         Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
         synced => synced,

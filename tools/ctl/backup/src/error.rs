@@ -24,7 +24,7 @@ pub enum Error {
     /// A data file is damaged. The others can still be restored.
     #[error(transparent)]
     Damaged(#[from] Box<Damaged>),
-    /// The operation is not possible in this folder or in this cluster.
+    /// The operation is not possible in this directory or in this cluster.
     #[error("{what}; {advice}")]
     Rejected {
         /// What happened, and the reason.
@@ -38,7 +38,7 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the file {} is damaged: {reason}", self.name())]
 pub struct Damaged {
-    /// The name of the backup's folder.
+    /// The name of the backup's directory.
     pub backup: String,
     /// The file, with the range of its keys.
     pub file: DataFile,
@@ -47,7 +47,7 @@ pub struct Damaged {
 }
 
 impl Damaged {
-    /// Returns the name of the file, with the folder.
+    /// Returns the name of the file, with the directory.
     pub fn name(&self) -> String {
         format!("{}/{}", self.backup, self.file.name())
     }

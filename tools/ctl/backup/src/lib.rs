@@ -1,7 +1,7 @@
-//! Copies all data of a cluster into a folder, and back.
+//! Copies all data of a cluster into a directory, and back.
 //!
 //! ```text
-//!   cluster ──► save ──────────► folder: data files, then the manifest ──────────► restore ──► cluster
+//!   cluster ──► save ──────────► directory: data files, then the manifest ──────────► restore ──► cluster
 //!               region by region         data file: blocks of pairs                file by file
 //! ```
 //!
@@ -24,8 +24,8 @@
 //!
 //! # Modules
 //!
-//! [`location`] is the folder of a backup: on a disk of this machine (`disk`), or in S3 (the Cargo feature `s3`).
-//! `folder`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that an
+//! [`location`] is the directory of a backup: on a disk of this machine (`disk`), or in S3 (the Cargo feature `s3`).
+//! `directory`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that an
 //! incremental one continues. `plan` determines what a backup reads, and `hold` keeps the garbage collection away.
 //! `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes them. [`series`] names
 //! backups by their time, and deletes the oldest ones.
@@ -37,10 +37,10 @@
 mod chain;
 mod cluster;
 pub mod data_file;
+mod directory;
 mod disk;
 mod error;
 mod export;
-mod folder;
 mod hold;
 mod import;
 mod line;

@@ -1,7 +1,7 @@
-//! Where a backup is: in a folder of this machine, or in a bucket.
+//! Where a backup is: in a directory of this machine, or in a bucket.
 //!
 //! ```text
-//!   folder, chain, series ──► Location ──► Files ──► Disk                    this machine
+//!   directory, chain, series ──► Location ──► Files ──► Disk                    this machine
 //!                                              └───► Bucket                  S3
 //! ```
 //!
@@ -24,11 +24,11 @@ pub trait Files: fmt::Debug + Send + Sync {
     /// Returns the path without links and dots. It must exist.
     fn real_path(&self, path: &Path) -> io::Result<PathBuf>;
 
-    /// Creates a folder that only its owner may read. The parent must exist.
-    fn create_folder(&self, folder: &Path) -> io::Result<()>;
+    /// Creates a directory that only its owner may read. The parent must exist.
+    fn create_directory(&self, directory: &Path) -> io::Result<()>;
 
-    /// Returns what is in a folder, in any order.
-    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>>;
+    /// Returns what is in a directory, in any order.
+    fn list(&self, directory: &Path) -> io::Result<Vec<Entry>>;
 
     /// Returns the length of a file.
     fn length(&self, file: &Path) -> io::Result<u64>;
@@ -39,14 +39,14 @@ pub trait Files: fmt::Debug + Send + Sync {
     /// Creates a file that only its owner may read. It must be new.
     fn create(&self, file: &Path) -> io::Result<Box<dyn NewFile>>;
 
-    /// Renames a small file within its folder. At every moment, it has at least one of the names.
+    /// Renames a small file within its directory. At every moment, it has at least one of the names.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Deletes a file.
     fn remove(&self, file: &Path) -> io::Result<()>;
 
-    /// Deletes an empty folder.
-    fn remove_folder(&self, folder: &Path) -> io::Result<()>;
+    /// Deletes an empty directory.
+    fn remove_directory(&self, directory: &Path) -> io::Result<()>;
 
     /// Locks a file until the result is dropped. The error [`ErrorKind::WouldBlock`] means that another process has
     /// locked it.
@@ -72,16 +72,16 @@ pub trait Lock: Send + Sync {
     fn check(&self) -> io::Result<()>;
 }
 
-/// A file or a folder in another folder.
+/// A file or a directory in another directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The name, without the path.
     pub name: OsString,
-    /// Whether it is a folder. A link to a folder is none.
-    pub is_folder: bool,
+    /// Whether it is a directory. A link to a directory is none.
+    pub is_directory: bool,
 }
 
-/// A folder, with the files that it is part of.
+/// A directory, with the files that it is part of.
 #[derive(Clone, Debug)]
 pub struct Location {
     files: Arc<dyn Files>,
@@ -89,12 +89,12 @@ pub struct Location {
 }
 
 impl Location {
-    /// Returns the folder at a path of these files.
+    /// Returns the directory at a path of these files.
     pub fn new(files: Arc<dyn Files>, path: impl Into<PathBuf>) -> Self {
         Location { files, path: path.into() }
     }
 
-    /// Returns the folder that a user has named: `s3://BUCKET/FOLDER`, or a folder of this machine.
+    /// Returns the directory that a user has named: `s3://BUCKET/DIRECTORY`, or a directory of this machine.
     pub fn open(path: &Path) -> crate::Result<Self> {
         if !path.as_os_str().as_encoded_bytes().starts_with(b"s3://") {
             return Ok(Location::local(path));
@@ -108,7 +108,7 @@ impl Location {
         ))
     }
 
-    /// Returns a folder of this machine.
+    /// Returns a directory of this machine.
     pub fn local(path: impl Into<PathBuf>) -> Self {
         Location::new(Arc::new(Disk), path)
     }
@@ -118,7 +118,7 @@ impl Location {
         &self.path
     }
 
-    /// Returns the files that the folder is part of.
+    /// Returns the files that the directory is part of.
     pub fn files(&self) -> &dyn Files {
         self.files.as_ref()
     }
@@ -128,12 +128,12 @@ impl Location {
         self.path.file_name().unwrap_or(self.path.as_os_str()).to_string_lossy().into_owned()
     }
 
-    /// Returns another folder of the same files.
+    /// Returns another directory of the same files.
     pub(crate) fn at(&self, path: impl Into<PathBuf>) -> Location {
         Location::new(Arc::clone(&self.files), path)
     }
 
-    /// Returns what has this name in the folder.
+    /// Returns what has this name in the directory.
     pub(crate) fn join(&self, name: impl AsRef<Path>) -> Location {
         self.at(self.path.join(name))
     }
@@ -146,17 +146,17 @@ impl Location {
         })
     }
 
-    /// Returns the same folder with a path without links and dots.
+    /// Returns the same directory with a path without links and dots.
     pub(crate) fn real(&self) -> io::Result<Location> {
         Ok(self.at(self.files.real_path(&self.path)?))
     }
 
-    pub(crate) fn create_folder(&self) -> io::Result<()> {
-        self.files.create_folder(&self.path)
+    pub(crate) fn create_directory(&self) -> io::Result<()> {
+        self.files.create_directory(&self.path)
     }
 
-    pub(crate) fn remove_folder(&self) -> io::Result<()> {
-        self.files.remove_folder(&self.path)
+    pub(crate) fn remove_directory(&self) -> io::Result<()> {
+        self.files.remove_directory(&self.path)
     }
 
     pub(crate) fn list(&self) -> io::Result<Vec<Entry>> {

@@ -102,8 +102,9 @@ fn without((start, end): (Bytes, Bytes), (from, to): (&Bytes, &Bytes)) -> Vec<(B
 /// The backup before an incremental one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Base {
-    /// The name of its folder at that time. The folder may have another name now.
-    pub folder: String,
+    /// The name of its directory at that time. The directory may have another name now.
+    #[serde(rename = "folder")]
+    pub directory: String,
     /// Its timestamp. The incremental backup contains the later changes.
     pub timestamp: u64,
     /// What identifies it, see [`Manifest::id`].

@@ -16,7 +16,7 @@ use crate::cluster::{Source, check_version};
 use crate::hold::{CHAIN, Hold, RESUMABLE};
 use crate::location::Location;
 use crate::manifest::{Base, Checkpoint};
-use crate::{Damaged, Error, Kind, Manifest, Progress, Report, Result, chain, folder};
+use crate::{Damaged, Error, Kind, Manifest, Progress, Report, Result, chain, directory};
 
 /// The beginning of the year 2020, in milliseconds since 1970. No cluster has older data.
 const YEAR_2020_MS: u64 = 1_577_836_800_000;
@@ -31,7 +31,7 @@ pub enum Content<'a> {
     FirstOfChain,
     /// All keys, as they were at a timestamp.
     At(Timestamp),
-    /// What has changed since the backup in this folder, which is in the same parent folder as the new one.
+    /// What has changed since the backup in this directory, which is in the same parent directory as the new one.
     Since(&'a Path),
 }
 
@@ -111,7 +111,7 @@ impl Plan {
             let what = format!("the backup is of the cluster {}, not {cluster}", manifest.cluster);
             return Err(Error::rejected(what, "name the scheduler of that cluster"));
         }
-        let mut damaged = folder::damaged(location, &manifest.files)?;
+        let mut damaged = directory::damaged(location, &manifest.files)?;
         if let Some(base) = &manifest.since {
             damaged.extend(chain::check(&chain::find(location, base)?.location)?.missing);
         }
@@ -123,7 +123,7 @@ impl Plan {
         }
         match plan.hold(RESUMABLE).await {
             Err(Error::Rejected { what, .. }) => {
-                let advice = "delete the folder, and run the backup again without --resume";
+                let advice = "delete the directory, and run the backup again without --resume";
                 return Err(Error::rejected(what, advice));
             }
             held => held?,
@@ -213,7 +213,7 @@ impl Plan {
             Some(base) => {
                 let what = format!(
                     "the garbage collection has removed the records of keys that were deleted since the backup {}",
-                    base.folder
+                    base.directory
                 );
                 Error::rejected(what, "make a full backup: run the command without --since")
             }
@@ -256,16 +256,16 @@ fn find_base(location: &Location, cluster: u64, now: Timestamp) -> Result<Base> 
     const FULL: &str = "make a full backup: run the command without --since";
     let links = chain::open(location)?;
     let base = links.last().expect("a chain has a full backup");
-    let (folder, manifest) = (base.location.name(), &base.manifest);
+    let (directory, manifest) = (base.location.name(), &base.manifest);
     if manifest.cluster != cluster {
         let what = format!(
-            "the backup {folder} is of the cluster {}, and this is the cluster {cluster}",
+            "the backup {directory} is of the cluster {}, and this is the cluster {cluster}",
             manifest.cluster
         );
         return Err(Error::rejected(what, FULL));
     }
     if manifest.timestamp >= now.get() {
-        let what = format!("the backup {folder} is newer than the present time of the cluster");
+        let what = format!("the backup {directory} is newer than the present time of the cluster");
         return Err(Error::rejected(what, FULL));
     }
     Ok(base.as_base())
@@ -274,14 +274,14 @@ fn find_base(location: &Location, cluster: u64, now: Timestamp) -> Result<Base> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::folder::NewFolder;
+    use crate::directory::NewDirectory;
 
     #[test]
     fn only_an_older_backup_of_the_same_cluster_is_continued() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = Location::local(folder.path());
+        let directory = tempfile::tempdir().unwrap();
+        let home = Location::local(directory.path());
         let manifest = Manifest { cluster: 1, timestamp: 7, ..Manifest::default() };
-        NewFolder::create(&home.join("monday"), &Checkpoint::default())
+        NewDirectory::create(&home.join("monday"), &Checkpoint::default())
             .unwrap()
             .complete(&manifest)
             .unwrap();
@@ -289,7 +289,7 @@ mod tests {
             let found = find_base(&home.join(name), cluster, Timestamp::new(now));
             found.map_err(|error| error.to_string())
         };
-        let base = Base { folder: "monday".to_owned(), timestamp: 7, id: manifest.id() };
+        let base = Base { directory: "monday".to_owned(), timestamp: 7, id: manifest.id() };
         assert_eq!(find("monday", 1, 8), Ok(base));
         for (name, cluster, now, words) in [
             ("monday", 2, 8, "of the cluster 1"),

@@ -17,7 +17,7 @@ use crate::mark::{self, Mark};
 use crate::save::finished;
 use crate::scatter::{scatter, split};
 use crate::target::Target;
-use crate::{Damaged, DataFile, Error, Kind, Progress, Report, Result, folder};
+use crate::{Damaged, DataFile, Error, Kind, Progress, Report, Result, directory};
 
 /// The number of files that are restored at the same time. Each of them is in memory.
 const WRITERS: usize = 4;
@@ -154,7 +154,7 @@ impl Files {
 async fn restore_file(target: Target, location: Location, file: DataFile) -> Result<()> {
     let is_deleted = file.is_deleted;
     let kind = if file.is_raw { Kind::Raw } else { Kind::Transactional };
-    let read = spawn_blocking(move || folder::read(&location, &file));
+    let read = spawn_blocking(move || directory::read(&location, &file));
     let pairs: Vec<_> = finished(read.await)?.into_iter().flatten().collect();
     let (mut pairs, mut running) = (pairs.into_iter(), JoinSet::new());
     loop {

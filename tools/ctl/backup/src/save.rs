@@ -1,4 +1,4 @@
-//! Copies the data of a cluster into a folder.
+//! Copies the data of a cluster into a directory.
 //!
 //! Several tasks each read one region at a time, and write its pages to data files of their own.
 //!
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::chain::{self, check_same_parent};
 use crate::cluster::{Source, ranges, transactional};
 use crate::data_file::{FILE_BYTES, Pair, Writer};
-use crate::folder::{self, NewFolder, State};
+use crate::directory::{self, NewDirectory, State};
 use crate::hold::RESUMABLE;
 use crate::location::Location;
 use crate::manifest::{Checkpoint, DataFile, Key};
@@ -28,12 +28,12 @@ use crate::{Error, Manifest, Progress, Report, Result, mark, series};
 /// After how many regions there is a line about the progress.
 const PROGRESS_EVERY: usize = 16;
 
-/// How often the folder records what is complete.
+/// How often the directory records what is complete.
 const RECORD_EVERY: Duration = Duration::from_secs(5);
 
-/// Copies the data into a new folder. Returns the manifest. `rate` limits the bytes per second.
+/// Copies the data into a new directory. Returns the manifest. `rate` limits the bytes per second.
 ///
-/// An incremental backup belongs into the same parent folder as the one that it continues.
+/// An incremental backup belongs into the same parent directory as the one that it continues.
 pub async fn save(
     client: &Client,
     location: &Location,
@@ -65,16 +65,16 @@ pub async fn resume(
     rate: Option<u64>,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
-    let real = location.real().map_err(|error| location.error("use the folder", &error))?;
+    let real = location.real().map_err(|error| location.error("use the directory", &error))?;
     if series::is_name(&real.name()) {
         let what = format!("{location} is one of the backups that --keep makes and deletes");
         return Err(Error::rejected(what, "run `backup --keep` again, which begins anew"));
     }
-    let old = NewFolder::checkpoint(location)?;
+    let old = NewDirectory::checkpoint(location)?;
     let is_continued = old.manifest.since.is_some();
     let (plan, checkpoint) = Plan::resume(client, &real, old, progress).await?;
-    let folder = NewFolder::take_over(location, &checkpoint)?;
-    let saved = fill(&plan, location, (folder, checkpoint), rate, true, progress).await;
+    let directory = NewDirectory::take_over(location, &checkpoint)?;
+    let saved = fill(&plan, location, (directory, checkpoint), rate, true, progress).await;
     end(plan, location, saved, is_continued, progress).await
 }
 
@@ -87,7 +87,8 @@ async fn end(
     progress: Progress<'_>,
 ) -> Result<Manifest> {
     // If the location is unreachable now, the backup may be continued later.
-    let may_continue = || folder::state(location).map_or(true, |state| state == State::Incomplete);
+    let may_continue =
+        || directory::state(location).map_or(true, |state| state == State::Incomplete);
     if saved.is_err() && may_continue() {
         progress(Report::Notice(
             "what is complete remains; continue this backup with --resume".to_owned(),
@@ -98,15 +99,15 @@ async fn end(
     saved
 }
 
-/// A folder, and what is complete in it.
-type Parts = (NewFolder, Checkpoint);
+/// A directory, and what is complete in it.
+type Parts = (NewDirectory, Checkpoint);
 
-/// Creates the folder of a backup.
+/// Creates the directory of a backup.
 async fn begin(plan: &Plan, location: &Location) -> Result<Parts> {
     // The backup would contain half of the data of an unfinished restore.
     mark::check_none_at(&plan.client, plan.timestamp).await?;
     let checkpoint = plan.checkpoint();
-    Ok((NewFolder::create(location, &checkpoint)?, checkpoint))
+    Ok((NewDirectory::create(location, &checkpoint)?, checkpoint))
 }
 
 /// Writes a backup that is not continued after an interruption.
@@ -120,22 +121,22 @@ pub(crate) async fn write_once(
     fill(plan, location, parts, rate, false, progress).await
 }
 
-/// Writes everything that is missing in a folder, and verifies all of it.
+/// Writes everything that is missing in a directory, and verifies all of it.
 async fn fill(
     plan: &Plan,
     location: &Location,
-    (folder, mut checkpoint): Parts,
+    (directory, mut checkpoint): Parts,
     rate: Option<u64>,
     is_resumable: bool,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
-    let (client, folder) = (&plan.client, Arc::new(folder));
+    let (client, directory) = (&plan.client, Arc::new(directory));
     let record =
-        |checkpoint: &Checkpoint| if is_resumable { folder.record(checkpoint) } else { Ok(()) };
+        |checkpoint: &Checkpoint| if is_resumable { directory.record(checkpoint) } else { Ok(()) };
     let read = async {
         read_all(
             plan,
-            &folder,
+            &directory,
             &mut checkpoint,
             (&record, &Arc::new(Throttle::new(rate))),
             progress,
@@ -161,7 +162,7 @@ async fn fill(
             let location = location.real().map_err(|error| location.error("read", &error))?;
             chain::find(&location, base)?;
         }
-        folder.complete(&manifest)?;
+        directory.complete(&manifest)?;
         Ok(manifest)
     };
     finished(spawn_blocking(complete).await)
@@ -173,7 +174,7 @@ type Record<'a> = &'a (dyn Fn(&Checkpoint) -> Result<()> + Sync);
 /// Reads all ranges that are not done, and records them.
 async fn read_all(
     plan: &Plan,
-    folder: &Arc<NewFolder>,
+    directory: &Arc<NewDirectory>,
     checkpoint: &mut Checkpoint,
     (record, throttle): (Record<'_>, &Arc<Throttle>),
     progress: Progress<'_>,
@@ -187,9 +188,9 @@ async fn read_all(
             && let Some(range) = ranges.next()
         {
             let sources = [plan.source(), Source::Raw(plan.client.raw())];
-            let (folder, throttle) = (Arc::clone(folder), Arc::clone(throttle));
+            let (directory, throttle) = (Arc::clone(directory), Arc::clone(throttle));
             running.spawn(async move {
-                let files = read_region(sources, &range, &folder, &throttle).await;
+                let files = read_region(sources, &range, &directory, &throttle).await;
                 (range, files)
             });
         }
@@ -214,7 +215,7 @@ async fn read_all(
 async fn read_region(
     sources: [Source; 2],
     borders: &(Bytes, Bytes),
-    folder: &Arc<NewFolder>,
+    directory: &Arc<NewDirectory>,
     throttle: &Throttle,
 ) -> Result<Vec<DataFile>> {
     let mut files = Vec::new();
@@ -226,7 +227,7 @@ async fn read_region(
             Source::Raw(_) => (Some(borders.clone()), 0, true),
         };
         let Some(range) = range else { continue };
-        let outputs = [false, true].map(|is_deleted| Output::new(folder, is_deleted));
+        let outputs = [false, true].map(|is_deleted| Output::new(directory, is_deleted));
         let pages = Pages::new(source, range, throttle.page_bytes());
         let written = read_range(pages, throttle, least, outputs).await?;
         files.extend(written.into_iter().map(|file| DataFile { is_raw, ..file }));
@@ -265,7 +266,7 @@ pub(crate) fn finished<T>(done: Result<T, JoinError>) -> T {
 
 /// The data files of one range.
 struct Output {
-    folder: Arc<NewFolder>,
+    directory: Arc<NewDirectory>,
     /// Whether the keys are deleted.
     is_deleted: bool,
     /// The file that is not full yet.
@@ -274,8 +275,8 @@ struct Output {
 }
 
 impl Output {
-    fn new(folder: &Arc<NewFolder>, is_deleted: bool) -> Self {
-        Output { folder: Arc::clone(folder), is_deleted, current: None, files: Vec::new() }
+    fn new(directory: &Arc<NewDirectory>, is_deleted: bool) -> Self {
+        Output { directory: Arc::clone(directory), is_deleted, current: None, files: Vec::new() }
     }
 
     /// Adds a page. A range without keys has no file.
@@ -285,9 +286,9 @@ impl Output {
         }
         let mut writer = match self.current.take() {
             Some(writer) => writer,
-            None => self.folder.data_file()?,
+            None => self.directory.data_file()?,
         };
-        writer.add(pairs).map_err(|error| self.folder.write_error(&error))?;
+        writer.add(pairs).map_err(|error| self.directory.write_error(&error))?;
         let is_full = writer.bytes() >= FILE_BYTES;
         self.current = Some(writer);
         if is_full { self.end_file() } else { Ok(self) }
@@ -295,7 +296,7 @@ impl Output {
 
     fn end_file(mut self) -> Result<Self> {
         if let Some(writer) = self.current.take() {
-            let file = writer.finish().map_err(|error| self.folder.write_error(&error))?;
+            let file = writer.finish().map_err(|error| self.directory.write_error(&error))?;
             self.files.push(DataFile { is_deleted: self.is_deleted, ..file });
         }
         Ok(self)

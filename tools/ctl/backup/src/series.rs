@@ -1,6 +1,6 @@
-//! A folder of backups, of which only the newest are kept.
+//! A directory of backups, of which only the newest are kept.
 //!
-//! Each backup is in a folder that is named by its time in UTC, so the names sort by age. With two backups to keep:
+//! Each backup is in a directory that is named by its time in UTC, so the names sort by age. With two backups to keep:
 //!
 //! ```text
 //!   tinykv/
@@ -19,7 +19,7 @@
 //! - A backup counts as complete only after it has been read back and verified. Older ones are deleted later.
 //! - A backup that is found damaged is not continued, and does not count as one of those that are kept.
 //! - No backup is deleted that another one continues, whatever the name of that one is.
-//! - Only a folder with such a name is deleted, and only if it contains nothing but a backup of the same cluster. Links
+//! - Only a directory with such a name is deleted, and only if it contains nothing but a backup of the same cluster. Links
 //!   are not followed.
 //! - The rest of an interrupted backup is deleted by the next one, because nothing can be restored from it. The rest of
 //!   an interrupted deletion is deleted in the same way.
@@ -35,7 +35,7 @@ use tinykv_client::{Client, Timestamp};
 
 use crate::chain::Link;
 use crate::cluster::has_keys;
-use crate::folder::{self, State};
+use crate::directory::{self, State};
 use crate::hold::{Hold, LEASE};
 use crate::location::{Entry, Location, Lock};
 use crate::plan::Plan;
@@ -57,13 +57,13 @@ const LOCK: &str = ".lock";
 pub struct Saved {
     /// The manifest of the new backup.
     pub manifest: Manifest,
-    /// The folder of the new backup.
+    /// The directory of the new backup.
     pub path: PathBuf,
     /// The number of old backups that were deleted.
     pub deleted: usize,
 }
 
-/// Makes a backup in a new folder inside `location`, and verifies it. Then deletes the oldest backups beyond `keep`, except
+/// Makes a backup in a new directory inside `location`, and verifies it. Then deletes the oldest backups beyond `keep`, except
 /// those that others continue.
 ///
 /// With `is_incremental`, the backup contains only the changes since the last one, if this is possible. `rate` limits the
@@ -110,7 +110,7 @@ fn may_continue(last: &Link, keep: NonZeroUsize) -> bool {
 /// Verifies backups, and reads the files that they share only once.
 #[derive(Default)]
 struct Verifier {
-    /// The folder and the number of each file that was found intact.
+    /// The directory and the number of each file that was found intact.
     intact: BTreeSet<(String, u32)>,
 }
 
@@ -121,13 +121,13 @@ impl Verifier {
         let newest = links.last().expect("a chain has a full backup");
         for link in &links {
             if !is_read {
-                folder::check_lengths(&link.location, &link.manifest)?;
+                directory::check_lengths(&link.location, &link.manifest)?;
                 continue;
             }
             for file in link.files_for(newest) {
                 let name = (link.location.name(), file.number);
                 if !self.intact.contains(&name) {
-                    folder::read(&link.location, &file)?;
+                    directory::read(&link.location, &file)?;
                     self.intact.insert(name);
                 }
             }
@@ -143,7 +143,7 @@ fn name_of(timestamp: Timestamp) -> String {
     humantime::format_rfc3339_millis(time).to_string().replace(':', "-")
 }
 
-/// Returns whether a folder has the name of a backup.
+/// Returns whether a directory has the name of a backup.
 pub(crate) fn is_name(name: &str) -> bool {
     let Some((date, time)) = name.split_once('T') else { return false };
     let form = "00-00-00.000Z";
@@ -151,7 +151,7 @@ pub(crate) fn is_name(name: &str) -> bool {
         && humantime::parse_rfc3339(&format!("{date}T{}", time.replace('-', ":"))).is_ok()
 }
 
-/// A folder of backups. No other process makes or deletes one of them at the same time.
+/// A directory of backups. No other process makes or deletes one of them at the same time.
 struct Series {
     location: Location,
     lock: Box<dyn Lock>,
@@ -173,9 +173,9 @@ impl Series {
         self.location.list().map_err(|error| self.location.error("read", &error))
     }
 
-    /// Returns the names of the folders that are named like a backup, oldest first.
+    /// Returns the names of the directories that are named like a backup, oldest first.
     fn names(&self) -> Result<Vec<String>> {
-        let entries = self.list()?.into_iter().filter(|entry| entry.is_folder);
+        let entries = self.list()?.into_iter().filter(|entry| entry.is_directory);
         let names = entries.filter_map(|entry| entry.name.into_string().ok());
         let mut names: Vec<String> = names.filter(|name| is_name(name)).collect();
         names.sort();
@@ -187,9 +187,9 @@ impl Series {
         for name in self.names()? {
             let location = self.location.join(&name);
             let is_incomplete =
-                folder::state(&location).is_ok_and(|state| state == State::Incomplete);
+                directory::state(&location).is_ok_and(|state| state == State::Incomplete);
             if is_incomplete {
-                progress(Report::Notice(match folder::delete(&location) {
+                progress(Report::Notice(match directory::delete(&location) {
                     Ok(()) => format!("deleted the incomplete backup {name}"),
                     Err(error) => format!("cannot delete the incomplete backup {name}: {error}"),
                 }));
@@ -237,7 +237,7 @@ impl Series {
         let is_backup = |name: &&String| self.why_left_alone(name, cluster).is_none();
         let Some(name) = self.names()?.iter().rfind(is_backup).cloned() else { return Ok(None) };
         let location = self.location.join(name);
-        let manifest = folder::open(&location)?;
+        let manifest = directory::open(&location)?;
         Ok(Some(Link { location, manifest }))
     }
 
@@ -246,9 +246,10 @@ impl Series {
         let places = self.list()?.into_iter().map(|entry| self.location.join(entry.name));
         let places: Vec<Location> = places.collect();
         // Each manifest is read once: it must not be readable in one step, and unreadable in another.
-        let readable = |location: &Location| Some((location.name(), folder::open(location).ok()?));
+        let readable =
+            |location: &Location| Some((location.name(), directory::open(location).ok()?));
         let readable: BTreeMap<String, Manifest> = places.iter().filter_map(readable).collect();
-        let interrupted = places.iter().filter_map(folder::base_of_incomplete);
+        let interrupted = places.iter().filter_map(directory::base_of_incomplete);
         let mut needed: BTreeSet<String> = interrupted.map(|base| base.id).collect();
         let mut unneeded = Vec::new();
         for pair in self.names()?.windows(2) {
@@ -320,22 +321,22 @@ impl Series {
         }
         let unneeded = self.unneeded(&self.beyond(old, new, keep, progress)?)?;
         for name in &unneeded {
-            folder::delete(&self.location.join(name)).map_err(|error| {
+            directory::delete(&self.location.join(name)).map_err(|error| {
                 let what = format!(
                     "the new backup {new} is complete, but {name} cannot be deleted: {error}"
                 );
-                Error::rejected(what, "check the permissions, or delete the folder yourself")
+                Error::rejected(what, "check the permissions, or delete the directory yourself")
             })?;
             progress(Report::Notice(format!("deleted the old backup {name}")));
         }
         Ok(unneeded.len())
     }
 
-    /// Returns why a folder neither counts as a backup of a cluster nor may be deleted, or `None` if it is one.
+    /// Returns why a directory neither counts as a backup of a cluster nor may be deleted, or `None` if it is one.
     fn why_left_alone(&self, name: &str, cluster: u64) -> Option<String> {
         let location = self.location.join(name);
-        match folder::state(&location) {
-            Ok(State::Complete) => match folder::open(&location) {
+        match directory::state(&location) {
+            Ok(State::Complete) => match directory::open(&location) {
                 Ok(manifest) if manifest.cluster == cluster => None,
                 Ok(manifest) => Some(format!("it is of the cluster {}", manifest.cluster)),
                 Err(error) => Some(error.to_string()),
@@ -354,7 +355,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::folder::NewFolder;
+    use crate::directory::NewDirectory;
     use crate::manifest::Checkpoint;
 
     const NAMES: [&str; 4] = [
@@ -368,27 +369,27 @@ mod tests {
         Location::local(path.as_ref())
     }
 
-    /// Writes a data file. Returns the folder, and the manifest of a full backup.
-    fn begin(path: &Path, cluster: u64) -> (NewFolder, Manifest) {
-        let folder = NewFolder::create(&at(path), &Checkpoint::default()).unwrap();
-        let mut writer = folder.data_file().unwrap();
+    /// Writes a data file. Returns the directory, and the manifest of a full backup.
+    fn begin(path: &Path, cluster: u64) -> (NewDirectory, Manifest) {
+        let directory = NewDirectory::create(&at(path), &Checkpoint::default()).unwrap();
+        let mut writer = directory.data_file().unwrap();
         writer.add(&[("a".into(), "1".into())]).unwrap();
         let files = vec![writer.finish().unwrap()];
-        (folder, Manifest { cluster, timestamp: 7, files, ..Manifest::default() })
+        (directory, Manifest { cluster, timestamp: 7, files, ..Manifest::default() })
     }
 
     fn write(path: &Path, cluster: u64) {
-        let (folder, manifest) = begin(path, cluster);
-        folder.complete(&manifest).unwrap();
+        let (directory, manifest) = begin(path, cluster);
+        directory.complete(&manifest).unwrap();
     }
 
     /// Writes a chain of backups of cluster 1.
     fn write_chain(home: &Path, names: &[&str]) {
         let mut since = None;
         for (name, timestamp) in names.iter().zip(7..) {
-            let (folder, manifest) = begin(&home.join(name), 1);
+            let (directory, manifest) = begin(&home.join(name), 1);
             let manifest = Manifest { timestamp, since, ..manifest };
-            folder.complete(&manifest).unwrap();
+            directory.complete(&manifest).unwrap();
             since = Some(Link { location: at(home.join(name)), manifest }.as_base());
         }
     }
@@ -397,7 +398,7 @@ mod tests {
         NonZeroUsize::new(count).unwrap()
     }
 
-    /// Deletes old backups of cluster 1. Returns the names in the folder afterwards.
+    /// Deletes old backups of cluster 1. Returns the names in the directory afterwards.
     fn left_after(path: &Path, new: &str, count: usize) -> Vec<String> {
         let series = Series::open(&at(path)).unwrap();
         series.delete_old(new, 1, keep(count), &mut |_| ()).unwrap();
@@ -433,8 +434,8 @@ mod tests {
     #[test]
     fn backups_that_cannot_be_restored_do_not_displace_good_ones() {
         let home = tempfile::tempdir().unwrap();
-        let (folder, manifest) = begin(&home.path().join(NAMES[0]), 1);
-        folder.complete(&Manifest { timestamp: 1, ..manifest }).unwrap();
+        let (directory, manifest) = begin(&home.path().join(NAMES[0]), 1);
+        directory.complete(&Manifest { timestamp: 1, ..manifest }).unwrap();
         write_chain(home.path(), &NAMES[1..3]);
         write(&home.path().join(NAMES[3]), 1);
         let file = home.path().join(NAMES[1]).join("000001.data");
@@ -467,7 +468,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = |name: &str| home.path().join(name);
         for name in ["monday", NAMES[0]] {
-            NewFolder::create(&at(path(name)), &Checkpoint::default())
+            NewDirectory::create(&at(path(name)), &Checkpoint::default())
                 .unwrap()
                 .data_file()
                 .unwrap();
@@ -500,10 +501,10 @@ mod tests {
         assert_eq!(left_after(home.path(), new, 1), [&NAMES[..], &[new]].concat());
         fs::write(&manifest, intact).unwrap();
         // An interrupted backup may still be continued.
-        let (folder, interrupted) = begin(&path("photos"), 1);
-        let since = folder::open(&at(path(NAMES[3]))).unwrap().since;
+        let (directory, interrupted) = begin(&path("photos"), 1);
+        let since = directory::open(&at(path(NAMES[3]))).unwrap().since;
         let manifest = Manifest { since, ..interrupted };
-        folder.record(&Checkpoint { manifest, ..Checkpoint::default() }).unwrap();
+        directory.record(&Checkpoint { manifest, ..Checkpoint::default() }).unwrap();
         assert_eq!(left_after(home.path(), new, 1), [&NAMES[..3], &[new]].concat());
         fs::remove_dir_all(path("photos")).unwrap();
         // Nor does a new name hide it.
@@ -516,12 +517,12 @@ mod tests {
     fn a_backup_that_cannot_be_read_back_does_not_count() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join(NAMES[0]);
-        let (folder, manifest) = begin(&path, 1);
-        folder.verify(&manifest).unwrap();
+        let (directory, manifest) = begin(&path, 1);
+        directory.verify(&manifest).unwrap();
         fs::write(path.join("000001.data"), "damaged").unwrap();
-        let error = folder.verify(&manifest).unwrap_err().to_string();
+        let error = directory.verify(&manifest).unwrap_err().to_string();
         assert!(error.contains("no older backup was deleted"), "{error}");
-        assert_eq!(folder::state(&at(&path)).unwrap(), State::Incomplete);
+        assert_eq!(directory::state(&at(&path)).unwrap(), State::Incomplete);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The format, on temporary folders.
+//! The format, on temporary directories.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -7,7 +7,7 @@ use std::path::Path;
 use proptest::prelude::*;
 
 use crate::data_file::Pair;
-use crate::folder::{NewFolder, open, read};
+use crate::directory::{NewDirectory, open, read};
 use crate::location::Location;
 use crate::manifest::{Checkpoint, of_the_future};
 use crate::{Error, Manifest, Restored, chain, check};
@@ -16,21 +16,21 @@ fn at(path: impl AsRef<Path>) -> Location {
     Location::local(path.as_ref())
 }
 
-fn begin(location: &Location) -> crate::Result<NewFolder> {
-    NewFolder::create(location, &Checkpoint::default())
+fn begin(location: &Location) -> crate::Result<NewDirectory> {
+    NewDirectory::create(location, &Checkpoint::default())
 }
 
 /// Writes a backup with one file for each list of pairs.
 fn write(path: &Path, files: &[Vec<Pair>]) -> Manifest {
-    let folder = begin(&at(path)).unwrap();
+    let directory = begin(&at(path)).unwrap();
     let write = |pairs: &Vec<Pair>| {
-        let mut writer = folder.data_file().unwrap();
+        let mut writer = directory.data_file().unwrap();
         writer.add(pairs).unwrap();
         writer.finish().unwrap()
     };
     let files = files.iter().map(write).collect();
     let manifest = Manifest { cluster: 1, timestamp: 7, files, ..Manifest::default() };
-    folder.complete(&manifest).unwrap();
+    directory.complete(&manifest).unwrap();
     manifest
 }
 
@@ -71,7 +71,7 @@ fn a_backup_is_read_as_it_was_written() {
 }
 
 #[test]
-fn only_a_new_or_empty_folder_is_used() {
+fn only_a_new_or_empty_directory_is_used() {
     let home = tempfile::tempdir().unwrap();
     let create = |name: &str| rejection(begin(&at(home.path().join(name))).map(drop));
     fs::create_dir(home.path().join("empty")).unwrap();
@@ -80,8 +80,8 @@ fn only_a_new_or_empty_folder_is_used() {
     fs::create_dir(home.path().join("photos")).unwrap();
     fs::write(home.path().join("photos/cat.jpg"), "cat").unwrap();
     assert!(create("photos").contains("files that are no backup"));
-    assert!(create("photos/cat.jpg").contains("cannot use the folder"));
-    assert!(create("photos/cat.jpg/backup").contains("cannot create the folder"));
+    assert!(create("photos/cat.jpg").contains("cannot use the directory"));
+    assert!(create("photos/cat.jpg/backup").contains("cannot create the directory"));
     assert!(create("unmounted/backup").contains("its disk is mounted"));
     assert!(rejection(open(&at(home.path().join("photos")))).contains("contains no backup"));
 }
@@ -90,9 +90,9 @@ fn only_a_new_or_empty_folder_is_used() {
 fn an_interrupted_backup_is_incomplete() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
-    let folder = begin(&at(&path)).unwrap();
-    folder.data_file().unwrap().add(&sample()[0]).unwrap();
-    drop(folder);
+    let directory = begin(&at(&path)).unwrap();
+    directory.data_file().unwrap().add(&sample()[0]).unwrap();
+    drop(directory);
     for rejected in [rejection(open(&at(&path))), rejection(begin(&at(&path)).map(drop))] {
         assert!(rejected.contains("incomplete backup; if no backup is running"), "{rejected}");
     }
@@ -107,9 +107,9 @@ fn only_the_last_process_completes_a_backup() {
     first.record(&checkpoint).unwrap();
     // It was killed while it wrote the manifest.
     fs::write(path.join("manifest.new"), "tinykv-ba").unwrap();
-    let taken = Checkpoint { owner: 1, ..NewFolder::checkpoint(&at(&path)).unwrap() };
+    let taken = Checkpoint { owner: 1, ..NewDirectory::checkpoint(&at(&path)).unwrap() };
     first.data_file().unwrap().add(&sample()[0]).unwrap();
-    let second = NewFolder::take_over(&at(&path), &taken).unwrap();
+    let second = NewDirectory::take_over(&at(&path), &taken).unwrap();
     assert!(!path.join("000001.data").exists());
     for rejected in [rejection(first.record(&checkpoint)), rejection(first.complete(&manifest))] {
         assert!(rejected.contains("another process continues"), "{rejected}");
@@ -118,20 +118,21 @@ fn only_the_last_process_completes_a_backup() {
     assert_eq!(open(&at(&path)).unwrap(), manifest);
     assert_eq!(fs::read_dir(&path).unwrap().count(), 1);
     assert!(
-        rejection(NewFolder::take_over(&at(&path), &taken).map(drop)).contains("a complete backup")
+        rejection(NewDirectory::take_over(&at(&path), &taken).map(drop))
+            .contains("a complete backup")
     );
 }
 
 #[test]
-fn a_backup_fails_if_another_one_has_replaced_its_folder() {
+fn a_backup_fails_if_another_one_has_replaced_its_directory() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
     let run = |owner: u8| {
         let checkpoint = Checkpoint { owner: owner.into(), ..Checkpoint::default() };
-        let folder = NewFolder::create(&at(&path), &checkpoint).unwrap();
-        let mut writer = folder.data_file().unwrap();
+        let directory = NewDirectory::create(&at(&path), &checkpoint).unwrap();
+        let mut writer = directory.data_file().unwrap();
         writer.add(&[pair("a", vec![owner])]).unwrap();
-        (folder, Manifest { files: vec![writer.finish().unwrap()], ..Manifest::default() })
+        (directory, Manifest { files: vec![writer.finish().unwrap()], ..Manifest::default() })
     };
     let (first, lost) = run(1);
     fs::remove_dir_all(&path).unwrap();
@@ -143,13 +144,14 @@ fn a_backup_fails_if_another_one_has_replaced_its_folder() {
 }
 
 #[test]
-fn a_folder_that_disappears_is_an_error() {
+fn a_directory_that_disappears_is_an_error() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
-    let folder = begin(&at(&path)).unwrap();
+    let directory = begin(&at(&path)).unwrap();
     fs::remove_dir_all(&path).unwrap();
     let manifest = Manifest::default();
-    for rejected in [rejection(folder.data_file().map(drop)), rejection(folder.complete(&manifest))]
+    for rejected in
+        [rejection(directory.data_file().map(drop)), rejection(directory.complete(&manifest))]
     {
         assert!(rejected.contains("its disk is mounted"), "{rejected}");
     }
@@ -218,13 +220,13 @@ fn write_chain(home: &Path, names: [&str; 3]) -> Vec<Manifest> {
     let (mut since, mut manifests) = (None, Vec::new());
     for (name, timestamp) in names.into_iter().zip(7..) {
         let path = home.join(name);
-        let folder = begin(&at(&path)).unwrap();
-        let mut writer = folder.data_file().unwrap();
+        let directory = begin(&at(&path)).unwrap();
+        let mut writer = directory.data_file().unwrap();
         writer.add(&[pair("a", vec![1])]).unwrap();
         let mut file = writer.finish().unwrap();
         file.is_deleted = since.is_some();
         let manifest = Manifest { timestamp, since, files: vec![file], ..Manifest::default() };
-        folder.complete(&manifest).unwrap();
+        directory.complete(&manifest).unwrap();
         since = Some(chain::Link { location: at(path), manifest: manifest.clone() }.as_base());
         manifests.push(manifest);
     }
@@ -291,7 +293,7 @@ fn an_incremental_backup_belongs_beside_the_one_before() {
     chain::check_same_parent(&at(path("tuesday")), &at(path("monday"))).unwrap();
     let rejected =
         rejection(chain::check_same_parent(&at(path("other/tuesday")), &at(path("monday"))));
-    assert!(rejected.contains("in different folders"), "{rejected}");
+    assert!(rejected.contains("in different directories"), "{rejected}");
     let rejected = rejection(chain::check_same_parent(&at(path("tuesday")), &at(path("away"))));
     assert!(rejected.contains("its disk is mounted"), "{rejected}");
 }

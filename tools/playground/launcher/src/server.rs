@@ -81,10 +81,10 @@ impl Server {
         })
     }
 
-    /// Starts the program of the same name in this folder from now on, such as an earlier version.
-    pub fn use_program_in(&mut self, folder: &Path) {
+    /// Starts the program of the same name in this directory from now on, such as an earlier version.
+    pub fn use_program_in(&mut self, directory: &Path) {
         if let Some(name) = self.program.file_name() {
-            self.program = folder.join(name);
+            self.program = directory.join(name);
         }
     }
 

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proto::raft_serverpb::{KeyValue, RaftSnapshotData, SnapshotCfFile, SnapshotMeta};
 
 use super::{KEY, Pair, Pairs, build_all, content, files, lay_out, manager, names};
-use crate::snapshot::folder::Folder;
+use crate::snapshot::directory::Directory;
 use crate::snapshot::key::{FileName, Part};
 use crate::snapshot::{
     Error, Incoming, Manifest, Outgoing, Side, SnapId, SnapManager, Stage, ingest, transfer, verify,
@@ -92,11 +92,11 @@ fn a_start_discards_a_snapshot_whose_files_are_not_as_listed() {
 #[test]
 fn a_list_of_files_that_cannot_be_read_is_damaged_and_keeps_no_store_from_starting() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = Folder::open(dir.path().to_owned()).unwrap();
+    let directory = Directory::open(dir.path().to_owned()).unwrap();
     let name = FileName::new(SnapId { key: KEY, side: Side::Received }, Part::Meta);
     // The file can be opened, but reading its first page fails as for a bad sector.
-    std::os::unix::fs::symlink("/proc/self/mem", folder.path(name)).unwrap();
-    let error = folder.read_meta(name).unwrap_err();
+    std::os::unix::fs::symlink("/proc/self/mem", directory.path(name)).unwrap();
+    let error = directory.read_meta(name).unwrap_err();
     assert!(matches!(error, Error::Damaged { .. }), "{error}");
 }
 
@@ -268,7 +268,7 @@ fn descriptions_that_make_no_sense_are_rejected_with_a_reason() {
 proptest! {
     /// Any announcement and any chunks lead to an error or a snapshot, and to no other file.
     #[test]
-    fn nothing_from_the_wire_leads_out_of_the_folder_or_to_a_panic(
+    fn nothing_from_the_wire_leads_out_of_the_directory_or_to_a_panic(
         listed in prop::collection::vec(
             (
                 prop_oneof![Just("default".to_owned()), Just("write".to_owned()), any::<String>()],

@@ -199,7 +199,7 @@ fn what_nobody_uses_goes_when_it_is_old() {
     clock.advance(Duration::from_nanos(1));
     assert_eq!(manager.gc(clock.now()).unwrap(), 1);
     assert_eq!((manager.list(), manager.bytes(), names(manager.dir())), (vec![], 0, vec![]));
-    assert!(pair.sender.exists(KEY, Side::Built), "another folder is another matter");
+    assert!(pair.sender.exists(KEY, Side::Built), "another directory is another matter");
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn what_is_not_ours_is_left_alone_and_reported_once() {
 }
 
 #[test]
-fn the_folder_is_its_owners() {
+fn the_directory_is_its_owners() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("new/snap");
     manager(&path);

@@ -270,14 +270,14 @@ impl Growth<'_> {
         let (mut backups, mut restores) = (Vec::new(), Vec::new());
         for _ in 0..self.trials.rounds {
             let home = tempfile::TempDir::new()?;
-            let folder = home.path().join("backup").display().to_string();
+            let directory = home.path().join("backup").display().to_string();
             self.rest(&cluster).await?;
             let begin = clock.now();
-            ctl(&cluster, &["backup", &folder])?;
+            ctl(&cluster, &["backup", &directory])?;
             backups.push(float(mib) / clock.now().since(begin).as_secs_f64());
             cluster = self.start(QUICK, vec![Vec::new(); 3]).await?;
             let begin = clock.now();
-            ctl(&cluster, &["restore", &folder])?;
+            ctl(&cluster, &["restore", &directory])?;
             restores.push(float(mib) / clock.now().since(begin).as_secs_f64());
         }
         let backup = self.add(&format!("backup of {mib} MiB, MiB/s"), &backups);

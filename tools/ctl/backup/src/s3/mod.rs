@@ -5,7 +5,7 @@
 //!        bucket  key of the object
 //! ```
 //!
-//! S3 has no folders: a folder exists while the key of some object begins with its name. Nor does S3 rename objects, so
+//! S3 has no directories: a directory exists while the key of some object begins with its name. Nor does S3 rename objects, so
 //! [`Bucket::rename`] copies the object, and then deletes the old one.
 //!
 //! S3 confirms a write when the object is durable, and all later reads return it. An object appears completely or not at
@@ -40,7 +40,7 @@ pub(crate) const ATTEMPTS: usize = 3;
 /// Where a machine of AWS asks for a key if the environment contains none.
 const METADATA: &str = "//169.254.169.254/";
 
-/// Opens a folder in S3. The environment contains the key, the region and the address.
+/// Opens a directory in S3. The environment contains the key, the region and the address.
 pub(crate) fn open(path: &Path) -> crate::Result<Location> {
     let opened = parse(path).and_then(|(name, _)| Bucket::new(AmazonS3Builder::from_env(), &name));
     match opened {
@@ -123,22 +123,22 @@ impl Files for Bucket {
         Ok(Path::new("s3://").join(&self.name).join(key.as_ref()))
     }
 
-    /// Only checks that no object is there. The first object creates the folder.
-    fn create_folder(&self, folder: &Path) -> io::Result<()> {
-        if self.list(folder)?.is_empty() { Ok(()) } else { Err(ErrorKind::AlreadyExists.into()) }
+    /// Only checks that no object is there. The first object creates the directory.
+    fn create_directory(&self, directory: &Path) -> io::Result<()> {
+        if self.list(directory)?.is_empty() { Ok(()) } else { Err(ErrorKind::AlreadyExists.into()) }
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<Entry>> {
-        let key = self.key(folder)?;
+    fn list(&self, directory: &Path) -> io::Result<Vec<Entry>> {
+        let key = self.key(directory)?;
         let found = self.wait(self.store.list_with_delimiter(Some(&key)))?;
-        let entry = |key: &Key, is_folder| {
-            Some(Entry { name: key.filename()?.to_owned().into(), is_folder })
+        let entry = |key: &Key, is_directory| {
+            Some(Entry { name: key.filename()?.to_owned().into(), is_directory })
         };
-        // Some programs create an object with the name of the folder.
+        // Some programs create an object with the name of the directory.
         let files = found.objects.iter().filter(|object| object.location != key);
         let files = files.filter_map(|object| entry(&object.location, false));
-        let folders = found.common_prefixes.iter().filter_map(|key| entry(key, true));
-        Ok(files.chain(folders).collect())
+        let directories = found.common_prefixes.iter().filter_map(|key| entry(key, true));
+        Ok(files.chain(directories).collect())
     }
 
     fn length(&self, file: &Path) -> io::Result<u64> {
@@ -170,8 +170,8 @@ impl Files for Bucket {
         self.wait(self.delete(&key))
     }
 
-    /// Does nothing: the folder has disappeared with its last object.
-    fn remove_folder(&self, _folder: &Path) -> io::Result<()> {
+    /// Does nothing: the directory has disappeared with its last object.
+    fn remove_directory(&self, _directory: &Path) -> io::Result<()> {
         Ok(())
     }
 
@@ -203,16 +203,16 @@ fn parse(path: &Path) -> io::Result<(String, Key)> {
     {
         return Ok((bucket.clone(), key));
     }
-    Err(io::Error::new(ErrorKind::InvalidInput, "it has not the form s3://BUCKET/FOLDER"))
+    Err(io::Error::new(ErrorKind::InvalidInput, "it has not the form s3://BUCKET/DIRECTORY"))
 }
 
 fn advice(error: ErrorKind) -> &'static str {
     if error == ErrorKind::PermissionDenied {
         "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and what this key may do in the bucket"
     } else if [ErrorKind::NotFound, ErrorKind::InvalidInput].contains(&error) {
-        "check the names of the bucket and of the folder, and AWS_ENDPOINT_URL"
+        "check the names of the bucket and of the directory, and AWS_ENDPOINT_URL"
     } else if error == ErrorKind::AlreadyExists {
-        "choose a new folder"
+        "choose a new directory"
     } else if error == ErrorKind::WouldBlock {
         "wait until it has ended; if it was killed, run the command again after half an hour"
     } else {

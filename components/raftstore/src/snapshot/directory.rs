@@ -20,7 +20,7 @@ const EIO: i32 = 5;
 
 /// A directory whose files have names of the form [`FileName`].
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct Directory {
     path: PathBuf,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Listing {
     pub(super) others: Vec<PathBuf>,
 }
 
-impl Folder {
+impl Directory {
     /// Opens the directory, or creates it for its owner only. Rejects a directory that every user may write
     /// to.
     pub(super) fn open(path: PathBuf) -> Result<Self> {
@@ -44,21 +44,22 @@ impl Folder {
                 .mode(0o700)
                 .create(&path)
                 .and_then(|()| sync_parent(&path))
-                .map_err(|source| fail("creating the folder for snapshots", source))?;
+                .map_err(|source| fail("creating the directory for snapshots", source))?;
         }
-        let about = fs::metadata(&path).map_err(|source| fail("looking at the folder", source))?;
+        let about =
+            fs::metadata(&path).map_err(|source| fail("looking at the directory", source))?;
         if !about.is_dir() {
             return Err(fail(
-                "opening the folder for snapshots",
+                "opening the directory for snapshots",
                 io::ErrorKind::NotADirectory.into(),
             ));
         }
         if about.permissions().mode() & 0o002 != 0 {
             let hint = "all users of this machine can write to it; run `chmod o-w` on it first";
             let source = io::Error::new(io::ErrorKind::PermissionDenied, hint);
-            return Err(fail("opening the folder for snapshots", source));
+            return Err(fail("opening the directory for snapshots", source));
         }
-        Ok(Folder { path })
+        Ok(Directory { path })
     }
 
     /// Returns the path of a file.
@@ -178,8 +179,8 @@ impl Folder {
     /// Syncs the names of all files.
     pub(super) fn sync(&self) -> Result<()> {
         File::open(&self.path)
-            .and_then(|folder| folder.sync_all())
-            .map_err(|source| Error::io(&self.path, "syncing the folder for snapshots", source))
+            .and_then(|directory| directory.sync_all())
+            .map_err(|source| Error::io(&self.path, "syncing the directory for snapshots", source))
     }
 
     /// Returns the path of the directory.

@@ -1,4 +1,4 @@
-//! The folder of a backup.
+//! The directory of a backup.
 //!
 //! ```text
 //!   manifest.incomplete    from the beginning of the backup until its end; says what is complete
@@ -22,37 +22,37 @@ const INCOMPLETE: &str = "manifest.incomplete";
 /// The next content of one of the two.
 const NEXT: &str = "manifest.new";
 
-/// The folder of a backup that is being written.
-pub(crate) struct NewFolder {
+/// The directory of a backup that is being written.
+pub(crate) struct NewDirectory {
     location: Location,
     next_number: AtomicU32,
     /// The run of this process, see [`Checkpoint::owner`].
     owner: u64,
 }
 
-impl NewFolder {
-    /// Creates the folder, or uses an empty one. The parent must exist: if its disk is not mounted, the backup must not
+impl NewDirectory {
+    /// Creates the directory, or uses an empty one. The parent must exist: if its disk is not mounted, the backup must not
     /// fill another disk.
     pub(crate) fn create(location: &Location, checkpoint: &Checkpoint) -> Result<Self> {
-        match location.create_folder() {
+        match location.create_directory() {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => check_empty(location)?,
-            created => created.map_err(|error| location.error("create the folder", &error))?,
+            created => created.map_err(|error| location.error("create the directory", &error))?,
         }
-        let folder = NewFolder::new(location, checkpoint);
-        let created = folder.write(INCOMPLETE, &checkpoint.to_text());
+        let directory = NewDirectory::new(location, checkpoint);
+        let created = directory.write(INCOMPLETE, &checkpoint.to_text());
         created.map_err(|error| location.join(INCOMPLETE).error("create", &error))?;
-        Ok(folder)
+        Ok(directory)
     }
 
     fn new(location: &Location, checkpoint: &Checkpoint) -> Self {
         let used = checkpoint.manifest.files.iter().map(|file| file.number).max();
         let next_number = AtomicU32::new(used.unwrap_or_default() + 1);
-        NewFolder { location: location.clone(), next_number, owner: checkpoint.owner }
+        NewDirectory { location: location.clone(), next_number, owner: checkpoint.owner }
     }
 
-    /// Returns what is complete in the folder of an interrupted backup.
+    /// Returns what is complete in the directory of an interrupted backup.
     pub(crate) fn checkpoint(location: &Location) -> Result<Checkpoint> {
-        let again = "delete the folder, and run the backup again without --resume";
+        let again = "delete the directory, and run the backup again without --resume";
         check_not_complete(location)?;
         let text = location.read(INCOMPLETE).map_err(|error| {
             if error.kind() != ErrorKind::NotFound {
@@ -69,11 +69,11 @@ impl NewFolder {
     /// Takes an interrupted backup over, and deletes the data files that are not complete. If the process before still
     /// runs, it stops at its next record.
     pub(crate) fn take_over(location: &Location, checkpoint: &Checkpoint) -> Result<Self> {
-        let folder = NewFolder::new(location, checkpoint);
-        let taken = folder.replace(INCOMPLETE, &checkpoint.to_text());
-        taken.map_err(|error| folder.write_error(&error))?;
+        let directory = NewDirectory::new(location, checkpoint);
+        let taken = directory.replace(INCOMPLETE, &checkpoint.to_text());
+        taken.map_err(|error| directory.write_error(&error))?;
         check_not_complete(location)?;
-        let found = location.list().map_err(|error| location.error("use the folder", &error))?;
+        let found = location.list().map_err(|error| location.error("use the directory", &error))?;
         for name in found.iter().filter_map(|entry| entry.name.to_str()) {
             let is_complete = checkpoint.manifest.files.iter().any(|file| file.name() == name);
             if DataFile::is_name(name) && !is_complete {
@@ -82,7 +82,7 @@ impl NewFolder {
                     .map_err(|error| location.join(name).error("delete", &error))?;
             }
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     /// Records what is complete, so that the backup can be continued. If this is impossible, the last record remains.
@@ -96,7 +96,7 @@ impl NewFolder {
         Ok(())
     }
 
-    /// Fails unless the checkpoint that was read from the folder is of this run.
+    /// Fails unless the checkpoint that was read from the directory is of this run.
     fn check_owner(&self, read: io::Result<Bytes>) -> Result<()> {
         let text = read.map_err(|error| self.write_error(&error))?;
         let found = str::from_utf8(&text).ok().and_then(Checkpoint::from_text);
@@ -104,7 +104,7 @@ impl NewFolder {
             return Ok(());
         }
         let what = format!("another process continues or replaces the backup in {}", self.location);
-        Err(Error::rejected(what, "wait until it has ended, or choose a new folder"))
+        Err(Error::rejected(what, "wait until it has ended, or choose a new directory"))
     }
 
     fn write(&self, name: &str, text: &str) -> io::Result<()> {
@@ -145,7 +145,7 @@ impl NewFolder {
         Err(Error::rejected(what, advice))
     }
 
-    /// Writes the manifest, if the data files are intact and the folder still belongs to this run.
+    /// Writes the manifest, if the data files are intact and the directory still belongs to this run.
     pub(crate) fn complete(&self, manifest: &Manifest) -> Result<()> {
         let verified = self.verify(manifest);
         // Another owner is the better explanation for files that differ.
@@ -171,30 +171,29 @@ fn check_not_complete(location: &Location) -> Result<()> {
     }
 }
 
-/// Checks that an existing folder can be used for a new backup.
+/// Checks that an existing directory can be used for a new backup.
 fn check_empty(location: &Location) -> Result<()> {
-    let entries = location.list().map_err(|error| location.error("use the folder", &error))?;
+    let entries = location.list().map_err(|error| location.error("use the directory", &error))?;
     let has = |name: &str| entries.iter().any(|entry| entry.name == name);
     if entries.is_empty() {
         Ok(())
     } else if has(COMPLETE) {
-        Err(Error::rejected(format!("{location} contains a backup"), "choose a new folder"))
+        Err(Error::rejected(format!("{location} contains a backup"), "choose a new directory"))
     } else if has(INCOMPLETE) {
         Err(incomplete(location))
     } else {
         let what = format!("{location} contains files that are no backup");
-        Err(Error::rejected(what, "choose a new folder"))
+        Err(Error::rejected(what, "choose a new directory"))
     }
 }
 
 fn incomplete(location: &Location) -> Error {
     let what = format!("{location} contains an incomplete backup");
-    let advice =
-        "if no backup is running there, continue it with `backup --resume`, or delete the folder";
+    let advice = "if no backup is running there, continue it with `backup --resume`, or delete the directory";
     Error::rejected(what, advice)
 }
 
-/// What a folder contains, as the names of its files show it.
+/// What a directory contains, as the names of its files show it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     /// A backup with a manifest.
@@ -205,7 +204,7 @@ pub(crate) enum State {
     Foreign,
 }
 
-/// Returns what an existing folder contains.
+/// Returns what an existing directory contains.
 pub(crate) fn state(location: &Location) -> io::Result<State> {
     let (mut is_empty, mut is_complete, mut is_incomplete) = (true, false, false);
     for entry in location.list()? {
@@ -243,7 +242,7 @@ pub(crate) fn delete(location: &Location) -> io::Result<()> {
     let _ = location.remove(NEXT);
     match location.remove(INCOMPLETE) {
         Err(error) if !is_missing(&error) => Err(error),
-        Ok(()) | Err(_) => location.remove_folder(),
+        Ok(()) | Err(_) => location.remove_directory(),
     }
 }
 
@@ -315,7 +314,10 @@ pub(crate) fn check_lengths(location: &Location, manifest: &Manifest) -> Result<
             }
             Ok(_) | Err(_) => {
                 let what = format!("the file {} is missing or too short", location.join(&name));
-                return Err(Error::rejected(what, "delete the folder, and run the backup again"));
+                return Err(Error::rejected(
+                    what,
+                    "delete the directory, and run the backup again",
+                ));
             }
         }
     }
