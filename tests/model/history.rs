@@ -18,7 +18,7 @@ pub(crate) const CASES: &[&str] = &[
     "merge: the stores differ",
     "delete-range",
     "a client dies after its commit point",
-    "a border is a raw key",
+    "a boundary is a raw key",
     "a store returns",
     "backup: at a timestamp",
     "backup: incremental",

@@ -27,11 +27,11 @@ fn names_inside(region: &Region) -> Vec<&'static str> {
 
 impl World<'_> {
     pub(crate) async fn split(&mut self) {
-        // Only a long key becomes a raw border.
+        // Only a long key becomes a raw boundary.
         let arguments = format!("{}{}", self.choose(&NAMES), self.choose(&["", "0000000 --raw"]));
         self.change("split", &arguments).await;
         let is_raw = self.regions.iter().any(|region| region.start_key.len() == 8);
-        self.history.count("a border is a raw key", is_raw);
+        self.history.count("a boundary is a raw key", is_raw);
     }
 
     /// Splits the largest region in three, and gives the middle part a replica on another store.

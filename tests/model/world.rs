@@ -179,7 +179,10 @@ impl<'a> World<'a> {
         self.forget_lost_stores().await;
         self.safe_point = *self.timestamps.last().unwrap();
         let line = format!("gc --safe-point {}", self.safe_point);
-        self.ctl(&line).finish().await.expect("gc needs only majorities, and works at any border");
+        self.ctl(&line)
+            .finish()
+            .await
+            .expect("gc needs only majorities, and works at any boundary");
         self.history.count("gc", true);
         self.history.count("gc: a store is stopped", !self.stores_in(State::Stopped).is_empty());
         self.compare().await;

@@ -112,7 +112,7 @@ async fn a_living_lock_holds_the_safe_point_and_a_dead_client_loses_no_commit() 
     let commit = CommitRequest { context, start_version, keys: vec!["a".into()], commit_version };
     store.kv_commit(commit).await.unwrap();
     put(&client, "a", "later").await;
-    client.admin().split(codec::border::at(b"m")).await.unwrap();
+    client.admin().split(codec::boundary::at(b"m")).await.unwrap();
     cluster.kill_scheduler();
     cluster.start_scheduler();
     assert!(collect_garbage(&client).await.get() > commit_version);

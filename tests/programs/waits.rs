@@ -13,15 +13,16 @@ const KEYS: [&str; 3] = ["a", "b", "c"];
 /// Gives each key a region of its own, which another store leads.
 async fn spread(client: &Client) {
     let region_of = async |key: &str| {
-        let found = client.scheduler().region(&codec::border::at(key.as_bytes())).await.unwrap()?;
+        let found =
+            client.scheduler().region(&codec::boundary::at(key.as_bytes())).await.unwrap()?;
         (found.region.voters().count() == 3).then_some(found.region)
     };
     eventually("three peers", async || region_of("a").await).await;
     for key in KEYS.into_iter().rev() {
-        client.admin().split(codec::border::at(key.as_bytes())).await.unwrap();
+        client.admin().split(codec::boundary::at(key.as_bytes())).await.unwrap();
     }
     for (index, key) in KEYS.into_iter().enumerate() {
-        let start = codec::border::at(key.as_bytes());
+        let start = codec::boundary::at(key.as_bytes());
         eventually("a new leader", async || {
             let region = region_of(key).await.filter(|region| region.start_key == start)?;
             client.admin().transfer_leader(&region, region.peers[index]).await.ok()

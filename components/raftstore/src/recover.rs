@@ -349,9 +349,10 @@ impl<'a> Survivors<'a> {
     /// Chooses a replica for each key. Also returns the ranges that no replica covers.
     fn divide_keys(&self) -> Result<(Winners<'_>, Vec<Region>)> {
         let all = || self.replicas.values().flatten();
-        let borders = all().flat_map(|it| [it.region.start_key.clone(), it.region.end_key.clone()]);
+        let boundaries =
+            all().flat_map(|it| [it.region.start_key.clone(), it.region.end_key.clone()]);
         let mut covering: BTreeMap<Bytes, Vec<&Replica>> =
-            borders.chain([Bytes::new()]).map(|border| (border, Vec::new())).collect();
+            boundaries.chain([Bytes::new()]).map(|boundary| (boundary, Vec::new())).collect();
         for replica in all() {
             let from = covering.range_mut(replica.region.start_key.clone()..);
             for (_, replicas) in from.take_while(|(key, _)| replica.region.contains(key)) {

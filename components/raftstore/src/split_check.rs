@@ -14,7 +14,7 @@
 //! ```
 
 use bytes::Bytes;
-use codec::border;
+use codec::boundary;
 use engine::{Cf, Cursor, Engine, KeyRange};
 use proto::metapb::Region;
 
@@ -89,9 +89,9 @@ fn count(
             key.clone_into(&mut last_transactional);
         }
         if found.size > limits.split && found.split_key.is_none() {
-            let cut = border::shorten(key);
+            let cut = boundary::shorten(key);
             let mut cuts = vec![cut.to_vec()];
-            if *cf == Cf::Raw && border::user_key(cut).is_none() {
+            if *cf == Cf::Raw && boundary::user_key(cut).is_none() {
                 let [lower, upper] = fences(key, &last_transactional);
                 preferred = Some(upper.clone());
                 cuts = vec![lower, upper];
@@ -99,7 +99,7 @@ fn count(
             }
             // If the versions of one key fill the left part, the region is split at the next key. TinySQL would
             // take the empty user key for the end of the key space.
-            let fits = |cut: &Vec<u8>| region.contains_inside(cut) && *cut != border::at(b"");
+            let fits = |cut: &Vec<u8>| region.contains_inside(cut) && *cut != boundary::at(b"");
             found.split_key = cuts.into_iter().find(fits).map(Bytes::from);
         }
         if found.size >= limits.max && found.split_key.is_some() {
@@ -113,13 +113,13 @@ fn count(
 
 /// Returns encoded keys closely before and after a raw key. Both are after the record `last_transactional`.
 pub fn fences(raw_key: &[u8], last_transactional: &[u8]) -> [Vec<u8>; 2] {
-    let upper = border::first_key(raw_key).max(vec![0]);
+    let upper = boundary::first_key(raw_key).max(vec![0]);
     let mut lower = upper.clone();
     if let Some(last @ 1..) = lower.pop() {
         lower.extend([last - 1, u8::MAX]);
     }
-    let free = border::first_key(&[last_transactional, &[0]].concat());
-    [border::at(&lower.max(free)), border::at(&upper)]
+    let free = boundary::first_key(&[last_transactional, &[0]].concat());
+    [boundary::at(&lower.max(free)), boundary::at(&upper)]
 }
 
 #[cfg(test)]
@@ -187,7 +187,7 @@ mod tests {
     fn raw_keys_are_divided_by_an_encoded_key_if_one_is_near_the_middle() {
         let rows = b"abcde".map(|key| (Cf::Raw, vec![key], 19));
         let found = check(&engine(&rows), &whole(), 1000, LIMITS).unwrap();
-        assert_eq!(found.split_key.unwrap(), border::at(b"c"));
+        assert_eq!(found.split_key.unwrap(), boundary::at(b"c"));
     }
 
     #[test]
@@ -198,16 +198,16 @@ mod tests {
             let row = |number| (Cf::Raw, format!("user0000{number}").into_bytes(), 11);
             let mut rows: Vec<_> = (1..=6).map(row).collect();
             rows.extend([
-                (Cf::Lock, border::at(locked), 1),
+                (Cf::Lock, boundary::at(locked), 1),
                 (Cf::Write, version("user00003", 1), 1),
             ]);
             let (engine, mut region) = (engine(&rows), whole());
             let cut =
                 |region: &Region| check(&engine, region, 1000, LIMITS).unwrap().split_key.unwrap();
             region.start_key = cut(&region);
-            assert_eq!(region.start_key, border::at(lower));
+            assert_eq!(region.start_key, boundary::at(lower));
             region.end_key = cut(&region);
-            assert_eq!(region.end_key, border::at(b"user0000"));
+            assert_eq!(region.end_key, boundary::at(b"user0000"));
             assert_eq!(cut(&region), "user00003");
         }
     }

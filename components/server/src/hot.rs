@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use codec::border;
+use codec::boundary;
 use engine::{Cf, Engine, KeyRange};
 use proto::RegionId;
 use proto::metapb::Region;
@@ -31,8 +31,8 @@ use crate::scheduler_adapter::SchedulerAdapter;
 /// Fewer keys of a sample say too little about a region. This also limits the number of hot regions in a heartbeat.
 const KEYS_MIN: usize = 16;
 
-/// A longer key does not become a border, which each heartbeat of the region would carry.
-const BORDER_BYTES_MAX: usize = 1024;
+/// A longer key does not become a boundary, which each heartbeat of the region would carry.
+const BOUNDARY_BYTES_MAX: usize = 1024;
 
 /// Watches the calls of a store.
 pub(crate) struct Watcher {
@@ -103,7 +103,7 @@ fn hot_regions(sample: &Sample, calls: u64, split_calls: u64) -> Vec<HotRegion> 
     regions.filter(|region| split_calls > 0 && region.calls >= split_calls / 4).collect()
 }
 
-/// Returns a border with at least a quarter of the calls of both periods on each side, or else a fence for such a border
+/// Returns a boundary with at least a quarter of the calls of both periods on each side, or else a fence for such a boundary
 /// (see [`split_check`]).
 fn split_key(region: &Region, periods: [&Sample; 2], kv: &dyn Engine) -> Option<Vec<u8>> {
     let periods = periods.map(|sample| {
@@ -119,13 +119,13 @@ fn split_key(region: &Region, periods: [&Sample; 2], kv: &dyn Engine) -> Option<
         periods.iter().all(|keys| keys.len() >= KEYS_MIN && imbalance(keys, cut) <= keys.len() / 2)
     };
     let fits = |cut: &[u8]| {
-        region.contains_inside(cut) && cut.len() <= BORDER_BYTES_MAX && cut != border::at(b"")
+        region.contains_inside(cut) && cut.len() <= BOUNDARY_BYTES_MAX && cut != boundary::at(b"")
     };
     let middle = periods[1].iter().copied().min_by_key(|key| imbalance(&periods[1], key))?;
     if !divides(middle) || !fits(middle) {
         return None;
     }
-    if border::user_key(middle).is_some() {
+    if boundary::user_key(middle).is_some() {
         return Some(middle.to_vec());
     }
     let fences = split_check::fences(middle, b"").into_iter().filter(|fence| fits(fence));
@@ -156,24 +156,24 @@ mod tests {
     fn a_region_is_split_only_where_that_divides_its_calls() {
         let (region, kv) = (Region::new(RegionId::new(1), "", ""), Memory::new(Layout::Kv));
         let cut = |keys: [fn(u8) -> u8; 2]| {
-            let [last, this] = keys.map(|key| sample(|number| border::at(&[key(number)])));
+            let [last, this] = keys.map(|key| sample(|number| boundary::at(&[key(number)])));
             split_key(&region, [&last, &this], &kv)
         };
-        assert_eq!(cut([|n| n, |n| n]), Some(border::at(&[50])));
-        assert_eq!(cut([|n| n / 60, |n| n / 60]), Some(border::at(&[1])), "two hot keys");
+        assert_eq!(cut([|n| n, |n| n]), Some(boundary::at(&[50])));
+        assert_eq!(cut([|n| n / 60, |n| n / 60]), Some(boundary::at(&[1])), "two hot keys");
         assert_eq!(cut([|_| 7, |_| 7]), None, "one hot key");
         assert_eq!(cut([|n| n.max(80), |n| n.max(80)]), None, "and some others");
         assert_eq!(cut([|n| n, |n| n + 100]), None, "ascending keys");
     }
 
     #[test]
-    fn a_raw_border_needs_fences_and_no_transactional_data() {
+    fn a_raw_boundary_needs_fences_and_no_transactional_data() {
         let (mut region, kv) = (Region::new(RegionId::new(1), "", ""), Memory::new(Layout::Kv));
         let keys = sample(|number| format!("user0000{number:02}").into_bytes());
         let cut = |region: &Region| split_key(region, [&keys, &keys], &kv);
         region.start_key = cut(&region).unwrap().into();
         region.end_key = cut(&region).unwrap().into();
-        assert_eq!(region.end_key, border::at(b"user0000"));
+        assert_eq!(region.end_key, boundary::at(b"user0000"));
         assert_eq!(cut(&region).unwrap(), b"user000050");
         let mut batch = WriteBatch::new();
         batch.put(Cf::Lock, region.start_key.clone(), "lock");

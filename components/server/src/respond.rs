@@ -51,9 +51,9 @@ pub fn region_error(error: &RegionError) -> errorpb::Error {
             });
         }
         RegionError::EpochNotMatch { mut regions } => {
-            // TinySQL fails at a raw border in this list, also if its own keys are in another region. With an empty
+            // TinySQL fails at a raw boundary in this list, also if its own keys are in another region. With an empty
             // list, every client asks the scheduler for the region that it needs.
-            let is_raw = |key: &[u8]| !key.is_empty() && codec::border::user_key(key).is_none();
+            let is_raw = |key: &[u8]| !key.is_empty() && codec::boundary::user_key(key).is_none();
             if regions.iter().any(|it| is_raw(&it.start_key) || is_raw(&it.end_key)) {
                 regions.clear();
             }
@@ -269,13 +269,13 @@ mod tests {
     }
 
     #[test]
-    fn a_client_with_an_old_epoch_gets_no_raw_border() {
+    fn a_client_with_an_old_epoch_gets_no_raw_boundary() {
         let listed = |end_key: Bytes| {
             let regions = vec![Region::default(), Region { end_key, ..Region::default() }];
             let error = region_error(&RegionError::EpochNotMatch { regions });
             error.epoch_not_match.unwrap().current_regions.len()
         };
-        assert_eq!(listed(codec::border::at(b"k").into()), 2);
+        assert_eq!(listed(codec::boundary::at(b"k").into()), 2);
         assert_eq!(listed(key()), 0);
     }
 

@@ -59,7 +59,7 @@
 //! ([`Reader::check`], [`Stamp`]). It stores each lock under the encoded key, so that the lock is
 //! in the region of its key.
 
-mod border;
+mod boundary;
 mod budget;
 mod collector;
 mod error;

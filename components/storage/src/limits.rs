@@ -64,9 +64,9 @@ impl Limits {
         check_length(key, self.key_bytes + 1)
     }
 
-    /// Checks a key that may be the border of a region, and so may be encoded.
-    pub(crate) fn check_border(&self, key: &[u8]) -> Result<()> {
-        self.check_start(codec::border::user_key(key).as_deref().unwrap_or(key))
+    /// Checks a key that may be the boundary of a region, and so may be encoded.
+    pub(crate) fn check_boundary(&self, key: &[u8]) -> Result<()> {
+        self.check_start(codec::boundary::user_key(key).as_deref().unwrap_or(key))
     }
 
     /// Checks a value that a request writes.

@@ -163,8 +163,8 @@ impl Kv {
         end: Bytes,
     ) -> Result<()> {
         let cf = self.raw_cf(cf)?;
-        self.limits().check_border(&start)?;
-        self.limits().check_border(&end)?;
+        self.limits().check_boundary(&start)?;
+        self.limits().check_boundary(&end)?;
         let guard = self.raw_latches.acquire_range(&start, &end).await;
         let mut batch = WriteBatch::new();
         batch.delete_range(cf, start, end);
@@ -181,7 +181,7 @@ impl Kv {
         limit: u32,
     ) -> Result<Vec<RawPair>> {
         let cf = self.raw_cf(cf)?;
-        self.limits().check_border(&start)?;
+        self.limits().check_boundary(&start)?;
         let RequestContext { region, budget } = context.into();
         let reader = self.storage().snapshot(region).await?;
         reader.check(&start)?;
@@ -191,7 +191,7 @@ impl Kv {
 
     /// Returns the keys of one range after the other, from one snapshot.
     ///
-    /// A range need not begin in the region, because TiKV's Rust client does not cut reverse scans at borders. The
+    /// A range need not begin in the region, because TiKV's Rust client does not cut reverse scans at boundaries. The
     /// epoch proves that the client knows which part it gets.
     pub async fn raw_batch_scan<'a>(
         &self,
@@ -202,8 +202,8 @@ impl Kv {
         let cf = self.raw_cf(cf)?;
         self.limits().check_count(scan.ranges.len())?;
         for (lower, upper) in &scan.ranges {
-            self.limits().check_border(lower)?;
-            self.limits().check_border(upper)?;
+            self.limits().check_boundary(lower)?;
+            self.limits().check_boundary(upper)?;
         }
         let RequestContext { region, budget } = context.into();
         let reader = self.storage().snapshot(region).await?;

@@ -19,7 +19,7 @@ const KEYS_MAX: usize = 1024;
 pub struct Sample {
     /// The approximate number of all calls.
     pub calls: u64,
-    /// The region and the first key of some calls. The keys have the form of borders.
+    /// The region and the first key of some calls. The keys have the form of boundaries.
     pub keys: Vec<(u64, Vec<u8>)>,
 }
 
@@ -59,7 +59,7 @@ impl Probe {
         if self.is_used.swap(true, Ordering::Relaxed) {
             return;
         }
-        let entry = (region, codec::border::shorten(key).to_vec());
+        let entry = (region, codec::boundary::shorten(key).to_vec());
         let (sample, rng) = &mut *self.sampler.sample.lock().expect("a panic ends the process");
         sample.calls += STRIDE;
         if sample.keys.len() < KEYS_MAX {

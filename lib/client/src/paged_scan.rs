@@ -64,7 +64,7 @@ impl PagedScan {
         if self.is_reverse { (end, start) } else { (start, end) }
     }
 
-    /// Returns the border at which the scan leaves a region.
+    /// Returns the boundary at which the scan leaves a region.
     pub(crate) fn exit<'a>(&self, region: &'a Region) -> &'a Bytes {
         if self.is_reverse { &region.start_key } else { &region.end_key }
     }

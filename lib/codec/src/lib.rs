@@ -62,7 +62,7 @@
 
 mod error;
 
-pub mod border;
+pub mod boundary;
 pub mod bytes;
 pub mod number;
 pub mod text;

@@ -28,7 +28,7 @@ export function linkOf({ id, from, to }) {
   return `/?from=${from}${to === null ? "" : `&to=${to}`}`;
 }
 
-/** Returns what identifies a region or a span. A split moves the borders of all spans after it, but not their places. */
+/** Returns what identifies a region or a span. A split moves the boundaries of all spans after it, but not their places. */
 export function keyOf({ id, place }) {
   return id ? `region ${id}` : `span ${place}`;
 }

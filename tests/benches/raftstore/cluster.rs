@@ -160,13 +160,13 @@ impl Cluster {
 
 /// Returns the regions, each with a peer on every store.
 fn layout(stores: u64, regions: u64) -> impl Iterator<Item = Region> {
-    let border = move |number: u64| {
+    let boundary = move |number: u64| {
         if number == 0 || number == regions { String::new() } else { format!("r{number:07}") }
     };
     (0..regions).map(move |number| {
         let id = number + 1;
         let peers = (1..=stores).map(|store| Peer { id: id * 10 + store, store_id: store });
-        Region::new(RegionId::new(id), border(number), border(number + 1)).with_peers(peers)
+        Region::new(RegionId::new(id), boundary(number), boundary(number + 1)).with_peers(peers)
     })
 }
 

@@ -16,7 +16,7 @@ import (
 	"github.com/tikv/client-go/v2/txnkv/transaction"
 )
 
-// withThreeRegions returns a client of a new cluster with the keys a to f, and borders at c and e.
+// withThreeRegions returns a client of a new cluster with the keys a to f, and boundaries at c and e.
 func withThreeRegions(t *testing.T) (*cluster, *txnkv.Client) {
 	c := startCluster(t, "--stores=1")
 	c.ctl(nil, "split", "c")

@@ -74,7 +74,7 @@ async fn a_backup_is_a_snapshot_and_is_restored_into_a_new_cluster() {
     assert!(read(&client).await == pairs, "all keys and values, and no mark");
     eventually("a region for each file", async || {
         let found = client.scheduler().region(b"z").await.unwrap()?;
-        (found.region.start_key == codec::border::at(b"k2500")).then_some(())
+        (found.region.start_key == codec::boundary::at(b"k2500")).then_some(())
     })
     .await;
 
@@ -101,7 +101,7 @@ async fn a_restore_scatters_its_regions() {
         let mut txn = client.begin().await.unwrap();
         txn.put(key, vec![b'v'; 1 << 20]).unwrap();
         txn.commit().await.unwrap();
-        let split = async || client.admin().split(codec::border::at(key.as_bytes())).await.ok();
+        let split = async || client.admin().split(codec::boundary::at(key.as_bytes())).await.ok();
         eventually("a split", split).await;
     }
     let pairs = read(&client).await;
@@ -203,12 +203,12 @@ async fn of_two_restores_at_the_same_time_only_the_newer_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_kinds_of_keys_are_restored_whatever_the_borders() {
+async fn both_kinds_of_keys_are_restored_whatever_the_boundaries() {
     let home = tempfile::tempdir().unwrap();
     let [path, next] = ["backup", "next"].map(|name| home.path().join(name));
     let (_old, client) = start().await;
-    for border in ["\0", "user000030", "user000060"] {
-        client.admin().split(border).await.unwrap();
+    for boundary in ["\0", "user000030", "user000060"] {
+        client.admin().split(boundary).await.unwrap();
     }
     let (raw, mut txn) = (client.raw(), client.begin().await.unwrap());
     for number in 0..100 {

@@ -24,16 +24,16 @@ fn ctl(cluster: &Cluster, line: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn both_kinds_of_keys_work_at_any_border() {
+async fn both_kinds_of_keys_work_at_any_boundary() {
     let cluster = Cluster::start(1, &Settings::default());
     let client = Client::connect(cluster.address()).await.unwrap();
-    let longest = codec::border::at(&[b'x'; 8 << 10]);
-    for border in [&b"\0"[..], b"m", b"user00001", b"user00002", longest.as_slice()] {
-        let parts = client.admin().split(Vec::from(border)).await.unwrap();
-        assert_eq!(parts[1].start_key, border);
+    let longest = codec::boundary::at(&[b'x'; 8 << 10]);
+    for boundary in [&b"\0"[..], b"m", b"user00001", b"user00002", longest.as_slice()] {
+        let parts = client.admin().split(Vec::from(boundary)).await.unwrap();
+        assert_eq!(parts[1].start_key, boundary);
         let is_known = async || {
-            let found = client.scheduler().region(border).await.ok()??;
-            (found.region.start_key == border).then_some(())
+            let found = client.scheduler().region(boundary).await.ok()??;
+            (found.region.start_key == boundary).then_some(())
         };
         eventually("the new region", is_known).await;
     }
@@ -69,7 +69,11 @@ async fn both_kinds_of_keys_work_at_any_border() {
         assert_eq!(ctl(&cluster, &format!("{kind} scan m z --reverse")), json!(reversed[1..3]));
     }
     let parts = client.admin().split("c").await.unwrap();
-    assert_eq!(parts[1].start_key, codec::border::at(b"c"), "the region holds a transactional key");
+    assert_eq!(
+        parts[1].start_key,
+        codec::boundary::at(b"c"),
+        "the region holds a transactional key"
+    );
 
     for kind in ["raw", "txn"] {
         let scan = || ctl(&cluster, &format!("{kind} scan"));
@@ -95,8 +99,8 @@ async fn small_regions_merge_by_themselves_and_a_client_follows() {
         (is_replicated && regions.len() == count).then_some(())
     };
     eventually("three replicas", async || has_regions(1).await).await;
-    for (count, border) in (2..).zip(["g", "user00001 --raw", "w"]) {
-        ctl(&cluster, &format!("split {border}"));
+    for (count, boundary) in (2..).zip(["g", "user00001 --raw", "w"]) {
+        ctl(&cluster, &format!("split {boundary}"));
         eventually("the new region", async || has_regions(count).await).await;
     }
     let keys = ["z", "v", "h", "a"];

@@ -70,7 +70,7 @@ async fn a_cluster_goes_on_after_the_loss_of_its_scheduler_and_of_a_store() {
     let (mut cluster, client) = start("log.level=info").await;
     let scheduler = client.scheduler();
     swap(&client, "old").await;
-    client.admin().split(codec::border::at(b"m")).await.unwrap();
+    client.admin().split(codec::boundary::at(b"m")).await.unwrap();
     let lost = scheduler.stores(false).await.unwrap()[2].id;
     cluster.kill_store(2);
     take_inventory(&mut cluster, 0);

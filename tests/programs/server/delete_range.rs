@@ -52,8 +52,8 @@ async fn a_range_delete_without_a_version_tears_no_transaction() {
         store.kv_commit(commit).await.unwrap();
 
         let error = if destroys {
-            for border in [b"c", b"n"] {
-                client.admin().split(codec::border::at(border)).await.unwrap();
+            for boundary in [b"c", b"n"] {
+                client.admin().split(codec::boundary::at(boundary)).await.unwrap();
             }
             let range = UnsafeDestroyRangeRequest { end_key: "m".into(), ..Default::default() };
             store.unsafe_destroy_range(range).await.unwrap().into_inner().error

@@ -34,11 +34,11 @@ async fn reads_split_a_region_among_the_keys_that_they_ask_for() {
     let cluster = Cluster::start(1, &Settings { store, ..Settings::default() });
     let client = Client::connect(cluster.address()).await.unwrap();
     let raw = client.raw();
-    let border = eventually("a split", async || {
+    let boundary = eventually("a split", async || {
         try_join_all((0..500).map(|call| raw.get(format!("k{}", call % 10)))).await.unwrap();
         let found = client.scheduler().region(b"z").await.ok()??;
-        codec::border::user_key(&found.region.start_key)
+        codec::boundary::user_key(&found.region.start_key)
     })
     .await;
-    assert!(matches!(border[..], [b'k', b'1'..=b'8', ..]), "{border:?}");
+    assert!(matches!(boundary[..], [b'k', b'1'..=b'8', ..]), "{boundary:?}");
 }

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use codec::border::first_key;
+use codec::boundary::first_key;
 use proto::metapb::{Peer, Region};
 use proto::schedulerpb::OperatorStatus;
 use tinykv_client::scheduler::RegionAndLeader;
@@ -33,7 +33,7 @@ pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<
     if key.is_empty() {
         return Err(CtlError::usage("a region cannot be split at the empty key"));
     }
-    // TinySQL cannot decode a raw border, and its first transaction may come after the split.
+    // TinySQL cannot decode a raw boundary, and its first transaction may come after the split.
     let is_raw = is_raw && key.len() > PADDED_MAX;
     let parts = session.client.admin().split(region_key(&key, is_raw)).await?;
     let parts = parts.into_iter().map(|region| RegionAndLeader { region, leader: None });

@@ -59,7 +59,7 @@ impl Form {
 
 /// Returns the boundary of a region as the user's key.
 pub(crate) fn user_key(boundary: &[u8]) -> Vec<u8> {
-    codec::border::user_key(boundary).unwrap_or_else(|| boundary.to_vec())
+    codec::boundary::user_key(boundary).unwrap_or_else(|| boundary.to_vec())
 }
 
 /// Returns a key in the form in which regions hold it.
@@ -67,7 +67,7 @@ pub fn region_key(key: &[u8], is_raw: bool) -> Vec<u8> {
     if is_raw || key.is_empty() {
         return key.to_vec();
     }
-    codec::border::at(key)
+    codec::boundary::at(key)
 }
 
 fn invalid(written: &str, reason: &str) -> CtlError {

@@ -250,16 +250,17 @@ pub(crate) async fn status(session: &Session) -> Result<Output> {
         record.push(("gc", Cell::Text(gateway::describe_garbage(&gc))));
     }
     // The status must also appear if regions do not answer, or if the role may not read keys.
-    if let Ok(Ok(Some(warning))) = timeout(DETAIL_MAX, warn_of_raw_border(session)).await {
+    if let Ok(Ok(Some(warning))) = timeout(DETAIL_MAX, warn_of_raw_boundary(session)).await {
         record.push(("warning", Cell::Text(warning)));
     }
     Ok(Output::Record(record))
 }
 
-/// Returns a warning if the cluster has transactional keys, and a border that is no encoded key.
-async fn warn_of_raw_border(session: &Session) -> Result<Option<String>> {
+/// Returns a warning if the cluster has transactional keys, and a boundary that is no encoded key.
+async fn warn_of_raw_boundary(session: &Session) -> Result<Option<String>> {
     let regions = scan(session, b"", u32::MAX).await?;
-    let is_raw = |border: &[u8]| !border.is_empty() && codec::border::user_key(border).is_none();
+    let is_raw =
+        |boundary: &[u8]| !boundary.is_empty() && codec::boundary::user_key(boundary).is_none();
     let Some(found) = regions.iter().find(|found| is_raw(&found.region.start_key)) else {
         return Ok(None);
     };
@@ -267,7 +268,7 @@ async fn warn_of_raw_border(session: &Session) -> Result<Option<String>> {
     let transactional = session.client.snapshot(now).scan("", "", 1).await?;
     Ok((!transactional.is_empty()).then(|| {
         format!(
-            "Region {} begins at a raw key. TinySQL fails on the regions at such a border; keep its keys away from them.",
+            "Region {} begins at a raw key. TinySQL fails on the regions at such a boundary; keep its keys away from them.",
             found.region.id
         )
     }))

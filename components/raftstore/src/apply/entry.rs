@@ -64,7 +64,7 @@ pub(crate) fn encode_admin(header: &Header, peer: Peer, admin: &Admin) -> Option
             request.cmd_type = AdminCmdType::Split.into();
             request.split = Some(SplitRequest {
                 // All versions of a user key stay in one region.
-                split_key: key.slice_ref(codec::border::shorten(key)),
+                split_key: key.slice_ref(codec::boundary::shorten(key)),
                 new_region_id: new_region.get(),
                 new_peer_ids: new_peers.clone(),
             });

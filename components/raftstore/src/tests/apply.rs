@@ -277,13 +277,13 @@ fn the_epoch_is_checked_when_a_command_is_applied() {
 #[test]
 fn a_split_between_the_versions_of_a_key_is_moved_before_them() {
     let mut bench = Bench::new();
-    let border = codec::border::at(b"k");
-    let key = [border.as_slice(), &[0xff; 3]].concat().into();
+    let boundary = codec::boundary::at(b"k");
+    let key = [boundary.as_slice(), &[0xff; 3]].concat().into();
     let entry =
         bench.admin(&Admin::Split { key, new_region: RegionId::new(2), new_peers: vec![21, 22] });
     bench.apply_one(entry).unwrap();
     let left = state::region_state(&*bench.kv, REGION).unwrap().unwrap();
-    assert_eq!(state::region_of(&left).end_key, border);
+    assert_eq!(state::region_of(&left).end_key, boundary);
 }
 
 #[test]

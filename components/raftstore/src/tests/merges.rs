@@ -16,7 +16,7 @@ use crate::router::LocalRead;
 
 pub(super) const SECOND: RegionId = RegionId::new(2);
 
-/// Returns two regions with the border "m". Store 1 leads the first one, and store 2 the second one.
+/// Returns two regions with the boundary "m". Store 1 leads the first one, and store 2 the second one.
 pub(super) fn pair(config: Config) -> Cluster {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);

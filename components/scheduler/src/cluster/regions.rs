@@ -159,7 +159,7 @@ impl Regions {
 
     /// Adds a region. Removes the region with the same id, and returns the other regions that it replaces.
     pub fn put(&mut self, region: Arc<RegionInfo>) -> Vec<Arc<RegionInfo>> {
-        // Most heartbeats change no border, and need no search for neighbours.
+        // Most heartbeats change no boundary, and need no search for neighbours.
         if let Some(known) = self.ids.get_mut(&region.id())
             && known.meta.start_key == region.meta.start_key
             && known.meta.end_key == region.meta.end_key

@@ -19,7 +19,7 @@ impl LockFree {
     /// Returns the first user key behind a region, if the round may continue there.
     pub fn skip(&self, region: &Region) -> Option<Bytes> {
         let is_majority = region.has_majority(|peer| self.lists(region, peer));
-        is_majority.then(|| codec::border::first_key(&region.end_key).into())
+        is_majority.then(|| codec::boundary::first_key(&region.end_key).into())
     }
 
     fn lists(&self, region: &Region, peer: &Peer) -> bool {
@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn a_round_skips_a_region_only_if_a_majority_of_its_epoch_has_no_lock() {
         let epoch = |version| Some(RegionEpoch { conf_ver: 1, version });
-        let mut region = Region::new(RegionId::new(7), "", codec::border::at(b"m"));
+        let mut region = Region::new(RegionId::new(7), "", codec::boundary::at(b"m"));
         region.peers = (1..=3).map(|id| Peer::new(PeerId::new(id), StoreId::new(id))).collect();
         region.region_epoch = epoch(5);
         let list = |peer_id, version| {

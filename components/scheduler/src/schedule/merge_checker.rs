@@ -118,14 +118,14 @@ impl<'a> ClusterView<'a> {
     fn merge_target(self, source: &RegionInfo) -> Result<&'a RegionInfo, &'static str> {
         let target = self.cluster.regions.before(&source.meta.start_key);
         let target = target.ok_or("it has no left neighbour; name the right one of two regions")?;
-        // Without the fence, transactional keys would be in a region whose border TinySQL cannot decode.
+        // Without the fence, transactional keys would be in a region whose boundary TinySQL cannot decode.
         let is_raw =
-            |border: &[u8]| !border.is_empty() && codec::border::user_key(border).is_none();
+            |boundary: &[u8]| !boundary.is_empty() && codec::boundary::user_key(boundary).is_none();
         if !is_raw(&source.meta.start_key)
             && (is_raw(&target.meta.start_key) || is_raw(&source.meta.end_key))
         {
             return Err(
-                "its first key fences off a raw border; merge the regions at that border first",
+                "its first key fences off a raw boundary; merge the regions at that boundary first",
             );
         }
         let is_up = |id: u64| {

@@ -96,12 +96,12 @@ fn no_region_merges_that_is_large_or_unmeasured_or_unhealthy_or_just_split() {
 }
 
 #[test]
-fn a_fence_stays_as_long_as_the_raw_border_behind_it() {
+fn a_fence_stays_as_long_as_the_raw_boundary_behind_it() {
     let mut world = small_regions(4);
-    let at = |key: &[u8]| Bytes::from(codec::border::at(key));
-    let borders = [Bytes::new(), at(b"u"), Bytes::from("user00005"), at(b"v"), Bytes::new()];
+    let at = |key: &[u8]| Bytes::from(codec::boundary::at(key));
+    let boundaries = [Bytes::new(), at(b"u"), Bytes::from("user00005"), at(b"v"), Bytes::new()];
     let regions = [1, 2, 3, 4].map(|id| world.known(id));
-    for (mut region, range) in regions.into_iter().zip(borders.windows(2)) {
+    for (mut region, range) in regions.into_iter().zip(boundaries.windows(2)) {
         (region.meta.start_key, region.meta.end_key) = (range[0].clone(), range[1].clone());
         world.put(region);
     }

@@ -35,16 +35,16 @@ impl Service {
         if keys.is_empty() || keys.len() > KEYS_MAX {
             return Err(CallError::Rejected(format!("a split needs 1 to {KEYS_MAX} keys")));
         }
-        let mut borders = BTreeSet::new();
+        let mut boundaries = BTreeSet::new();
         for key in keys.into_iter().filter(|key| !key.is_empty()) {
-            let wanted = if request.is_raw_kv { key } else { codec::border::at(&key).into() };
+            let wanted = if request.is_raw_kv { key } else { codec::boundary::at(&key).into() };
             if wanted != view.region.start_key {
-                borders.insert(self.border(&context, &view.region, &wanted).await?);
+                boundaries.insert(self.boundary(&context, &view.region, &wanted).await?);
             }
         }
         let mut regions = vec![Region::clone(&view.region)];
-        for border in borders.into_iter().rev() {
-            let parts = self.split(&context, regions.remove(0), border).await?;
+        for boundary in boundaries.into_iter().rev() {
+            let parts = self.split(&context, regions.remove(0), boundary).await?;
             context.region_epoch = parts[0].region_epoch;
             regions.splice(..0, parts);
         }
@@ -53,7 +53,7 @@ impl Service {
         Ok(SplitRegionResponse { region_error: None, left, right, regions })
     }
 
-    async fn border(
+    async fn boundary(
         &self,
         context: &Context,
         region: &Region,
@@ -63,13 +63,13 @@ impl Service {
         if !region.contains_inside(wanted) {
             return Err(RegionError::key_not_in_region(wanted, region).into());
         }
-        let border = self.kv.choose_border(context, wanted).await?;
-        if border == region.start_key {
+        let boundary = self.kv.choose_boundary(context, wanted).await?;
+        if boundary == region.start_key {
             let text =
                 "the key is among the versions of the region's first key; choose a later key";
             return Err(CallError::Rejected(text.to_owned()));
         }
-        Ok(border)
+        Ok(boundary)
     }
 
     /// Returns the left and the right part.

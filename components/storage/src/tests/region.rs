@@ -22,7 +22,7 @@ use crate::txn::{
 use crate::{Error, Kv, Limits, RegionError, Result, Standalone, Wrapper};
 
 /// The user key at which the second region starts.
-const BORDER: &[u8] = b"m";
+const BOUNDARY: &[u8] = b"m";
 
 /// One of the regions.
 struct RegionStorage {
@@ -73,10 +73,10 @@ impl Wrapper for RegionStorage {
     }
 }
 
-/// Returns the regions before and after the border.
+/// Returns the regions before and after the boundary.
 fn regions() -> (Kv, Kv) {
     let engine: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
-    let border = Bytes::from(encode_user_key(BORDER));
+    let boundary = Bytes::from(encode_user_key(BOUNDARY));
     let kv = |id, start_key: &Bytes, end_key: &Bytes| {
         let region_epoch = Some(RegionEpoch { conf_ver: 1, version: 2 });
         let (start_key, end_key) = (start_key.clone(), end_key.clone());
@@ -85,7 +85,7 @@ fn regions() -> (Kv, Kv) {
         let (engine, region) = (Arc::clone(&engine), Arc::new(region));
         Kv::new(Arc::new(RegionStorage { inner, engine, region }), Limits::default())
     };
-    (kv(1, &Bytes::new(), &border), kv(2, &border, &Bytes::new()))
+    (kv(1, &Bytes::new(), &boundary), kv(2, &boundary, &Bytes::new()))
 }
 
 fn prewrite(kv: &Kv, mutations: &[Mutation], start_ts: u64) -> Result<()> {
@@ -115,7 +115,7 @@ fn shown(rows: &[Row]) -> Vec<String> {
 fn a_key_outside_of_the_region_is_rejected_by_every_command() {
     let (_, kv) = regions();
     let region = Context::default();
-    // As raw bytes, "l" and the longer keys are also before the border. Only "z" is in the region.
+    // As raw bytes, "l" and the longer keys are also before the boundary. Only "z" is in the region.
     for outside in [&b"l"[..], b"a", b"lzzzzzzzzzzzz"] {
         let both = || keys(&[b"z", outside]);
         let one = || Bytes::copy_from_slice(outside);
@@ -136,14 +136,14 @@ fn a_key_outside_of_the_region_is_rejected_by_every_command() {
             assert!(matches!(*error, RegionError::KeyNotInRegion { region: 2, .. }), "{error}");
         }
     }
-    assert!(scan(&kv, BORDER, Direction::Forward).unwrap().is_empty(), "nothing was written");
+    assert!(scan(&kv, BOUNDARY, Direction::Forward).unwrap().is_empty(), "nothing was written");
 }
 
 #[test]
 fn a_transaction_over_two_regions_is_resolved_in_each_by_itself() {
     let (left, right) = regions();
     let region = Context::default();
-    // The keys are close to the border, where raw and encoded keys have a different order.
+    // The keys are close to the boundary, where raw and encoded keys have a different order.
     prewrite(&left, &[put(b"a", b"1"), put(b"lzzzzzzzzz", b"1")], 10).unwrap();
     prewrite(&right, &[put(b"m", b"1"), put(b"mmmmmmmmmmmm", b"1")], 10).unwrap();
     let found = shown(&scan(&right, b"m", Direction::Forward).unwrap());
@@ -165,7 +165,7 @@ fn a_transaction_over_two_regions_is_resolved_in_each_by_itself() {
 }
 
 #[test]
-fn a_raw_range_that_exceeds_its_region_is_cut_at_the_border() {
+fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
     let (left, right) = regions();
     let (region, parts) = (Context::default(), [(left, "b"), (right, "y")]);
     for (kv, key) in &parts {
@@ -202,13 +202,13 @@ fn raw_calls_on_regions_have_only_the_default_column_family() {
 fn a_region_with_transactional_data_is_split_only_at_encoded_keys() {
     let (kv, _) = regions();
     let region = Context::default();
-    let border = |wanted: &[u8]| wait(kv.choose_border(&region, wanted));
-    assert_eq!(border(b"c").unwrap(), "c");
-    assert_eq!(border(&crate::mvcc::encode_key(b"c", 7)).unwrap(), encode_user_key(b"c"));
+    let boundary = |wanted: &[u8]| wait(kv.choose_boundary(&region, wanted));
+    assert_eq!(boundary(b"c").unwrap(), "c");
+    assert_eq!(boundary(&crate::mvcc::encode_key(b"c", 7)).unwrap(), encode_user_key(b"c"));
     prewrite(&kv, &[put(b"a", b"1")], 10).unwrap();
-    assert_eq!(border(b"c").unwrap(), encode_user_key(b"c"));
-    for wanted in [BORDER, b"\0", &[b'c'; 9000]] {
-        assert!(matches!(border(wanted), Err(Error::Invalid(_))));
+    assert_eq!(boundary(b"c").unwrap(), encode_user_key(b"c"));
+    for wanted in [BOUNDARY, b"\0", &[b'c'; 9000]] {
+        assert!(matches!(boundary(wanted), Err(Error::Invalid(_))));
     }
 }
 

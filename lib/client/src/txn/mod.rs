@@ -77,10 +77,10 @@ pub(crate) fn encode(key: &[u8]) -> Bytes {
     encoded.into()
 }
 
-/// Returns the first user key at or after the border of a region. The end of a region that contains an encoded key
+/// Returns the first user key at or after the boundary of a region. The end of a region that contains an encoded key
 /// gives an empty key only if it is the end of the key space.
-pub(crate) fn first_key(border: &[u8]) -> Bytes {
-    codec::border::first_key(border).into()
+pub(crate) fn first_key(boundary: &[u8]) -> Bytes {
+    codec::boundary::first_key(boundary).into()
 }
 
 /// How a transaction runs.

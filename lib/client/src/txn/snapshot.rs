@@ -148,7 +148,7 @@ impl<E: Environment> Snapshot<E> {
         let route = self.locate_page(operation, scan).await?;
         let ((mut start_key, end_key), reverse) = (scan.request_keys(), scan.is_reverse);
         if reverse && !ends_within(&encode(&start_key), &route.region.end_key) {
-            // No key names a raw border. The empty one stands for the end of the region.
+            // No key names a raw boundary. The empty one stands for the end of the region.
             start_key.clear();
         }
         let version = self.version.get();
@@ -178,7 +178,7 @@ impl<E: Environment> Snapshot<E> {
         let mut end = if scan.end.is_empty() { Bytes::new() } else { encode(&scan.end) };
         loop {
             let route = self.requests.locate_before(operation, &end).await?;
-            // A region with a raw border may start before the end of the range, and have no key before it.
+            // A region with a raw boundary may start before the end of the range, and have no key before it.
             if is_before_end(&first_key(&route.region.start_key), &scan.end) {
                 return Ok(route);
             }

@@ -1,4 +1,4 @@
-//! Reverse scans and batch gets, across encoded and raw borders.
+//! Reverse scans and batch gets, across encoded and raw boundaries.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::world::World;
 
 const KEYS: [&str; 8] = ["a", "b", "c", "m", "m\0", "user0000", "user000015", "z"];
 
-/// Starts a cluster with keys of both kinds and an expired lock. The client does not know the borders yet.
+/// Starts a cluster with keys of both kinds and an expired lock. The client does not know the boundaries yet.
 async fn start() -> (World, Client) {
     let world = World::start(1).await;
     let client = world.client().await;
@@ -29,9 +29,10 @@ async fn start() -> (World, Client) {
     };
     assert!(world.state().model.kv_prewrite(&abandoned).errors.is_empty());
     world.split(encode(b"z"));
-    for border in [&b"\0"[..], b"l\xff\xff", b"m", b"m\0", b"user00001", b"user00002", b"\xff\xff"]
+    for boundary in
+        [&b"\0"[..], b"l\xff\xff", b"m", b"m\0", b"user00001", b"user00002", b"\xff\xff"]
     {
-        world.split(Bytes::copy_from_slice(border));
+        world.split(Bytes::copy_from_slice(boundary));
     }
     (world, client)
 }

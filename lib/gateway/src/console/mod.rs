@@ -104,7 +104,7 @@ async fn find(
     State(client): State<Client>,
     Query(KeyQuery { key, raw }): Query<KeyQuery>,
 ) -> Response {
-    let key = if raw { key.into_bytes() } else { codec::border::at(key.as_bytes()) };
+    let key = if raw { key.into_bytes() } else { codec::boundary::at(key.as_bytes()) };
     match client.scheduler().region(&key).await {
         Ok(Some(found)) => found.region.id.to_string().into_response(),
         Ok(None) | Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),

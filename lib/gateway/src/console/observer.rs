@@ -383,7 +383,7 @@ fn boundary(key: &[u8]) -> String {
 
 /// Returns a boundary as the user's key. Regions hold transactional keys in an encoded form, and raw keys as they are.
 pub(super) fn user_key(boundary: &[u8]) -> Vec<u8> {
-    codec::border::user_key(boundary).unwrap_or_else(|| boundary.to_vec())
+    codec::boundary::user_key(boundary).unwrap_or_else(|| boundary.to_vec())
 }
 
 fn parts(cluster: &Cluster) -> Parts {

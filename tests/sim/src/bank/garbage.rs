@@ -191,7 +191,7 @@ impl Environment {
         };
         let answers = self.request(&[key], |key| key, send).await?;
         let (_, (answer, region)) = answers.expect("no key rejects these requests").pop()?;
-        Some((answer, codec::border::first_key(&region?.end_key).into()))
+        Some((answer, codec::boundary::first_key(&region?.end_key).into()))
     }
 
     /// Runs the collector of a store, which never ends by itself.

@@ -25,9 +25,9 @@ use crate::system::tinykv::TinyKv;
 use crate::system::{Done, Failure, Perform};
 use crate::workload::{Generator, Operation, Workload};
 
-/// The second key of each pair has a number from this one on, so [`BORDER`] lies between the two keys.
+/// The second key of each pair has a number from this one on, so [`BOUNDARY`] lies between the two keys.
 const SECOND_KEYS: u64 = 2_000_000_000_000;
-const BORDER: &str = "key1";
+const BOUNDARY: &str = "key1";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Load {
@@ -135,9 +135,9 @@ async fn measure_cluster(context: &Context<'_>) -> Result<Round> {
         (Load::TwoRegions, &transactional, Workload::Pairs, trials.clients),
     ] {
         if load == Load::TwoRegions {
-            cluster.client.admin().split(BORDER).await?;
+            cluster.client.admin().split(BOUNDARY).await?;
         }
-        let sessions = (0..clients).map(|_| AcrossBorder(system.clone())).collect();
+        let sessions = (0..clients).map(|_| AcrossBoundary(system.clone())).collect();
         let generator = Arc::new(Generator::new(workload, None, trials.keys, 1));
         let (clock, title) = (Arc::clone(&context.clock), load.title(context));
         let measured = drive::run(sessions, generator, &shape, clock, &title).await?;
@@ -146,10 +146,10 @@ async fn measure_cluster(context: &Context<'_>) -> Result<Round> {
     Ok(round)
 }
 
-/// A client whose pairs have one key on each side of [`BORDER`].
-struct AcrossBorder(TinyKv);
+/// A client whose pairs have one key on each side of [`BOUNDARY`].
+struct AcrossBoundary(TinyKv);
 
-impl Perform for AcrossBorder {
+impl Perform for AcrossBoundary {
     async fn perform(
         &mut self,
         mut operation: Operation,
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_border_divides_every_pair() {
-        assert!(key(1_000_000_000) < BORDER && key(SECOND_KEYS) > BORDER);
+    fn the_boundary_divides_every_pair() {
+        assert!(key(1_000_000_000) < BOUNDARY && key(SECOND_KEYS) > BOUNDARY);
     }
 }

@@ -44,9 +44,9 @@ pub(crate) async fn check_version(client: &Client) -> Result<()> {
     }
 }
 
-/// Returns the range of the transactional keys between two region borders, or `None` if no such key can be there.
+/// Returns the range of the transactional keys between two region boundaries, or `None` if no such key can be there.
 pub(crate) fn transactional((start, end): &(Bytes, Bytes)) -> Option<(Bytes, Bytes)> {
-    let [from, to] = [start, end].map(|border| Bytes::from(codec::border::first_key(border)));
+    let [from, to] = [start, end].map(|boundary| Bytes::from(codec::boundary::first_key(boundary)));
     (end.is_empty() || from < to).then_some((from, to))
 }
 
@@ -104,7 +104,7 @@ pub(crate) struct Page {
     pub(crate) next: Option<Bytes>,
 }
 
-/// Returns pairs of borders that together cover the key space, one for each region that the scheduler knows.
+/// Returns pairs of boundaries that together cover the key space, one for each region that the scheduler knows.
 ///
 /// Regions that split later do no harm, because the ranges are only a division of the work.
 pub(crate) async fn ranges(client: &Client) -> Result<Vec<(Bytes, Bytes)>> {
@@ -129,9 +129,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_transactional_key_is_between_one_pair_of_borders() {
-        let borders = ["", "\0", "m", "user0000a", "user0000b", ""].map(Bytes::from);
-        let pairs = borders.windows(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+    fn each_transactional_key_is_between_one_pair_of_boundaries() {
+        let boundaries = ["", "\0", "m", "user0000a", "user0000b", ""].map(Bytes::from);
+        let pairs = boundaries.windows(2).map(|pair| (pair[0].clone(), pair[1].clone()));
         let ranges: Vec<_> = pairs.filter_map(|pair| transactional(&pair)).collect();
         let expected = [("", "m"), ("m", "user0000"), ("user0000", "")];
         assert_eq!(ranges, expected.map(|(start, end)| (Bytes::from(start), Bytes::from(end))));

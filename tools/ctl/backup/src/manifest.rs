@@ -51,7 +51,7 @@ pub struct Manifest {
 pub(crate) struct Checkpoint {
     /// The manifest, with the files so far.
     pub(crate) manifest: Manifest,
-    /// The pairs of region borders whose keys are in these files, in any order. An empty end is the end of the key space.
+    /// The pairs of region boundaries whose keys are in these files, in any order. An empty end is the end of the key space.
     pub(crate) done: Vec<(Key, Key)>,
     /// The run that writes the backup: a timestamp that no other run has.
     pub(crate) owner: u64,

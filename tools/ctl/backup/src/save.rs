@@ -211,20 +211,20 @@ async fn read_all(
     Ok(())
 }
 
-/// Writes the keys of both kinds that are between two region borders.
+/// Writes the keys of both kinds that are between two region boundaries.
 async fn read_region(
     sources: [Source; 2],
-    borders: &(Bytes, Bytes),
+    boundaries: &(Bytes, Bytes),
     directory: &Arc<NewDirectory>,
     throttle: &Throttle,
 ) -> Result<Vec<DataFile>> {
     let mut files = Vec::new();
     for source in sources {
         let (range, least, is_raw) = match source {
-            Source::Transactional(_) => (transactional(borders), throttle.page_bytes(), false),
+            Source::Transactional(_) => (transactional(boundaries), throttle.page_bytes(), false),
             // A store that looks for changes reads much more than it returns.
-            Source::Changes(..) => (transactional(borders), PAGE_BYTES, false),
-            Source::Raw(_) => (Some(borders.clone()), 0, true),
+            Source::Changes(..) => (transactional(boundaries), PAGE_BYTES, false),
+            Source::Raw(_) => (Some(boundaries.clone()), 0, true),
         };
         let Some(range) = range else { continue };
         let outputs = [false, true].map(|is_deleted| Output::new(directory, is_deleted));

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use codec::border;
+use codec::boundary;
 use proto::schedulerpb::OperatorStatus;
 use tinykv_client::Client;
 use tokio::time::{sleep, timeout};
@@ -21,12 +21,12 @@ const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// Ends the region of `file` before `next`. Returns its id if the cluster has other stores for it.
 pub(crate) async fn split(client: &Client, file: &DataFile, next: &DataFile) -> Option<u64> {
-    // TinySQL decodes borders, so even raw keys are divided by an encoded key.
-    let key = if next.is_raw { border::first_key(&next.first.0) } else { next.first.0.to_vec() };
+    // TinySQL decodes boundaries, so even raw keys are divided by an encoded key.
+    let key = if next.is_raw { boundary::first_key(&next.first.0) } else { next.first.0.to_vec() };
     if file.bytes < FILE_BYTES_MIN || key.is_empty() {
         return None;
     }
-    let left = client.admin().split(border::at(&key)).await.ok()?.swap_remove(0);
+    let left = client.admin().split(boundary::at(&key)).await.ok()?.swap_remove(0);
     let stores = client.scheduler().stores(false).await.ok()?;
     let replicas = client.scheduler().cluster_config().await.ok()?.max_peer_count;
     (stores.len() > replicas as usize).then_some(left.id)

@@ -8,7 +8,7 @@ use super::{Property, Verdict};
 
 pub(crate) static PROPERTY: Property = Property {
     name: "the newest regions cover all keys, each key once",
-    source: "splits and merges only move borders; RS7 and RS8 of the list of known bugs of such systems",
+    source: "splits and merges only move boundaries; RS7 and RS8 of the list of known bugs of such systems",
 };
 
 /// Returns the newest record of each region, from the records of all disks.

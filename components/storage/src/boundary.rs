@@ -1,7 +1,7 @@
-//! The border for a split that an administrator requests.
+//! The boundary for a split that an administrator requests.
 
 use bytes::Bytes;
-use codec::border;
+use codec::boundary;
 use engine::{Cf, KeyRange};
 use proto::kvrpcpb::Context;
 
@@ -9,16 +9,16 @@ use crate::error::{Error, Result};
 use crate::kv::Kv;
 
 impl Kv {
-    /// Returns the border at which to split a region, as near to `wanted` as possible.
+    /// Returns the boundary at which to split a region, as near to `wanted` as possible.
     ///
-    /// TinySQL decodes borders, so a region with transactional data is split at an encoded key. A first transaction
-    /// may write between this call and the split. That harms no data, because no border separates versions of a key.
-    pub async fn choose_border(&self, context: &Context, wanted: &[u8]) -> Result<Bytes> {
-        let wanted = border::shorten(wanted);
-        let first = border::first_key(wanted);
-        // Scans of both kinds continue at a border.
-        self.limits().check_border(wanted)?;
-        let encoded = border::at(&first);
+    /// TinySQL decodes boundaries, so a region with transactional data is split at an encoded key. A first transaction
+    /// may write between this call and the split. That harms no data, because no boundary separates versions of a key.
+    pub async fn choose_boundary(&self, context: &Context, wanted: &[u8]) -> Result<Bytes> {
+        let wanted = boundary::shorten(wanted);
+        let first = boundary::first_key(wanted);
+        // Scans of both kinds continue at a boundary.
+        self.limits().check_boundary(wanted)?;
+        let encoded = boundary::at(&first);
         if encoded == wanted {
             return Ok(encoded.into());
         }

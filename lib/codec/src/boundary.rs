@@ -1,41 +1,41 @@
-//! The borders of regions, as transactions see them.
+//! The boundaries of regions, as transactions see them.
 //!
-//! Regions order raw keys as they are, and transactional keys by their [encoding](crate::bytes). So a border may be an
-//! encoded key or any other string. Each border still divides the transactional keys:
+//! Regions order raw keys as they are, and transactional keys by their [encoding](crate::bytes). So a boundary may be an
+//! encoded key or any other string. Each boundary still divides the transactional keys:
 //!
 //! ```text
 //! encoded "user000/"   user000/ ff 00 ..
-//! border               user0000123           no encoded key is between these two borders,
-//! border               user0000456           so both have the first key "user0000"
+//! boundary               user0000123           no encoded key is between these two boundaries,
+//! boundary               user0000456           so both have the first key "user0000"
 //! encoded "user0000"   user0000 ff 00 ..
 //! ```
 
 use crate::bytes::{self, ENCODED_GROUP, GROUP, MARKER};
 
-/// Returns the border at which a user key begins.
+/// Returns the boundary at which a user key begins.
 pub fn at(user_key: &[u8]) -> Vec<u8> {
-    let mut border = Vec::new();
-    bytes::encode(&mut border, user_key);
-    border
+    let mut boundary = Vec::new();
+    bytes::encode(&mut boundary, user_key);
+    boundary
 }
 
-/// Returns the user key of a border that is exactly an encoded key.
-pub fn user_key(border: &[u8]) -> Option<Vec<u8>> {
-    let mut rest = border;
+/// Returns the user key of a boundary that is exactly an encoded key.
+pub fn user_key(boundary: &[u8]) -> Option<Vec<u8>> {
+    let mut rest = boundary;
     bytes::decode(&mut rest).ok().filter(|_| rest.is_empty())
 }
 
-/// Returns the encoded key with which `key` begins, or else all of `key`. A border at the result never separates the
+/// Returns the encoded key with which `key` begins, or else all of `key`. A boundary at the result never separates the
 /// versions of a user key.
 pub fn shorten(key: &[u8]) -> &[u8] {
     bytes::take(&mut &*key).unwrap_or(key)
 }
 
-/// Returns the smallest user key whose encoding is not before `border`.
+/// Returns the smallest user key whose encoding is not before `boundary`.
 ///
-/// Different borders may have the same first key. The first key of a border such as `00` is empty.
-pub fn first_key(border: &[u8]) -> Vec<u8> {
-    let (mut key, mut rest) = (Vec::new(), border);
+/// Different boundaries may have the same first key. The first key of a boundary such as `00` is empty.
+pub fn first_key(boundary: &[u8]) -> Vec<u8> {
+    let (mut key, mut rest) = (Vec::new(), boundary);
     while rest.get(GROUP) == Some(&MARKER) {
         key.extend_from_slice(&rest[..GROUP]);
         rest = &rest[ENCODED_GROUP..];
@@ -45,7 +45,7 @@ pub fn first_key(border: &[u8]) -> Vec<u8> {
     let used = group.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let padding = rest.get(GROUP).map_or(GROUP, |marker| usize::from(MARKER - marker));
     key.extend_from_slice(&group[..used.max(GROUP.saturating_sub(padding))]);
-    if shorten(border).len() < border.len() {
+    if shorten(boundary).len() < boundary.len() {
         key.push(0);
     }
     key
@@ -64,15 +64,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_first_key_divides_user_keys_as_the_border_divides_their_encodings(
+        fn the_first_key_divides_user_keys_as_the_boundary_divides_their_encodings(
             key in strings(), kept in 0..28_usize, tail in strings()
         ) {
-            let border: Vec<u8> = at(&key).into_iter().take(kept).chain(tail).collect();
-            let first = first_key(&border);
+            let boundary: Vec<u8> = at(&key).into_iter().take(kept).chain(tail).collect();
+            let first = first_key(&boundary);
             for whole in [&key, &first] {
                 for len in 0..=whole.len() {
                     let near = &whole[..len];
-                    prop_assert_eq!(at(near) >= border, near >= first.as_slice());
+                    prop_assert_eq!(at(near) >= boundary, near >= first.as_slice());
                 }
             }
         }
