@@ -85,14 +85,14 @@ async fn timestamps(url: &str, count: u32) {
     let members = client.get_members(GetMembersRequest::default()).await.expect("it serves");
     let cluster_id = members.into_inner().header.expect("a header").cluster_id;
     let (sender, receiver) = mpsc::channel(1);
-    let mut answers = client.tso(Requests(receiver)).await.expect("it serves").into_inner();
+    let mut responses = client.tso(Requests(receiver)).await.expect("it serves").into_inner();
     let mut took = Vec::with_capacity(REQUESTS);
     let start = SystemClock.now();
     for _ in 0..REQUESTS {
         let asked = SystemClock.now();
         let header = Some(RequestHeader { cluster_id });
         sender.send(TsoRequest { header, count }).await.expect("it listens");
-        answers.message().await.expect("it answers").expect("it goes on");
+        responses.message().await.expect("it answers").expect("it goes on");
         took.push(SystemClock.now().since(asked));
     }
     let rate = per_second(REQUESTS as u64 * u64::from(count), SystemClock.now().since(start));

@@ -232,7 +232,7 @@ impl Cluster {
         self.log_view(key).await
     }
 
-    /// Asks once for another leader. The answer comes at once, as nothing is replicated.
+    /// Asks once for another leader. The response comes at once, as nothing is replicated.
     async fn transfer_leader(&self, region: RegionId, to: Peer) {
         let Some(region) = self.scheduler().region_by_id(region) else { return };
         let command = Command::Admin(Admin::TransferLeader { to });
@@ -332,7 +332,7 @@ impl fmt::Display for Asked {
 
 fn describe(result: &CallResult) -> String {
     match result {
-        None => "no answer in time".to_owned(),
+        None => "no response in time".to_owned(),
         Some(Ok(_)) => "done".to_owned(),
         Some(Err(error)) => error.to_string(),
     }

@@ -150,7 +150,7 @@ impl Cluster {
         self.wait_until(until, || None::<()>).await;
     }
 
-    /// Waits for something that an answer may bring, or until a time has come.
+    /// Waits for something that a response may bring, or until a time has come.
     pub(super) async fn wait_until<T>(
         &self,
         until: Duration,

@@ -1,12 +1,12 @@
 //! Clients, chaos and checks side by side, in one thread.
 //!
-//! A test is a few tasks that mostly wait: for an answer, or for a time. Written as futures they read
+//! A test is a few tasks that mostly wait: for a response, or for a time. Written as futures they read
 //! like threads, and yet all of them run on the thread of the test, so that with a simulated clock the
 //! same seed gives the same run. Whatever time passes, passes between two rounds:
 //!
 //! ```text
 //! round     every task is polled; each that waits for a time says for which
-//! between   the cluster goes on, until an answer is there or the earliest of these times has come
+//! between   the cluster goes on, until a response is there or the earliest of these times has come
 //! ```
 //!
 //! Tasks are not woken individually: a round polls every task. That is fast enough, because there

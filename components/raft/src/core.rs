@@ -221,7 +221,7 @@ impl<S: Storage> Core<S> {
         Ok(granted)
     }
 
-    /// Answers whether this node would vote for `candidate` in the later term `term`. The answer
+    /// Answers whether this node would vote for `candidate` in the later term `term`. The response
     /// does not bind this node, so it may grant pre-votes to several candidates.
     pub(crate) fn pre_vote(&mut self, candidate: NodeId, term: Term, last: Position) -> Result<()> {
         let granted = term > self.term && self.log.is_up_to_date(last)?;

@@ -79,7 +79,7 @@
 //! The leader sends its commit index with the next append. A heartbeat contains it only up to the last
 //! entry that the follower has acknowledged, because a heartbeat does not compare the logs. The module
 //! [`progress`] decides how much a leader sends to a follower before the follower answers. Usually the
-//! leader sends appends without waiting for answers.
+//! leader sends appends without waiting for responses.
 //!
 //! # Snapshots
 //!

@@ -260,7 +260,7 @@ impl fmt::Display for Message {
 
 impl fmt::Display for Body {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let answer = |granted: &bool| if *granted { "yes" } else { "no" };
+        let response = |granted: &bool| if *granted { "yes" } else { "no" };
         match self {
             Body::Campaign => f.write_str("campaign"),
             Body::Beat => f.write_str("beat"),

@@ -10,7 +10,7 @@
 //!    Probe ◄───────────────────────────┘                     ▼
 //!      ▲     rejected, or unreachable                     Snapshot
 //!      └──────────────────────────────────────────────────────┘
-//!          accepted (next state: Replicate), failed, or no answer for too long
+//!          accepted (next state: Replicate), failed, or no response for too long
 //! ```
 //!
 //! - *Probe*: the leader does not know up to which index the logs are equal. It sends one append,
@@ -443,12 +443,12 @@ mod tests {
 
     #[test]
     fn any_response_resets_silent_ticks() {
-        let answers: [fn(&mut Progress); 3] = [
+        let responses: [fn(&mut Progress); 3] = [
             |progress| _ = progress.accepted(5),
             |progress| progress.rejected(5, Position::default()),
             |progress| progress.heartbeat_answered(5, &config()),
         ];
-        for answer in answers {
+        for response in responses {
             let mut progress = Progress::new(2, 6);
             progress.tick(&config());
             progress.tick(&config());

@@ -100,7 +100,7 @@ impl<S: Storage> Raft<S> {
         Ok(true)
     }
 
-    /// Answers a message of an earlier term, which has no other effect. The answer tells the sender
+    /// Answers a message of an earlier term, which has no other effect. The response tells the sender
     /// the current term. Otherwise a leader that was disconnected would never learn that it was
     /// replaced.
     fn answer_old_term(&mut self, message: &Message) -> Result<()> {

@@ -48,7 +48,7 @@ pub enum RegionError {
         regions: Vec<Region>,
     },
 
-    /// The outcome is unknown: the leader has changed, or the answer was lost.
+    /// The outcome is unknown: the leader has changed, or the response was lost.
     #[error("the outcome of the command is unknown")]
     StaleCommand,
 

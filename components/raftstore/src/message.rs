@@ -151,14 +151,14 @@ impl std::fmt::Debug for RegionSnapshot {
 #[derive(Clone, Debug)]
 pub struct CommandResult(pub Result<CommandResponse, RegionError>);
 
-/// Gives all clients the same answer.
-pub(crate) fn answer_all(replies: Vec<Reply<CommandResult>>, answer: CommandResult) {
+/// Gives all clients the same response.
+pub(crate) fn answer_all(replies: Vec<Reply<CommandResult>>, response: CommandResult) {
     let mut replies = replies.into_iter();
     let Some(first) = replies.next() else { return };
     for reply in replies {
-        reply.answer(answer.clone());
+        reply.answer(response.clone());
     }
-    first.answer(answer);
+    first.answer(response);
 }
 
 /// The clients that wait for a log entry: one client, or several whose writes share the entry.

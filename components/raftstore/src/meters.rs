@@ -10,7 +10,7 @@
 //! | `sync` | the write of the batch begins | the batch is synced |
 //! | `commit` | the oldest of the commands was proposed | a majority has the entries |
 //! | `apply` | the apply worker receives committed entries | the changes are written |
-//! | `answer` | the changes are written | the clients have their answers |
+//! | `answer` | the changes are written | the clients have their responses |
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ pub(crate) struct ApplyMeters {
     /// The time when the first task arrived that is not written yet.
     since: Option<Instant>,
     apply: Latency,
-    answer: Latency,
+    response: Latency,
     pub(crate) steps: Steps,
 }
 
@@ -96,9 +96,9 @@ pub(crate) fn declare(metrics: &Metrics, clock: &Arc<dyn Clock>) -> (RaftMeters,
             slow: gauge("slow", "1 while a disk is so slow that the store gives its leaders away"),
         },
     };
-    let (apply, answer) = (stages.of("apply"), stages.of("answer"));
+    let (apply, response) = (stages.of("apply"), stages.of("answer"));
     let steps = raft.apply_steps.clone();
-    let apply = ApplyMeters { clock: Arc::clone(clock), since: None, apply, answer, steps };
+    let apply = ApplyMeters { clock: Arc::clone(clock), since: None, apply, response, steps };
     (raft, apply)
 }
 
@@ -135,9 +135,9 @@ impl ApplyMeters {
         now
     }
 
-    /// Records that the clients of the tasks written at `since` have their answers.
+    /// Records that the clients of the tasks written at `since` have their responses.
     pub(crate) fn answered(&self, since: Instant) {
-        self.answer.observe(self.clock.now().since(since));
+        self.response.observe(self.clock.now().since(since));
     }
 }
 

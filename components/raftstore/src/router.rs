@@ -76,7 +76,7 @@ pub enum Inbound {
 /// The result of a read without the raft thread.
 #[derive(Debug)]
 pub enum LocalRead {
-    /// The answer.
+    /// The response.
     Answered(Result<RegionSnapshot, RegionError>),
     /// There is no lease. The caller must send a [`Command::Read`].
     Ask,
@@ -428,7 +428,7 @@ fn is_meant_for(header: &Header, view: &RegionView) -> bool {
 }
 
 impl CommandResponse {
-    /// Returns the snapshot in the answer to a read.
+    /// Returns the snapshot in the response to a read.
     pub fn into_snapshot(self) -> Option<RegionSnapshot> {
         match self {
             CommandResponse::Read(snapshot) => Some(snapshot),

@@ -251,8 +251,8 @@ fn transfer_leader(router: &Router, view: RegionView, mut others: Vec<Peer>) {
     let command = Command::Admin(Admin::TransferLeader { to });
     let next = router.clone();
     // `transfer_leaders` checks the result in the views.
-    let reply = Reply::from_fn(move |answer: CommandResult| {
-        if answer.0.is_err() {
+    let reply = Reply::from_fn(move |response: CommandResult| {
+        if response.0.is_err() {
             transfer_leader(&next, view, others);
         }
     });

@@ -105,7 +105,7 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
     out
 }
 
-/// Adds what TiKV's clients look for in an error, and what the answers of the course do not contain.
+/// Adds what TiKV's clients look for in an error, and what the responses of the course do not contain.
 pub fn for_tikv(mut error: KeyError) -> KeyError {
     if let Some(conflict) = &mut error.conflict {
         conflict.conflict_commit_ts = conflict.conflict_ts;
@@ -449,7 +449,7 @@ mod tests {
             lock_ttl: 9,
             ..LockInfo::default()
         };
-        let answer = coprocessor::Response {
+        let response = coprocessor::Response {
             data: key(),
             locked: Some(Locked { key: key(), lock }),
             other_error: "why".to_owned(),
@@ -460,7 +460,7 @@ mod tests {
             other_error: "why".to_owned(),
             ..wire::Response::default()
         };
-        assert_eq!(coprocessor_response(answer), expected);
+        assert_eq!(coprocessor_response(response), expected);
         let busy = reported::<wire::Response>(RegionError::Busy("too much")).unwrap();
         assert!(busy.region_error.is_some() && busy.other_error.is_empty());
         let fields = reported::<wire::Response>(Error::Invalid("no".to_owned())).unwrap();

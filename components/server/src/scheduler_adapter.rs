@@ -61,7 +61,7 @@ pub(crate) struct SchedulerAdapter {
 /// After this time, a report of waits and its response are out of date.
 const WAITS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// After this time without an answer of the scheduler, the transport uses the last known address of a store.
+/// After this time without a response of the scheduler, the transport uses the last known address of a store.
 const RESOLVE_TIMEOUT: Duration = Duration::from_millis(300);
 
 const UNPOISONED: &str = "no thread panics while it holds the lock";
@@ -113,7 +113,7 @@ impl SchedulerAdapter {
         let heartbeats = {
             let _inside = runtime.enter();
             let (router, log) = (Arc::clone(&router), log.clone());
-            client.region_heartbeats(move |answer| match answer {
+            client.region_heartbeats(move |response| match response {
                 Ok(command) => execute(&router, &command),
                 Err(error) => {
                     debug!(log, "reports do not reach the scheduler"; "error" => %error);
@@ -303,7 +303,7 @@ fn execute(router: &Mutex<Option<Router>>, command: &RegionHeartbeatResponse) {
         term: 0,
     };
     // The result is not needed. If the step failed, the scheduler repeats it after the next heartbeat.
-    router.command(header, Command::Admin(admin), Reply::from_fn(|_answer: CommandResult| ()));
+    router.command(header, Command::Admin(admin), Reply::from_fn(|_response: CommandResult| ()));
 }
 
 impl SchedulerClient for SchedulerAdapter {
@@ -380,8 +380,8 @@ impl Resolver for SchedulerAdapter {
             if known.is_none() {
                 return asked.await;
             }
-            let answer = tokio::time::timeout(RESOLVE_TIMEOUT, asked).await;
-            Ok(answer.ok().and_then(Result::ok).unwrap_or(known))
+            let response = tokio::time::timeout(RESOLVE_TIMEOUT, asked).await;
+            Ok(response.ok().and_then(Result::ok).unwrap_or(known))
         });
         Box::pin(async move {
             let found = found.await?.map_err(|error| TransportError::Scheduler(Box::new(error)))?;

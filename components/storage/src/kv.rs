@@ -167,19 +167,19 @@ impl Kv {
         let latches = self.latches.acquire(command.keys())?.await;
         let reader = self.storage.snapshot(context.region).await?;
         let outcome = command.execute(&self.view(&*reader, context.budget)).await?;
-        if let Some(start_ts) = command.unlocks(&outcome.answer) {
+        if let Some(start_ts) = command.unlocks(&outcome.response) {
             // The latches keep the keys from here on. If the write fails, the locks are lost, which is safe.
             self.locks.release(start_ts, u64::MAX, || command.keys());
         }
         self.waits.wake(|| command.keys());
         if outcome.writes.is_empty() {
-            return Ok(outcome.answer);
+            return Ok(outcome.response);
         }
         let stamp = reader.stamp();
         drop(reader);
         let changes = Changes { stamp, batch: outcome.writes, latches: Some(latches) };
         self.storage.write(context.region, changes).await?;
-        Ok(outcome.answer)
+        Ok(outcome.response)
     }
 
     fn view<'a>(&'a self, reader: &'a dyn Reader, budget: &'a dyn Budget) -> View<'a> {
@@ -218,7 +218,7 @@ impl Kv {
                     .write(context, Changes { stamp, batch: outcome.writes, latches })
                     .await?;
             }
-            let Some(next) = outcome.answer else { return Ok(()) };
+            let Some(next) = outcome.response else { return Ok(()) };
             range.start = next;
         }
     }

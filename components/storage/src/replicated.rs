@@ -19,7 +19,7 @@ use crate::region_reader::{RegionReader, lock_key};
 use crate::sampler::Sampler;
 use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 
-/// Maximum number of answers that wait for tasks of the runtime. A connection may have the same number of calls in
+/// Maximum number of responses that wait for tasks of the runtime. A connection may have the same number of calls in
 /// progress.
 const ANSWERS_WAITING_MAX: usize = 1024;
 
@@ -36,7 +36,7 @@ impl Replicated {
         Replicated { router, sampler: Arc::default(), handover: None }
     }
 
-    /// Makes the storage deliver its answers to tasks of a runtime in batches. The runtime must run the returned
+    /// Makes the storage deliver its responses to tasks of a runtime in batches. The runtime must run the returned
     /// future, which does so.
     pub fn for_runtime(mut self) -> (Self, impl Future<Output = ()> + Send) {
         let (handover, giving) = Handover::new(ANSWERS_WAITING_MAX);
@@ -92,16 +92,16 @@ impl Storage for Replicated {
     fn snapshot<'a>(&'a self, context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
         let header = header(context);
         match self.router.read(&header) {
-            LocalRead::Answered(answer) => {
-                let reader = answer.map(|view| self.reader(view));
+            LocalRead::Answered(response) => {
+                let reader = response.map(|view| self.reader(view));
                 Box::pin(std::future::ready(reader.map_err(rejection)))
             }
             LocalRead::Ask => {
-                let (reply, answer) = self.reply();
+                let (reply, response) = self.reply();
                 self.router.command(header, Command::Read, reply);
                 Box::pin(async move {
-                    let CommandResult(answer) = answer.await;
-                    match answer.map_err(rejection)?.into_snapshot() {
+                    let CommandResult(response) = response.await;
+                    match response.map_err(rejection)?.into_snapshot() {
                         Some(view) => Ok(self.reader(view)),
                         None => Err(RegionError::StaleCommand.into()),
                     }
@@ -130,14 +130,14 @@ impl Storage for Replicated {
         }
         let (decided, outcome) = self.reply();
         // The latches are released when the outcome of the write is known, even if the client has disconnected.
-        let reply = Reply::from_fn(move |answer| {
+        let reply = Reply::from_fn(move |response| {
             drop(latches);
-            decided.answer(answer);
+            decided.answer(response);
         });
         self.router.command(header, Command::Write(batch), reply);
         Box::pin(async {
-            let CommandResult(answer) = outcome.await;
-            answer.map(drop).map_err(rejection)
+            let CommandResult(response) = outcome.await;
+            response.map(drop).map_err(rejection)
         })
     }
 

@@ -67,9 +67,9 @@ impl Standalone {
             let busy = RegionError::Busy("too many bytes wait for the disk").into();
             return Box::pin(std::future::ready(Err(busy)));
         };
-        let (reply, answer) = Reply::new();
+        let (reply, response) = Reply::new();
         match writer.try_send(WriteTask { changes, reply, queued_bytes }) {
-            Ok(()) => Box::pin(async { answer.await.0 }),
+            Ok(()) => Box::pin(async { response.await.0 }),
             Err(rejected) => {
                 let error = if rejected.is_full() {
                     RegionError::Busy("too many writes wait for the disk").into()
@@ -243,7 +243,7 @@ mod tests {
     fn answer<T>(mut write: Pending<'_, T>) -> Option<Result<T>> {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         match write.as_mut().poll(&mut context) {
-            std::task::Poll::Ready(answer) => Some(answer),
+            std::task::Poll::Ready(response) => Some(response),
             std::task::Poll::Pending => None,
         }
     }

@@ -169,7 +169,7 @@ impl Task {
                     Ok(Some(message)) => {
                         let is_closing = message.is_closing;
                         if let Err(id) = self.receive(message) {
-                            return End::Broken(format!("an answer to {id}, which was not asked"));
+                            return End::Broken(format!("a response to {id}, which was not asked"));
                         }
                         is_closing
                     }
@@ -221,7 +221,9 @@ impl Task {
                     Err(BatchError::Failed(Failure::from_batch(&failure)))
                 }
                 Some(response) => Ok(response),
-                None => Err(BatchError::Failed(Failure::NoResponse("an empty answer".to_owned()))),
+                None => {
+                    Err(BatchError::Failed(Failure::NoResponse("an empty response".to_owned())))
+                }
             };
             // The caller may have timed out.
             let _ = caller.send(result);

@@ -186,7 +186,7 @@ impl Failure {
 
     /// Returns the failure for an attempt that timed out.
     pub fn from_timeout(waited: Duration) -> Self {
-        Failure::NoResponse(format!("no answer within {waited:?}"))
+        Failure::NoResponse(format!("no response within {waited:?}"))
     }
 
     /// Returns what is known about the request.

@@ -139,7 +139,7 @@ pub(crate) async fn exchange<R: Rpc>(
     {
         match batches.send(request).await {
             Ok(response) => {
-                let wrong_type = || Failure::NoResponse("an answer to another call".to_owned());
+                let wrong_type = || Failure::NoResponse("a response to another call".to_owned());
                 return R::from_batch(response).ok_or_else(wrong_type);
             }
             Err(BatchError::Failed(failure)) => return Err(failure),

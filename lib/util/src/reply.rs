@@ -41,7 +41,7 @@ enum Receiver<T: Abandoned> {
 }
 
 impl<T: Abandoned> Reply<T> {
-    /// Creates a reply, and the answer that the receiver waits for.
+    /// Creates a reply, and the response that the receiver waits for.
     pub fn new() -> (Reply<T>, Answer<T>) {
         let (sender, receiver) = oneshot::channel();
         (Reply(Some(Receiver::Waiter(sender))), Answer(receiver))
@@ -56,8 +56,8 @@ impl<T: Abandoned> Reply<T> {
     }
 
     /// Sends the response. If the receiver has gone, this does nothing.
-    pub fn answer(mut self, answer: T) {
-        self.deliver(answer);
+    pub fn answer(mut self, response: T) {
+        self.deliver(response);
     }
 
     /// Returns whether a receiver may still wait. If not, the caller can skip the work.
@@ -69,14 +69,14 @@ impl<T: Abandoned> Reply<T> {
         }
     }
 
-    fn deliver(&mut self, answer: T) {
+    fn deliver(&mut self, response: T) {
         match self.0.take() {
             // An error means that the receiver has gone, which it may do.
-            Some(Receiver::Waiter(sender)) => drop(sender.send(answer)),
+            Some(Receiver::Waiter(sender)) => drop(sender.send(response)),
             Some(Receiver::Through(handover, sender)) => {
-                handover.pass(Reply(Some(Receiver::Waiter(sender))), answer);
+                handover.pass(Reply(Some(Receiver::Waiter(sender))), response);
             }
-            Some(Receiver::Function(receive)) => receive(answer),
+            Some(Receiver::Function(receive)) => receive(response),
             None => {}
         }
     }
@@ -117,8 +117,8 @@ impl<T> Future for Answer<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let answer = ready!(Pin::new(&mut self.0).poll(context));
-        Poll::Ready(answer.expect(ANSWERED))
+        let response = ready!(Pin::new(&mut self.0).poll(context));
+        Poll::Ready(response.expect(ANSWERED))
     }
 }
 
@@ -146,39 +146,39 @@ mod tests {
 
     #[test]
     fn an_answer_is_given_once_to_whoever_waits() {
-        let (reply, answer) = Reply::new();
+        let (reply, response) = Reply::new();
         reply.answer(Outcome::Done(1));
-        assert_eq!(answer.wait(), Outcome::Done(1));
+        assert_eq!(response.wait(), Outcome::Done(1));
 
-        let (reply, mut answer) = Reply::new();
-        assert_eq!(answer.try_take(), None, "not yet given");
+        let (reply, mut response) = Reply::new();
+        assert_eq!(response.try_take(), None, "not yet given");
         reply.answer(Outcome::Done(2));
-        assert_eq!(answer.try_take(), Some(Outcome::Done(2)));
-        assert_eq!(answer.try_take(), None, "already taken");
+        assert_eq!(response.try_take(), Some(Outcome::Done(2)));
+        assert_eq!(response.try_take(), None, "already taken");
     }
 
     #[test]
     fn a_dropped_reply_answers_abandoned_also_out_of_a_panic() {
-        let (reply, answer) = Reply::<Outcome>::new();
+        let (reply, response) = Reply::<Outcome>::new();
         drop(reply);
-        assert_eq!(answer.wait(), Outcome::Unknown);
+        assert_eq!(response.wait(), Outcome::Unknown);
 
-        let (reply, answer) = Reply::<Outcome>::new();
+        let (reply, response) = Reply::<Outcome>::new();
         let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(move || {
             let _held = reply;
             std::panic::resume_unwind(Box::new("a worker broke"));
         }));
         assert!(panicked.is_err());
-        assert_eq!(answer.wait(), Outcome::Unknown);
+        assert_eq!(response.wait(), Outcome::Unknown);
     }
 
     #[test]
     fn a_task_that_awaits_is_woken_by_the_answer() {
-        let (reply, mut answer) = Reply::new();
+        let (reply, mut response) = Reply::new();
         let mut context = Context::from_waker(Waker::noop());
-        assert_eq!(Pin::new(&mut answer).poll(&mut context), Poll::Pending);
+        assert_eq!(Pin::new(&mut response).poll(&mut context), Poll::Pending);
         reply.answer(Outcome::Done(3));
-        assert_eq!(Pin::new(&mut answer).poll(&mut context), Poll::Ready(Outcome::Done(3)));
+        assert_eq!(Pin::new(&mut response).poll(&mut context), Poll::Ready(Outcome::Done(3)));
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
         let (sender, receiver) = mpsc::sync_channel(4);
         let collect = |sender: &mpsc::SyncSender<_>| {
             let sender = sender.clone();
-            Reply::from_fn(move |answer| sender.send(answer).expect("room for four"))
+            Reply::from_fn(move |response| sender.send(response).expect("room for four"))
         };
         collect(&sender).answer(Outcome::Done(4));
         drop(collect(&sender));
@@ -196,9 +196,9 @@ mod tests {
 
     #[test]
     fn a_reply_knows_when_nobody_waits() {
-        let (reply, answer) = Reply::<Outcome>::new();
+        let (reply, response) = Reply::<Outcome>::new();
         assert!(reply.is_awaited());
-        drop(answer);
+        drop(response);
         assert!(!reply.is_awaited());
         reply.answer(Outcome::Done(5));
     }

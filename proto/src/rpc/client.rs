@@ -131,9 +131,9 @@ fn outgoing<M: Message + 'static>(messages: Messages<M>) -> Messages<Outgoing> {
     Box::pin(messages.map(Outgoing::new))
 }
 
-fn decoded<A: Message + Default + 'static>(answer: Call<'_, Bytes>) -> Call<'_, A> {
+fn decoded<A: Message + Default + 'static>(response: Call<'_, Bytes>) -> Call<'_, A> {
     Box::pin(async move {
-        let (metadata, bytes, extensions) = answer.await?.into_parts();
+        let (metadata, bytes, extensions) = response.await?.into_parts();
         Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
     })
 }

@@ -130,8 +130,8 @@ where
     A: Message + 'static,
 {
     let method = Method::new(|request| {
-        let answer = method(request);
-        Box::pin(async move { Ok(answer.await?.map(Outgoing::new)) })
+        let response = method(request);
+        Box::pin(async move { Ok(response.await?.map(Outgoing::new)) })
     });
     Box::pin(
         async move { Ok(grpc::<AsMessages<Q>>(limits).client_streaming(method, request).await) },

@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker};
 
-use coprocessor::{Options, answer, table};
+use coprocessor::{Options, response, table};
 use engine::{Config, Durability, Engine, Layout, OpenMode, Recovery, Rocks};
 use proto::coprocessor::Request;
 use proto::kvrpcpb::Context;
@@ -113,10 +113,10 @@ impl Bench {
     }
 
     fn ask(&self, request: &Request) -> usize {
-        let answer = answer(&*self.reader, request, &Options::default(), &Unlimited, &|| None);
-        let answer = answer.expect("the disk works");
-        assert_eq!(answer.other_error, "");
-        answer.data.len()
+        let response = answer(&*self.reader, request, &Options::default(), &Unlimited, &|| None);
+        let response = response.expect("the disk works");
+        assert_eq!(response.other_error, "");
+        response.data.len()
     }
 
     /// Scans the rows, and returns their number.

@@ -53,17 +53,17 @@ fn leader(world: &mut World) -> (u64, Header) {
 }
 
 fn put(world: &mut World, store: u64, header: &Header, batch: usize) {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for number in 0..batch {
         let key = Bytes::from(format!("key-{number:08}"));
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, key, Bytes::from_static(&[7; 256]));
-        let (reply, answer) = Reply::new();
+        let (reply, response) = Reply::new();
         world.command(store, *header, Command::Write(batch), reply);
-        answers.push(answer);
+        responses.push(response);
     }
-    for mut answer in answers {
-        let done = world.run_until(Duration::from_secs(10), |_| answer.try_take());
+    for mut response in responses {
+        let done = world.run_until(Duration::from_secs(10), |_| response.try_take());
         let CommandResult(done) = done.expect("nothing is wrong").expect("it is answered");
         done.expect("the command succeeds");
     }

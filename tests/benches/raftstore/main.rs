@@ -98,9 +98,9 @@ fn put(numbers: std::ops::Range<u64>) -> Command {
 }
 
 fn ask(router: &Router, header: Header, command: Command) -> CommandResult {
-    let (reply, answer) = Reply::new();
+    let (reply, response) = Reply::new();
     router.command(header, command, reply);
-    answer.wait()
+    response.wait()
 }
 
 /// Keeps `clients` puts in progress for a while, and returns the number of puts in a second. `begin` starts a
@@ -211,8 +211,8 @@ fn puts(dir: &Path) {
     for clients in [1, 16, 256] {
         let replicated = || {
             closed_loop(clients, |number, done| {
-                let reply = Reply::from_fn(move |answer: CommandResult| {
-                    assert!(matches!(answer.0, Ok(CommandResponse::Written)), "{answer:?}");
+                let reply = Reply::from_fn(move |response: CommandResult| {
+                    assert!(matches!(response.0, Ok(CommandResponse::Written)), "{response:?}");
                     done.send(()).expect("the client waits");
                 });
                 leader.command(header(1), put(number..number + 1), reply);
@@ -260,8 +260,8 @@ fn reads(dir: &Path) {
     let cluster = Cluster::start(dir, 3, 1, &Config::default());
     let leader = leader_of(&cluster, 1);
     for chunk in 0..KEYS / 1000 {
-        let answer = ask(&leader, header(1), put(chunk * 1000..(chunk + 1) * 1000));
-        assert!(answer.0.is_ok(), "{answer:?}");
+        let response = ask(&leader, header(1), put(chunk * 1000..(chunk + 1) * 1000));
+        assert!(response.0.is_ok(), "{response:?}");
     }
     let store = leader.store().get();
     let member = cluster.members.iter().find(|member| member.node.router().store().get() == store);
@@ -345,8 +345,8 @@ fn snapshot(dir: &Path) {
             written += value.len() as u64 + 20;
             batch.put(Cf::Default, format!("key-{number:016}"), value);
         }
-        let answer = ask(&leader, header(1), Command::Write(batch));
-        assert!(answer.0.is_ok(), "{answer:?}");
+        let response = ask(&leader, header(1), Command::Write(batch));
+        assert!(response.0.is_ok(), "{response:?}");
     }
     // The follower is removed and added again as a new peer, which needs all data.
     let own = leader.view(RegionId::new(1)).expect("it is there").peer;
@@ -386,11 +386,11 @@ fn change(leader: &Router, change: proto::eraftpb::ConfChangeType, peer: Peer) {
     loop {
         let view = leader.view(RegionId::new(1)).expect("it is there");
         let header = Header { epoch: view.region.epoch(), ..header(1) };
-        let answer = ask(leader, header, Command::Admin(Admin::ChangePeer { change, peer }));
-        if let Ok(CommandResponse::Admin(AdminResponse::ChangePeer(_))) = answer.0 {
+        let response = ask(leader, header, Command::Admin(Admin::ChangePeer { change, peer }));
+        if let Ok(CommandResponse::Admin(AdminResponse::ChangePeer(_))) = response.0 {
             return;
         }
-        assert!(since(start) < Duration::from_secs(30), "the peers do not change: {answer:?}");
+        assert!(since(start) < Duration::from_secs(30), "the peers do not change: {response:?}");
     }
 }
 

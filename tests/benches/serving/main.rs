@@ -277,11 +277,11 @@ async fn write_rows(mut client: Client, keys: Vec<Bytes>, version: u64) {
         lock_ttl: 3000,
         ..PrewriteRequest::default()
     };
-    let answer = client.kv_prewrite(prewrite).await.expect("it serves").into_inner();
-    assert_eq!(answer.errors, vec![]);
+    let response = client.kv_prewrite(prewrite).await.expect("it serves").into_inner();
+    assert_eq!(response.errors, vec![]);
     let commit = CommitRequest { start_version, keys, commit_version, ..CommitRequest::default() };
-    let answer = client.kv_commit(commit).await.expect("it serves").into_inner();
-    assert_eq!(answer.error, None);
+    let response = client.kv_commit(commit).await.expect("it serves").into_inner();
+    assert_eq!(response.error, None);
 }
 
 #[expect(clippy::print_stdout, reason = "a bench is a program that prints")]

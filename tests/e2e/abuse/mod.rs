@@ -77,8 +77,8 @@ impl Target {
                 value: Bytes::from(vec![b'v'; ROW_BYTES]),
                 ..RawPutRequest::default()
             };
-            let answer = stub.raw_put(request).await.unwrap().into_inner();
-            assert_eq!((answer.region_error, answer.error.as_str()), (None, ""));
+            let response = stub.raw_put(request).await.unwrap().into_inner();
+            assert_eq!((response.region_error, response.error.as_str()), (None, ""));
         }
     }
 }

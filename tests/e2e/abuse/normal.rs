@@ -52,9 +52,9 @@ impl NormalClients {
             while !has_ended.load(Relaxed) {
                 let key = Bytes::from_static(b"tame");
                 let put = stub.put(PutRequest { key, ..PutRequest::default() });
-                let answer = timeout(PATIENCE, put).await.expect("the scheduler answers");
-                // A rejection is an answer, too: then the client tries again.
-                if answer.is_err() {
+                let response = timeout(PATIENCE, put).await.expect("the scheduler answers");
+                // A rejection is a response, too: then the client tries again.
+                if response.is_err() {
                     sleep(PAUSE).await;
                 }
             }
@@ -88,18 +88,18 @@ async fn exchange(mut stub: TinyKvClient, context: &Context, number: usize) {
             ..RawPutRequest::default()
         };
         let put = stub.raw_put(request).await;
-        if put.is_ok_and(|answer| answer.into_inner().region_error.is_none()) {
+        if put.is_ok_and(|response| response.into_inner().region_error.is_none()) {
             break;
         }
         sleep(PAUSE).await;
     }
     loop {
         let (context, key, cf) = (Some(context.clone()), key.clone(), String::new());
-        if let Ok(answer) = stub.raw_get(RawGetRequest { context, key, cf }).await
-            && let answer = answer.into_inner()
-            && answer.region_error.is_none()
+        if let Ok(response) = stub.raw_get(RawGetRequest { context, key, cf }).await
+            && let response = response.into_inner()
+            && response.region_error.is_none()
         {
-            assert_eq!(answer.value, "value");
+            assert_eq!(response.value, "value");
             return;
         }
         sleep(PAUSE).await;

@@ -126,9 +126,9 @@ impl Playground {
     /// Runs a command, and returns its output. The output of `help` marks its end.
     fn run(&mut self, line: &str) -> String {
         writeln!(self.input, "{line}\nhelp").expect("the playground reads its input");
-        let answer = self.read_until("put KEY VALUE");
+        let response = self.read_until("put KEY VALUE");
         self.read_until("quit");
-        answer
+        response
     }
 }
 

@@ -107,16 +107,16 @@ impl Shared {
     async fn ask(&self, place: usize) -> Result<(), Status> {
         let mut client = SchedulerClient::new(self.channels[place].clone());
         let (sender, receiver) = mpsc::channel(1);
-        let mut answers = client.tso(ReceiverStream::new(receiver)).await?.into_inner();
+        let mut responses = client.tso(ReceiverStream::new(receiver)).await?.into_inner();
         let gone = || Status::unavailable("the stream is closed");
         while !self.is_over.load(Ordering::SeqCst) {
             let floor = self.newest.load(Ordering::SeqCst);
             let request = TsoRequest { header: self.header, count: COUNT };
             sender.send(request).await.map_err(|_| gone())?;
-            let answer = answers.message().await?.ok_or_else(gone)?;
-            let last = compose(answer.timestamp.unwrap());
-            let first = last + 1 - u64::from(answer.count);
-            assert!(first > floor && answer.count == COUNT, "{first} of {place} after {floor}");
+            let response = responses.message().await?.ok_or_else(gone)?;
+            let last = compose(response.timestamp.unwrap());
+            let first = last + 1 - u64::from(response.count);
+            assert!(first > floor && response.count == COUNT, "{first} of {place} after {floor}");
             self.newest.fetch_max(last, Ordering::SeqCst);
             self.given.lock().unwrap().push((last, place));
             tokio::time::sleep(PAUSE).await;

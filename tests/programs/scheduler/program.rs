@@ -46,10 +46,10 @@ impl Running {
         let header = self.header;
         let requests = (0..count).map(move |_| TsoRequest { header, count: 100 });
         let stream = Stream(requests);
-        let mut answers = self.client.tso(stream).await.unwrap().into_inner();
+        let mut responses = self.client.tso(stream).await.unwrap().into_inner();
         let mut given = Vec::new();
-        while let Some(answer) = answers.message().await.unwrap() {
-            given.push(compose(answer.timestamp.unwrap()));
+        while let Some(response) = responses.message().await.unwrap() {
+            given.push(compose(response.timestamp.unwrap()));
         }
         given
     }

@@ -60,9 +60,9 @@ impl Node {
         let length = body.len();
         let request = format!("{request} HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{body}");
         stream.write_all(request.as_bytes()).expect("it reads");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("it answers");
-        let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("it answers");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
         let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
         (code.expect("a code"), body.to_owned())
     }
@@ -168,9 +168,9 @@ async fn reflection_is_enabled_by_its_setting() {
     let open = home.path().join("open");
     let mut node = Node::start(&open, &["--standalone", "--set", "reflection=true"]);
     let mut tool = ServerReflectionClient::new(node.channel().await);
-    let mut answers = tool.server_reflection_info(ask()).await.unwrap().into_inner();
-    let answer = answers.message().await.unwrap().unwrap().message_response.unwrap();
-    let MessageResponse::ListServicesResponse(list) = answer else { panic!("{answer:?}") };
+    let mut responses = tool.server_reflection_info(ask()).await.unwrap().into_inner();
+    let response = responses.message().await.unwrap().unwrap().message_response.unwrap();
+    let MessageResponse::ListServicesResponse(list) = response else { panic!("{response:?}") };
     assert!(list.service.iter().any(|service| service.name == "tinykvpb.TinyKv"), "{list:?}");
 }
 
@@ -222,8 +222,8 @@ async fn calls_without_a_request_take_no_slots() {
     }
     let mut client = TinyKvClient::new(connect(&node.address()).await);
     for key in 0..50 {
-        let answer = client.raw_put(put(format!("key{key}"), Bytes::from_static(b"v"))).await;
-        assert_eq!(answer.unwrap().into_inner().region_error, None);
+        let response = client.raw_put(put(format!("key{key}"), Bytes::from_static(b"v"))).await;
+        assert_eq!(response.unwrap().into_inner().region_error, None);
     }
     // A call ends if its request does not arrive.
     let ended = opened.join_next().await.expect("there are some").expect("no call panics");
@@ -254,15 +254,15 @@ async fn ten_thousand_calls_at_once_are_answered_or_rejected() {
     let mut written = Vec::new();
     let mut rejected = 0;
     while let Some(answered) = calls.join_next().await {
-        let (number, answer) = answered.expect("no call panics");
+        let (number, response) = answered.expect("no call panics");
         // On a busy machine this client can send a body so late that the store rejects the request.
-        if answer.as_ref().is_err_and(|status| status.metadata().contains_key(proto::NOT_DONE)) {
+        if response.as_ref().is_err_and(|status| status.metadata().contains_key(proto::NOT_DONE)) {
             rejected += 1;
             continue;
         }
-        let answer = answer.expect("it is answered").into_inner();
-        assert_eq!(answer.error, "");
-        match answer.region_error {
+        let response = response.expect("it is answered").into_inner();
+        assert_eq!(response.error, "");
+        match response.region_error {
             None => written.push(number),
             Some(error) => {
                 assert!(error.message.contains("busy"), "{}", error.message);
@@ -299,7 +299,7 @@ async fn the_memory_of_requests_is_limited() {
     let mut rejected = 0;
     while let Some(answered) = calls.join_next().await {
         match answered.expect("no call panics") {
-            Ok(answer) => assert_eq!(answer.into_inner().error, ""),
+            Ok(response) => assert_eq!(response.into_inner().error, ""),
             Err(status) => {
                 assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
                 assert!(status.metadata().contains_key(proto::NOT_DONE), "{status:?}");
@@ -310,8 +310,8 @@ async fn the_memory_of_requests_is_limited() {
     assert!(rejected < CALLS, "some are done");
     until("room again", async || node.metric("tinykv_calls_held_bytes") < 0.5).await;
     let mut client = TinyKvClient::new(channel);
-    let answer = client.raw_put(put("later".to_owned(), Bytes::from_static(b"v"))).await;
-    assert_eq!(answer.unwrap().into_inner().error, "");
+    let response = client.raw_put(put("later".to_owned(), Bytes::from_static(b"v"))).await;
+    assert_eq!(response.unwrap().into_inner().error, "");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -139,7 +139,7 @@ async fn a_stopping_node_ends_its_streams_after_the_requests_in_progress() {
     let endpoint = Endpoint::try_from(format!("http://{address}")).expect("an address");
     let mut tikv = TikvClient::new(endpoint.connect().await.expect(SERVES));
     let (requests, sent) = tokio::sync::mpsc::channel(1);
-    let mut answers =
+    let mut responses =
         tikv.batch_commands(ReceiverStream::new(sent)).await.expect(SERVES).into_inner();
     let put = |id| {
         let (key, value) = (bytes("key"), bytes("value"));
@@ -148,13 +148,13 @@ async fn a_stopping_node_ends_its_streams_after_the_requests_in_progress() {
         BatchCommandsRequest { requests: vec![BatchedRequest { request }], request_ids: vec![id] }
     };
     requests.send(put(1)).await.unwrap();
-    assert_eq!(answers.message().await.unwrap().unwrap().request_ids[0], 1);
+    assert_eq!(responses.message().await.unwrap().unwrap().request_ids[0], 1);
     process.terminate();
-    assert!(answers.message().await.unwrap().unwrap().is_closing);
+    assert!(responses.message().await.unwrap().unwrap().is_closing);
     requests.send(put(2)).await.unwrap();
     drop(requests);
-    assert_eq!(answers.message().await.unwrap().unwrap().request_ids[0], 2);
-    assert_eq!(answers.message().await.unwrap(), None);
+    assert_eq!(responses.message().await.unwrap().unwrap().request_ids[0], 2);
+    assert_eq!(responses.message().await.unwrap(), None);
     let (status, log) = process.finish();
     assert!(status.success(), "{log:?}");
     assert!(!log.iter().any(|line| line.contains("did not end in time")), "{log:?}");
@@ -220,11 +220,11 @@ async fn an_invalid_request_gets_an_error_and_changes_nothing() {
     ] {
         let (key, cf) = (bytes(key), cf.to_owned());
         let put = RawPutRequest { key: key.clone(), cf: cf.clone(), ..RawPutRequest::default() };
-        let answer = client.raw_put(put).await.unwrap().into_inner();
-        assert!(answer.error.contains(message), "{}", answer.error);
+        let response = client.raw_put(put).await.unwrap().into_inner();
+        assert!(response.error.contains(message), "{}", response.error);
         let get = RawGetRequest { key, cf, ..RawGetRequest::default() };
-        let answer = client.raw_get(get).await.unwrap().into_inner();
-        assert!(answer.error.contains(message), "{}", answer.error);
+        let response = client.raw_get(get).await.unwrap().into_inner();
+        assert!(response.error.contains(message), "{}", response.error);
     }
     let value = Bytes::from(vec![0; (6 << 20) + 1]);
     let put = RawPutRequest { key: bytes("key"), value, ..RawPutRequest::default() };
@@ -238,8 +238,8 @@ async fn an_invalid_request_gets_an_error_and_changes_nothing() {
         (prewrite(Op::Put, &["key", "key"], 1), "appears twice"),
         (prewrite(Op::Put, &[""], 1), "the key is empty"),
     ] {
-        let answer = client.kv_prewrite(request).await.unwrap().into_inner();
-        assert!(answer.errors[0].abort.contains(message), "{:?}", answer.errors);
+        let response = client.kv_prewrite(request).await.unwrap().into_inner();
+        assert!(response.errors[0].abort.contains(message), "{:?}", response.errors);
     }
     let commit = CommitRequest {
         start_version: 5,
@@ -247,8 +247,8 @@ async fn an_invalid_request_gets_an_error_and_changes_nothing() {
         keys: vec![bytes("key")],
         ..CommitRequest::default()
     };
-    let answer = client.kv_commit(commit).await.unwrap().into_inner();
-    assert!(!answer.error.unwrap().abort.is_empty());
+    let response = client.kv_commit(commit).await.unwrap().into_inner();
+    assert!(!response.error.unwrap().abort.is_empty());
     let check = CheckTxnStatusRequest::default();
     let status: Status = client.kv_check_txn_status(check).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
@@ -309,7 +309,7 @@ async fn a_failed_disk_stops_the_node_and_loses_nothing() {
         let key = bytes(&format!("key{acknowledged}"));
         let put = RawPutRequest { key, value: value.clone(), ..RawPutRequest::default() };
         match client.raw_put(put).await {
-            Ok(answer) => assert_eq!(answer.into_inner().error, ""),
+            Ok(response) => assert_eq!(response.into_inner().error, ""),
             Err(status) => break status,
         }
         acknowledged += 1;

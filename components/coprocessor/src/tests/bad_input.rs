@@ -43,10 +43,10 @@ pub(super) fn fixture() -> World {
     world
 }
 
-pub(super) fn rejection(answer: &Response) -> &str {
-    assert!(answer.locked.is_none());
-    assert!(!answer.other_error.is_empty(), "it is rejected");
-    &answer.other_error
+pub(super) fn rejection(response: &Response) -> &str {
+    assert!(response.locked.is_none());
+    assert!(!response.other_error.is_empty(), "it is rejected");
+    &response.other_error
 }
 
 #[test]
@@ -81,8 +81,12 @@ fn invalid_plans_are_rejected_with_their_names() {
 fn are_rejected(cases: Vec<(Vec<Executor>, &str)>) {
     let world = fixture();
     for (executors, text) in cases {
-        let answer = world.select(&dag(executors.clone()), vec![all_rows(TABLE)], 100);
-        assert!(rejection(&answer).contains(text), "{:?} for {executors:?}", answer.other_error);
+        let response = world.select(&dag(executors.clone()), vec![all_rows(TABLE)], 100);
+        assert!(
+            rejection(&response).contains(text),
+            "{:?} for {executors:?}",
+            response.other_error
+        );
     }
 }
 
@@ -159,8 +163,8 @@ fn invalid_requests_are_rejected() {
     };
     let all = [all_rows(TABLE)];
     let rejected = |request: Request, text: &str| {
-        let answer = world.ask(&request);
-        assert!(rejection(&answer).contains(text), "{:?} is not {text:?}", answer.other_error);
+        let response = world.ask(&request);
+        assert!(rejection(&response).contains(text), "{:?} is not {text:?}", response.other_error);
     };
     rejected(request(DAG, &payload, &[]), "request range is null");
     rejected(request(102, &payload, &all), "unsupported request type 102");
@@ -223,26 +227,26 @@ fn damaged_rows_are_rejected() {
     for (value, columns, text) in cases {
         let mut world = World::new();
         world.put(vec![(record(1), value.clone())]);
-        let answer = world.select(&dag(vec![table_scan(columns)]), vec![all_rows(TABLE)], 100);
-        assert!(rejection(&answer).contains(text), "{:?} for {value:x?}", answer.other_error);
+        let response = world.select(&dag(vec![table_scan(columns)]), vec![all_rows(TABLE)], 100);
+        assert!(rejection(&response).contains(text), "{:?} for {value:x?}", response.other_error);
     }
     let unknown = ColumnInfo { tp: 246, ..column("a") };
     let scan = TableScan { table_id: TABLE, columns: vec![unknown], desc: false };
     let plan = dag(vec![Executor { tbl_scan: Some(scan), ..step(ExecType::TypeTableScan) }]);
     let mut world = World::new();
     world.put(vec![(record(1), good)]);
-    let answer = world.select(&plan, vec![all_rows(TABLE)], 100);
-    assert_eq!(rejection(&answer), "unknown type 246");
-    let answer = world.select(
+    let response = world.select(&plan, vec![all_rows(TABLE)], 100);
+    assert_eq!(rejection(&response), "unknown type 246");
+    let response = world.select(
         &dag(vec![table_scan(&["id"])]),
         vec![range(b"a".to_vec(), b"z".to_vec())],
         100,
     );
-    assert_eq!(answer.other_error, "");
+    assert_eq!(response.other_error, "");
     world.put(vec![(b"tail".to_vec(), Vec::new())]);
     let anything = vec![range(b"a".to_vec(), b"z".to_vec())];
-    let answer = world.select(&dag(vec![table_scan(&["id"])]), anything, 100);
-    assert_eq!(rejection(&answer), "[18:8221]invalid key - \"7461696c\"");
+    let response = world.select(&dag(vec![table_scan(&["id"])]), anything, 100);
+    assert_eq!(rejection(&response), "[18:8221]invalid key - \"7461696c\"");
 }
 
 #[test]
@@ -266,7 +270,7 @@ fn damaged_entries_are_rejected() {
         let scan = IndexScan { table_id: TABLE, index_id: 1, columns, ..IndexScan::default() };
         let plan = dag(vec![Executor { idx_scan: Some(scan), ..step(ExecType::TypeIndexScan) }]);
         let plan = DagRequest { output_offsets: vec![0, 1], ..plan };
-        let answer = world.select(&plan, vec![range(b"t".to_vec(), b"u".to_vec())], 100);
-        assert!(rejection(&answer).contains(text), "{:?} for {key:x?}", answer.other_error);
+        let response = world.select(&plan, vec![range(b"t".to_vec(), b"u".to_vec())], 100);
+        assert!(rejection(&response).contains(text), "{:?} for {key:x?}", response.other_error);
     }
 }

@@ -103,8 +103,8 @@ fn any_bytes_for_rows_are_answered() {
         } else {
             vec![range(table::index_prefix(TABLE, 1), table::index_prefix(TABLE, 2))]
         };
-        let answer = world.select(&plan, ranges, 100);
-        outcomes[usize::from(answer.other_error.is_empty())] += 1;
+        let response = world.select(&plan, ranges, 100);
+        outcomes[usize::from(response.other_error.is_empty())] += 1;
     }
     assert!(outcomes.iter().all(|count| *count > cases(CASES) / 100), "{outcomes:?}");
 }

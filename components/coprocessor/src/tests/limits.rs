@@ -20,7 +20,7 @@ use super::bad_input::{dag, fixture, rejection, selection, step, table_scan};
 use super::language::Parser;
 use super::world::{TABLE, World, all_rows, one_row, range, wait};
 use crate::datum::Datum;
-use crate::{ANALYZE, DAG, Interrupt, Options, answer, row, table};
+use crate::{ANALYZE, DAG, Interrupt, Options, response, row, table};
 
 #[test]
 fn a_cancelled_request_returns_the_reason() {
@@ -62,8 +62,8 @@ fn an_answer_that_is_too_large_is_rejected() {
         assert_eq!(rejection(&world.select(&plan, all(), 100)), text);
     }
     let limit = Executor { limit: Some(Limit { limit: 3 }), ..step(ExecType::TypeLimit) };
-    let answer = world.select(&dag(vec![table_scan(&["id"]), limit]), all(), 100);
-    assert_eq!(answer.other_error, "", "a part of it is small enough");
+    let response = world.select(&dag(vec![table_scan(&["id"]), limit]), all(), 100);
+    assert_eq!(response.other_error, "", "a part of it is small enough");
 }
 
 #[test]
@@ -91,25 +91,25 @@ fn a_plan_of_a_hundred_thousand_parts_is_rejected() {
         dag(vec![id(), step_of(functions)]),
         wide,
     ] {
-        let answer = world.select(&plan, vec![all_rows(TABLE)], 100);
-        assert!(rejection(&answer).contains("100000"), "{}", answer.other_error);
+        let response = world.select(&plan, vec![all_rows(TABLE)], 100);
+        assert!(rejection(&response).contains("100000"), "{}", response.other_error);
     }
     // A plan with a long string in many columns.
     let mut world = World::new();
     let text = vec![b'x'; 5 << 20];
     let row = row::encode(&[(6, Datum::Bytes(text))]);
     world.put(vec![(table::record_key(TABLE, 1), row)]);
-    let answer = world.select(&dag(vec![table_scan(&["s"])]), vec![all_rows(TABLE)], 100);
-    assert_eq!(answer.other_error, "");
+    let response = world.select(&dag(vec![table_scan(&["s"])]), vec![all_rows(TABLE)], 100);
+    assert_eq!(response.other_error, "");
     let mut four = dag(vec![table_scan(&["s"; 4])]);
     four.output_offsets = vec![0, 1, 2, 3];
-    let answer = world.select(&four, vec![all_rows(TABLE)], 100);
-    assert!(rejection(&answer).contains("of memory"), "{}", answer.other_error);
+    let response = world.select(&four, vec![all_rows(TABLE)], 100);
+    assert!(rejection(&response).contains("of memory"), "{}", response.other_error);
     world.options.memory_bytes = 8 << 20;
     let mut twice = dag(vec![table_scan(&["s"])]);
     twice.output_offsets = vec![0; 4000];
-    let answer = world.select(&twice, vec![all_rows(TABLE)], 100);
-    assert!(rejection(&answer).contains("of memory"), "{}", answer.other_error);
+    let response = world.select(&twice, vec![all_rows(TABLE)], 100);
+    assert!(rejection(&response).contains("of memory"), "{}", response.other_error);
 }
 
 /// A few MiB on the wire would take gigabytes in memory.
@@ -127,8 +127,8 @@ fn a_request_is_rejected_before_its_parts_take_memory() {
     let columns_info = vec![ColumnInfo::default(); 10_000];
     let columns = AnalyzeColumnsReq { columns_info, ..AnalyzeColumnsReq::default() };
     let columns = AnalyzeReq { tp: 1, col_req: Some(columns), ..AnalyzeReq::default() };
-    let answer = ask(ANALYZE, columns.encode_to_vec());
-    assert!(rejection(&answer).contains("10000 columns"), "{}", answer.other_error);
+    let response = ask(ANALYZE, columns.encode_to_vec());
+    assert!(rejection(&response).contains("10000 columns"), "{}", response.other_error);
 
     let count = |arguments: usize| {
         let children = vec![Expr::default(); arguments];
@@ -149,8 +149,8 @@ fn a_request_is_rejected_before_its_parts_take_memory() {
         (count(500_000), "the limit is 67108864"),
         (selection(search), "more than 262144 constants"),
     ] {
-        let answer = ask(DAG, dag(vec![table_scan(&["id"]), last]).encode_to_vec());
-        assert!(rejection(&answer).contains(text), "{}", answer.other_error);
+        let response = ask(DAG, dag(vec![table_scan(&["id"]), last]).encode_to_vec());
+        assert!(rejection(&response).contains(text), "{}", response.other_error);
     }
 }
 
@@ -166,8 +166,8 @@ fn values_that_are_computed_for_a_batch_count() {
         let aggregation = Some(Aggregation { agg_func, ..Aggregation::default() });
         let last = Executor { aggregation, ..step(ExecType::TypeAggregation) };
         let plan = dag(vec![table_scan(&["s"]), last]);
-        let answer = world.select(&plan, vec![all_rows(TABLE)], 100);
-        assert_eq!(answer.other_error.is_empty(), is_served, "{}", answer.other_error);
+        let response = world.select(&plan, vec![all_rows(TABLE)], 100);
+        assert_eq!(response.other_error.is_empty(), is_served, "{}", response.other_error);
     }
 }
 
@@ -262,10 +262,10 @@ fn a_million_ranges_are_served() {
         Aggregation { agg_func: vec![Parser::one("count(1)", &[])], ..Aggregation::default() };
     let aggregation = Executor { aggregation: Some(counted), ..step(ExecType::TypeAggregation) };
     let plan = dag(vec![table_scan(&["id"]), aggregation]);
-    let answer = world.select(&plan, ranges, 100);
+    let response = world.select(&plan, ranges, 100);
     // Rows 1 to 5 exist, rows 0 and 6 do not.
     let expected = 1_000_000 / 7 * 5 + 1_000_000 % 7 - 1;
-    assert_eq!(super::world::rows_of(&answer, 1), [[Datum::Int(expected)]]);
+    assert_eq!(super::world::rows_of(&response, 1), [[Datum::Int(expected)]]);
 }
 
 #[test]
@@ -275,9 +275,9 @@ fn a_chain_of_three_hundred_ors_or_ands_is_answered() {
     let parse = |text: &str| Parser::one(text, &["id".to_owned()]);
     let select = |condition: Expr| {
         let plan = dag(vec![table_scan(&["id"]), selection(condition)]);
-        let answer = world.select(&plan, vec![all_rows(TABLE)], 100);
-        assert_eq!(answer.other_error, "");
-        answer.data
+        let response = world.select(&plan, vec![all_rows(TABLE)], 100);
+        assert_eq!(response.other_error, "");
+        response.data
     };
     for (operator, compare, same) in [
         ("LogicalOr(0, 0)", "EQInt", "LTInt(id, 300)"),

@@ -135,8 +135,8 @@ impl Runner for Script {
                 let ranges = ranges(&arguments, index);
                 let request =
                     Request { tp, data: data.into(), ranges, start_ts: 100, ..Request::default() };
-                let answer = self.world.ask(&request);
-                format!("{}{}\n", text_of(&answer, 0), hex(&answer.data, ""))
+                let response = self.world.ask(&request);
+                format!("{}{}\n", text_of(&response, 0), hex(&response.data, ""))
             }
             "select" => self.query(&arguments, &arguments.others, None),
             "index" => {
@@ -154,18 +154,18 @@ impl Script {
     fn query(&self, arguments: &Arguments, columns: &[String], index: Option<i64>) -> String {
         let plan = plan(arguments, columns, index);
         let at = arguments.number("at").unwrap_or(100);
-        let answer = self.world.select(&plan, ranges(arguments, index), at);
+        let response = self.world.select(&plan, ranges(arguments, index), at);
         let groups = ["agg", "stream"].iter().find_map(|name| arguments.get(name));
         let width = match groups {
             Some(functions) => width_of(functions, arguments.get("by"), columns),
             None => plan.output_offsets.len(),
         };
         let mut out = if arguments.get("count").is_some() {
-            format!("{} rows\n", world::rows_of(&answer, width).len())
+            format!("{} rows\n", world::rows_of(&response, width).len())
         } else {
-            text_of(&answer, width)
+            text_of(&response, width)
         };
-        if let (Some(_), Some(Locked { key, lock })) = (arguments.get("hex"), &answer.locked) {
+        if let (Some(_), Some(Locked { key, lock })) = (arguments.get("hex"), &response.locked) {
             let info = LockInfo {
                 primary_lock: lock.primary.clone(),
                 lock_version: lock.ts,
@@ -176,7 +176,7 @@ impl Script {
             writeln!(out, "lock {}", hex(&info.encode_to_vec(), "")).unwrap();
         }
         if arguments.get("hex").is_some() {
-            writeln!(out, "{}", hex(&answer.data, "")).unwrap();
+            writeln!(out, "{}", hex(&response.data, "")).unwrap();
         }
         if arguments.get("request").is_some() {
             writeln!(out, "request {}", hex(&plan.encode_to_vec(), "")).unwrap();

@@ -13,7 +13,7 @@ use storage::txn::{Commit, Mutation, Prewrite};
 use storage::{Kv, Limits, Standalone, Unlimited};
 
 use crate::datum::{Datum, DatumRef};
-use crate::{ANALYZE, DAG, Interrupt, Options, Response, answer, row, table};
+use crate::{ANALYZE, DAG, Interrupt, Options, Response, response, row, table};
 
 /// The table of the golden cases.
 pub(super) const TABLE: i64 = 41;

@@ -71,11 +71,11 @@ impl Snapshot for RocksSnapshot {
         let handle = opened.handle(cf);
         let values =
             opened.db.batched_multi_get_cf_opt(&handle, keys.iter().copied(), sorted, self.point());
-        let answers = values.into_iter().map(|answer| match answer {
+        let responses = values.into_iter().map(|response| match response {
             Ok(value) => Ok(value.map(|value| Bytes::copy_from_slice(&value))),
             Err(error) => Err(on_read(&opened.path, &error)),
         });
-        answers.collect()
+        responses.collect()
     }
 
     fn cursor<'a>(&'a self, cf: Cf, range: KeyRange<'_>) -> Result<Box<dyn Cursor + 'a>> {

@@ -168,8 +168,8 @@ fn entries_that_are_not_in_memory_are_read_from_the_storage() {
         for sent in ready.messages.into_iter().filter(|sent| sent.to == 3) {
             third.step(sent).unwrap();
         }
-        for answer in third.take_messages() {
-            pair.nodes[0].step(answer).unwrap();
+        for response in third.take_messages() {
+            pair.nodes[0].step(response).unwrap();
         }
     }
     assert_eq!(third.last_index(), 12);

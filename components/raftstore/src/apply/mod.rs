@@ -12,7 +12,7 @@
 //! - A1: entries come one by one, without a gap.
 //! - A2: the applied index is written in the same batch as the changes that it covers.
 //! - A3: a batch that changes the state of a region is synced.
-//! - A4: each client of an entry gets its answer after the batch is written.
+//! - A4: each client of an entry gets its response after the batch is written.
 //! - A5: after a failure, the worker applies and writes nothing.
 
 mod compact_log;

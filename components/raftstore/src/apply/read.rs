@@ -5,7 +5,7 @@
 //! through the log, because such a read finds mistakes that the other ways do not.
 //!
 //! An entry contains the keys that the client is going to read, so that they are checked like those of a write.
-//! The answer is a snapshot of the region as it is at the entry.
+//! The response is a snapshot of the region as it is at the entry.
 
 use bytes::Bytes;
 use codec::varint;

@@ -201,7 +201,7 @@ impl Peer {
     pub(crate) fn propose_own(&mut self, context: &Context, admin: Admin) {
         let header = self.own_header();
         // The peer sees the result when the entry is applied.
-        let reply = Reply::from_fn(|_answer: CommandResult| ());
+        let reply = Reply::from_fn(|_response: CommandResult| ());
         self.begin(context, None, &header, Command::Admin(admin), reply);
     }
 

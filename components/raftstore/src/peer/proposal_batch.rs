@@ -13,7 +13,7 @@
 //!
 //! - B1: all writes of a batch have the same header. An entry has one epoch, so all of its writes are applied, or
 //!   none.
-//! - B2: a read through the log has an entry of its own, because all clients of a batch get the same answer.
+//! - B2: a read through the log has an entry of its own, because all clients of a batch get the same response.
 //! - B3: a batch is proposed in the term in which its writes were admitted, or never.
 //! - B4: a batch is proposed before any later entry or leader transfer.
 
@@ -38,7 +38,7 @@ pub(crate) struct ProposalBatch {
     pub(super) changes: WriteBatch,
     /// The time when the first write was admitted.
     pub(super) since: Option<Instant>,
-    /// The replies to all clients, which get the same answer.
+    /// The replies to all clients, which get the same response.
     pub(super) replies: Vec<Reply<CommandResult>>,
 }
 

@@ -46,10 +46,10 @@ impl Peer {
             }
             Command::Admin(Admin::TransferLeader { to }) => {
                 self.propose_batch(context);
-                let answer = self
+                let response = self
                     .transfer(context, to)
                     .map(|()| CommandResponse::Admin(AdminResponse::TransferLeader));
-                return reply.answer(CommandResult(answer));
+                return reply.answer(CommandResult(response));
             }
             Command::Admin(admin) => {
                 self.propose_batch(context);

@@ -117,7 +117,7 @@ impl Bench {
     /// Applies entries in one batch. A client waits for each entry.
     fn apply(&mut self, entries: Vec<Entry>) -> Vec<Option<Result<CommandResponse, RegionError>>> {
         let mut waiters = self.begin(entries);
-        waiters.iter_mut().map(|waiter| waiter.try_take().map(|answer| answer.0)).collect()
+        waiters.iter_mut().map(|waiter| waiter.try_take().map(|response| response.0)).collect()
     }
 
     /// The same, and returns the clients.
@@ -183,8 +183,8 @@ fn a_read_sees_its_own_time_even_if_the_peer_is_removed_right_after() {
         bench.read("a"),
         bench.change(ConfChangeType::RemoveNode, peer(1)),
     ];
-    let mut answers = bench.apply(entries);
-    let read = answers.remove(1).unwrap();
+    let mut responses = bench.apply(entries);
+    let read = responses.remove(1).unwrap();
     assert_eq!(found(read, "a").as_deref(), Some("1"), "the value at the entry of the read");
     assert_eq!(bench.get("a"), None, "the peer is gone, and its data");
     assert_eq!(mark::hits("written before an entry that changes the region"), 1);
@@ -245,7 +245,7 @@ fn a_read_is_of_the_term_of_its_entry() {
     let mut bench = Bench::new();
     bench.term = 9;
     let entry = bench.read("a");
-    let Ok(CommandResponse::Read(view)) = bench.apply_one(entry) else { panic!("no answer") };
+    let Ok(CommandResponse::Read(view)) = bench.apply_one(entry) else { panic!("no response") };
     assert_eq!(view.term, 9);
 }
 
@@ -258,11 +258,11 @@ fn the_epoch_is_checked_when_a_command_is_applied() {
         bench.admin(&split_at("c")),
         bench.change(ConfChangeType::RemoveNode, peer(2)),
     ];
-    let answers = bench.apply(stale.into());
-    assert!(matches!(answers[0], Some(Ok(CommandResponse::Admin(AdminResponse::Split(_))))));
-    for answer in &answers[1..] {
-        let Some(Err(RegionError::EpochNotMatch { regions })) = answer else {
-            panic!("{answer:?}")
+    let responses = bench.apply(stale.into());
+    assert!(matches!(responses[0], Some(Ok(CommandResponse::Admin(AdminResponse::Split(_))))));
+    for response in &responses[1..] {
+        let Some(Err(RegionError::EpochNotMatch { regions })) = response else {
+            panic!("{response:?}")
         };
         assert_eq!((&regions[0].end_key[..], regions[0].epoch().version), (&b"m"[..], 2));
     }
@@ -387,12 +387,12 @@ fn a_key_that_no_engine_takes_is_rejected_and_not_a_panic() {
     assert!(bench.apply_one(entry).is_ok());
 }
 
-/// Returns the answers to entries, and the data afterwards.
+/// Returns the responses to entries, and the data afterwards.
 fn outcome(entries: &[(EntryType, Vec<u8>)]) -> (Vec<String>, String) {
     let mut bench = Bench::new();
     let entries = entries.iter().map(|(kind, data)| bench.entry(*kind, data.clone())).collect();
-    let answers = bench.apply(entries);
-    let shown = answers.iter().map(|answer| format!("{answer:?}")).collect();
+    let responses = bench.apply(entries);
+    let shown = responses.iter().map(|response| format!("{response:?}")).collect();
     let mut held = String::new();
     let view = bench.kv.snapshot().unwrap();
     for cf in Cf::ALL {
@@ -457,8 +457,8 @@ fn requests_that_make_no_sense_are_rejected() {
     cases.extend((1..whole.len()).filter(|end| *end != 2).map(|end| ("cut", whole[..end].into())));
     for (what, data) in cases {
         let entry = bench.entry(EntryType::EntryNormal, data);
-        let answer = bench.apply_one(entry);
-        assert!(matches!(answer, Err(RegionError::Rejected(_))), "{what}: {answer:?}");
+        let response = bench.apply_one(entry);
+        assert!(matches!(response, Err(RegionError::Rejected(_))), "{what}: {response:?}");
     }
     assert_eq!(bench.get("k"), Some("v".into()), "nothing has changed");
 }
@@ -471,10 +471,10 @@ fn an_entry_that_removes_the_peer_leaves_a_tombstone_and_no_data() {
         bench.change(ConfChangeType::RemoveNode, peer(1)),
         bench.write(&[("b", "2")]),
     ];
-    let answers = bench.apply(entries);
-    assert!(matches!(answers[1], Some(Ok(CommandResponse::Admin(AdminResponse::ChangePeer(_))))));
+    let responses = bench.apply(entries);
+    assert!(matches!(responses[1], Some(Ok(CommandResponse::Admin(AdminResponse::ChangePeer(_))))));
     assert!(
-        matches!(answers[2], Some(Err(RegionError::StaleCommand))),
+        matches!(responses[2], Some(Err(RegionError::StaleCommand))),
         "this store no longer applies it"
     );
     let record = state::region_state(&*bench.kv, REGION).unwrap().unwrap();

@@ -53,10 +53,10 @@ fn after_a_failure_clients_wait_until_the_raft_thread_has_ended() {
         // The worker ends when the raft thread has dropped its queue.
         drop(bench);
         for waiter in &mut waiters {
-            let answer = waiter.try_take();
+            let response = waiter.try_take();
             assert!(
-                matches!(answer, Some(CommandResult(Err(RegionError::StaleCommand)))),
-                "{answer:?}"
+                matches!(response, Some(CommandResult(Err(RegionError::StaleCommand)))),
+                "{response:?}"
             );
         }
     }

@@ -16,8 +16,8 @@ fn write(key: &str) -> Command {
     put(key, "1")
 }
 
-fn rejected(answer: Option<Result<CommandResponse, RegionError>>) -> RegionError {
-    answer.expect("it is rejected at once").expect_err("it is rejected")
+fn rejected(response: Option<Result<CommandResponse, RegionError>>) -> RegionError {
+    response.expect("it is rejected at once").expect_err("it is rejected")
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn a_full_inbox_rejects_commands_as_busy_and_drops_messages() {
     let mut waiters: Vec<_> = (0..20).map(|_| cluster.send(1, header, write("a"))).collect();
     assert_eq!(cluster.process(1).unwrap().router.waiting(), 16);
     let busy = waiters.iter_mut().filter_map(Waiter::try_take);
-    let busy: Vec<_> = busy.map(|answer| answer.0.unwrap_err()).collect();
+    let busy: Vec<_> = busy.map(|response| response.0.unwrap_err()).collect();
     assert_eq!(busy.len(), 4);
     assert!(busy.iter().all(|error| matches!(error, RegionError::Busy(_))), "{busy:?}");
     cluster.process(1).unwrap().router.unreachable(FIRST, 2);
@@ -261,8 +261,8 @@ fn a_read_through_the_log_sees_all_earlier_writes() {
     cluster.lead(FIRST, 1);
     let header = cluster.header(1, FIRST);
     drop(cluster.send(1, header, put("a", "2")));
-    let answer = cluster.ask(1, header, log_read("a"));
-    assert_eq!(found(answer.unwrap(), "a").as_deref(), Some("2"));
+    let response = cluster.ask(1, header, log_read("a"));
+    assert_eq!(found(response.unwrap(), "a").as_deref(), Some("2"));
     let region = cluster.region(2, FIRST);
     assert_eq!(region, Region { peers: region.peers.clone(), ..cluster.region(1, FIRST) });
 }

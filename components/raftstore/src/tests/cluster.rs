@@ -29,7 +29,7 @@ use crate::snapshot::{self, SnapKey};
 /// The first region of every test.
 pub(crate) const FIRST: RegionId = RegionId::new(1);
 
-/// The answer to a command, as soon as it exists.
+/// The response to a command, as soon as it exists.
 pub(crate) type Waiter = reply::Answer<CommandResult>;
 
 /// Settings without periodic work, except the reports to the scheduler.
@@ -293,7 +293,7 @@ impl Cluster {
         waiter
     }
 
-    /// Sends a command, and runs the stores. Returns the answer, if there is one by then.
+    /// Sends a command, and runs the stores. Returns the response, if there is one by then.
     pub(crate) fn ask(
         &mut self,
         store: u64,
@@ -302,7 +302,7 @@ impl Cluster {
     ) -> Option<Result<CommandResponse, RegionError>> {
         let mut waiter = self.send(store, header, command);
         self.settle();
-        waiter.try_take().map(|answer| answer.0)
+        waiter.try_take().map(|response| response.0)
     }
 
     pub(crate) fn admin(
@@ -450,7 +450,7 @@ pub(crate) fn get_from(view: &RegionSnapshot, key: &str) -> Option<String> {
     value.map(|value| String::from_utf8(value.to_vec()).unwrap())
 }
 
-/// Returns the value of a key in the answer to a read.
+/// Returns the value of a key in the response to a read.
 pub(crate) fn found(done: Result<CommandResponse, RegionError>, key: &str) -> Option<String> {
     let view = done.ok().and_then(CommandResponse::into_snapshot);
     get_from(&view.expect("a read is answered by a snapshot"), key)

@@ -93,9 +93,9 @@ fn check_region_epoch() {
             // A request without an epoch counts as outdated.
             (RegionEpoch::default(), !checks_version && !checks_conf_ver),
         ] {
-            let answer = cluster.ask(1, Header { epoch, ..good }, command.clone());
-            let is_rejected = matches!(answer, Some(Err(RegionError::EpochNotMatch { .. })));
-            assert_eq!(is_rejected, !may_pass, "{command:?} in {epoch:?}: {answer:?}");
+            let response = cluster.ask(1, Header { epoch, ..good }, command.clone());
+            let is_rejected = matches!(response, Some(Err(RegionError::EpochNotMatch { .. })));
+            assert_eq!(is_rejected, !may_pass, "{command:?} in {epoch:?}: {response:?}");
         }
     }
 }

@@ -10,9 +10,9 @@ use crate::message::{Admin, AdminResponse, CommandResponse, StateHash};
 /// Requests hashes of the region. Returns the index of the entry, and the hashes of the stores.
 fn hashes(cluster: &mut Cluster) -> (u64, Vec<Option<StateHash>>) {
     let leader = cluster.wait_for_leader(FIRST);
-    let answer = cluster.admin(leader, FIRST, Admin::ComputeHash).expect("it is answered");
-    let Ok(CommandResponse::Admin(AdminResponse::ComputeHash { index })) = answer else {
-        panic!("{answer:?}")
+    let response = cluster.admin(leader, FIRST, Admin::ComputeHash).expect("it is answered");
+    let Ok(CommandResponse::Admin(AdminResponse::ComputeHash { index })) = response else {
+        panic!("{response:?}")
     };
     cluster.tick(3);
     let hash = |store: &u64| cluster.process(*store).unwrap().raft.peers[&FIRST].hash;

@@ -194,10 +194,10 @@ fn the_loop_continues_while_the_raft_thread_waits_for_the_disk() {
     let node = Node::start(setup, &Alarm::ignored(), &Metrics::new("unread")).unwrap();
     // The vote is written after the first turn, which cannot handle so many requests.
     let is_answered = (0..2000).all(|_| {
-        let (sender, answer) = crossbeam_channel::bounded(1);
+        let (sender, response) = crossbeam_channel::bounded(1);
         let reply = Reply::from_fn(move |status: PeerStatusResult| drop(sender.send(status)));
         node.router().peer_status(FIRST, reply);
-        answer.recv_timeout(Duration::from_secs(30)).is_ok()
+        response.recv_timeout(Duration::from_secs(30)).is_ok()
     });
     machine.raft_disk.faults.resume();
     node.stop().unwrap();

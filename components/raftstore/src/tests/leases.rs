@@ -190,9 +190,9 @@ fn old_rounds_renew_nothing() {
     cluster.world.clock.advance_steady(TICK * 9);
     cluster.net.heal();
     assert!(!has_lease(&cluster, 1));
-    for answer in kept {
-        assert_eq!(to_store(&answer), 1);
-        cluster.deliver(answer);
+    for response in kept {
+        assert_eq!(to_store(&response), 1);
+        cluster.deliver(response);
     }
     cluster.settle();
     assert!(lease(&cluster, 1) > Some(until), "the round was proven after all");

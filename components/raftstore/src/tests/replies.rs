@@ -1,4 +1,4 @@
-//! Every command gets exactly one answer, and the answer is true.
+//! Every command gets exactly one answer, and the response is true.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use crate::config::Config;
 use crate::error::RegionError;
 use crate::message::{Admin, Command, CommandResponse, CommandResult, Header, PeerStatusResult};
 
-/// Counts the answers to numbered commands.
+/// Counts the responses to numbered commands.
 #[derive(Clone, Default)]
 struct Answers(Arc<Mutex<BTreeMap<u32, Vec<Outcome>>>>);
 
@@ -24,36 +24,36 @@ type Outcome = Result<CommandResponse, RegionError>;
 
 impl Answers {
     fn reply(&self, number: u32) -> Reply<CommandResult> {
-        let answers = self.clone();
-        answers.0.lock().unwrap().entry(number).or_default();
-        Reply::from_fn(move |answer: CommandResult| {
-            answers.0.lock().unwrap().entry(number).or_default().push(answer.0);
+        let responses = self.clone();
+        responses.0.lock().unwrap().entry(number).or_default();
+        Reply::from_fn(move |response: CommandResult| {
+            responses.0.lock().unwrap().entry(number).or_default().push(response.0);
         })
     }
 
     fn all_once(&self) -> Vec<Outcome> {
-        let answers = std::mem::take(&mut *self.0.lock().unwrap());
-        let one = |(number, mut answers): (u32, Vec<_>)| {
-            assert_eq!(answers.len(), 1, "command {number}: {answers:?}");
-            answers.remove(0)
+        let responses = std::mem::take(&mut *self.0.lock().unwrap());
+        let one = |(number, mut responses): (u32, Vec<_>)| {
+            assert_eq!(responses.len(), 1, "command {number}: {responses:?}");
+            responses.remove(0)
         };
-        answers.into_iter().map(one).collect()
+        responses.into_iter().map(one).collect()
     }
 }
 
-fn send(cluster: &Cluster, answers: &Answers, store: u64, number: u32, command: Command) {
+fn send(cluster: &Cluster, responses: &Answers, store: u64, number: u32, command: Command) {
     let header = cluster.header(store, FIRST);
     let process = cluster.process(store).unwrap();
-    process.router.command(header, command, answers.reply(number));
+    process.router.command(header, command, responses.reply(number));
 }
 
 fn write(number: u32) -> Command {
     put(&format!("k{number}"), "1")
 }
 
-fn send_writes(cluster: &Cluster, answers: &Answers, store: u64, numbers: Range<u32>) {
+fn send_writes(cluster: &Cluster, responses: &Answers, store: u64, numbers: Range<u32>) {
     for number in numbers {
-        send(cluster, answers, store, number, write(number));
+        send(cluster, responses, store, number, write(number));
     }
 }
 
@@ -79,18 +79,18 @@ fn assert_stale(outcomes: &[Outcome]) {
 
 #[test]
 fn a_command_that_another_leader_replaces_is_stale_and_not_done() {
-    let (mut cluster, answers) = lonely_leader(quiet());
-    send_writes(&cluster, &answers, 1, 0..3);
+    let (mut cluster, responses) = lonely_leader(quiet());
+    send_writes(&cluster, &responses, 1, 0..3);
     cluster.settle();
     wait_for_another(&mut cluster);
     let other = cluster.wait_for_leader(FIRST);
     // The other leader writes different entries at the same indexes.
-    send_writes(&cluster, &answers, other, 10..14);
+    send_writes(&cluster, &responses, other, 10..14);
     cluster.settle();
     mark::reset();
     cluster.net.heal();
     cluster.converge(FIRST);
-    let outcomes = answers.all_once();
+    let outcomes = responses.all_once();
     assert_stale(&outcomes[..3]);
     assert!(outcomes[3..].iter().all(Result::is_ok));
     assert!(mark::hits("a proposal that another leader's entry replaced") > 0);
@@ -101,9 +101,9 @@ fn a_command_that_another_leader_replaces_is_stale_and_not_done() {
 
 #[test]
 fn a_command_behind_the_log_of_the_next_leader_is_answered_without_waiting_for_its_place() {
-    let (mut cluster, answers) = lonely_leader(quiet());
+    let (mut cluster, responses) = lonely_leader(quiet());
     for number in 0..9 {
-        send(&cluster, &answers, 1, number, write(number));
+        send(&cluster, &responses, 1, number, write(number));
         cluster.settle(); // each has an entry of its own
     }
     wait_for_another(&mut cluster);
@@ -111,7 +111,7 @@ fn a_command_behind_the_log_of_the_next_leader_is_answered_without_waiting_for_i
     cluster.net.heal();
     cluster.converge(FIRST);
     // The other leader's log is shorter. Only the first entry of its term replaces one of the nine entries.
-    assert_stale(&answers.all_once());
+    assert_stale(&responses.all_once());
     assert_eq!(mark::hits("a proposal that a later term has cut off"), 8);
 }
 
@@ -119,12 +119,12 @@ fn a_command_behind_the_log_of_the_next_leader_is_answered_without_waiting_for_i
 fn a_command_that_outlives_its_leader_is_done_once_and_told_so() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
-    let answers = Answers::default();
+    let responses = Answers::default();
     // The entry reaches the followers, but their responses do not reach the leader.
     cluster.net.lose(|message| {
         from_store(message) != 1 && kind(message) == Some(MessageType::MsgAppendResponse)
     });
-    send(&cluster, &answers, 1, 0, write(0));
+    send(&cluster, &responses, 1, 0, write(0));
     cluster.settle();
     cluster.net.heal();
     cluster.isolate(1);
@@ -132,7 +132,7 @@ fn a_command_that_outlives_its_leader_is_done_once_and_told_so() {
     cluster.net.heal();
     cluster.converge(FIRST);
     assert!(
-        matches!(answers.all_once()[..], [Ok(CommandResponse::Written)]),
+        matches!(responses.all_once()[..], [Ok(CommandResponse::Written)]),
         "it was this very entry"
     );
     assert_eq!(cluster.get("k0").as_deref(), Some("1"));
@@ -140,30 +140,30 @@ fn a_command_that_outlives_its_leader_is_done_once_and_told_so() {
 
 #[test]
 fn commands_of_a_peer_that_is_removed_are_answered() {
-    let (mut cluster, answers) = lonely_leader(quiet());
-    send_writes(&cluster, &answers, 1, 0..3);
-    send(&cluster, &answers, 1, 3, Command::Read);
+    let (mut cluster, responses) = lonely_leader(quiet());
+    send_writes(&cluster, &responses, 1, 0..3);
+    send(&cluster, &responses, 1, 3, Command::Read);
     cluster.settle();
     wait_for_another(&mut cluster);
     cluster.change(FIRST, RemoveNode, peer(1));
     cluster.net.heal();
     cluster.tick_until("it is gone", |cluster| cluster.is_buried(1, FIRST));
-    let outcomes = answers.all_once();
+    let outcomes = responses.all_once();
     assert_stale(&outcomes[..3]);
     assert!(
         matches!(outcomes[3], Err(RegionError::NotLeader { .. } | RegionError::NotFound { .. })),
         "a read is certainly not done: {:?}",
         outcomes[3]
     );
-    send(&cluster, &answers, 1, 9, write(9));
+    send(&cluster, &responses, 1, 9, write(9));
     cluster.settle();
-    assert!(matches!(answers.all_once()[..], [Err(RegionError::NotFound { region: 1 })]));
+    assert!(matches!(responses.all_once()[..], [Err(RegionError::NotFound { region: 1 })]));
 }
 
 #[test]
 fn commands_that_a_snapshot_covers_are_answered_as_unknown() {
-    let (mut cluster, answers) = lonely_leader(short_logs());
-    send(&cluster, &answers, 1, 0, write(0));
+    let (mut cluster, responses) = lonely_leader(short_logs());
+    send(&cluster, &responses, 1, 0, write(0));
     cluster.settle();
     wait_for_another(&mut cluster);
     for key in ["b", "c", "d", "e", "f", "g", "h"] {
@@ -173,17 +173,17 @@ fn commands_that_a_snapshot_covers_are_answered_as_unknown() {
     cluster.net.heal();
     cluster.converge(FIRST);
     assert!(cluster.status(1, FIRST).unwrap().first_index > 8, "by a snapshot");
-    assert!(matches!(answers.all_once()[..], [Err(RegionError::StaleCommand)]));
+    assert!(matches!(responses.all_once()[..], [Err(RegionError::StaleCommand)]));
 }
 
 #[test]
 fn a_store_that_stops_or_crashes_answers_everybody() {
     for crashes in [false, true] {
-        let (mut cluster, answers) = lonely_leader(quiet());
-        send_writes(&cluster, &answers, 1, 0..3);
-        send(&cluster, &answers, 1, 3, Command::Read);
+        let (mut cluster, responses) = lonely_leader(quiet());
+        send_writes(&cluster, &responses, 1, 0..3);
+        send(&cluster, &responses, 1, 3, Command::Read);
         cluster.settle();
-        send(&cluster, &answers, 1, 4, write(4)); // still in the inbox
+        send(&cluster, &responses, 1, 4, write(4)); // still in the inbox
         let router = cluster.process(1).unwrap().router.clone();
         let header = cluster.header(1, FIRST);
         if crashes {
@@ -191,9 +191,9 @@ fn a_store_that_stops_or_crashes_answers_everybody() {
         } else {
             cluster.at(1).process = None;
         }
-        assert_stale(&answers.all_once());
-        router.command(header, write(5), answers.reply(5));
-        let [Err(error)] = &answers.all_once()[..] else { panic!("one rejection") };
+        assert_stale(&responses.all_once());
+        router.command(header, write(5), responses.reply(5));
+        let [Err(error)] = &responses.all_once()[..] else { panic!("one rejection") };
         assert!(
             matches!(error, RegionError::Busy(_) | RegionError::NotFound { .. }),
             "the region is not here: {error}"
@@ -203,12 +203,12 @@ fn a_store_that_stops_or_crashes_answers_everybody() {
 
 #[test]
 fn a_read_that_waits_is_rejected_when_the_leader_changes() {
-    let (mut cluster, answers) = lonely_leader(quiet());
-    send(&cluster, &answers, 1, 0, Command::Read);
+    let (mut cluster, responses) = lonely_leader(quiet());
+    send(&cluster, &responses, 1, 0, Command::Read);
     cluster.tick_until("it has noticed", |cluster| {
         cluster.status(1, FIRST).unwrap().soft_state.role != raft::StateRole::Leader
     });
-    assert!(matches!(answers.all_once()[..], [Err(RegionError::NotLeader { .. })]));
+    assert!(matches!(responses.all_once()[..], [Err(RegionError::NotLeader { .. })]));
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn a_disk_that_fails_stops_the_store_which_says_why() {
         let mut cluster = Cluster::three();
         cluster.lead(FIRST, 1);
         cluster.put("before", "1");
-        let answers = Answers::default();
+        let responses = Answers::default();
         let machine = cluster.at(1);
         match arm {
             0 => machine.kv.faults.fail_write_after(0),
@@ -226,16 +226,16 @@ fn a_disk_that_fails_stops_the_store_which_says_why() {
             _ => machine.raft_disk.faults.fail_sync_after(0),
         }
         // A write, and a split, because only the split syncs the kv engine.
-        send(&cluster, &answers, 1, 0, write(0));
+        send(&cluster, &responses, 1, 0, write(0));
         cluster.settle();
         let (new_region, new_peers) = (RegionId::new(2), vec![21, 22, 23]);
         let split = Admin::Split { key: "m".into(), new_region, new_peers };
-        send(&cluster, &answers, 1, 1, Command::Admin(split));
+        send(&cluster, &responses, 1, 1, Command::Admin(split));
         cluster.settle();
         let why = cluster.machines[&1].stopped.clone().expect(what);
         assert!(why.contains("told to fail"), "{what}: {why}");
         cluster.at(1).process = None;
-        let outcomes = answers.all_once();
+        let outcomes = responses.all_once();
         let was_done = matches!(outcomes[0], Ok(CommandResponse::Written));
         for outcome in &outcomes[usize::from(was_done)..] {
             assert!(matches!(outcome, Err(RegionError::StaleCommand)), "{what}: {outcome:?}");

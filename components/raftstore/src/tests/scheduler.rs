@@ -21,7 +21,7 @@ struct State {
     stores: BTreeMap<u64, Store>,
     regions: BTreeMap<u64, Region>,
     heartbeats: Vec<RegionHeartbeat>,
-    /// The answer to the next bootstrap request is lost, although the scheduler executes it.
+    /// The response to the next bootstrap request is lost, although the scheduler executes it.
     loses_answer: bool,
 }
 
@@ -39,7 +39,7 @@ impl TestScheduler {
 
     fn reached(&self) -> Result<MutexGuard<'_, State>, SchedulerError> {
         let state = self.state();
-        if state.is_down { Err(SchedulerError("no answer".into())) } else { Ok(state) }
+        if state.is_down { Err(SchedulerError("no response".into())) } else { Ok(state) }
     }
 
     pub(crate) fn set_down(&self, is_down: bool) {
@@ -89,7 +89,7 @@ impl SchedulerClient for TestScheduler {
         state.bootstrapped = Some(region.clone());
         state.regions.insert(region.id, region.clone());
         if std::mem::take(&mut state.loses_answer) {
-            return Err(SchedulerError("the answer was lost".into()));
+            return Err(SchedulerError("the response was lost".into()));
         }
         Ok(true)
     }

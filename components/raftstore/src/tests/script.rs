@@ -14,7 +14,7 @@
 //! | `put a=1 at=2`, `get a at=2 term=5` | sends a command to one store, which may reject it |
 //! | `split m as=2`, `split m as=2 region=1` | splits a region; the peers of the right part are 21, 22, ... |
 //! | `add 3`, `add 33 store=3`, `remove 3`, `transfer 2` | changes the members or the leader of a region |
-//! | `... once` | sends such a command once, and shows the answer |
+//! | `... once` | sends such a command once, and shows the response |
 //! | `scheduler off` | lets the scheduler fail, until it is `on` |
 //! | `isolate 3`, `cut 1 2`, `lose snapshot to=3`, `heal` | controls the network; the names of messages are those of Raft |
 //! | `crash 3`, `start 3`, `spoil 3` | controls the process of a store; damages received snapshot files |
@@ -164,15 +164,15 @@ fn ask(cluster: &mut Cluster, name: &str, args: &mut ArgumentConsumer<'_>) -> Ou
     let at = at.parse()?;
     let header = Header { term, ..cluster.header(at, region) };
     Ok(match cluster.ask(at, header, command) {
-        Some(answer) => shown(answer, &key),
-        None => "no answer yet".into(),
+        Some(response) => shown(response, &key),
+        None => "no response yet".into(),
     })
 }
 
-fn shown(answer: Result<CommandResponse, RegionError>, key: &str) -> String {
+fn shown(response: Result<CommandResponse, RegionError>, key: &str) -> String {
     let value =
         |value: Option<String>| value.map_or("nothing".into(), |value| format!("{value:?}"));
-    match answer {
+    match response {
         Ok(CommandResponse::Read(view)) => value(get_from(&view, key)),
         Ok(CommandResponse::Written) => String::new(),
         Ok(CommandResponse::Admin(done)) => format!("{done:?}"),
@@ -204,7 +204,7 @@ fn change(cluster: &mut Cluster, name: &str, args: &mut ArgumentConsumer<'_>) ->
         return Ok(match cluster.admin(leader, region, admin) {
             Some(Ok(_)) => String::new(),
             Some(Err(error)) => error.to_string(),
-            None => "no answer yet".into(),
+            None => "no response yet".into(),
         });
     }
     match admin {

@@ -50,7 +50,7 @@ pub struct ApplyWorker {
     context: ApplyContext,
     /// Regions with changes in the batch.
     touched: Vec<RegionId>,
-    /// The clients that get their answers after the next write.
+    /// The clients that get their responses after the next write.
     waiting: Vec<(Vec<Reply<CommandResult>>, Answer)>,
     /// Some of these clients have read through the log.
     has_reads: bool,
@@ -62,7 +62,7 @@ pub struct ApplyWorker {
     unfinished: Vec<ApplyTask>,
 }
 
-/// The answer that clients get after the next write.
+/// The response that clients get after the next write.
 enum Answer {
     Result(CommandResult),
     /// A snapshot of the region, taken after the write.
@@ -285,7 +285,7 @@ impl ApplyWorker {
             }
         }
         let written = self.meters.written();
-        // The report comes before the answers: when a client has its answer, the peer must know the result.
+        // The report comes before the responses: when a client has its response, the peer must know the result.
         self.report(Completion::Applied(reports));
         self.answer_all()?;
         self.meters.answered(written);
@@ -293,11 +293,11 @@ impl ApplyWorker {
     }
 
     fn answer_all(&mut self) -> Result<()> {
-        assert!(self.context.batch.is_empty(), "A4: the write comes before the answers");
+        assert!(self.context.batch.is_empty(), "A4: the write comes before the responses");
         let snapshot = self.has_reads.then(|| self.kv.snapshot()).transpose()?;
         self.has_reads = false;
-        for (replies, answer) in self.waiting.drain(..) {
-            let result = match answer {
+        for (replies, response) in self.waiting.drain(..) {
+            let result = match response {
                 Answer::Result(result) => result,
                 Answer::Snapshot { region, term } => {
                     let snapshot = snapshot.clone().expect("it is taken if a client reads");

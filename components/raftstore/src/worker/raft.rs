@@ -795,7 +795,7 @@ impl RaftWorker {
         self.dirty.insert(id);
     }
 
-    /// Handles the scheduler's answer to a peer without a leader.
+    /// Handles the scheduler's response to a peer without a leader.
     fn on_membership(&mut self, id: RegionId, current: Option<Region>) {
         let (Some(peer), Some(current)) = (self.peers.get(&id), current) else { return };
         if current.region_id() != id {

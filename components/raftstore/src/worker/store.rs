@@ -105,7 +105,7 @@ impl RaftWorker {
     /// Tells a peer that it was removed.
     pub(super) fn send_tombstone(&mut self, envelope: &RaftMessage, epoch: RegionEpoch) {
         debug!(self.context.log, "telling a peer that it was removed"; "region" => envelope.region_id);
-        let answer = RaftMessage {
+        let response = RaftMessage {
             region_id: envelope.region_id,
             from_peer: envelope.to_peer,
             to_peer: envelope.from_peer,
@@ -113,7 +113,7 @@ impl RaftWorker {
             is_tombstone: true,
             ..RaftMessage::default()
         };
-        self.send_now(answer);
+        self.send_now(response);
     }
 
     /// Whether Raft may see a snapshot: its files are on this store, the snapshot contains this peer, and no

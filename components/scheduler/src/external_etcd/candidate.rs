@@ -135,11 +135,11 @@ impl<E: Etcd> Candidate<E> {
     async fn renew(&self, session: &mut Session) -> Answer<()> {
         let sent = self.now();
         let request = LeaseKeepAliveRequest { id: session.lease };
-        let answer = self.client.etcd.renew(request).await?;
-        if answer.ttl <= 0 {
+        let response = self.client.etcd.renew(request).await?;
+        if response.ttl <= 0 {
             return Err(Status::not_found("the lease has ended"));
         }
-        (session.renewed, session.ends) = (sent, sent + granted(answer.ttl, self.ttl));
+        (session.renewed, session.ends) = (sent, sent + granted(response.ttl, self.ttl));
         if session.is_leader {
             self.state.membership.become_leader(Lease::Until(session.ends));
         }

@@ -63,9 +63,9 @@ impl Etcd for GrpcEtcd {
     }
 
     async fn renew(&self, request: LeaseKeepAliveRequest) -> Answer<LeaseKeepAliveResponse> {
-        let answers = self.leases().lease_keep_alive(once(request)).await?;
+        let responses = self.leases().lease_keep_alive(once(request)).await?;
         // A stream that ends without a response counts as an expired lease.
-        Ok(answers.into_inner().message().await?.unwrap_or_default())
+        Ok(responses.into_inner().message().await?.unwrap_or_default())
     }
 
     async fn revoke(&self, request: LeaseRevokeRequest) -> Answer<()> {

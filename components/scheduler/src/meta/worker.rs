@@ -96,7 +96,7 @@ pub struct KeySpaceWorker {
     rng: Rng,
     failure: Arc<Failure>,
     /// The responses that wait for the disk.
-    answers: Vec<Deferred>,
+    responses: Vec<Deferred>,
     /// The last revision that was sent to watchers.
     notified: i64,
     /// The next id of a watcher, by stream.
@@ -129,7 +129,7 @@ impl KeySpaceWorker {
             clock,
             rng,
             failure,
-            answers: Vec::new(),
+            responses: Vec::new(),
             notified,
             next_ids: BTreeMap::new(),
             progress: Vec::new(),
@@ -163,7 +163,7 @@ impl KeySpaceWorker {
         reply: Reply<Outcome<T>>,
         outcome: Result<T, MetaError>,
     ) {
-        self.answers.push(Box::new(move |written| {
+        self.responses.push(Box::new(move |written| {
             reply.answer(Outcome(written.and(outcome)));
         }));
     }
@@ -382,7 +382,7 @@ impl Runner for KeySpaceWorker {
     /// E2: writes first, and then answers.
     fn flush(&mut self) {
         let written = self.write();
-        for answer in self.answers.drain(..) {
+        for response in self.responses.drain(..) {
             answer(written.clone());
         }
         if written.is_ok() {

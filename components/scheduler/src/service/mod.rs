@@ -33,10 +33,10 @@ pub type ResponseStream<T> = ReceiverStream<Message<T>>;
 
 /// Sends a task to a worker and waits for the reply. Returns `None` if the worker's queue is full.
 pub async fn ask<T, A: Abandoned>(tasks: &Tasks<T>, task: impl FnOnce(Reply<A>) -> T) -> Option<A> {
-    let (reply, answer) = Reply::new();
+    let (reply, response) = Reply::new();
     // A rejected task drops its reply, which would then count as abandoned. The caller has a more precise error.
     tasks.try_send(task(reply)).ok()?;
-    Some(answer.await)
+    Some(response.await)
 }
 
 /// Sends a task to the recorder and waits for the result.

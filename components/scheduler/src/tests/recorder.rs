@@ -71,9 +71,9 @@ impl Fixture {
     }
 
     fn ask<T>(&mut self, task: impl FnOnce(Reply<Done<T>>) -> Task) -> Result<T, Error> {
-        let (reply, mut answer) = Reply::new();
+        let (reply, mut response) = Reply::new();
         self.recorder.run(task(reply));
-        answer.try_take().expect("the recorder answers at once").0
+        response.try_take().expect("the recorder answers at once").0
     }
 }
 

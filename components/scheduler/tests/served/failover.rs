@@ -45,9 +45,9 @@ async fn timestamp(all: &[&Fixture]) -> Option<u64> {
         let request = TsoRequest { header: fixture.header(), count: 10 };
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         sender.send(request).await.unwrap();
-        let Ok(answers) = client.tso(crate::fixture::Requests(receiver)).await else { continue };
-        if let Ok(Some(answer)) = answers.into_inner().message().await {
-            return Some(compose(answer.timestamp.unwrap()));
+        let Ok(responses) = client.tso(crate::fixture::Requests(receiver)).await else { continue };
+        if let Ok(Some(response)) = responses.into_inner().message().await {
+            return Some(compose(response.timestamp.unwrap()));
         }
     }
     None

@@ -163,8 +163,9 @@ impl Fixture {
     /// Opens a stream for region heartbeats and commands.
     pub(crate) async fn heartbeats(&mut self) -> Heartbeats {
         let (sender, receiver) = mpsc::channel(16);
-        let answers = self.client.region_heartbeat(Requests(receiver)).await.unwrap().into_inner();
-        Heartbeats { header: self.header(), sender, answers }
+        let responses =
+            self.client.region_heartbeat(Requests(receiver)).await.unwrap().into_inner();
+        Heartbeats { header: self.header(), sender, responses }
     }
 
     /// Sends `count` requests for `each` timestamps, and returns the timestamps as numbers.
@@ -174,14 +175,14 @@ impl Fixture {
         each: u32,
     ) -> Result<Vec<u64>, tonic::Status> {
         let (sender, receiver) = mpsc::channel(16);
-        let mut answers = self.client.tso(Requests(receiver)).await?.into_inner();
+        let mut responses = self.client.tso(Requests(receiver)).await?.into_inner();
         let mut given = Vec::new();
         for _ in 0..count {
             let request = TsoRequest { header: self.header(), count: each };
             sender.send(request).await.expect("it listens");
-            let answer = answers.message().await?.expect("one answer per request");
-            assert_eq!(answer.count, each);
-            given.push(scheduler::tso::compose(answer.timestamp.unwrap()));
+            let response = responses.message().await?.expect("one answer per request");
+            assert_eq!(response.count, each);
+            given.push(scheduler::tso::compose(response.timestamp.unwrap()));
         }
         Ok(given)
     }
@@ -190,7 +191,7 @@ impl Fixture {
 pub(crate) struct Heartbeats {
     header: Option<RequestHeader>,
     pub(crate) sender: mpsc::Sender<RegionHeartbeatRequest>,
-    pub(crate) answers: tonic::Streaming<proto::schedulerpb::RegionHeartbeatResponse>,
+    pub(crate) responses: tonic::Streaming<proto::schedulerpb::RegionHeartbeatResponse>,
 }
 
 impl Heartbeats {
@@ -251,11 +252,11 @@ where
 {
     let mut last = None;
     for _ in 0..2000 {
-        let answer = ask().await;
-        if fits(&answer) {
-            return answer;
+        let response = ask().await;
+        if fits(&response) {
+            return response;
         }
-        last = Some(answer);
+        last = Some(response);
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     panic!("it never came to fit: {last:?}");

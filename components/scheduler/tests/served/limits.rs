@@ -26,19 +26,19 @@ type Answers = JoinSet<Result<Response<PutResponse>, Status>>;
 
 /// Sends puts at the same time.
 fn puts(fixture: &Fixture, count: usize, value: &str) -> Answers {
-    let mut answers = JoinSet::new();
+    let mut responses = JoinSet::new();
     for number in 0..count {
         let (mut kv, request) = (fixture.kv(), put(&format!("k{number}"), value));
-        answers.spawn(async move { kv.put(request).await });
+        responses.spawn(async move { kv.put(request).await });
     }
-    answers
+    responses
 }
 
 /// Returns the message of the next response, which must be a rejection.
-async fn rejected(answers: &mut Answers) -> String {
-    let next = tokio::time::timeout(Duration::from_secs(20), answers.join_next()).await;
-    let answer = next.expect("in time").expect("there is one").expect("no call panics");
-    let status = answer.expect_err("the disk stands still, so nothing else is answered");
+async fn rejected(responses: &mut Answers) -> String {
+    let next = tokio::time::timeout(Duration::from_secs(20), responses.join_next()).await;
+    let response = next.expect("in time").expect("there is one").expect("no call panics");
+    let status = response.expect_err("the disk stands still, so nothing else is answered");
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
     status.message().to_owned()
 }
@@ -47,11 +47,11 @@ async fn rejected(answers: &mut Answers) -> String {
 async fn a_call_beyond_the_limit_is_rejected_and_timestamps_continue() {
     let mut fixture = limited(Limits { calls: 2, ..Limits::default() }).await;
     fixture.faults.stall();
-    let mut answers = puts(&fixture, 3, "v");
-    assert_eq!(rejected(&mut answers).await, "too many calls are in progress; try again");
+    let mut responses = puts(&fixture, 3, "v");
+    assert_eq!(rejected(&mut responses).await, "too many calls are in progress; try again");
     assert_eq!(fixture.timestamps(3, 1).await.unwrap().len(), 3);
     fixture.faults.resume();
-    let left = answers.join_all().await;
+    let left = responses.join_all().await;
     assert!(left.len() == 2 && left.iter().all(Result::is_ok), "{left:?}");
     fixture.kv().put(put("k", "v")).await.expect("there is room again");
 }
@@ -61,13 +61,13 @@ async fn requests_take_no_more_memory_than_they_may() {
     let fixture = limited(Limits { bytes: ByteSize::mib(10), ..Limits::default() }).await;
     fixture.faults.stall();
     // Seven requests fit.
-    let mut answers = puts(&fixture, 10, &"x".repeat(1_400_000));
+    let mut responses = puts(&fixture, 10, &"x".repeat(1_400_000));
     for _ in 0..3 {
-        let text = rejected(&mut answers).await;
+        let text = rejected(&mut responses).await;
         assert_eq!(text, "too many bytes of requests are in progress; try again");
     }
     fixture.faults.resume();
-    let left = answers.join_all().await;
+    let left = responses.join_all().await;
     assert!(left.iter().any(Result::is_ok), "{left:?}");
     fixture.kv().put(put("k", &"x".repeat(1_400_000))).await.expect("there is room again");
 }

@@ -17,12 +17,12 @@ async fn a_new_cluster_has_three_replicas_within_five_seconds() {
     stream.report(known.clone()).await;
     for id in [2, 3] {
         fixture.put_store(store(id)).await.unwrap();
-        let early = tokio::time::timeout(Duration::from_millis(500), stream.answers.message());
+        let early = tokio::time::timeout(Duration::from_millis(500), stream.responses.message());
         assert!(early.await.is_err(), "a store that may not even run gets no peer");
         let stats = Some(StoreStats { store_id: id, ..StoreStats::default() });
         let request = StoreHeartbeatRequest { header: fixture.header(), stats };
         fixture.client.store_heartbeat(request).await.unwrap();
-        let next = tokio::time::timeout(Duration::from_secs(5), stream.answers.message());
+        let next = tokio::time::timeout(Duration::from_secs(5), stream.responses.message());
         let command = next.await.expect("in time").unwrap().unwrap();
         let peer = command.change_peer.unwrap().peer.unwrap();
         assert_eq!(peer.store_id, id);

@@ -64,8 +64,8 @@ async fn scattering_fails_only_where_a_repetition_helps() {
     for (regions_id, expected) in cases {
         let request =
             ScatterRegionRequest { header: fixture.header(), regions_id, ..Default::default() };
-        let answer = pd(&fixture).scatter_region(request).await.map_err(|status| status.code());
-        assert_eq!(answer.map(|answer| answer.into_inner().finished_percentage), expected);
+        let response = pd(&fixture).scatter_region(request).await.map_err(|status| status.code());
+        assert_eq!(response.map(|response| response.into_inner().finished_percentage), expected);
     }
 }
 

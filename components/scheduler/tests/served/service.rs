@@ -117,7 +117,7 @@ async fn project3c_concurrent_handle_region() {
             // The region has one of three replicas, so its leader receives a command to add a peer.
             // While the lesson is unsolved, no command comes.
             let timeout = Duration::from_secs(30);
-            let command = tokio::time::timeout(timeout, first.answers.message()).await;
+            let command = tokio::time::timeout(timeout, first.responses.message()).await;
             let command = command.expect("the scheduler sends a command").unwrap().unwrap();
             assert!(command.change_peer.is_some(), "{command:?}");
         }
@@ -135,8 +135,8 @@ async fn project3c_concurrent_handle_region() {
             }
             drop(stream.sender);
             let mut rejected = Vec::new();
-            while let Ok(Some(answer)) = stream.answers.message().await {
-                rejected.extend(answer.header.and_then(|header| header.error));
+            while let Ok(Some(response)) = stream.responses.message().await {
+                rejected.extend(response.header.and_then(|header| header.error));
             }
             rejected
         }));
@@ -422,12 +422,12 @@ async fn invalid_requests_are_rejected_and_others_continue() {
     ];
     for region in bad {
         stream.report(region.clone()).await;
-        let answer = stream.answers.message().await.unwrap().unwrap();
-        let error = answer.header.unwrap().error.expect("it is rejected");
-        assert_eq!(answer.region_id, region.id, "{error:?}");
+        let response = stream.responses.message().await.unwrap().unwrap();
+        let error = response.header.unwrap().error.expect("it is rejected");
+        assert_eq!(response.region_id, region.id, "{error:?}");
     }
     stream.report(region(60, &[60], &[61], &[77])).await;
-    let ended = stream.answers.message().await.unwrap_err();
+    let ended = stream.responses.message().await.unwrap_err();
     assert_eq!(ended.message(), "invalid store ID 77, not found");
     let request = ScanRegionsRequest { header, ..ScanRegionsRequest::default() };
     let found = fixture.client.scan_regions(request).await.unwrap().into_inner();

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use coprocessor::{Interrupt, Options, answer};
+use coprocessor::{Interrupt, Options, response};
 use proto::coprocessor::{Request, Response};
 use server_common::limiter::Permit;
 use storage::RegionError;

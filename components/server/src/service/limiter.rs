@@ -102,7 +102,8 @@ mod tests {
                 }
                 let permit = request.extensions().get::<Arc<Permit>>();
                 let has_permit = permit.is_some_and(|permit| permit.acquire_slot());
-                let mut response = http::Response::new(Body::new(Full::<Bytes>::from("an answer")));
+                let mut response =
+                    http::Response::new(Body::new(Full::<Bytes>::from("a response")));
                 response.extensions_mut().insert((has_permit, length));
                 Ok(response)
             })

@@ -204,7 +204,7 @@ impl Service {
         call: C,
         permit: &Permit,
     ) -> Result<C::Response, Status> {
-        const TOO_MANY_BYTES: &str = "too many bytes of answers wait for clients";
+        const TOO_MANY_BYTES: &str = "too many bytes of responses wait for clients";
         if C::EFFECT == Effect::Read && !permit.has_room() {
             return Ok(C::busy(TOO_MANY_BYTES));
         }

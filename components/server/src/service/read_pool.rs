@@ -81,14 +81,14 @@ impl Service {
         permit: &Permit,
     ) -> Result<C::Response, CallError> {
         let (service, memory) = (self.clone(), permit.for_memory());
-        let (reply, answer) = tokio::sync::oneshot::channel();
+        let (reply, response) = tokio::sync::oneshot::channel();
         let work = Box::pin(async move {
             let result = call.handle(&service, &memory).await;
             // The client may have disconnected.
             drop(reply.send((result, memory)));
         });
         self.read_pool.run(work).await.map_err(|error| thread_panicked(&error))?;
-        let (result, memory) = answer.await.expect("the work has ended");
+        let (result, memory) = response.await.expect("the work has ended");
         permit.take_over(&memory);
         result
     }

@@ -13,7 +13,7 @@ use crate::txn::prewrite::REJECTION_BYTES_MAX;
 use crate::txn::{Prewrite, Scan, ScanLocks};
 use crate::{Error, KeyError, RegionError, RequestContext, Result};
 
-/// The conflicts of so many rows fit into the answer to a prewrite.
+/// The conflicts of so many rows fit into the response to a prewrite.
 const ROWS: u8 = 60;
 
 /// Returns the numbers of rows that three reads found, or why they failed, and the conflicts of a prewrite.

@@ -207,7 +207,7 @@ fn pauses<T>(future: impl Future<Output = T>) -> (usize, T) {
     let mut pauses = 0;
     loop {
         match future.as_mut().poll(&mut context) {
-            Poll::Ready(answer) => return (pauses, answer),
+            Poll::Ready(response) => return (pauses, response),
             Poll::Pending => pauses += 1,
         }
     }

@@ -214,7 +214,8 @@ impl Builder {
     where
         C::Answer: std::fmt::Debug,
     {
-        let error = self.run(command).expect_err("the command must be rejected, but its answer is");
+        let error =
+            self.run(command).expect_err("the command must be rejected, but its response is");
         error.as_key_error().unwrap_or_else(|| panic!("{error}")).clone()
     }
 

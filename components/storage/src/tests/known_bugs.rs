@@ -56,8 +56,8 @@ impl Store {
 
     /// Writes keys in one phase, and returns the commit timestamp.
     fn commit(&self, start_ts: u64, names: &str) -> u64 {
-        let answer = self.send(puts(start_ts, names), one_phase());
-        let Prewritten::Committed { commit_ts } = answer else { panic!("{answer:?}") };
+        let response = self.send(puts(start_ts, names), one_phase());
+        let Prewritten::Committed { commit_ts } = response else { panic!("{response:?}") };
         commit_ts
     }
 
@@ -103,8 +103,8 @@ fn lock(start_ts: u64) -> AcquireLocks {
 }
 
 #[track_caller]
-fn assert_conflict(answer: &Prewritten, key: &str) {
-    let Prewritten::Rejected(errors) = answer else { panic!("{answer:?}") };
+fn assert_conflict(response: &Prewritten, key: &str) {
+    let Prewritten::Rejected(errors) = response else { panic!("{response:?}") };
     assert!(matches!(&errors[..], [KeyError::Conflict(found)] if found.key == key), "{errors:?}");
 }
 

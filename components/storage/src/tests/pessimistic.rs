@@ -79,8 +79,8 @@ fn a_lock_writes_nothing_and_stops_only_writers() {
     assert_eq!(wait(store.kv.read(&context, Get { key: K, version: 30 })).unwrap().unwrap(), "v");
     assert!(matches!(store.rejected(acquire(30, 30)), KeyError::Held(_)));
     let options = PrewriteOptions { locking: Locking::Optimistic, ..PrewriteOptions::default() };
-    let answer = wait(store.kv.prewrite(&context, prewrite(30), options)).unwrap();
-    assert_eq!(answer, Prewritten::Rejected(vec![store.rejected(acquire(30, 30))]));
+    let response = wait(store.kv.prewrite(&context, prewrite(30), options)).unwrap();
+    assert_eq!(response, Prewritten::Rejected(vec![store.rejected(acquire(30, 30))]));
     assert_eq!((prewrite_locked(&store, TS_MAX), held(&store)), (None, 0));
     assert!(matches!(store.rejected(acquire(30, 30)), KeyError::Locked(_)));
 }
@@ -230,8 +230,8 @@ fn a_status_is_final_only_with_a_record() {
     assert_eq!(store.storage.writes(), 2);
     for (store, first) in [(store, TxnStatus::NeverSeen), (locked(), TxnStatus::Expired)] {
         for expected in [first, TxnStatus::RolledBack] {
-            let answer = store.run(status(EXPIRY, true, false)).unwrap();
-            assert_eq!((answer, held(&store)), (FullStatus::Decided(expected), 0));
+            let response = store.run(status(EXPIRY, true, false)).unwrap();
+            assert_eq!((response, held(&store)), (FullStatus::Decided(expected), 0));
         }
     }
 }

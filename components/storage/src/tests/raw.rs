@@ -51,13 +51,13 @@ impl Wrapper for Register {
     }
 
     fn write<'a>(&'a self, _context: &'a Context, changes: Changes) -> Pending<'a, ()> {
-        let (reply, answer) = Reply::new();
+        let (reply, response) = Reply::new();
         if [Stamp::NONE, *self.stamp.lock().unwrap()].contains(&changes.stamp) {
             self.in_flight.lock().unwrap().push((changes, reply));
         } else {
             reply.answer(Fate(Err(RegionError::Busy("the region has changed").into())));
         }
-        Box::pin(async { answer.await.0 })
+        Box::pin(async { response.await.0 })
     }
 }
 

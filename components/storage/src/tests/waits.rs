@@ -34,8 +34,8 @@ impl Request<'_> {
         let waker = Waker::from(Arc::clone(&self.bell));
         let mut context = task::Context::from_waker(&waker);
         while self.bell.0.swap(false, Ordering::SeqCst) {
-            if let Poll::Ready(answer) = self.future.as_mut().poll(&mut context) {
-                return Some(answer);
+            if let Poll::Ready(response) = self.future.as_mut().poll(&mut context) {
+                return Some(response);
             }
         }
         None

@@ -76,11 +76,11 @@ impl Command for CheckStatus {
             }
             Some((_, commit_ts)) => Ok(Outcome::unchanged(TxnStatus::Committed { commit_ts })),
             None => {
-                let answer = self.status_without_record(view);
-                if !matches!(answer, TxnStatus::Alive { .. }) {
+                let response = self.status_without_record(view);
+                if !matches!(response, TxnStatus::Alive { .. }) {
                     put_rollback(&mut txn, key)?;
                 }
-                Ok(Outcome { writes: txn.into_writes(), answer })
+                Ok(Outcome { writes: txn.into_writes(), response })
             }
         }
     }
@@ -110,6 +110,6 @@ impl CheckStatus {
             return Ok(Outcome::unchanged(TxnStatus::Alive { ttl: lock.ttl.max(1) }));
         }
         rollback_lock(&mut txn, &self.primary, lock)?;
-        Ok(Outcome { writes: txn.into_writes(), answer: TxnStatus::Expired })
+        Ok(Outcome { writes: txn.into_writes(), response: TxnStatus::Expired })
     }
 }

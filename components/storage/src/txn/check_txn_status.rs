@@ -51,8 +51,8 @@ impl Command for CheckTxnStatus {
         if let Some(status) = self.undecided(view)? {
             return Ok(Outcome::unchanged(status));
         }
-        let Outcome { writes, answer } = self.check.execute(view).await?;
-        Ok(Outcome { writes, answer: FullStatus::Decided(answer) })
+        let Outcome { writes, response } = self.check.execute(view).await?;
+        Ok(Outcome { writes, response: FullStatus::Decided(response) })
     }
 
     fn unlocks(&self, status: &FullStatus) -> Option<u64> {

@@ -62,7 +62,7 @@ impl Command for Commit {
                 Some(_) | None => {}
             }
         }
-        Ok(Outcome { writes: txn.into_writes(), answer: () })
+        Ok(Outcome { writes: txn.into_writes(), response: () })
     }
 }
 

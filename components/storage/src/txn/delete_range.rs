@@ -88,7 +88,7 @@ impl DeleteRange {
             // With this empty range, the region also counts a write that deletes only single versions.
             deletes.batch.delete_range(Cf::Write, start.clone(), start);
         }
-        Ok(Outcome { writes: deletes.batch, answer: next })
+        Ok(Outcome { writes: deletes.batch, response: next })
     }
 
     /// Returns the record at the cursor if it is to be deleted.

@@ -149,7 +149,7 @@ pub struct FullScan {
     pub scan: Scan,
     /// The first user key that is not read. In reverse direction, the last one that is read. Empty means no end.
     pub end: Bytes,
-    /// Whether the values in the answer are empty.
+    /// Whether the values in the response are empty.
     pub keys_only: bool,
     /// The locks that do not stop the read.
     pub known: KnownLocks,

@@ -26,7 +26,7 @@
 //!
 //! If a client checks the status of a transaction after its records were deleted, it gets the
 //! answer that the transaction was rolled back. This may be wrong, but it has no effect: a client
-//! uses the answer only for locks of this transaction, and after step 1 there are none.
+//! uses the response only for locks of this transaction, and after step 1 there are none.
 //!
 //! A `Pass` reads each record once, and deletes by ordinary writes in pages. It may stop after any
 //! page. It needs no latches, because no command makes garbage visible again.

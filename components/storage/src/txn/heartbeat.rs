@@ -39,7 +39,7 @@ impl Command for Heartbeat {
                 return Ok(Outcome::unchanged(lock.ttl));
             }
             txn.put_lock(key, &Lock { ttl: self.ttl, ..lock });
-            return Ok(Outcome { writes: txn.into_writes(), answer: self.ttl });
+            return Ok(Outcome { writes: txn.into_writes(), response: self.ttl });
         }
         let Some(lock) = view.locks.get(view.reader, key).filter(|lock| lock.start_ts == start_ts)
         else {

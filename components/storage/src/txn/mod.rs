@@ -154,7 +154,7 @@ pub trait Command: Send + Sync {
     fn keys(&self) -> Vec<Bytes>;
 
     /// Returns the start timestamp of the transaction whose pessimistic locks on these keys end with this response.
-    fn unlocks(&self, _answer: &Self::Answer) -> Option<u64> {
+    fn unlocks(&self, _response: &Self::Answer) -> Option<u64> {
         None
     }
 
@@ -179,7 +179,7 @@ pub trait Paged: Send {
     fn find(&mut self, view: &View<'_>) -> Result<Self::Page>;
 
     /// Receives the result of the page.
-    fn done(&mut self, answer: <Self::Page as Command>::Answer);
+    fn done(&mut self, response: <Self::Page as Command>::Answer);
 
     /// Returns whether there are no more pages.
     fn is_finished(&self) -> bool;
@@ -191,12 +191,12 @@ pub struct Outcome<T> {
     /// The changes, which are written atomically. They may be empty.
     pub writes: WriteBatch,
     /// The response after the changes are written.
-    pub answer: T,
+    pub response: T,
 }
 
 impl<T> Outcome<T> {
     /// Creates a result without changes.
-    pub fn unchanged(answer: T) -> Self {
-        Outcome { writes: WriteBatch::new(), answer }
+    pub fn unchanged(response: T) -> Self {
+        Outcome { writes: WriteBatch::new(), response }
     }
 }

@@ -104,7 +104,7 @@ impl Command for FullPrewrite<'_> {
             match self.commit_ts().await {
                 Ok(commit_ts) => {
                     let writes = self.commit(view, commit_ts).await;
-                    return Ok(Outcome { writes, answer: Prewritten::Committed { commit_ts } });
+                    return Ok(Outcome { writes, response: Prewritten::Committed { commit_ts } });
                 }
                 Err(error) if self.options.max_commit_ts == 0 => return Err(error),
                 Err(_) => {
@@ -112,11 +112,11 @@ impl Command for FullPrewrite<'_> {
                 }
             }
         }
-        Ok(Outcome { writes: self.prewrite.lock(view, &free).await?, answer: Prewritten::Locked })
+        Ok(Outcome { writes: self.prewrite.lock(view, &free).await?, response: Prewritten::Locked })
     }
 
-    fn unlocks(&self, answer: &Prewritten) -> Option<u64> {
-        (!matches!(answer, Prewritten::Rejected(_))).then_some(self.prewrite.start_ts)
+    fn unlocks(&self, response: &Prewritten) -> Option<u64> {
+        (!matches!(response, Prewritten::Rejected(_))).then_some(self.prewrite.start_ts)
     }
 }
 

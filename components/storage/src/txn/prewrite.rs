@@ -118,7 +118,7 @@ impl Command for Prewrite {
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<Vec<KeyError>>> {
         Ok(match self.check_keys(view, &Locking::Course).await? {
             Checked::Free(free) => {
-                Outcome { writes: self.lock(view, &free).await?, answer: vec![] }
+                Outcome { writes: self.lock(view, &free).await?, response: vec![] }
             }
             Checked::Committed(_) => Outcome::unchanged(vec![]),
             Checked::Rejected(rejected) => Outcome::unchanged(rejected),

@@ -87,7 +87,7 @@ impl Paged for ResolveLock {
         Ok(ResolvePage { keys, outcomes })
     }
 
-    fn done(&mut self, _answer: ()) {}
+    fn done(&mut self, _response: ()) {}
 
     fn is_finished(&self) -> bool {
         self.next.is_none() && self.keys.is_empty()
@@ -121,7 +121,7 @@ impl Command for ResolvePage {
             }
             writes.append(self.resolve(view, key)?);
         }
-        Ok(Outcome { writes, answer: () })
+        Ok(Outcome { writes, response: () })
     }
 }
 

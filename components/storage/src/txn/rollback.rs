@@ -53,7 +53,7 @@ impl Command for Rollback {
         self.keys.clone()
     }
 
-    fn unlocks(&self, _answer: &()) -> Option<u64> {
+    fn unlocks(&self, _response: &()) -> Option<u64> {
         Some(self.start_ts)
     }
 
@@ -76,7 +76,7 @@ impl Command for Rollback {
                 None => put_rollback(&mut txn, key)?,
             }
         }
-        Ok(Outcome { writes: txn.into_writes(), answer: () })
+        Ok(Outcome { writes: txn.into_writes(), response: () })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The commit of TiKV's protocol: it succeeds only if the transaction is committed afterwards.
 //!
 //! Unlike [`Commit`], it fails for a key that was never prewritten. It succeeds if the transaction is committed at
-//! another timestamp: a client may have missed the answer to its one-phase commit, and gone on in two phases. It then
+//! another timestamp: a client may have missed the response to its one-phase commit, and gone on in two phases. It then
 //! writes nothing.
 
 use std::collections::BTreeSet;

@@ -115,6 +115,6 @@ impl Command for Attempt<'_> {
         {
             self.ticket.enter(key, Some(holder))?;
         }
-        result.map(|Outcome { writes, answer }| Outcome { writes, answer: Some(answer) })
+        result.map(|Outcome { writes, response }| Outcome { writes, response: Some(response) })
     }
 }

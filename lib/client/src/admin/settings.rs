@@ -37,8 +37,8 @@ impl Admin {
     ) -> Result<T, Failure> {
         let (config, url) = (&self.requests.config, url(address)?);
         let channel = dial(&url, config).await?;
-        let answer = timeout(config.store_attempt, ask(SettingsClient::new(channel))).await;
-        let answer = answer.map_err(|_| Failure::from_timeout(config.store_attempt))?;
-        Ok(answer.map_err(|status| Failure::from_status(&status))?.into_inner())
+        let response = timeout(config.store_attempt, ask(SettingsClient::new(channel))).await;
+        let response = response.map_err(|_| Failure::from_timeout(config.store_attempt))?;
+        Ok(response.map_err(|status| Failure::from_status(&status))?.into_inner())
     }
 }

@@ -17,7 +17,7 @@ use super::{HasHeader, RegionAndLeader, SchedulerClient};
 use crate::error::{Cause, Error, Result};
 use crate::timestamp::Timestamp;
 
-macro_rules! answers {
+macro_rules! responses {
     ($($response:ty),+ $(,)?) => {
         $(impl HasHeader for $response {
             fn header(&self) -> Option<&ResponseHeader> {
@@ -27,7 +27,7 @@ macro_rules! answers {
     };
 }
 
-answers! {
+responses! {
     AllocIdResponse, AskSplitResponse, BootstrapResponse, GetAllStoresResponse,
     GetClusterConfigResponse, GetGcSafePointResponse, GetMembersResponse, GetOperatorResponse,
     GetRegionResponse, GetStoreResponse, IsBootstrappedResponse, PutClusterConfigResponse,
@@ -49,18 +49,19 @@ macro_rules! call {
 impl SchedulerClient {
     /// Returns the schedulers and their leader.
     pub async fn members(&self) -> Result<(Vec<Member>, Option<Member>)> {
-        let answer = call!(self, "list the schedulers", get_members, GetMembersRequest {}).await?;
-        Ok((answer.members, answer.leader))
+        let response =
+            call!(self, "list the schedulers", get_members, GetMembersRequest {}).await?;
+        Ok((response.members, response.leader))
     }
 
     /// Returns a new id, which is unique in the cluster.
     pub async fn alloc_id(&self) -> Result<u64> {
         const NAME: &str = "allocate an id";
-        let answer = call!(self, NAME, alloc_id, AllocIdRequest {}).await?;
-        if answer.id == 0 {
+        let response = call!(self, NAME, alloc_id, AllocIdRequest {}).await?;
+        if response.id == 0 {
             return Err(malformed(NAME, "the id is zero"));
         }
-        Ok(answer.id)
+        Ok(response.id)
     }
 
     /// Returns whether the cluster is bootstrapped.
@@ -148,7 +149,7 @@ impl SchedulerClient {
     pub async fn store(&self, id: u64) -> Result<Option<Store>> {
         let asked = call!(self, "look up a store", get_store, GetStoreRequest { store_id: id });
         match asked.await {
-            Ok(answer) => Ok(answer.store),
+            Ok(response) => Ok(response.store),
             Err(error) if is_not_found(&error) => Ok(None),
             Err(error) => Err(error),
         }
@@ -224,11 +225,11 @@ impl SchedulerClient {
             scan_regions,
             ScanRegionsRequest { start_key: start.clone(), end_key: end.clone(), limit: limit }
         );
-        let answer = asked.await?;
-        if answer.regions.len() != answer.leaders.len() {
+        let response = asked.await?;
+        if response.regions.len() != response.leaders.len() {
             return Err(malformed("list regions", "there are not as many leaders as regions"));
         }
-        let pairs = answer.regions.into_iter().zip(answer.leaders);
+        let pairs = response.regions.into_iter().zip(response.leaders);
         let pair = |(region, leader): (Region, metapb::Peer)| RegionAndLeader {
             region,
             leader: Some(leader).filter(|leader| leader.id != 0),
@@ -240,11 +241,11 @@ impl SchedulerClient {
     pub async fn ask_split(&self, region: &Region) -> Result<(u64, Vec<u64>)> {
         const NAME: &str = "ask for the ids of a split";
         let asked = call!(self, NAME, ask_split, AskSplitRequest { region: Some(region.clone()) });
-        let answer = asked.await?;
-        if answer.new_region_id == 0 || answer.new_peer_ids.len() != region.peers.len() {
+        let response = asked.await?;
+        if response.new_region_id == 0 || response.new_peer_ids.len() != region.peers.len() {
             return Err(malformed(NAME, "there is not one id for each"));
         }
-        Ok((answer.new_region_id, answer.new_peer_ids))
+        Ok((response.new_region_id, response.new_peer_ids))
     }
 
     /// Moves the peers of a region to other stores.
@@ -266,15 +267,15 @@ impl SchedulerClient {
             GetOperatorRequest { region_id: region }
         );
         match asked.await {
-            Ok(answer) => Ok(Some(answer)),
+            Ok(response) => Ok(Some(response)),
             Err(error) if is_not_found(&error) => Ok(None),
             Err(error) => Err(error),
         }
     }
 }
 
-fn found(answer: Result<GetRegionResponse>) -> Result<Option<RegionAndLeader>> {
-    let GetRegionResponse { region, leader, .. } = answer?;
+fn found(response: Result<GetRegionResponse>) -> Result<Option<RegionAndLeader>> {
+    let GetRegionResponse { region, leader, .. } = response?;
     let leader = leader.filter(|leader| leader.id != 0);
     Ok(region.map(|region| RegionAndLeader { region, leader }))
 }

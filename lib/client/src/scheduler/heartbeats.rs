@@ -111,8 +111,8 @@ impl<H: FnMut(Result<RegionHeartbeatResponse>) + Send> Task<H> {
         let (sender, receiver) = mpsc::channel(STREAM_MAX);
         let mut stub = leader.stub.clone();
         let opened = stub.region_heartbeat(ReceiverStream::new(receiver));
-        let mut answers = match timeout(self.members.config().scheduler_attempt, opened).await {
-            Ok(Ok(answers)) => answers.into_inner(),
+        let mut responses = match timeout(self.members.config().scheduler_attempt, opened).await {
+            Ok(Ok(responses)) => responses.into_inner(),
             Ok(Err(status)) => return broken(describe(&status)),
             Err(_) => return broken("no stream in time".to_owned()),
         };
@@ -120,10 +120,10 @@ impl<H: FnMut(Result<RegionHeartbeatResponse>) + Send> Task<H> {
             // A heartbeat leaves the queue only when the stream has room for it.
             let next = async { (sender.reserve().await, self.queue.recv().await) };
             tokio::select! {
-                answer = answers.message() => match answer {
-                    Ok(Some(answer)) => {
+                response = responses.message() => match response {
+                    Ok(Some(response)) => {
                         self.backoff.reset();
-                        (self.handler)(Ok(answer));
+                        (self.handler)(Ok(response));
                     }
                     Ok(None) => return broken("the stream has ended".to_owned()),
                     Err(status) => return broken(describe(&status)),

@@ -133,13 +133,13 @@ impl Members {
             dial(member, &self.config).await.map_err(|error| unknown(error.to_string()))?;
         let mut stub = Stub::new(channel.clone());
         let asked = stub.get_members(GetMembersRequest::default());
-        let answer = timeout(self.config.scheduler_attempt, asked).await;
-        let answer = answer.map_err(|_| unknown("no answer in time".to_owned()))?;
-        let answer = answer.map_err(|status| unknown(describe(&status)))?.into_inner();
-        let header = Some(RequestHeader { cluster_id: self.check_cluster(member, &answer)? });
-        *self.advertised.lock() = addresses(&answer);
+        let response = timeout(self.config.scheduler_attempt, asked).await;
+        let response = response.map_err(|_| unknown("no response in time".to_owned()))?;
+        let response = response.map_err(|status| unknown(describe(&status)))?.into_inner();
+        let header = Some(RequestHeader { cluster_id: self.check_cluster(member, &response)? });
+        *self.advertised.lock() = addresses(&response);
 
-        let leader = answer.leader.ok_or_else(|| unknown("it knows no leader".to_owned()))?;
+        let leader = response.leader.ok_or_else(|| unknown("it knows no leader".to_owned()))?;
         let mut rejected = "the leader has no address".to_owned();
         for address in leader.client_urls.iter().take(MEMBERS_MAX) {
             let connected = match url(address) {
@@ -164,10 +164,10 @@ impl Members {
     fn check_cluster(
         &self,
         member: &str,
-        answer: &GetMembersResponse,
+        response: &GetMembersResponse,
     ) -> Result<u64, AttemptError> {
-        let Some(header) = &answer.header else {
-            let reason = "its answer has no header".to_owned();
+        let Some(header) = &response.header else {
+            let reason = "its response has no header".to_owned();
             return Err(AttemptError::Again(member.to_owned(), reason));
         };
         let ours = *self.cluster.get_or_init(|| header.cluster_id);
@@ -181,8 +181,8 @@ impl Members {
 }
 
 /// Returns the addresses that the members report.
-fn addresses(answer: &GetMembersResponse) -> Vec<String> {
-    let addresses = answer.members.iter().flat_map(|member| &member.client_urls);
+fn addresses(response: &GetMembersResponse) -> Vec<String> {
+    let addresses = response.members.iter().flat_map(|member| &member.client_urls);
     let mut urls: Vec<String> =
         addresses.take(MEMBERS_MAX).filter_map(|address| url(address).ok()).collect();
     urls.dedup();

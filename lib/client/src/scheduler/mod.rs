@@ -173,7 +173,7 @@ impl SchedulerClient {
         let all = async {
             while attempts.count() < config.attempts_max {
                 match self.attempt(&send).await {
-                    Ok(answer) => return Ok(answer),
+                    Ok(response) => return Ok(response),
                     Err(AttemptError::Final(cause)) => return Err(cause),
                     Err(AttemptError::Again(target, reason)) => attempts.add(target, reason),
                 }
@@ -205,7 +205,7 @@ impl SchedulerClient {
                     Some(cause) => return Err(AttemptError::Final(cause)),
                     None => describe(&status),
                 },
-                Err(_) => "no answer in time".to_owned(),
+                Err(_) => "no response in time".to_owned(),
             };
         self.members.forget(&leader).await;
         Err(AttemptError::Again(leader.url, reason))

@@ -47,7 +47,7 @@ impl SchedulerClient {
             return Ok(None);
         }
         match self.list_stores(id).await {
-            Ok(answer) => Ok(answer.stores.into_iter().next()),
+            Ok(response) => Ok(response.stores.into_iter().next()),
             Err(error) if matches!(error.cause(), Cause::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
         }

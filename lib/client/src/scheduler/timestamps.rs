@@ -49,7 +49,7 @@ impl Timestamps {
     /// Starts the task that gets the timestamps.
     pub(crate) fn start(members: Arc<Members>, rng: Rng) -> Self {
         let (callers, queue) = mpsc::channel(BATCH_MAX);
-        let nothing = ("the scheduler".to_owned(), "no answer".to_owned());
+        let nothing = ("the scheduler".to_owned(), "no response".to_owned());
         let last_error = Arc::new(Mutex::new(nothing));
         let task = Task {
             members,
@@ -193,7 +193,7 @@ impl Stream {
         let response = self.responses.message().await?;
         let response = response.ok_or_else(|| Status::unavailable("the stream has ended"))?;
         last_of(&response, count)
-            .ok_or_else(|| Status::internal(format!("{response:?} is no answer to {count}")))
+            .ok_or_else(|| Status::internal(format!("{response:?} is no response to {count}")))
     }
 }
 

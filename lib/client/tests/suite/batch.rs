@@ -129,6 +129,6 @@ async fn a_timeout_leaves_the_outcome_unknown() {
     world.fault("raw_put", Fault::Silence);
     let error = client.raw().put("k", "v").await.unwrap_err();
     assert_eq!(*error.cause(), Cause::Undetermined, "{error}");
-    assert!(error.to_string().contains("no answer within 1s"), "{error}");
+    assert!(error.to_string().contains("no response within 1s"), "{error}");
     client.raw().put("k", "w").await.unwrap();
 }

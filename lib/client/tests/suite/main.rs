@@ -53,11 +53,11 @@ where
 {
     let mut last = None;
     for _ in 0..1000 {
-        let answer = ask().await;
-        if fits(&answer) {
-            return answer;
+        let response = ask().await;
+        if fits(&response) {
+            return response;
         }
-        last = Some(answer);
+        last = Some(response);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     panic!("it never came to fit: {last:?}");

@@ -131,8 +131,8 @@ async fn a_broken_network_only_delays_calls_and_streams() {
     assert!(client.bootstrap(&store(1)).await.unwrap());
     let broken = Arc::new(Mutex::new(0));
     let count = Arc::clone(&broken);
-    let heartbeats = client.region_heartbeats(move |answer| {
-        *count.lock().unwrap() += u32::from(answer.is_err());
+    let heartbeats = client.region_heartbeats(move |response| {
+        *count.lock().unwrap() += u32::from(response.is_err());
     });
     heartbeats.report(report(region(2, "", ""))).unwrap();
     let first = client.timestamp().await.unwrap();

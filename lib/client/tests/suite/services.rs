@@ -89,7 +89,7 @@ macro_rules! arms {
                             return Err(Status::invalid_argument("too large"));
                         }
                         if loses_answer {
-                            return Err(Status::unavailable("the answer was lost"));
+                            return Err(Status::unavailable("the response was lost"));
                         }
                     }
                 }
@@ -225,8 +225,8 @@ macro_rules! absent {
                     while let Ok(Some(request)) = requests.message().await {
                         let count = request.count;
                         let timestamp = Some(world.timestamps(count));
-                        let answer = pd::TsoResponse { header: HEADER, count, timestamp };
-                        if sender.send(Ok(answer)).await.is_err() {
+                        let response = pd::TsoResponse { header: HEADER, count, timestamp };
+                        if sender.send(Ok(response)).await.is_err() {
                             return;
                         }
                     }

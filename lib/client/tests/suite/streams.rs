@@ -120,7 +120,7 @@ pub(crate) fn open(
     if service.world.state().has_no_streams {
         return None;
     }
-    let (answers, receiver) = mpsc::channel(64);
-    tokio::spawn(talk(Arc::new(service.clone()), requests, answers));
+    let (responses, receiver) = mpsc::channel(64);
+    tokio::spawn(talk(Arc::new(service.clone()), requests, responses));
     Some(ReceiverStream::new(receiver))
 }

@@ -119,8 +119,8 @@ async fn an_undetermined_transaction_is_not_repeated_and_a_read_reveals_its_outc
             commit_version: late.get(),
             ..CommitRequest::default()
         };
-        let answer = world.state().model.kv_commit(&commit);
-        assert_eq!(answer.error.is_none(), is_done);
+        let response = world.state().model.kv_commit(&commit);
+        assert_eq!(response.error.is_none(), is_done);
         assert_eq!(client.begin().await.unwrap().get("visits").await.unwrap(), seen);
     }
 }

@@ -1,14 +1,14 @@
 //! Reads and writes of each region in the last hour.
 //!
 //! ```text
-//!   calls of the regions since each store started ──every 10 s──► what is new since the last answer ──► the present slot
+//!   calls of the regions since each store started ──every 10 s──► what is new since the last response ──► the present slot
 //! ```
 //!
 //! - The leader of a region counts the region's calls. When the leader changes, the next store goes on with its own count,
 //!   so the calls of all stores are added up.
-//! - A region that is new in an answer began at zero, as the right part of a split does. This is not certain if the answer
-//!   before left regions out; then the region counts from its next answer on.
-//! - A store that does not answer adds nothing. Its next answer counts as an average since its last one.
+//! - A region that is new in a response began at zero, as the right part of a split does. This is not certain if the response
+//!   before left regions out; then the region counts from its next response on.
+//! - A store that does not answer adds nothing. Its next response counts as an average since its last one.
 //! - The memory is limited: [`SLOTS_MAX`] slots with at most [`RANGES_MAX`] ranges, whose keys are cut at [`KEY_MAX`] bytes.
 //!   These are 8 MB at most, and a few kilobytes in a small cluster.
 
@@ -37,7 +37,7 @@ const KEY_MAX: usize = 64;
 pub(super) struct Heat {
     /// In the order of time. A slot is missing if no store answered.
     slots: Vec<Slot>,
-    /// The last answer of each store.
+    /// The last response of each store.
     last: BTreeMap<u64, Answer>,
     version: u64,
 }
@@ -65,11 +65,11 @@ pub(super) struct Range {
     pub(super) writes: f64,
 }
 
-/// The answer of a store.
+/// The response of a store.
 struct Answer {
     at: Instant,
     regions: BTreeMap<u64, Calls>,
-    /// Whether all regions with calls are in the answer.
+    /// Whether all regions with calls are in the response.
     is_complete: bool,
 }
 
@@ -104,7 +104,7 @@ impl Calls {
 
     /// Returns the calls that only read, and those that wrote.
     fn reads_and_writes(self) -> [u64; 2] {
-        // The snapshot of a write may have been counted in the answer before.
+        // The snapshot of a write may have been counted in the response before.
         let reads = self.snapshots.saturating_sub(self.computed_writes);
         [reads, self.computed_writes.saturating_add(self.blind_writes)]
     }
@@ -116,7 +116,7 @@ impl Answer {
         Answer { at, regions, is_complete: response.regions_left_out == 0 }
     }
 
-    /// Returns the regions with new calls in the next answer, and their reads and writes per second since this one.
+    /// Returns the regions with new calls in the next response, and their reads and writes per second since this one.
     fn new_calls<'a>(
         &self,
         now: Instant,
@@ -159,7 +159,7 @@ impl Slot {
         regions
     }
 
-    /// Adds the answer of a store: the regions with new calls, and their reads and writes per second.
+    /// Adds the response of a store: the regions with new calls, and their reads and writes per second.
     fn add<'a>(&mut self, store: u64, new: impl Iterator<Item = (&'a RegionLoad, [f64; 2])>) {
         *self.measurements.entry(store).or_default() += 1;
         for (load, [reads, writes]) in new {
@@ -179,16 +179,16 @@ impl Slot {
 }
 
 impl Heat {
-    /// Adds the answers of all stores of the cluster, and when each of them answered, if it did.
+    /// Adds the responses of all stores of the cluster, and when each of them answered, if it did.
     pub(super) fn add(
         &mut self,
         wall: Duration,
-        answers: &BTreeMap<u64, Option<(Instant, StoreLoadResponse)>>,
+        responses: &BTreeMap<u64, Option<(Instant, StoreLoadResponse)>>,
     ) {
-        self.last.retain(|store, _| answers.contains_key(store));
-        for (store, answer) in answers {
+        self.last.retain(|store, _| responses.contains_key(store));
+        for (store, answer) in responses {
             let Some((at, response)) = answer else { continue };
-            // The first answer of a store says nothing about the time in which it had these calls.
+            // The first response of a store says nothing about the time in which it had these calls.
             if let Some(before) = self.last.insert(*store, Answer::new(*at, response)) {
                 self.slot(wall).add(*store, before.new_calls(*at, response));
             }
@@ -254,7 +254,7 @@ pub(super) mod tests {
         StoreLoadResponse { regions, ..StoreLoadResponse::default() }
     }
 
-    /// Adds the answers of the stores 1, 2 and so on.
+    /// Adds the responses of the stores 1, 2 and so on.
     fn add_responses(heat: &mut Heat, second: u64, responses: Vec<Option<StoreLoadResponse>>) {
         let now = Duration::from_secs(second);
         let answer = |response: StoreLoadResponse| (Instant::from_start(now), response);
@@ -336,7 +336,7 @@ pub(super) mod tests {
         }
         assert!(heat.slots.is_empty(), "there is a gap");
         add(&mut heat, 90, &[Some(&[(2, ALL, [600, 0])])]);
-        assert_eq!(last(&heat), [(2, [10.0, 0.0])], "the mean of the time without answers");
+        assert_eq!(last(&heat), [(2, [10.0, 0.0])], "the mean of the time without responses");
         add(&mut heat, 100, &[]);
         assert!(heat.last.is_empty(), "a removed store is forgotten");
     }

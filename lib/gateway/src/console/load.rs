@@ -1,12 +1,12 @@
 //! Reads, writes and their latency in the last hour.
 //!
 //! ```text
-//!   calls since each store started ──every 10 s──► what is new since the last answer ──► a point of the charts
+//!   calls since each store started ──every 10 s──► what is new since the last response ──► a point of the charts
 //! ```
 //!
-//! - A store that does not answer adds nothing to a point. Its next answer counts as an average since its last one.
+//! - A store that does not answer adds nothing to a point. Its next response counts as an average since its last one.
 //! - If no store answers, the point has no numbers, and the charts have a gap.
-//! - The memory is limited: [`POINTS_MAX`] points, and the last answer of each store.
+//! - The memory is limited: [`POINTS_MAX`] points, and the last response of each store.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub(super) struct History {
     points: VecDeque<Point>,
     /// The number of the first point.
     first: u64,
-    /// The last answer of each store.
+    /// The last response of each store.
     last: BTreeMap<u64, (Instant, Calls)>,
     /// The load of each store that answered, during the last period.
     stores: BTreeMap<u64, Load>,
@@ -95,14 +95,18 @@ impl Calls {
 
 impl History {
     /// Adds a point. `answers` has all stores of the cluster, and when each of them answered, if it did.
-    pub(super) fn add(&mut self, wall: Duration, answers: BTreeMap<u64, Option<(Instant, Calls)>>) {
-        self.last.retain(|store, _| answers.contains_key(store));
+    pub(super) fn add(
+        &mut self,
+        wall: Duration,
+        responses: BTreeMap<u64, Option<(Instant, Calls)>>,
+    ) {
+        self.last.retain(|store, _| responses.contains_key(store));
         self.stores.clear();
         let is_first = self.last.is_empty();
         let (mut all, mut reads, mut writes) = (Calls::default(), 0.0, 0.0);
-        for (store, answer) in answers {
-            let Some((now, calls)) = answer else { continue };
-            // The first answer of a store says nothing about the time in which it made these calls.
+        for (store, response) in responses {
+            let Some((now, calls)) = response else { continue };
+            // The first response of a store says nothing about the time in which it made these calls.
             let Some((before, earlier)) = self.last.insert(store, (now, calls)) else { continue };
             let (new, passed) = (calls.since(&earlier), now.since(before));
             let load = new.load(per_second(&new.reads, passed), per_second(&new.writes, passed));
@@ -154,16 +158,16 @@ mod tests {
         [load.reads, load.writes]
     }
 
-    /// Adds the answers of stores: reads of up to 10 µs, and writes of up to 20 µs. Returns the rates of the last point.
-    fn add(history: &mut History, second: u64, answers: &[Option<[u64; 2]>]) -> Option<Rates> {
+    /// Adds the responses of stores: reads of up to 10 µs, and writes of up to 20 µs. Returns the rates of the last point.
+    fn add(history: &mut History, second: u64, responses: &[Option<[u64; 2]>]) -> Option<Rates> {
         let now = Instant::from_start(Duration::from_secs(second));
         let answer = |[reads, writes]: [u64; 2]| {
             let (reads, writes) = (vec![reads], vec![0, writes]);
             let response = StoreLoadResponse { reads, writes, ..StoreLoadResponse::default() };
             (now, response.into())
         };
-        let answers = answers.iter().map(|calls| calls.map(answer));
-        history.add(Duration::ZERO, (1..).zip(answers).collect());
+        let responses = responses.iter().map(|calls| calls.map(answer));
+        history.add(Duration::ZERO, (1..).zip(responses).collect());
         history.points.back()?.load.as_ref().map(rates)
     }
 
@@ -206,7 +210,7 @@ mod tests {
         assert_eq!(add(&mut history, 20, &[None, None]), None);
         assert_eq!((history.points.len(), rates_of_stores(&history)), (2, vec![]));
         let back = add(&mut history, 30, &[Some([300, 0]), Some([600, 0])]);
-        assert_eq!(back, Some([30.0, 0.0]), "the average of the time without answers");
+        assert_eq!(back, Some([30.0, 0.0]), "the average of the time without responses");
     }
 
     #[test]

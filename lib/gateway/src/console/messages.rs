@@ -27,9 +27,9 @@ enum Kind {
     Heartbeat,
     /// A message of an election.
     Vote,
-    /// An answer that says yes.
+    /// A response that says yes.
     Accepted,
-    /// An answer that says no.
+    /// A response that says no.
     Rejected,
 }
 

@@ -251,12 +251,12 @@ impl Observer {
     /// Finds out which stores respond, and which of these make progress.
     async fn check_stores(&mut self, cluster: &mut Cluster) {
         let admin = self.client.admin();
-        let answers =
+        let responses =
             cluster.stores.iter().map(|store| timeout(STORE_MAX, admin.responds(store.id)));
-        let answers = join_all(answers).await;
+        let responses = join_all(responses).await;
         let mut late = BTreeSet::new();
-        for (store, answer) in cluster.stores.iter_mut().zip(answers) {
-            match answer {
+        for (store, response) in cluster.stores.iter_mut().zip(responses) {
+            match response {
                 Ok(false) => store.state = StoreState::Stopped,
                 Err(_) if self.late.contains(&store.id) || store.state == StoreState::Unheard => {
                     store.state = StoreState::Silent;
@@ -264,7 +264,7 @@ impl Observer {
                 Ok(true) | Err(_) if store.state.is_absent() => store.state = StoreState::Up,
                 Ok(true) | Err(_) => {}
             }
-            if answer.is_err() {
+            if response.is_err() {
                 late.insert(store.id);
             }
         }
@@ -301,9 +301,9 @@ impl Sampler for Observer {
     }
 }
 
-/// Returns the answer of the scheduler, if it comes in time.
-async fn soon<T>(answer: impl Future<Output = Result<T>>) -> Option<T> {
-    timeout(SCHEDULER_MAX, answer).await.ok()?.ok()
+/// Returns the response of the scheduler, if it comes in time.
+async fn soon<T>(response: impl Future<Output = Result<T>>) -> Option<T> {
+    timeout(SCHEDULER_MAX, response).await.ok()?.ok()
 }
 
 /// Returns a store as the scheduler describes it, unless it has been removed.

@@ -52,18 +52,18 @@ async fn record(client: Client, history: Arc<Mutex<History>>, heat: SharedHeat) 
         if let Ok(Ok(found)) = timeout(SCHEDULER_MAX, scheduler.stores(false)).await {
             stores = found.iter().map(|store| store.id).collect();
         }
-        let answers = stores.iter().map(async |store| {
+        let responses = stores.iter().map(async |store| {
             let answer = timeout(STORE_MAX, admin.store_load(*store)).await.ok()?.ok()?;
             Some((SystemClock.now(), answer))
         });
-        let answers = join_all(answers).await;
-        let answers: BTreeMap<u64, _> = stores.iter().copied().zip(answers).collect();
+        let responses = join_all(responses).await;
+        let responses: BTreeMap<u64, _> = stores.iter().copied().zip(responses).collect();
         let wall = SystemClock.wall();
-        lock(&heat).add(wall, &answers);
+        lock(&heat).add(wall, &responses);
         let calls = |(store, answer): (u64, Option<(Instant, StoreLoadResponse)>)| {
             (store, answer.map(|(at, response)| (at, response.into())))
         };
-        lock(&history).add(wall, answers.into_iter().map(calls).collect());
+        lock(&history).add(wall, responses.into_iter().map(calls).collect());
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Doc {
     takes: &'static [Input],
     body: Option<Payload>,
     /// The status of a success, what it means, and what the response may contain.
-    answers: (u16, &'static str, &'static [Payload]),
+    responses: (u16, &'static str, &'static [Payload]),
 }
 
 /// Parameters that a handler reads, beside those in the path.
@@ -70,9 +70,9 @@ impl Doc {
         method: Method,
         id: &'static str,
         summary: &'static str,
-        answers: (u16, &'static str, &'static [Payload]),
+        responses: (u16, &'static str, &'static [Payload]),
     ) -> Self {
-        Doc { method, id, summary, takes: &[], body: None, answers }
+        Doc { method, id, summary, takes: &[], body: None, responses }
     }
 
     pub(super) fn list(id: &'static str, summary: &'static str, takes: &'static [Input]) -> Self {
@@ -167,7 +167,7 @@ pub(super) fn describe() -> String {
 }
 
 fn operation(path: &str, doc: &Doc) -> Operation {
-    let Doc { id, summary, takes, body, answers: (status, meaning, contents), .. } = *doc;
+    let Doc { id, summary, takes, body, responses: (status, meaning, contents), .. } = *doc;
     let of_path = [
         ("{id}", "id", "The id of a transaction.", text().pattern(Some("^[0-9a-f]{1,64}$"))),
         (

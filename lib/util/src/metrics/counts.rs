@@ -20,7 +20,7 @@ pub(super) const BUCKETS: usize = BOUNDED + 1;
 pub struct Counts(pub(super) [u64; BUCKETS]);
 
 impl Counts {
-    /// Returns the counts in an answer of another process. Missing ones are zero.
+    /// Returns the counts in a response of another process. Missing ones are zero.
     pub fn from_slice(numbers: &[u64]) -> Self {
         let mut counts = Counts::default();
         for (count, number) in counts.0.iter_mut().zip(numbers) {

@@ -28,8 +28,8 @@ impl<T: Abandoned + Send> Handover<T> {
         let giving = async move {
             let mut gathered = Vec::with_capacity(BATCH_MAX);
             while receiver.recv_many(&mut gathered, BATCH_MAX).await > 0 {
-                for (reply, answer) in gathered.drain(..) {
-                    reply.answer(answer);
+                for (reply, response) in gathered.drain(..) {
+                    reply.answer(response);
                 }
                 yield_once().await;
             }
@@ -39,17 +39,17 @@ impl<T: Abandoned + Send> Handover<T> {
 }
 
 impl<T: Abandoned> Handover<T> {
-    /// Creates a reply whose response goes through the queue, and the answer that the receiver
+    /// Creates a reply whose response goes through the queue, and the response that the receiver
     /// waits for.
     pub fn reply(&self) -> (Reply<T>, Answer<T>) {
         let (sender, receiver) = oneshot::channel();
         (Reply(Some(Receiver::Through(self.clone(), sender))), Answer(receiver))
     }
 
-    pub(super) fn pass(&self, reply: Reply<T>, answer: T) {
-        if let Err(rejected) = self.0.try_send((reply, answer)) {
-            let (reply, answer) = rejected.into_inner();
-            reply.answer(answer);
+    pub(super) fn pass(&self, reply: Reply<T>, response: T) {
+        if let Err(rejected) = self.0.try_send((reply, response)) {
+            let (reply, response) = rejected.into_inner();
+            reply.answer(response);
         }
     }
 }
@@ -91,12 +91,12 @@ mod tests {
     fn answers_that_are_handed_over_are_given_there_some_at_a_time() {
         let (handover, giving) = Handover::new(BATCH_MAX + 1);
         let mut giving = Box::pin(giving);
-        let (replies, mut answers): (Vec<_>, Vec<_>) =
+        let (replies, mut responses): (Vec<_>, Vec<_>) =
             (0..=BATCH_MAX).map(|_| handover.reply()).unzip();
         for reply in replies {
             reply.answer(Outcome::Done(1));
         }
-        let mut given = || answers.iter_mut().filter_map(Answer::try_take).count();
+        let mut given = || responses.iter_mut().filter_map(Answer::try_take).count();
         assert_eq!(given(), 0, "the thread that answers wakes no waiter");
         step(giving.as_mut());
         assert_eq!(given(), BATCH_MAX, "now they may run");
@@ -121,13 +121,13 @@ mod tests {
     #[test]
     fn a_dropped_reply_is_handed_over_as_abandoned() {
         let (handover, giving) = Handover::<Outcome>::new(1);
-        let (reply, mut answer) = handover.reply();
+        let (reply, mut response) = handover.reply();
         assert!(reply.is_awaited());
         drop(reply);
         step(Box::pin(giving).as_mut());
-        assert_eq!(answer.try_take(), Some(Outcome::Unknown));
-        let (reply, answer) = handover.reply();
-        drop(answer);
+        assert_eq!(response.try_take(), Some(Outcome::Unknown));
+        let (reply, response) = handover.reply();
+        drop(response);
         assert!(!reply.is_awaited());
     }
 }

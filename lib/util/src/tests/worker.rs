@@ -134,7 +134,7 @@ fn a_panic_rings_the_alarm_closes_the_queue_and_is_joined_as_an_error() {
     let (runner, reports) = Reporter::new();
     let (tasks, worker) = Worker::spawn("fragile", 8, &alarm, runner).expect("a thread");
     let (go, held) = bounded(0);
-    let (reply, answer) = Reply::new();
+    let (reply, response) = Reply::new();
     for task in [Task::Hold(held), Task::Panic, Task::Owe(reply)] {
         tasks.send(task).expect("the worker runs");
     }
@@ -143,7 +143,7 @@ fn a_panic_rings_the_alarm_closes_the_queue_and_is_joined_as_an_error() {
     assert_eq!(panicked.to_string(), "thread fragile panicked: the task was bad");
     assert_eq!(*rung.lock().expect("not poisoned"), [panicked.to_string()]);
 
-    assert_eq!(answer.wait(), Known::No, "what waited behind it is abandoned");
+    assert_eq!(response.wait(), Known::No, "what waited behind it is abandoned");
     let rejected = tasks.send(Task::Say("late")).expect_err("the worker has ended");
     assert!(matches!(rejected, Rejected::Closed(Task::Say("late"))), "{rejected}");
     assert!(reports.iter().all(|call| call != "stop"), "a broken runner is not asked to stop");
@@ -155,7 +155,7 @@ fn a_task_that_is_sent_while_the_worker_breaks_is_never_left_waiting() {
         let (runner, _reports) = Reporter::new();
         let (tasks, worker) =
             Worker::spawn("fragile", 1, &Alarm::ignored(), runner).expect("a thread");
-        let (reply, answer) = Reply::new();
+        let (reply, response) = Reply::new();
         let sender = Thread::spawn("sender", &Alarm::ignored(), {
             let tasks = tasks.clone();
             // The task is either rejected or dropped from the queue, depending on which thread is
@@ -167,7 +167,7 @@ fn a_task_that_is_sent_while_the_worker_breaks_is_never_left_waiting() {
         assert!(worker.join().is_err());
         assert_eq!(sender.expect("a thread").join(), Ok(()));
         // The `Tasks` still exist here, so the reply was not dropped with them.
-        let (Known::Yes | Known::No) = answer.wait();
+        let (Known::Yes | Known::No) = response.wait();
         assert!(tasks.is_empty());
     }
 }

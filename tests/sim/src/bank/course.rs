@@ -99,7 +99,7 @@ impl CourseClient {
                 },
             );
             match call.await? {
-                Ok(mut answers) => return answers.pop().map(|(_, value)| value),
+                Ok(mut responses) => return responses.pop().map(|(_, value)| value),
                 Err(KeyError::Locked(locked)) => self.resolve_lock(&locked).await,
                 Err(error) => {
                     self.rejected("a read", &error);
@@ -127,10 +127,10 @@ impl CourseClient {
                     async move { kv.run(&context, prewrite).await }
                 },
             );
-            let Some(Ok(answers)) = call.await else { return false };
-            self.environment.update_counts(|counts| counts.wide += u64::from(answers.len() > 1));
+            let Some(Ok(responses)) = call.await else { return false };
+            self.environment.update_counts(|counts| counts.wide += u64::from(responses.len() > 1));
             let rejected: Vec<KeyError> =
-                answers.into_iter().flat_map(|(_, rejected)| rejected).collect();
+                responses.into_iter().flat_map(|(_, rejected)| rejected).collect();
             if rejected.is_empty() {
                 return true;
             }
@@ -197,12 +197,12 @@ impl CourseClient {
             async move { kv.run(&context, commit).await }
         };
         let call = self.environment.request_at_most(attempts, mutations, Mutation::key, request);
-        let answer = call.await?.map(drop);
+        let response = call.await?.map(drop);
         let reported = self.environment.history.borrow().transactions[&start_ts].reported.clone();
-        if let (Err(error), Some(Outcome::Committed(_))) = (&answer, reported) {
+        if let (Err(error), Some(Outcome::Committed(_))) = (&response, reported) {
             self.rejected("a secondary key", error);
         }
-        Some(answer)
+        Some(response)
     }
 
     async fn roll_back(&self, mutations: &[Mutation]) {
@@ -234,7 +234,7 @@ impl CourseClient {
             },
         );
         match call.await? {
-            Ok(answers) => answers.into_iter().next().map(|(_, status)| status),
+            Ok(responses) => responses.into_iter().next().map(|(_, status)| status),
             Err(error) => {
                 self.report_violation(&format!("a status was rejected: {error}"));
                 None

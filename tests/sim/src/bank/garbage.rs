@@ -176,7 +176,7 @@ impl Environment {
         }
     }
 
-    /// Sends a request to the region of a key. Returns the answer, and the first key behind the region.
+    /// Sends a request to the region of a key. Returns the response, and the first key behind the region.
     async fn ask<R: Clone, T: 'static, F: Future<Output = storage::Result<T>> + 'static>(
         self: &Rc<Self>,
         key: Bytes,
@@ -186,12 +186,12 @@ impl Environment {
         let send = |kv, context: Context, _| {
             let region = self.scheduler.region_by_id(context.region_id.into());
             let region = region.filter(|region| region.region_epoch == context.region_epoch);
-            let answer = call(kv, context, request.clone());
-            async move { answer.await.map(|answer| (answer, region)) }
+            let response = call(kv, context, request.clone());
+            async move { response.await.map(|response| (response, region)) }
         };
-        let answers = self.request(&[key], |key| key, send).await?;
-        let (_, (answer, region)) = answers.expect("no key rejects these requests").pop()?;
-        Some((answer, codec::boundary::first_key(&region?.end_key).into()))
+        let responses = self.request(&[key], |key| key, send).await?;
+        let (_, (response, region)) = responses.expect("no key rejects these requests").pop()?;
+        Some((response, codec::boundary::first_key(&region?.end_key).into()))
     }
 
     /// Runs the collector of a store, which never ends by itself.

@@ -39,20 +39,21 @@ impl Link {
         &self,
         work: impl FnOnce(Rc<Environment>) -> F + Send + 'static,
     ) -> Answer<Response<T>> {
-        let (reply, answer) = Reply::new();
+        let (reply, response) = Reply::new();
         self.jobs.lock().push(Box::new(move |environment| {
             let work = work(Rc::clone(environment));
             environment.begin_request(async move { reply.answer(Response(work.await)) });
         }));
-        answer
+        response
     }
 
     async fn ask_scheduler<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Environment) -> T + Send + 'static,
     ) -> Result<T> {
-        let answer = self.ask(|environment| async move { environment.call_scheduler(call).await });
-        answer.await.0.ok_or_else(|| Error::unsent("reach the scheduler", Cause::Exhausted))
+        let response =
+            self.ask(|environment| async move { environment.call_scheduler(call).await });
+        response.await.0.ok_or_else(|| Error::unsent("reach the scheduler", Cause::Exhausted))
     }
 }
 
@@ -107,7 +108,7 @@ impl tinykv_client::Environment for Link {
         let request = request.into_batch().expect("all calls of transactions have this form");
         let answer = self.ask(move |environment| environment.call_store(store, request));
         let response =
-            answer.await.0.ok_or_else(|| Failure::NoResponse("no answer".to_owned()))??;
+            answer.await.0.ok_or_else(|| Failure::NoResponse("no response".to_owned()))??;
         if let AnyResponse::Failure(failure) = &response {
             return Err(Failure::from_batch(failure));
         }

@@ -77,9 +77,9 @@ impl Environment {
             return None;
         }
         self.think().await;
-        let answer = call(self);
+        let response = call(self);
         self.think().await;
-        Some(answer)
+        Some(response)
     }
 
     /// Sends a request for all `items`, one for each region, and repeats it after region errors.
@@ -111,7 +111,7 @@ impl Environment {
         T: 'static,
         F: Future<Output = Result<T>> + 'static,
     {
-        let (mut left, mut answers, mut attempts) = (items.to_vec(), Vec::new(), 0);
+        let (mut left, mut responses, mut attempts) = (items.to_vec(), Vec::new(), 0);
         while let Some(first) = left.first() {
             if let Some(target) = self.target(key_of(first)) {
                 let is_here = |item: &I| target.region.contains(&encode_user_key(key_of(item)));
@@ -125,7 +125,7 @@ impl Environment {
                 };
                 match response {
                     Some(Ok(answer)) => {
-                        answers.push((batch, answer));
+                        responses.push((batch, answer));
                         left = others;
                         continue;
                     }
@@ -142,7 +142,7 @@ impl Environment {
             }
             self.time.sleep(self.some_time(if attempts < 3 { 10 } else { 300 })).await;
         }
-        Some(Ok(answers))
+        Some(Ok(responses))
     }
 
     /// Sends a request and waits for the response. The request may be late, the store may cancel it at its deadline,

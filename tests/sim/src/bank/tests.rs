@@ -78,9 +78,9 @@ impl Bank {
         let (region, store) = (self.region(key).unwrap(), self.leader(key).unwrap());
         let peer = self.environment.scheduler.leader(region.region_id());
         let header = Header { region: region.region_id(), peer, epoch: region.epoch(), term: 0 };
-        let (reply, answer) = Reply::new();
+        let (reply, response) = Reply::new();
         self.simulation.world.command(store, header, Command::Admin(admin), reply);
-        let CommandResult(result) = self.wait(answer);
+        let CommandResult(result) = self.wait(response);
         result.unwrap();
     }
 

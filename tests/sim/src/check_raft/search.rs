@@ -101,7 +101,7 @@ pub fn search(
     // The first state has no origin, so the state with number n has the origin n - 1.
     let mut origins: Vec<Origin> = Vec::new();
     let mut level = vec![(0, first)];
-    let (mut steps, mut answers) = (Vec::new(), Vec::new());
+    let (mut steps, mut responses) = (Vec::new(), Vec::new());
     let mut depth = 0;
     while !level.is_empty() {
         let mut next_level = Vec::new();
@@ -117,7 +117,7 @@ pub fn search(
                     let Some(mut next) = next.filter(|next| !known.includes(next)) else {
                         return Ok(None);
                     };
-                    worlds.answer(&mut next, world, step.place, &mut answers)?;
+                    worlds.answer(&mut next, world, step.place, &mut responses)?;
                     Ok(Some(next))
                 });
                 match next {

@@ -6,9 +6,9 @@ use super::worlds::Worlds;
 
 impl Worlds {
     /// Returns the steps of `path` from `world` on, each with the new status of its machine and
-    /// with the answers of other nodes.
+    /// with the responses of other nodes.
     pub(crate) fn describe(&mut self, mut world: World, path: &[Step]) -> Vec<String> {
-        let (mut trace, mut answers) = (Vec::new(), Vec::new());
+        let (mut trace, mut responses) = (Vec::new(), Vec::new());
         for step in path {
             trace.push(self.describe_step(*step));
             // The last step has violated a property, so it leads to no state.
@@ -16,9 +16,9 @@ impl Worlds {
             let before = std::mem::replace(&mut world, next);
             let machine = world.situation.machines[usize::from(step.place)];
             trace.push(format!("    {}", self.machines.get(machine).node.status()));
-            let is_well = self.answer(&mut world, &before, step.place, &mut answers).is_ok();
+            let is_well = self.answer(&mut world, &before, step.place, &mut responses).is_ok();
             trace.extend(
-                answers
+                responses
                     .iter()
                     .map(|step| format!("  {}, and answers at once", self.describe_step(*step))),
             );

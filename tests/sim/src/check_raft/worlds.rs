@@ -158,7 +158,7 @@ impl Worlds {
         Ok((next != *world).then_some(next))
     }
 
-    /// Delivers all messages that only cause an answer and do not change their receiver. This
+    /// Delivers all messages that only cause a response and do not change their receiver. This
     /// prevents no other event, so the search need not try the states without it. The same was
     /// already done in `before`, from which `world` follows by an event at `place`. Records the
     /// steps.

@@ -99,7 +99,7 @@ impl World {
         durable::check_applied(id, self.machines[place].disk(), index)
     }
 
-    /// Removes pending reads of nodes without a leader, because they never receive an answer.
+    /// Removes pending reads of nodes without a leader, because they never receive a response.
     /// Clients would send such reads again with another id.
     pub(crate) fn drop_leaderless_reads(&mut self) {
         for machine in &mut self.machines {

@@ -230,7 +230,7 @@ impl World {
             }
         }
         if before.is_leader && !now.is_leader && self.params.reads == Reads::AtLeaders {
-            // The answer to a pending read could violate the lease of the next leader.
+            // The response to a pending read could violate the lease of the next leader.
             machine.pending_reads.clear();
             machine.confirmed.clear();
         }

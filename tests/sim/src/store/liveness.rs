@@ -31,7 +31,7 @@ impl Simulation {
             simulation.unfinished_scheduling()
         })?;
         self.is_quiet = true;
-        self.wait_until("an operation has no answer", |simulation| {
+        self.wait_until("an operation has no response", |simulation| {
             Ok(simulation.workload.oldest())
         })?;
         self.workload.begin_final_reads();

@@ -177,8 +177,8 @@ impl Simulation {
             let header =
                 Header { region: id, peer: Some(view.peer), epoch: view.region.epoch(), term: 0 };
             let answered = Arc::clone(&round.answered);
-            let reply = Reply::from_fn(move |answer: CommandResult| {
-                if answer.0.is_ok() {
+            let reply = Reply::from_fn(move |response: CommandResult| {
+                if response.0.is_ok() {
                     answered.lock().expect("no thread panics with the lock").insert(id.get());
                 }
             });

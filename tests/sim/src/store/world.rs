@@ -458,16 +458,16 @@ mod tests {
                 world.run_for(Duration::from_millis(100)).unwrap();
                 continue;
             };
-            let (reply, mut answer) = Reply::new();
+            let (reply, mut response) = Reply::new();
             world.command(store, header, command.clone(), reply);
             let limit = Duration::from_secs(1);
-            let answered = world.run_until(limit, |_| answer.try_take()).unwrap();
+            let answered = world.run_until(limit, |_| response.try_take()).unwrap();
             if let Some(CommandResult(Ok(done))) = answered {
                 return done;
             }
             world.run_for(Duration::from_millis(100)).unwrap();
         }
-        panic!("no answer to {command:?}");
+        panic!("no response to {command:?}");
     }
 
     #[test]

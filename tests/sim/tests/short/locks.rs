@@ -20,12 +20,12 @@ fn wait<T>(world: &mut World, request: impl Future<Output = T>) -> T {
     let mut request = pin!(request);
     for _ in 0..1000 {
         let mut context = TaskContext::from_waker(Waker::noop());
-        if let Poll::Ready(answer) = request.as_mut().poll(&mut context) {
-            return answer;
+        if let Poll::Ready(response) = request.as_mut().poll(&mut context) {
+            return response;
         }
         world.run_for(Duration::from_millis(100)).unwrap();
     }
-    panic!("no answer");
+    panic!("no response");
 }
 
 /// Returns the region of a user key and the access to its leader, as soon as there is one.
@@ -64,10 +64,10 @@ fn split(world: &mut World, user_key: &[u8]) {
     let (id, epoch) = (region.region_id(), region.epoch());
     let header = Header { region: id, peer: Some(leader), epoch, term: 0 };
     let key = Bytes::from(encode_user_key(user_key));
-    let (reply, answer) = Reply::new();
+    let (reply, response) = Reply::new();
     let command = Command::Admin(Admin::Split { key, new_region, new_peers });
     world.command(leader.store_id, header, command, reply);
-    let CommandResult(done) = wait(world, answer);
+    let CommandResult(done) = wait(world, response);
     done.unwrap();
     let limit = Duration::from_mins(1);
     let is_led = |world: &mut World| {

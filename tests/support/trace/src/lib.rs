@@ -28,7 +28,7 @@ const TERMS: u64 = 16;
 pub enum Kind {
     /// A tick, or a step of a thread. The page hides these at first.
     Work,
-    /// A request, an answer, or a line of a log.
+    /// A request, a response, or a line of a log.
     Note,
     /// A fault or its repair.
     Fault,

@@ -193,9 +193,9 @@ impl Plan {
     async fn hold(&mut self, lease: Duration) -> Result<()> {
         let oldest = self.oldest();
         let hold = Hold::of_run(&self.client, self.run, oldest);
-        let answer = hold.set(lease).await;
+        let response = hold.set(lease).await;
         self.renewal = hold.renew(lease);
-        let safe_point = match answer {
+        let safe_point = match response {
             Ok(safe_point) if safe_point <= oldest => return Ok(()),
             Ok(safe_point) => safe_point,
             // There may be too many holds. Stores refuse to read what is gone.

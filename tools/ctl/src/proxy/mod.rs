@@ -1,7 +1,7 @@
 //! Lets the programs of one machine use an encrypted cluster without TLS.
 //!
 //! TinySQL, for example, supports neither TLS nor certificates. It learns the addresses of schedulers and stores from
-//! the scheduler's answers. So the proxy replaces the addresses in these answers by its own:
+//! the scheduler's responses. So the proxy replaces the addresses in these responses by its own:
 //!
 //! ```text
 //!   program ── plain, port 2379 ───► calls, one by one ──── TLS ──► the leader of the schedulers
@@ -76,7 +76,7 @@ async fn serve(
     Server::builder().serve_with_incoming(serve, incoming.for_etcdctl()).await
 }
 
-/// Forwards a call to the scheduler, and replaces the addresses in its answer.
+/// Forwards a call to the scheduler, and replaces the addresses in its response.
 async fn forward(
     mut call: Request<Body>,
     scheduler: &SchedulerClient,

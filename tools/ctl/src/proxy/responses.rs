@@ -1,6 +1,6 @@
-//! Replaces the addresses in the scheduler's answers.
+//! Replaces the addresses in the scheduler's responses.
 //!
-//! Only the answers in [`rewriter`] are decoded. A test compares this table with all messages in `proto`.
+//! Only the responses in [`rewriter`] are decoded. A test compares this table with all messages in `proto`.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -20,7 +20,7 @@ use tonic::body::Body;
 
 use super::tunnels::Tunnels;
 
-/// The limit of gRPC for an answer, unless a program sets another one.
+/// The limit of gRPC for a response, unless a program sets another one.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// What precedes a message: whether it is compressed, and its length.
@@ -50,33 +50,33 @@ impl Endpoints {
 /// Replaces the addresses in an encoded answer.
 pub(crate) type Rewriter = fn(&[u8], &Endpoints) -> io::Result<Vec<u8>>;
 
-/// Returns the rewriter for the answers to a call. Returns `None` if they contain no addresses.
+/// Returns the rewriter for the responses to a call. Returns `None` if they contain no addresses.
 pub(crate) fn rewriter(path: &str) -> Option<Rewriter> {
     let rewriter: Rewriter = match path {
-        "/schedulerpb.Scheduler/GetMembers" | "/pdpb.PD/GetMembers" => |answer, endpoints| {
-            change(answer, |GetMembersResponse { members, leader, etcd_leader, .. }| {
+        "/schedulerpb.Scheduler/GetMembers" | "/pdpb.PD/GetMembers" => |response, endpoints| {
+            change(response, |GetMembersResponse { members, leader, etcd_leader, .. }| {
                 for member in members.iter_mut().chain(leader).chain(etcd_leader) {
                     member.client_urls = endpoints.urls();
                 }
                 Ok(())
             })
         },
-        "/etcdserverpb.Cluster/MemberList" => |answer, endpoints| {
-            change(answer, |MemberListResponse { members, .. }| {
+        "/etcdserverpb.Cluster/MemberList" => |response, endpoints| {
+            change(response, |MemberListResponse { members, .. }| {
                 for member in members {
                     member.client_urls = endpoints.urls();
                 }
                 Ok(())
             })
         },
-        "/schedulerpb.Scheduler/GetStore" | "/pdpb.PD/GetStore" => |answer, endpoints| {
-            change(answer, |GetStoreResponse { store, .. }| endpoints.replace(store))
+        "/schedulerpb.Scheduler/GetStore" | "/pdpb.PD/GetStore" => |response, endpoints| {
+            change(response, |GetStoreResponse { store, .. }| endpoints.replace(store))
         },
-        "/schedulerpb.Scheduler/GetAllStores" | "/pdpb.PD/GetAllStores" => |answer, endpoints| {
-            change(answer, |GetAllStoresResponse { stores, .. }| endpoints.replace(stores))
+        "/schedulerpb.Scheduler/GetAllStores" | "/pdpb.PD/GetAllStores" => |response, endpoints| {
+            change(response, |GetAllStoresResponse { stores, .. }| endpoints.replace(stores))
         },
-        "/tinykvext.SchedulerExt/ListStores" => |answer, endpoints| {
-            change(answer, |ListStoresResponse { stores, .. }| {
+        "/tinykvext.SchedulerExt/ListStores" => |response, endpoints| {
+            change(response, |ListStoresResponse { stores, .. }| {
                 endpoints.replace(stores.iter_mut().filter_map(|status| status.store.as_mut()))
             })
         },
@@ -86,12 +86,12 @@ pub(crate) fn rewriter(path: &str) -> Option<Rewriter> {
 }
 
 fn change<M: Message + Default>(
-    answer: &[u8],
+    response: &[u8],
     change: impl FnOnce(&mut M) -> io::Result<()>,
 ) -> io::Result<Vec<u8>> {
-    let mut answer = M::decode(answer)?;
-    change(&mut answer)?;
-    Ok(answer.encode_to_vec())
+    let mut response = M::decode(response)?;
+    change(&mut response)?;
+    Ok(response.encode_to_vec())
 }
 
 /// Returns a message with its head.
@@ -151,8 +151,8 @@ mod tests {
                 parts.insert(name, types.filter(|name| !name.is_empty()).collect::<Vec<_>>());
             }
         }
-        let has_address = |answer: &str| {
-            let mut names = vec![answer];
+        let has_address = |response: &str| {
+            let mut names = vec![response];
             let mut next = 0;
             while let Some(name) = names.get(next) {
                 let inner = parts.get(*name).into_iter().flatten();
@@ -183,7 +183,7 @@ mod tests {
         Endpoints { scheduler: SocketAddr::new(ip, 2379), tunnels }
     }
 
-    /// Sends an answer through the rewriter of a call.
+    /// Sends a response through the rewriter of a call.
     async fn rewritten<M: Message + Default>(path: &str, answer: &M, endpoints: &Endpoints) -> M {
         let mut trailers = http::HeaderMap::new();
         trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
@@ -205,13 +205,13 @@ mod tests {
         let store = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = store.local_addr().unwrap().to_string();
         let endpoints = endpoints();
-        let answer = GetStoreResponse {
+        let response = GetStoreResponse {
             store: Some(Store { id: 4, address: address.clone(), ..Store::default() }),
             ..GetStoreResponse::default()
         };
         let path = "/schedulerpb.Scheduler/GetStore";
-        let local = rewritten(path, &answer, &endpoints).await.store.unwrap();
-        assert_eq!(rewritten(path, &answer, &endpoints).await.store.as_ref(), Some(&local));
+        let local = rewritten(path, &response, &endpoints).await.store.unwrap();
+        assert_eq!(rewritten(path, &response, &endpoints).await.store.as_ref(), Some(&local));
         assert!(local.id == 4 && local.address != address, "{local:?}");
 
         let mut program = TcpStream::connect(&local.address).await.unwrap();
@@ -223,9 +223,9 @@ mod tests {
         assert_eq!(received, [7; 24]);
         accepted.write_all(b"answer").await.unwrap();
         drop(accepted);
-        let mut answer = Vec::new();
-        program.read_to_end(&mut answer).await.unwrap();
-        assert_eq!(answer, b"answer");
+        let mut response = Vec::new();
+        program.read_to_end(&mut response).await.unwrap();
+        assert_eq!(response, b"answer");
     }
 
     #[tokio::test]
@@ -234,14 +234,15 @@ mod tests {
             client_urls: vec![url.to_owned()],
             ..proto::schedulerpb::Member::default()
         };
-        let answer = GetMembersResponse {
+        let response = GetMembersResponse {
             members: vec![member("https://a:1"), member("https://b:2")],
             leader: Some(member("https://b:2")),
             ..GetMembersResponse::default()
         };
-        let answer = rewritten("/schedulerpb.Scheduler/GetMembers", &answer, &endpoints()).await;
-        assert_eq!(answer.members, vec![member("http://127.0.0.1:2379"); 2]);
-        assert_eq!(answer.leader, Some(member("http://127.0.0.1:2379")));
-        assert_eq!(answer.etcd_leader, None);
+        let response =
+            rewritten("/schedulerpb.Scheduler/GetMembers", &response, &endpoints()).await;
+        assert_eq!(response.members, vec![member("http://127.0.0.1:2379"); 2]);
+        assert_eq!(response.leader, Some(member("http://127.0.0.1:2379")));
+        assert_eq!(response.etcd_leader, None);
     }
 }

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::responses::framed;
 use super::*;
 
-/// Returns the answer of a scheduler at `address`, which is its name. A follower rejects calls in the trailers, as it
+/// Returns the response of a scheduler at `address`, which is its name. A follower rejects calls in the trailers, as it
 /// does with streams.
 fn answer(path: &str, address: &str, leader: &str) -> Response<Body> {
     let (message, status) = if path.ends_with("/GetMembers") {

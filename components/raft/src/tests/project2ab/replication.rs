@@ -223,8 +223,8 @@ fn handle_message_type_msg_append() {
         let sent: Vec<_> = sent.iter().map(|(index, term)| entry(*index, *term)).collect();
         raft.handle_append(2, append(*base_index, *base_term, &sent, *commit));
         assert_eq!((raft.last_index(), raft.committed()), (*last, *committed), "case {n}");
-        let [answer] = &raft.take_messages()[..] else { panic!("case {n}: not one answer") };
-        assert_eq!(matches!(answer.body, Body::AppendReject { .. }), *rejected, "case {n}");
+        let [response] = &raft.take_messages()[..] else { panic!("case {n}: not one answer") };
+        assert_eq!(matches!(response.body, Body::AppendReject { .. }), *rejected, "case {n}");
     }
 }
 

@@ -134,8 +134,8 @@ impl Reached {
     ) -> Answer<T> {
         let (sender, receiver) = oneshot::channel();
         let there = |space: &mut KeySpace, rng: &mut Rng, now: Instant| -> Deliver {
-            let answer = execute(space, rng, now);
-            Box::new(move || drop(sender.send(answer)))
+            let response = execute(space, rng, now);
+            Box::new(move || drop(sender.send(response)))
         };
         let asked = {
             let mut inner = self.0.lock();
@@ -145,7 +145,7 @@ impl Reached {
         let mut receiver = pin!(receiver);
         let late = || Err(Status::deadline_exceeded("no response in time"));
         std::future::poll_fn(|context| match receiver.as_mut().poll(context) {
-            Poll::Ready(Ok(Ok(answer))) => Poll::Ready(Ok(answer)),
+            Poll::Ready(Ok(Ok(response))) => Poll::Ready(Ok(response)),
             Poll::Ready(Ok(Err(error))) => {
                 Poll::Ready(Err(crate::service::respond::meta_status(&error)))
             }
@@ -197,9 +197,10 @@ impl Etcd for Reached {
     fn wait<T>(&self, call: impl Future<Output = T>) -> T {
         let mut call = pin!(call);
         loop {
-            if let Poll::Ready(answer) = call.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            if let Poll::Ready(response) =
+                call.as_mut().poll(&mut Context::from_waker(Waker::noop()))
             {
-                return answer;
+                return response;
             }
             self.0.meanwhile();
         }

@@ -46,13 +46,13 @@ fn request(id: u64, request: AnyRequest) -> (u64, BatchedRequest) {
 }
 
 /// Returns the ids of responses in the order of their arrival.
-fn ids(answers: &[Answer]) -> Vec<u64> {
-    answers.iter().map(|answer| answer.id).collect()
+fn ids(responses: &[Answer]) -> Vec<u64> {
+    responses.iter().map(|response| response.id).collect()
 }
 
 /// Returns the result of a write, or the message of its region error.
-fn written(answer: &Answer) -> Result<(), String> {
-    match &answer.response {
+fn written(response: &Answer) -> Result<(), String> {
+    match &response.response {
         Some(AnyResponse::RawPut(put)) if put.error.is_empty() => match &put.region_error {
             None => Ok(()),
             Some(error) => Err(error.message.clone()),
@@ -61,8 +61,8 @@ fn written(answer: &Answer) -> Result<(), String> {
     }
 }
 
-fn code(answer: &Answer) -> Code {
-    match &answer.response {
+fn code(response: &Answer) -> Code {
+    match &response.response {
         Some(AnyResponse::Failure(failure)) => {
             Code::from(i32::try_from(failure.code).expect("a code"))
         }
@@ -81,11 +81,11 @@ async fn responses_are_sent_as_soon_as_they_are_ready() {
     assert_eq!(ids(&stream.answers(1).await), [4]);
     node.open();
     let message = stream.message().await.expect("it is open").expect("more is to come");
-    let answers = answers_of(message);
-    let mut together = ids(&answers);
+    let responses = answers_of(message);
+    let mut together = ids(&responses);
     together.sort_unstable();
     assert_eq!(together, [1, 3], "one message has both");
-    assert!(answers.iter().all(|answer| written(answer) == Ok(())));
+    assert!(responses.iter().all(|response| written(response) == Ok(())));
 
     stream.send(vec![request(1, get("a"))]).await;
     stream.end();
@@ -117,13 +117,15 @@ async fn a_failed_request_gets_a_response_and_the_others_succeed() {
     stream
         .send(vec![request(2, ill), nothing, request(4, put("", 1)), request(5, put("b", 1))])
         .await;
-    let mut answers = stream.answers(4).await;
-    answers.sort_unstable_by_key(|answer| answer.id);
-    assert_eq!(code(&answers[0]), Code::DataLoss, "as the call would end");
-    assert_eq!(code(&answers[1]), Code::Unimplemented);
-    let Some(AnyResponse::RawPut(rejected)) = &answers[2].response else { panic!("{answers:?}") };
+    let mut responses = stream.answers(4).await;
+    responses.sort_unstable_by_key(|response| response.id);
+    assert_eq!(code(&responses[0]), Code::DataLoss, "as the call would end");
+    assert_eq!(code(&responses[1]), Code::Unimplemented);
+    let Some(AnyResponse::RawPut(rejected)) = &responses[2].response else {
+        panic!("{responses:?}")
+    };
     assert!(rejected.error.contains("the key is empty"), "{rejected:?}");
-    assert_eq!(written(&answers[3]), Ok(()));
+    assert_eq!(written(&responses[3]), Ok(()));
 }
 
 #[tokio::test]
@@ -171,8 +173,8 @@ async fn requests_over_the_limits_are_rejected_as_busy() {
     stream.send(vec![request(4, put("d", 1)), request(5, get("e")), request(6, get("f"))]).await;
     let rejected = stream.answers(2).await;
     assert_eq!(ids(&rejected), [5, 6], "there is no place");
-    for answer in rejected {
-        let Some(AnyResponse::RawGet(get)) = answer.response else { panic!("{answer:?}") };
+    for response in rejected {
+        let Some(AnyResponse::RawGet(get)) = response.response else { panic!("{response:?}") };
         assert!(get.region_error.is_some_and(|error| error.message.contains("too many calls")));
     }
     // A unary call finds the same limit.
@@ -200,9 +202,9 @@ async fn responses_count_against_the_limit_until_they_are_sent() {
     let scan =
         || AnyRequest::RawScan(Box::new(RawScanRequest { limit: 3, ..RawScanRequest::default() }));
     stream.send(vec![request(10, scan()), request(11, scan())]).await;
-    let mut answers = stream.answers(2).await;
-    answers.sort_unstable_by_key(|answer| answer.id);
-    let rows = answers.into_iter().map(|answer| match answer.response {
+    let mut responses = stream.answers(2).await;
+    responses.sort_unstable_by_key(|response| response.id);
+    let rows = responses.into_iter().map(|response| match response.response {
         Some(AnyResponse::RawScan(scan)) => (scan.kvs.len(), scan.region_error.is_some()),
         other => panic!("{other:?}"),
     });

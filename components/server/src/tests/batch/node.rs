@@ -92,8 +92,8 @@ impl Node {
         let channel = self.channel.clone();
         let (sender, receiver) = mpsc::channel(16);
         let mut stub = TikvClient::new(channel);
-        let answers = stub.batch_commands(ReceiverStream::new(receiver)).await?.into_inner();
-        Ok(Client { sender: Some(sender), answers, ahead: Vec::new() })
+        let responses = stub.batch_commands(ReceiverStream::new(receiver)).await?.into_inner();
+        Ok(Client { sender: Some(sender), responses, ahead: Vec::new() })
     }
 
     pub(crate) async fn stream(&self) -> Client {
@@ -146,7 +146,7 @@ pub(crate) fn answers_of(message: BatchCommandsResponse) -> Vec<Answer> {
 /// The client's side of a stream.
 pub(crate) struct Client {
     sender: Option<mpsc::Sender<BatchCommandsRequest>>,
-    answers: Streaming<BatchCommandsResponse>,
+    responses: Streaming<BatchCommandsResponse>,
     /// Responses that the test has not read yet.
     ahead: Vec<Answer>,
 }
@@ -168,7 +168,7 @@ impl Client {
     }
 
     pub(crate) async fn message(&mut self) -> Result<Option<BatchCommandsResponse>, Status> {
-        self.answers.message().await
+        self.responses.message().await
     }
 
     /// Returns the next `count` responses.
@@ -194,7 +194,7 @@ pub(crate) async fn nonsense(address: &str) -> Status {
     let request = Request::new(ReceiverStream::new(receiver));
     let opened = grpc.streaming(request, path, codec).await;
     let ended = match opened {
-        Ok(answers) => answers.into_inner().message().await.map(drop),
+        Ok(responses) => responses.into_inner().message().await.map(drop),
         Err(status) => Err(status),
     };
     ended.expect_err("it makes no sense")

@@ -152,7 +152,7 @@ impl Client {
             let Some(Ok(rejected)) = rejected.await else { return false };
             if rejected.is_empty() {
                 if self.rng.chance(1, 6) {
-                    continue; // as if the answer were lost
+                    continue; // as if the response were lost
                 }
                 return true;
             }
@@ -199,9 +199,9 @@ impl Client {
         let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
         let rollback = Rollback { keys, start_ts: self.start_ts };
         let world = &self.world;
-        let answer =
+        let response =
             world.ask(async |kv| kv.rollback(&Context::default(), rollback.clone()).await).await;
-        match answer {
+        match response {
             Some(Ok(())) => {
                 world.with(self.id, |transaction| transaction.outcome = Some(Outcome::RolledBack));
             }

@@ -121,10 +121,10 @@ impl Client {
             world.late.borrow_mut().push(Late::Prewrite(prewrite.clone(), options.clone()));
         }
         for _ in 0..ATTEMPTS_MAX {
-            let answer = world
+            let response = world
                 .ask(async |kv| kv.prewrite(&context, prewrite.clone(), options.clone()).await);
-            let answer = answer.await?.ok()?;
-            let Prewritten::Rejected(errors) = &answer else { return Some(answer) };
+            let response = response.await?.ok()?;
+            let Prewritten::Rejected(errors) = &response else { return Some(response) };
             for error in errors {
                 world.clear(error).await?;
             }
@@ -157,8 +157,9 @@ impl Client {
 impl World {
     async fn release(&self, start_ts: u64) {
         let all = || ReleaseLocks { keys: Vec::new(), start_ts, for_update_ts: u64::MAX };
-        let answer = self.ask(async |kv| kv.release_locks(&Context::default(), all()).await).await;
-        answer.transpose().unwrap();
+        let response =
+            self.ask(async |kv| kv.release_locks(&Context::default(), all()).await).await;
+        response.transpose().unwrap();
     }
 
     async fn status(

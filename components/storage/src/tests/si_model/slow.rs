@@ -90,7 +90,7 @@ impl Slow {
                 let write = Write::parse(value).unwrap();
                 let is_late = write.start_ts <= self.inner.safe_point();
                 // A client may check the status of a transaction after GC has deleted its records.
-                // Then it gets the answer that the transaction was rolled back. `txn::gc` explains
+                // Then it gets the response that the transaction was rolled back. `txn::gc` explains
                 // why this has no effect.
                 if !(is_late && write.kind == WriteKind::Rollback) {
                     state.records.push((user_key, ts, write));
@@ -168,14 +168,14 @@ impl Wrapper for Leader {
     fn write<'a>(&'a self, _context: &'a Context, changes: Changes) -> Pending<'a, ()> {
         Box::pin(async move {
             self.slow.delay().await;
-            let (reply, answer) = Reply::new();
+            let (reply, response) = Reply::new();
             {
                 let mut state = self.slow.state.lock().unwrap();
                 assert_eq!(changes.stamp.term, self.term, "a write says what it was computed from");
                 self.check_term(state.term)?;
                 state.in_flight.push((changes, reply));
             }
-            answer.await.0.map_err(Error::from)
+            response.await.0.map_err(Error::from)
         })
     }
 }

@@ -94,7 +94,7 @@ impl World {
         for _ in 0..ATTEMPTS_MAX {
             let kv = Rc::clone(&self.kv.borrow());
             match request(&kv).await {
-                Ok(answer) => return Some(Ok(answer)),
+                Ok(response) => return Some(Ok(response)),
                 Err(Error::Key(error)) => return Some(Err(*error)),
                 Err(Error::Region(_)) => Delay(2).await,
                 Err(error) => panic!("{error}"),

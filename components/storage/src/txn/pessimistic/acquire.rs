@@ -28,7 +28,7 @@ pub struct AcquireLocks {
     pub for_update_ts: u64,
     /// The time to live in milliseconds, counted from the start of the transaction.
     pub ttl: u64,
-    /// Whether the answer contains the values.
+    /// Whether the response contains the values.
     pub read: bool,
     /// Whether a key without a value stays unlocked.
     pub only_if_exists: bool,
@@ -83,7 +83,7 @@ impl Command for AcquireLocks {
             self.check_locks(view, &reader, key)?;
         }
         let mut size = ResponseSize::new(&view.limits, view.budget);
-        let (mut answer, mut granted) = (Vec::new(), Vec::new());
+        let (mut response, mut granted) = (Vec::new(), Vec::new());
         for (count, key) in (1..).zip(&self.keys) {
             if count % KEYS_PER_TURN == 0 || size.is_turn_over() {
                 YieldNow::default().await;
@@ -94,7 +94,7 @@ impl Command for AcquireLocks {
             if acquired.value.is_some() || !self.only_if_exists {
                 granted.push((key, commit_ts));
             }
-            answer.push(acquired);
+            response.push(acquired);
         }
         for (key, commit_ts) in granted {
             let (primary, for_update_ts) =
@@ -103,7 +103,7 @@ impl Command for AcquireLocks {
             // Memory is not ahead of the disk here: these locks are never written.
             view.locks.put(view.reader, key, lock, if self.may_be_relock { 0 } else { commit_ts });
         }
-        Ok(Outcome::unchanged(answer))
+        Ok(Outcome::unchanged(response))
     }
 }
 

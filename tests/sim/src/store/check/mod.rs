@@ -19,7 +19,6 @@
 //! | a tombstone has no replica | `emptied` | when the real scheduler declares a tombstone |
 //! | the cluster works again after all faults are repaired | `liveness` | at the end |
 
-pub(crate) mod answers;
 pub(crate) mod cover;
 pub(crate) mod emptied;
 pub(crate) mod leaders;
@@ -29,6 +28,7 @@ pub(crate) mod majority;
 pub(crate) mod merges;
 pub(crate) mod records;
 pub(crate) mod replicas;
+pub(crate) mod responses;
 pub(crate) mod shown;
 pub(crate) mod votes;
 pub(crate) mod zones;

@@ -84,7 +84,7 @@ pub(crate) struct Workload {
     /// The lists with an append in progress, each with its store.
     latches: BTreeSet<(u64, usize)>,
     /// The new responses, each with the number of its operation.
-    answers: Arc<Mutex<Vec<(u64, CommandResult)>>>,
+    responses: Arc<Mutex<Vec<(u64, CommandResult)>>>,
     /// Outdated states of regions.
     remembered: Vec<(Region, Peer)>,
     /// The keys that were read after the final reads have begun.
@@ -129,7 +129,7 @@ impl Workload {
             pending: BTreeMap::new(),
             computed: BTreeMap::new(),
             latches: BTreeSet::new(),
-            answers: Arc::default(),
+            responses: Arc::default(),
             remembered: Vec::new(),
             read: BTreeSet::new(),
             finally: BTreeMap::new(),
@@ -183,10 +183,11 @@ impl Workload {
         let pending =
             PendingOperation { operation, header, command: command.clone(), store, begun, since };
         self.pending.insert(number, pending);
-        let answers = Arc::clone(&self.answers);
-        let reply = Reply::from_fn(move |answer| {
-            let mut answers = answers.lock().expect("no thread panics while it holds an answer");
-            answers.push((number, answer));
+        let responses = Arc::clone(&self.responses);
+        let reply = Reply::from_fn(move |response| {
+            let mut responses =
+                responses.lock().expect("no thread panics while it holds a response");
+            responses.push((number, response));
         });
         world.command(store, header, command, reply);
     }
@@ -194,17 +195,17 @@ impl Workload {
     /// Handles the new responses.
     pub(crate) fn collect(&mut self, world: &mut World, checks: &mut Checks) -> super::Verdict {
         loop {
-            let mut answers = self.answers.lock().expect("no thread panics while it holds one");
-            let came = std::mem::take(&mut *answers);
-            drop(answers);
+            let mut responses = self.responses.lock().expect("no thread panics while it holds one");
+            let came = std::mem::take(&mut *responses);
+            drop(responses);
             if came.is_empty() {
                 return Ok(());
             }
-            for (number, answer) in came {
+            for (number, response) in came {
                 let pending = self.pending.remove(&number).ok_or_else(|| {
-                    super::check::answers::ANSWERED.violated(format!("{number} came twice"))
+                    super::check::responses::ANSWERED.violated(format!("{number} came twice"))
                 })?;
-                self.answered(world, checks, number, pending, answer)?;
+                self.answered(world, checks, number, pending, response)?;
             }
         }
     }

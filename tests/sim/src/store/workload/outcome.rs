@@ -10,7 +10,7 @@ use super::{
 };
 use crate::store::Verdict;
 use crate::store::check::zones::Moment;
-use crate::store::check::{Checks, STORES, answers};
+use crate::store::check::{Checks, STORES, responses};
 use crate::store::settings::draw;
 use crate::store::world::World;
 
@@ -25,15 +25,15 @@ impl Workload {
         checks: &mut Checks,
         number: u64,
         pending: PendingOperation,
-        answer: CommandResult,
+        response: CommandResult,
     ) -> Verdict {
         let PendingOperation { operation, header, command, store, begun, .. } = pending;
-        world.trace.event(number, || format!("answer to {number}: {answer:?}"));
-        let outcome = answer.0;
+        world.trace.event(number, || format!("answer to {number}: {response:?}"));
+        let outcome = response.0;
         match &outcome {
             Ok(done) => {
                 world.counts.done += 1;
-                answers::check_epoch(header.epoch, &command, done)?;
+                responses::check_epoch(header.epoch, &command, done)?;
             }
             Err(RegionError::StaleCommand) => world.counts.unknown += 1,
             Err(_) => world.counts.rejected += 1,
@@ -118,7 +118,7 @@ impl Workload {
         let begun = self.now();
         world.trace.event(begun, || format!("read under a lease by {header:?}: {snapshot:?}"));
         let done = CommandResponse::Read(snapshot.clone());
-        answers::check_epoch(header.epoch, &Command::Read, &done)?;
+        responses::check_epoch(header.epoch, &Command::Read, &done)?;
         self.found(checks, snapshot, keys, begun).map(drop)
     }
 

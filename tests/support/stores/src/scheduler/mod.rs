@@ -36,7 +36,11 @@ pub type Handler = Arc<dyn Fn(Header, Admin) + Send + Sync>;
 /// because the next heartbeat shows the result.
 pub fn through_router(router: Router) -> Handler {
     Arc::new(move |header, admin| {
-        router.command(header, Command::Admin(admin), Reply::from_fn(|_answer: CommandResult| ()));
+        router.command(
+            header,
+            Command::Admin(admin),
+            Reply::from_fn(|_response: CommandResult| ()),
+        );
     })
 }
 

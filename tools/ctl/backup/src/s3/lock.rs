@@ -110,7 +110,7 @@ impl Object {
             tokio::time::sleep(RENEWAL).await;
             match self.write(PutMode::Update(version.clone())).await {
                 Ok(written) => version = written,
-                // The last version may be our own, if the answer to its write was lost.
+                // The last version may be our own, if the response to its write was lost.
                 Err(Error::Precondition { .. }) => match self.own_version().await {
                     Ok(Some(own)) => version = own,
                     Ok(None) => return,

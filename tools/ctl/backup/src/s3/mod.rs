@@ -155,7 +155,7 @@ impl Files for Bucket {
         Ok(Box::new(Upload::new(self.clone(), self.key(file)?)))
     }
 
-    /// Reads and writes the object: the answer to a copy may say "done", and contain an error.
+    /// Reads and writes the object: the response to a copy may say "done", and contain an error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (self.key(from)?, self.key(to)?);
         self.wait(async {
@@ -242,7 +242,7 @@ pub fn explain(error: &object_store::Error) -> io::Error {
             | "InvalidToken"
             | "SignatureDoesNotMatch",
         ) => ErrorKind::PermissionDenied,
-        // The answer to some requests has no text.
+        // The response to some requests has no text.
         _ if matches!(error, PermissionDenied { .. }) => ErrorKind::PermissionDenied,
         _ if matches!(error, NotFound { .. }) => ErrorKind::NotFound,
         _ if matches!(error, AlreadyExists { .. }) => ErrorKind::AlreadyExists,

@@ -80,7 +80,7 @@ async fn create(bucket: &Bucket, key: &Key, content: Bytes) -> object_store::Res
     let mut attempts = 1;
     loop {
         match store.put_opts(key, content.clone().into(), PutMode::Create.into()).await {
-            // An earlier attempt may have created it, and its answer was lost. An empty object does not show this.
+            // An earlier attempt may have created it, and its response was lost. An empty object does not show this.
             Err(Error::AlreadyExists { .. })
                 if !content.is_empty() && store.get(key).await?.bytes().await? == content =>
             {
