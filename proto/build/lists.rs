@@ -18,7 +18,8 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, fmt::E
     let names = with_lists(&messages);
     let mut text = String::new();
     for name in &names {
-        let (mut inner, mut numbers) = (String::new(), Vec::new());
+        let mut inner = String::new();
+        let mut numbers = Vec::new();
         for field in messages[name] {
             let is_number = !matches!(field.r#type(), Type::Message | Type::Bytes | Type::String);
             if names.contains(field.type_name()) {

@@ -39,7 +39,8 @@ fn module(name: &str) -> String {
 }
 
 fn client(service: &Service, text: &mut String) -> std::fmt::Result {
-    let (name, package) = (&service.name, &service.package);
+    let name = &service.name;
+    let package = &service.package;
     writeln!(text, "pub mod {}_client {{\n#![allow(unused_imports)]", module(name))?;
     text.push_str("use crate::rpc::client::{Call, Client, Messages};\nuse tonic::{IntoRequest, IntoStreamingRequest, Request, Streaming};\n");
     service.comments.append_with_indent(0, text);
@@ -68,7 +69,8 @@ fn client(service: &Service, text: &mut String) -> std::fmt::Result {
     )?;
     for method in &service.methods {
         let path = format!("/{package}.{}/{}", service.proto_name, method.proto_name);
-        let (input, output) = (&method.input_type, &method.output_type);
+        let input = &method.input_type;
+        let output = &method.output_type;
         let streams = |is_stream, one: String, many: String| if is_stream { many } else { one };
         let takes = streams(
             method.client_streaming,
@@ -110,7 +112,8 @@ fn client(service: &Service, text: &mut String) -> std::fmt::Result {
 }
 
 fn server(service: &Service, text: &mut String) -> std::fmt::Result {
-    let (name, package) = (&service.name, &service.package);
+    let name = &service.name;
+    let package = &service.package;
     writeln!(text, "pub mod {}_server {{\n#![allow(unused_imports)]", module(name))?;
     text.push_str("use crate::rpc::server::{self, ResponseFuture, Limits};\nuse tonic::{Request, Response, Status, Streaming};\nuse std::sync::Arc;\n");
     service.comments.append_with_indent(0, text);
@@ -118,7 +121,9 @@ fn server(service: &Service, text: &mut String) -> std::fmt::Result {
     let mut arms = String::new();
     for method in &service.methods {
         let path = format!("/{package}.{}/{}", service.proto_name, method.proto_name);
-        let (function, input, output) = (&method.name, &method.input_type, &method.output_type);
+        let function = &method.name;
+        let input = &method.input_type;
+        let output = &method.output_type;
         let mut returned = format!("super::{output}");
         if method.server_streaming {
             returned = format!("{}Stream", method.proto_name);
@@ -151,7 +156,8 @@ fn server(service: &Service, text: &mut String) -> std::fmt::Result {
 /// Writes the struct that serves an implementation of the trait. It chooses one of the `arms` by the path of
 /// the call.
 fn serving(service: &Service, arms: &str, text: &mut String) -> std::fmt::Result {
-    let (name, package) = (&service.name, &service.package);
+    let name = &service.name;
+    let package = &service.package;
     writeln!(
         text,
         "#[derive(Debug)]

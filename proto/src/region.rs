@@ -270,7 +270,8 @@ mod tests {
             (("b", ""), ("", "b"), false, false),
         ] {
             let region = region(range.0, range.1);
-            let (start, end) = (other.0.as_bytes(), other.1.as_bytes());
+            let start = other.0.as_bytes();
+            let end = other.1.as_bytes();
             assert_eq!(region.contains_range(start, end), contains, "{other:?} in {range:?}");
             assert_eq!(region.overlaps(start, end), overlaps, "{other:?} and {range:?}");
         }

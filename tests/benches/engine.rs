@@ -38,7 +38,8 @@ fn key(number: u64) -> [u8; 16] {
 impl Bench {
     fn new(home: &Path) -> Self {
         let open = |name: &str| {
-            let (mode, recovery) = (OpenMode::CreateIfMissing, Recovery::PointInTime);
+            let mode = OpenMode::CreateIfMissing;
+            let recovery = Recovery::PointInTime;
             Rocks::open(&home.join(name), Layout::Kv, &Config::default(), mode, recovery)
                 .expect("a new directory opens")
         };
@@ -63,7 +64,9 @@ impl Bench {
     fn in_turn(&mut self) {
         let mut table = Table::new("engine", "bare");
         let keys = self.keys(100_000);
-        let (ours, theirs, value) = (&self.ours, self.theirs.db(), &self.value);
+        let ours = &self.ours;
+        let theirs = self.theirs.db();
+        let value = &self.value;
         let same = ours.db();
         let gets = keys.len() as u64;
         table.compare("get", gets, || our_gets(ours, &keys), || bare_gets(same, &keys));
@@ -135,7 +138,8 @@ fn bare_snapshot_gets(db: &DB, keys: &[[u8; 16]]) -> usize {
 
 fn our_scan(engine: &Rocks, start: u64, rows: u64) -> usize {
     let snapshot = engine.snapshot().expect("the disk works");
-    let (from, to) = (key(start), key(start + rows));
+    let from = key(start);
+    let to = key(start + rows);
     let range = KeyRange::new(&from, &to);
     let mut cursor = snapshot.cursor(Cf::Default, range).expect("the disk works");
     let mut bytes = 0;

@@ -160,8 +160,8 @@ fn regions() {
 }
 
 fn puts(runtime: &tokio::runtime::Runtime, ours: &str, home: &Path) {
-    let (url, peer) =
-        (format!("http://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let peer = format!("http://127.0.0.1:{}", free_port());
     let mut command = Command::new(test_etcd::program("etcd"));
     command
         .arg(format!("--data-dir={}", home.join("etcd").display()))
@@ -173,7 +173,8 @@ fn puts(runtime: &tokio::runtime::Runtime, ours: &str, home: &Path) {
         .stdout(Stdio::null())
         .stderr(Stdio::null());
     let mut process = command.spawn().expect("it can be started");
-    let (ours, theirs) = (runtime.block_on(connect(ours)), runtime.block_on(wait_for(&url)));
+    let ours = runtime.block_on(connect(ours));
+    let theirs = runtime.block_on(wait_for(&url));
     let mut table = Table::new("tinyscheduler", "etcd 3.4");
     for clients in [1, 64] {
         table.compare(

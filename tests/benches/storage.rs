@@ -66,7 +66,8 @@ fn key(number: u64) -> Bytes {
 impl Bench {
     /// Creates a storage with this number of versions of each key. Zero means raw data.
     fn new(dir: &Path, versions: u64) -> Self {
-        let (mode, recovery) = (OpenMode::CreateIfMissing, Recovery::PointInTime);
+        let mode = OpenMode::CreateIfMissing;
+        let recovery = Recovery::PointInTime;
         let engine = Rocks::open(dir, Layout::Kv, &Config::default(), mode, recovery)
             .expect("a new directory opens");
         let mut rng = Rng::new(1);
@@ -80,7 +81,8 @@ impl Bench {
                 batch.put(Cf::Default, key.clone(), value(&mut rng));
             }
             for version in 0..versions {
-                let (start_ts, commit_ts) = (10 * version + 1, 10 * version + 2);
+                let start_ts = 10 * version + 1;
+                let commit_ts = 10 * version + 2;
                 batch.put(Cf::Default, encode_key(&key, start_ts), value(&mut rng));
                 let write = Write { kind: WriteKind::Put, start_ts };
                 batch.put(Cf::Write, encode_key(&key, commit_ts), write.to_bytes());
@@ -116,7 +118,8 @@ impl Bench {
 
     fn scans(&self, count: u64) -> usize {
         let scan = |number| {
-            let (start, direction) = (key(number), Direction::Forward);
+            let start = key(number);
+            let direction = Direction::Forward;
             let scan = Scan { start, limit: SCAN_ROWS, version: 1000, direction };
             wait(self.kv.read(&self.region, scan)).expect("the disk works").len()
         };

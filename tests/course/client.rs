@@ -63,7 +63,8 @@ impl Cluster {
     /// Sends a command to one store, and waits for the response until the timeout.
     pub(crate) async fn ask(&self, store: StoreId, header: Header, command: Command) -> CallResult {
         let slot = Arc::new(Mutex::new(None));
-        let (answered, notifier) = (Arc::clone(&slot), Arc::clone(&self.notifier));
+        let answered = Arc::clone(&slot);
+        let notifier = Arc::clone(&self.notifier);
         let reply = Reply::from_fn(move |CommandResult(result): CommandResult| {
             *answered.lock().expect(UNPOISONED) = Some(result);
             notifier.notify();
@@ -183,7 +184,8 @@ impl Cluster {
     /// The values of all keys in `[start, end)`, region after region.
     pub(crate) async fn scan(&self, start: &str, end: &str) -> Vec<String> {
         let mut values = Vec::new();
-        let (mut key, end) = (bytes(start), bytes(end));
+        let mut key = bytes(start);
+        let end = bytes(end);
         while key < end {
             let view = self.view(std::str::from_utf8(&key).expect("keys are text")).await;
             assert!(view.region.contains(&key), "a view of {:?} for {key:?}", view.region);

@@ -139,7 +139,8 @@ async fn client(cluster: Rc<Cluster>, id: u64, stop: Stop) -> u64 {
 async fn check_scan(cluster: &Cluster, id: u64, count: u64) {
     let mut found = cluster.scan(&key(id, 0), &key(id, count)).await.into_iter();
     for number in 0..=count {
-        let (found, put) = (found.next(), (number < count).then(|| value(id, number)));
+        let found = found.next();
+        let put = (number < count).then(|| value(id, number));
         assert!(
             found == put,
             "A read returns every acknowledged write, but a scan of client {id} finds {found:?} \

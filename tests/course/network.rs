@@ -101,7 +101,8 @@ impl Network {
     pub(crate) fn deliver(&self, message: RaftMessage) {
         let (from, to) = ends(&message);
         let state = self.state();
-        let (from, to) = (state.endpoints.get(&from).cloned(), state.endpoints.get(&to).cloned());
+        let from = state.endpoints.get(&from).cloned();
+        let to = state.endpoints.get(&to).cloned();
         state.recorder.record(|recording| record_message(recording, &message, to.is_none()));
         drop(state);
         let Some(to) = to else { return };
@@ -110,7 +111,8 @@ impl Network {
         };
         let Some(from) = from else { return };
         let delivered = snapshot::transfer(&from.snapshots, &to.snapshots, key, &data).is_ok();
-        let (region, peer) = (RegionId::new(key.region), message.to_peer.unwrap_or_default().id);
+        let region = RegionId::new(key.region);
+        let peer = message.to_peer.unwrap_or_default().id;
         let taken = Reply::from_fn(move |SnapshotAccepted(taken)| {
             from.router.snapshot_sent(region, peer, key, taken);
         });

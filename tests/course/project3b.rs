@@ -167,7 +167,8 @@ fn one_split() {
         cluster.sleep(millis(200)).await;
         cluster.network().clear_filters();
 
-        let (left, right) = (cluster.region("k1").await, cluster.region("k2").await);
+        let left = cluster.region("k1").await;
+        let right = cluster.region("k2").await;
         assert_ne!(left.id, right.id, "it is split and reported within a moment");
         assert_eq!(left.start_key, whole.start_key);
         assert_eq!(left.end_key, right.start_key);

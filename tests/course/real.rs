@@ -66,7 +66,8 @@ impl Real {
     /// A cluster of which no store runs yet.
     pub(crate) fn new(env: Rc<Environment>, notifier: Arc<Notifier>) -> Self {
         let panicked = Arc::new(Mutex::new(None));
-        let (told, on_panic) = (Arc::clone(&panicked), Arc::clone(&notifier));
+        let told = Arc::clone(&panicked);
+        let on_panic = Arc::clone(&notifier);
         let alarm = Alarm::new(move |panic| {
             told.lock().expect(UNPOISONED).get_or_insert(panic.to_string());
             on_panic.notify();

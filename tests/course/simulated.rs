@@ -128,7 +128,8 @@ impl Simulated {
             return;
         }
         let Some(stepped) = state.stores.get_mut(&store) else { return };
-        let (now, recorder) = (self.clock.now(), &self.env.recorder);
+        let now = self.clock.now();
+        let recorder = &self.env.recorder;
         let may_change_peers = matches!(event, Event::Tick | Event::Turn);
         match event {
             Event::Tick => {

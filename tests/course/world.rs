@@ -84,10 +84,12 @@ impl<B: AsyncFn(Rc<Cluster>)> Scenario<'_, B> {
             // The files of snapshots live shortly, and need no disk where there is a file system in memory.
             let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
             let directory = directory.expect("there is room for files");
-            let (config, rest) = (self.config.clone(), (Rng::new(seed), log, recorder));
+            let config = self.config.clone();
+            let rest = (Rng::new(seed), log, recorder);
             let env =
                 Environment::bootstrap(self.stores, config, directory, rest, |_| Medium::memory());
-            let (env, notifier) = (Rc::new(env), Arc::new(Notifier::default()));
+            let env = Rc::new(env);
+            let notifier = Arc::new(Notifier::default());
             let backend = Simulated::new(Rc::clone(&env), Arc::clone(&notifier), clock);
             Cluster::start_all(env, Box::new(backend), notifier)
         })
@@ -95,7 +97,8 @@ impl<B: AsyncFn(Rc<Cluster>)> Scenario<'_, B> {
 
     /// Runs a seed that has failed with this message again, and writes its page.
     fn explain(&self, seed: u64, headline: &str) {
-        let (clock, recorder) = (ManualClock::new(), Recorder::on());
+        let clock = ManualClock::new();
+        let recorder = Recorder::on();
         let level = setting("LOG_LEVEL", Level::Info);
         let (log, capture) = Capture::open(level, PAGE_LOG_LINES, Arc::new(clock.clone()));
         if silently(|| self.simulate(seed, clock, log, recorder.clone())).is_ok() {
@@ -122,9 +125,11 @@ impl<B: AsyncFn(Rc<Cluster>)> Scenario<'_, B> {
             Capture::open(setting("LOG_LEVEL", Level::Info), setting("LINES", 40), clock);
         let result = self.play(|| {
             let directory = tempfile::tempdir().expect("there is room for files");
-            let (config, rest) = (self.config.clone(), (Rng::new(0), log, Recorder::default()));
+            let config = self.config.clone();
+            let rest = (Rng::new(0), log, Recorder::default());
             let env = Environment::bootstrap(self.stores, config, directory, rest, open);
-            let (env, notifier) = (Rc::new(env), Arc::new(Notifier::default()));
+            let env = Rc::new(env);
+            let notifier = Arc::new(Notifier::default());
             let backend = Real::new(Rc::clone(&env), Arc::clone(&notifier));
             Cluster::start_all(env, Box::new(backend), notifier)
         });

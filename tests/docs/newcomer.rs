@@ -72,8 +72,8 @@ impl Newcomer {
     /// Runs commands in a shell, and returns what they print.
     pub(crate) fn run(&self, directory: &Path, commands: &str) -> String {
         let output = self.shell(directory, commands).output().expect("the system has a shell");
-        let (stdout, stderr) =
-            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{commands}\n{stdout}\n{stderr}");
         stdout.into_owned()
     }

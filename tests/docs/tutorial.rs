@@ -65,7 +65,8 @@ fn kill_during_payments(
     while !has_paused {
         let [new_alice, new_bob, elapsed] = pay();
         assert_eq!([new_alice + 1, new_bob], [alice, bob + 1], "no payment is lost or repeated");
-        (alice, bob) = (new_alice, new_bob);
+        alice = new_alice;
+        bob = new_bob;
         has_paused = elapsed > PAUSE_MS;
     }
     pay();

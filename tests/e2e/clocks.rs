@@ -59,12 +59,14 @@ async fn balance(txn: &Transaction, number: u64) -> tinykv_client::Result<u64> {
 async fn transfer(client: Client, seed: u64, done: Arc<AtomicU32>, is_over: Arc<AtomicBool>) {
     let mut rng = Rng::new(seed);
     while !is_over.load(Relaxed) {
-        let (from, to) = (rng.below(ACCOUNTS), rng.below(ACCOUNTS));
+        let from = rng.below(ACCOUNTS);
+        let to = rng.below(ACCOUNTS);
         if from == to {
             continue;
         }
         let moved = client.transact(async |txn| {
-            let (have, has) = (balance(txn, from).await?, balance(txn, to).await?);
+            let have = balance(txn, from).await?;
+            let has = balance(txn, to).await?;
             let amount = have.min(7);
             txn.put(account(from), (have - amount).to_string())?;
             txn.put(account(to), (has + amount).to_string())
@@ -100,7 +102,8 @@ async fn wall_clocks_jump_and_timestamps_only_grow() {
     }
     txn.commit().await.unwrap();
 
-    let (done, is_over) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
+    let done = Arc::new(AtomicU32::new(0));
+    let is_over = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
     for seed in 0..4 {
         clients.spawn(transfer(world.client.clone(), seed, done.clone(), is_over.clone()));

@@ -49,7 +49,9 @@ async fn reads_and_writes_go_on_without_the_scheduler() {
     let start = SystemClock.now();
     let mut written = 0;
     while SystemClock.now().since(start) < Duration::from_secs(8) {
-        let (key, old, new) = (key(written % ROWS), value(written), value(written + ROWS));
+        let key = key(written % ROWS);
+        let old = value(written);
+        let new = value(written + ROWS);
         assert_eq!(raw.get(key.clone()).await.unwrap(), Some(old));
         raw.put(key, new).await.unwrap();
         written += 1;

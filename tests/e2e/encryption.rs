@@ -35,8 +35,8 @@ impl Certificates {
 
     /// The settings of the servers, as variables of their environment.
     pub(crate) fn environment(&self) -> Vec<(&'static str, PathBuf)> {
-        let (ca, CertificateFiles { certificate, key }) =
-            (self.directory.join("ca.pem"), self.server.clone());
+        let ca = self.directory.join("ca.pem");
+        let CertificateFiles { certificate, key } = self.server.clone();
         vec![
             ("TINYKV_SECURITY_CA", ca.clone()),
             ("TINYKV_SECURITY_CERTIFICATE", certificate.clone()),

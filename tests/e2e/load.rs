@@ -57,7 +57,8 @@ impl Load {
         let acknowledged = Arc::new(AtomicU32::new(0));
         let mut writers = JoinSet::new();
         for writer in 0..WRITERS {
-            let (client, is_over) = (client.clone(), Arc::clone(&is_over));
+            let client = client.clone();
+            let is_over = Arc::clone(&is_over);
             let acknowledged = Arc::clone(&acknowledged);
             writers.spawn(async move {
                 let mut written = Written::default();
@@ -67,7 +68,8 @@ impl Load {
                     }
                     // Consecutive rows of a writer are far apart, so all regions get writes.
                     let row = writer * 250_000 + number % 10 * 25_000 + number / 10;
-                    let (key, value) = (key(row), value(row));
+                    let key = key(row);
+                    let value = value(row);
                     match write(&client, &key, &value).await {
                         Ok(()) => {
                             written.done.insert(key, value);

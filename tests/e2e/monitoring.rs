@@ -38,7 +38,8 @@ impl Prometheus {
     }
 
     fn get(&self, path: &str) -> Value {
-        let (mut stream, mut text) = (TcpStream::connect(&self.address).unwrap(), String::new());
+        let mut stream = TcpStream::connect(&self.address).unwrap();
+        let mut text = String::new();
         write!(stream, "GET /api/v1/{path} HTTP/1.0\r\n\r\n").unwrap();
         stream.read_to_string(&mut text).unwrap();
         let mut body: Value = serde_json::from_str(text.split_once("\r\n\r\n").unwrap().1).unwrap();

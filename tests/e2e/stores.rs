@@ -64,7 +64,8 @@ async fn a_new_store_gets_its_share_and_a_removed_store_loses_no_data() {
 async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
     let mut world = World::start(3).await;
     let rows = world.fill(300).await;
-    let (first, second) = (world.store_id(0).await, world.store_id(1).await);
+    let first = world.store_id(0).await;
+    let second = world.store_id(1).await;
     eventually("a store without leaders", async || store(&world, "drain", first).ok()).await;
     assert_eq!(leaders(&world, first).await, 0);
     let rejected = store(&world, "drain", second).unwrap_err();

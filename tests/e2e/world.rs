@@ -84,7 +84,8 @@ impl World {
         for part in 0..rows.div_ceil(100) {
             let mut txn = self.client.begin().await.unwrap();
             for number in part * 100..rows.min((part + 1) * 100) {
-                let (key, value) = (key(number), value(number));
+                let key = key(number);
+                let value = value(number);
                 txn.put(key.clone(), value.clone()).unwrap();
                 written.insert(key, value);
             }

@@ -17,7 +17,8 @@ impl World<'_> {
     pub(crate) async fn age(&mut self) {
         let mut names = NAMES;
         self.rng.shuffle(&mut names);
-        let (start, end) = (names[0].min(names[1]), names[0].max(names[1]));
+        let start = names[0].min(names[1]);
+        let end = names[0].max(names[1]);
         match self.rng.below(8) {
             0 => self.delete_range("raw", start, end).await,
             1 => {
@@ -32,8 +33,8 @@ impl World<'_> {
 
     /// Merges the region of a key into its left neighbour.
     async fn merge(&mut self, name: &str) {
-        let (source, running) =
-            (self.region_of(&Key::Txn(name.into())), self.stores_in(State::Running));
+        let source = self.region_of(&Key::Txn(name.into()));
+        let running = self.stores_in(State::Running);
         let Some(pair) = self.regions.windows(2).find(|pair| pair[1] == source) else { return };
         // The scheduler's operator would wait for a missing member.
         if pair.iter().flat_map(members).all(|store| running.contains(&store)) {
@@ -77,7 +78,8 @@ impl World<'_> {
                 let (mut store, context) = self.leader_of(name).await?;
                 let put =
                     Mutation { op: Op::Put.into(), key: name.into(), value: value.clone().into() };
-                let (mutations, primary_lock) = (vec![put], primary.into());
+                let mutations = vec![put];
+                let primary_lock = primary.into();
                 let request = PrewriteRequest {
                     context,
                     mutations,
@@ -110,10 +112,12 @@ impl World<'_> {
         let scheduler = self.main.client.scheduler();
         let found =
             scheduler.region(&Key::Txn(name.into()).position()).await?.ok_or("no region")?;
-        let (leader, stores) = (found.leader.ok_or("no leader")?, scheduler.stores(false).await?);
+        let leader = found.leader.ok_or("no leader")?;
+        let stores = scheduler.stores(false).await?;
         let store = stores.iter().find(|store| store.id == leader.store_id).ok_or("no store")?;
         let channel = Endpoint::try_from(format!("http://{}", store.address))?.connect().await?;
-        let (region_id, region_epoch) = (found.region.id, found.region.region_epoch);
+        let region_id = found.region.id;
+        let region_epoch = found.region.region_epoch;
         let context = Context { region_id, region_epoch, peer: Some(leader), ..Context::default() };
         Ok((TinyKvClient::new(channel), Some(context)))
     }

@@ -238,7 +238,8 @@ impl World<'_> {
         } else {
             files = self.rng.pick(&files).cloned().into_iter().collect();
         }
-        let (place, bit) = (usize::try_from(self.rng.below(1 << 30)).unwrap(), self.rng.below(8));
+        let place = usize::try_from(self.rng.below(1 << 30)).unwrap();
+        let bit = self.rng.below(8);
         for path in files {
             let mut bytes = fs::read(&path).unwrap();
             let Some(byte) = place.checked_rem(bytes.len()) else { continue };
@@ -255,7 +256,8 @@ impl World<'_> {
     }
 
     pub(crate) async fn restore_any(&mut self) {
-        let (names, is_killed) = (self.backups.existing(), self.rng.chance(2, 3));
+        let names = self.backups.existing();
+        let is_killed = self.rng.chance(2, 3);
         if let Some(name) = self.rng.pick(&names) {
             self.restore_again(name, is_killed).await;
         }

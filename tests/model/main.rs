@@ -53,7 +53,8 @@ fn listed_seeds_violate_no_property() {
 #[test]
 fn new_seeds_violate_no_property() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let (first, count) = (number("SEED").unwrap_or_else(new_seed), number("SEEDS").unwrap_or(2));
+    let first = number("SEED").unwrap_or_else(new_seed);
+    let count = number("SEEDS").unwrap_or(2);
     let counts = run_all((first..first + count).collect());
     if count >= SEEDS_FOR_ALL_CASES {
         writeln!(std::io::stdout(), "{count} seeds from {first} on: {counts:#?}").unwrap();
@@ -65,7 +66,8 @@ fn new_seeds_violate_no_property() {
 /// Runs seeds side by side until one fails. Returns how many runs have reached each case.
 fn run_all(seeds: Vec<u64>) -> BTreeMap<&'static str, u64> {
     let seeds = Mutex::new(seeds.into_iter());
-    let (counts, failures) = (Mutex::new(BTreeMap::new()), Mutex::new(Vec::new()));
+    let counts = Mutex::new(BTreeMap::new());
+    let failures = Mutex::new(Vec::new());
     let next = || seeds.lock().next().filter(|_| failures.lock().is_empty());
     let work = || {
         while let Some(seed) = next() {

@@ -68,7 +68,8 @@ impl World<'_> {
     }
 
     pub(crate) async fn move_peer(&mut self) {
-        let (region, running) = (self.any_region(), self.stores_in(State::Running));
+        let region = self.any_region();
+        let running = self.stores_in(State::Running);
         let from = self.choose(&members(&region));
         // The scheduler's operator would wait for a missing member.
         if members(&region).iter().all(|store| running.contains(store))
@@ -122,7 +123,8 @@ impl World<'_> {
         if regions.is_empty() || neighbours.any(|(left, right)| left.end_key != right.start_key) {
             return Err(format!("the scheduler knows only {regions:?}").into());
         }
-        let (admin, running) = (self.main.client.admin(), self.stores_in(State::Running));
+        let admin = self.main.client.admin();
+        let running = self.stores_in(State::Running);
         if regions.iter().any(|region| region.merge.is_some() || region.is_changing_peers()) {
             return Err(format!("a merge or a promotion has not ended: {regions:?}").into());
         }

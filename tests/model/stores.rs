@@ -90,7 +90,8 @@ impl World<'_> {
     pub(crate) async fn lose_stores_and_recover(&mut self) {
         self.compare().await;
         self.settle().await;
-        let (outdated, survivors) = (self.stores_in(State::Stopped), self.choose_survivors());
+        let outdated = self.stores_in(State::Stopped);
+        let survivors = self.choose_survivors();
         let uncommitted = self.kill_all(&survivors).await;
         for store in self.stores_in(State::Stopped) {
             if !survivors.contains(&store) {
@@ -124,7 +125,8 @@ impl World<'_> {
 
     /// Chooses some stores, but not all, with at least one replica. Mostly these are the stores that know least.
     fn choose_survivors(&mut self) -> Vec<u64> {
-        let (stopped, running) = (self.stores_in(State::Stopped), self.stores_in(State::Running));
+        let stopped = self.stores_in(State::Stopped);
+        let running = self.stores_in(State::Running);
         if !stopped.is_empty() && running.len() > 1 && self.rng.chance(2, 3) {
             let emptiest = running.into_iter().min_by_key(|store| self.replicas_on(*store));
             return stopped.into_iter().chain(emptiest).collect();
@@ -155,7 +157,8 @@ impl World<'_> {
     async fn kill_all(&mut self, survivors: &[u64]) -> Option<Key> {
         let name = self.choose(&NAMES);
         let key = Key::Raw(name.into());
-        let (region, running) = (self.region_of(&key), self.stores_in(State::Running));
+        let region = self.region_of(&key);
+        let running = self.stores_in(State::Running);
         let mut left = members(&region);
         left.retain(|store| survivors.contains(store) && running.contains(store));
         // Among several survivors, an election could decide about the entry.

@@ -75,7 +75,8 @@ impl Site {
     /// Writes and deletes keys. Returns the timestamp from which on the transactional ones are visible.
     pub(crate) async fn write(&self, changes: &[(Key, Option<String>)]) -> u64 {
         until("a write", async || {
-            let (raw, mut txn) = (self.client.raw(), self.client.begin().await?);
+            let raw = self.client.raw();
+            let mut txn = self.client.begin().await?;
             let start = txn.start();
             for change in changes.iter().cloned() {
                 match change {
@@ -119,7 +120,8 @@ pub(crate) struct World<'a> {
 
 impl<'a> World<'a> {
     pub(crate) async fn start(seed: u64, history: &'a History) -> Self {
-        let (main, spare) = (Site::start(0).await, Site::start(1).await);
+        let main = Site::start(0).await;
+        let spare = Site::start(1).await;
         let mut world = World {
             rng: Rng::new(seed),
             history,

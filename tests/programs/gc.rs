@@ -89,13 +89,16 @@ async fn a_living_lock_holds_the_safe_point_and_a_dead_client_loses_no_commit() 
     let scheduler = client.scheduler();
     put(&client, "a", "first").await;
     let region = scheduler.region(b"").await.unwrap().unwrap().region;
-    let (region_id, region_epoch, peer) = (region.id, region.region_epoch, Some(region.peers[0]));
+    let region_id = region.id;
+    let region_epoch = region.region_epoch;
+    let peer = Some(region.peers[0]);
     let context = Some(Context { region_id, region_epoch, peer, ..Context::default() });
     let mut store = TinyKvClient::new(channel(cluster.store_address(0)).await);
     let start_version = scheduler.timestamp().await.unwrap().get();
     let write =
         |key: &'static str| Mutation { key: key.into(), value: "v".into(), ..Mutation::default() };
-    let (mutations, primary_lock) = (vec![write("a"), write("z")], "a".into());
+    let mutations = vec![write("a"), write("z")];
+    let primary_lock = "a".into();
     let prewrite = PrewriteRequest {
         context: context.clone(),
         mutations,

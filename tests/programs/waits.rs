@@ -45,7 +45,8 @@ async fn a_deadlock_over_three_stores_ends_within_a_second_with_one_victim() {
         txn.get_for_update(key).await.unwrap();
         txns.push(txn);
     }
-    let (youngest, began) = (txns[2].start(), SystemClock.now());
+    let youngest = txns[2].start();
+    let began = SystemClock.now();
     let mut running = JoinSet::new();
     for (mut txn, key) in txns.into_iter().zip(["b", "c", "a"]) {
         running.spawn(async move {

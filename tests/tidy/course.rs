@@ -127,14 +127,16 @@ fn document() -> File {
 
 #[test]
 fn every_row_has_its_test() {
-    let (document, sources) = (document(), files(&[".rs"]));
+    let document = document();
+    let sources = files(&[".rs"]);
     let texts = sources.iter().map(|file| (file.path.as_str(), file.text.as_str())).collect();
     assert_none(rows(&document.text).iter().filter_map(|row| check_exists(row, &texts)));
 }
 
 #[test]
 fn every_ported_test_has_its_row() {
-    let (document, sources) = (document(), files(&[".rs"]));
+    let document = document();
+    let sources = files(&[".rs"]);
     let rows = rows(&document.text);
     for (path, module, label, count) in PORTED {
         let file = sources.iter().find(|file| file.path == path).expect("the file is there");

@@ -79,7 +79,8 @@ fn join(directory: &Path, target: &str) -> String {
 /// What a document shows as code: what stands between backticks, and the lines of fenced blocks, without a
 /// prompt before them. With the number of the line.
 fn code(text: &str) -> Vec<(usize, &str)> {
-    let (mut found, mut is_fenced) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut is_fenced = false;
     for (number, line) in text.lines().enumerate() {
         let line = line.trim_start();
         if line.starts_with("```") {

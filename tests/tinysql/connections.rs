@@ -90,7 +90,9 @@ async fn messages_of_ten_mebibytes_are_accepted() {
         let end = [&start[..], &[0]].concat();
         KeyRange { start: start.into(), end: end.into() }
     };
-    let (tp, data, start_ts) = (103, crate::coprocessor::handles(false), sql.timestamp().await);
+    let tp = 103;
+    let data = crate::coprocessor::handles(false);
+    let start_ts = sql.timestamp().await;
     let ranges = (0..25_000).map(range).collect();
     let request = Request { tp, data, ranges, start_ts, ..Request::default() };
     let (response, _) = sql.ask(b"t", request).await;
@@ -106,7 +108,8 @@ async fn a_thousand_concurrent_calls_succeed() {
     let stub = sql.stub(known.peer().store_id).await.unwrap();
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..1000 {
-        let (mut stub, context) = (stub.clone(), Some(known.context()));
+        let mut stub = stub.clone();
+        let context = Some(known.context());
         let key = Bytes::from_static(b"t1");
         calls.spawn(async move { stub.kv_get(GetRequest { context, key, version }).await });
     }

@@ -310,7 +310,8 @@ async fn statistics_contain_all_parts_that_tinysql_needs() {
 
 impl TinySql {
     async fn analyze(&mut self, request: &AnalyzeReq, range: KeyRange) -> Bytes {
-        let (first, data) = (range.start.clone(), request.encode_to_vec().into());
+        let first = range.start.clone();
+        let data = request.encode_to_vec().into();
         let ranges = vec![range];
         let request =
             Request { tp: ANALYZE, data, ranges, start_ts: u64::MAX, ..Request::default() };

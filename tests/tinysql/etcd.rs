@@ -284,7 +284,8 @@ async fn a_dead_owner_is_replaced_when_its_session_expires() {
 #[tokio::test]
 async fn all_servers_see_and_confirm_a_schema_version() {
     let cluster = Cluster::start(0, &Settings::default());
-    let (owner, other) = (Etcd::new(&cluster).await, Etcd::new(&cluster).await);
+    let owner = Etcd::new(&cluster).await;
+    let other = Etcd::new(&cluster).await;
     let begin = if_created_at(VERSION, 0, Request::RequestPut(put(VERSION, "0", 0)));
     assert!(owner.txn(begin.clone()).await.succeeded && !other.txn(begin).await.succeeded);
     let mut versions = other.watch(VERSION, 0).await;

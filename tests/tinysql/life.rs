@@ -20,8 +20,8 @@ fn meta(name: &str, kind: u64) -> Bytes {
 /// Runs a statement that changes the schema: four transactions, each of which reads the results of the earlier ones.
 async fn change_schema(sql: &mut TinySql, number: u64) {
     let counter = meta("NextGlobalID", u64::from(b's'));
-    let (header, version) =
-        (meta("DDLJobList", u64::from(b'L')), meta("SchemaVersion", u64::from(b's')));
+    let header = meta("DDLJobList", u64::from(b'L'));
+    let version = meta("SchemaVersion", u64::from(b's'));
     let item = meta(&format!("DDLJobList{number}"), u64::from(b'l'));
     let now = sql.timestamp().await;
     let found = sql.get(&counter, now).await;

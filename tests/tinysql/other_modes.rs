@@ -76,7 +76,8 @@ async fn read(sql: &mut TinySql, way: i64, handle: i64, version: u64) -> Vec<Byt
 async fn a_pessimistic_lock_is_invisible_to_reads_and_a_conflict_for_writes() {
     let (_cluster, mut sql) = one_store().await;
     let (mut other, context) = other_client(&mut sql).await;
-    let (before, start) = (sql.timestamp().await, sql.timestamp().await);
+    let before = sql.timestamp().await;
+    let start = sql.timestamp().await;
     let locked = other.kv_pessimistic_lock(lock(context, 0, start, 600_000)).await.unwrap();
     assert_eq!(locked.into_inner().errors, []);
     let now = sql.timestamp().await;
@@ -119,7 +120,8 @@ async fn reads_during_one_phase_commits_get_no_lock_and_are_repeatable() {
     let (cluster, mut sql) = one_store().await;
     let (mut other, context) = other_client(&mut sql).await;
     let mut timestamps = TinySql::connect(cluster.address()).await;
-    let (next, mut seen) = (Cell::new(1), Vec::new());
+    let next = Cell::new(1);
+    let mut seen = Vec::new();
     let writer = async {
         let mut rejections = 0;
         while next.get() < ROWS {
@@ -136,7 +138,8 @@ async fn reads_during_one_phase_commits_get_no_lock_and_are_repeatable() {
     };
     let reader = async {
         while next.get() < ROWS {
-            let (version, handle) = (sql.timestamp().await, next.get());
+            let version = sql.timestamp().await;
+            let handle = next.get();
             seen.push((handle, version, read(&mut sql, handle % 4, handle, version).await));
         }
     };

@@ -83,7 +83,8 @@ async fn after_a_split_the_error_contains_both_regions() {
     assert!(all.is_sorted());
 
     // Write to both sides of the boundary in one transaction.
-    let (low, high) = (name(0), name(299));
+    let low = name(0);
+    let high = name(299);
     assert_ne!(
         sql.locate(low.as_bytes()).await.region.id,
         sql.locate(high.as_bytes()).await.region.id
@@ -108,7 +109,8 @@ async fn after_a_merge_the_errors_of_both_regions_lead_to_the_merged_one() {
     ctl(["split", "m"]);
     let (left, right) = eventually("both regions", async || {
         sql.forget_regions();
-        let (left, right) = (sql.locate(b"a").await, sql.locate(b"x").await);
+        let left = sql.locate(b"a").await;
+        let right = sql.locate(b"x").await;
         (left.end == "m" && right.start == "m").then_some((left, right))
     })
     .await;
@@ -146,7 +148,8 @@ async fn a_request_to_the_wrong_store_or_region_gets_a_specific_error() {
 
 /// Sends a request to all three peers. One must serve it, and the others must name it as the leader.
 async fn leader_of(three: &CachedRegion, sql: &mut TinySql, version: u64) -> Option<Peer> {
-    let (mut leaders, mut named) = (Vec::new(), Vec::new());
+    let mut leaders = Vec::new();
+    let mut named = Vec::new();
     for peer in &three.region.peers {
         let mut stub = sql.stub(peer.store_id).await?;
         let context = Some(Context { peer: Some(*peer), ..three.context() });

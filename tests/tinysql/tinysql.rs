@@ -90,7 +90,8 @@ impl CachedRegion {
     /// Panics if a boundary is not a complete key, because TinySQL rejects such a region.
     fn new(region: Region, leader_store: Option<u64>) -> Self {
         assert!(!region.peers.is_empty(), "TinySQL fails without peers: {region:?}");
-        let (start, end) = (decoded(&region.start_key), decoded(&region.end_key));
+        let start = decoded(&region.start_key);
+        let end = decoded(&region.end_key);
         let is_leader = |peer: &Peer| Some(peer.store_id) == leader_store;
         let peer = region.peers.iter().position(is_leader).unwrap_or(0);
         CachedRegion { region, start, end, peer }
@@ -142,7 +143,8 @@ impl TinySql {
         let channel = dial(host).await.expect("the leader is where it says");
         let timestamps = open(&channel).await;
         let header = Some(RequestHeader { cluster_id });
-        let (stubs, regions) = (BTreeMap::new(), BTreeMap::new());
+        let stubs = BTreeMap::new();
+        let regions = BTreeMap::new();
         let mut sql = TinySql { channel, header, timestamps, stubs, regions };
         sql.timestamp().await;
         sql
@@ -159,8 +161,8 @@ impl TinySql {
                 assert_eq!(response.count, count, "all waiting statements would fail");
                 let last = response.timestamp.expect("a timestamp");
                 assert!(last.logical + 1 >= i64::from(count) && last.logical < 1 << LOGICAL_BITS);
-                let (physical, logical) =
-                    (last.physical.unsigned_abs(), last.logical.unsigned_abs());
+                let physical = last.physical.unsigned_abs();
+                let logical = last.logical.unsigned_abs();
                 return (physical << LOGICAL_BITS) + logical;
             }
             tokio::time::sleep(Duration::from_millis(25)).await;
@@ -413,7 +415,8 @@ impl TinySql {
     /// Returns all rows from a key on. TinySQL reads them in pages, which end at the end of a region.
     pub(crate) async fn scan(&mut self, start: &[u8], version: u64) -> Vec<(Bytes, Bytes)> {
         const PAGE: u32 = 256;
-        let (mut found, mut next) = (Vec::new(), Bytes::copy_from_slice(start));
+        let mut found = Vec::new();
+        let mut next = Bytes::copy_from_slice(start);
         loop {
             let request =
                 ScanRequest { start_key: next.clone(), limit: PAGE, version, ..Default::default() };

@@ -140,7 +140,8 @@ async fn the_status_of_a_transaction_never_changes() {
 #[tokio::test]
 async fn only_the_locks_of_one_transaction_are_resolved() {
     let (_cluster, mut sql) = one_store().await;
-    let (one, other) = (sql.timestamp().await, sql.timestamp().await);
+    let one = sql.timestamp().await;
+    let other = sql.timestamp().await;
     assert_eq!(sql.prewrite(one, &[put("t1", "v"), put("t5", "v")]).await, []);
     assert_eq!(sql.prewrite(other, &[put("t3", "v")]).await, []);
     let at = sql.timestamp().await;
@@ -199,7 +200,8 @@ async fn a_page_is_full_or_the_last_and_contains_locks() {
     let name = |number: u32| format!("t{number:03}");
     let rows: Vec<Mutation> = (0..600).map(|number| put(name(number), "v")).collect();
     let at = sql.commit(&rows).await.unwrap();
-    let (mut counts, mut start) = (Vec::new(), "t".to_owned());
+    let mut counts = Vec::new();
+    let mut start = "t".to_owned();
     for _ in 0..3 {
         let page = sql.page(&start, at).await;
         counts.push(page.len());

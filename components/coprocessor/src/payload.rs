@@ -136,7 +136,9 @@ fn balanced(message: &[u8], shape: &Shape, depth: usize) -> Result<Vec<u8>, Prob
     if std::ptr::eq(shape, &raw const EXPR)
         && let Some(root) = Connective::parse(message)
     {
-        let (mut operators, mut operands, mut open) = (Vec::new(), Vec::new(), vec![message]);
+        let mut operators = Vec::new();
+        let mut operands = Vec::new();
+        let mut open = vec![message];
         while let Some(expr) = open.pop() {
             match Connective::parse(expr).filter(|inner| inner.sig == root.sig) {
                 Some(_) if operators.len() == CHAIN_MAX => return Err(Problem::TooDeep),
@@ -149,7 +151,8 @@ fn balanced(message: &[u8], shape: &Shape, depth: usize) -> Result<Vec<u8>, Prob
         }
         return tree(&operators, &operands, depth);
     }
-    let (mut rest, mut out) = (message, Vec::new());
+    let mut rest = message;
+    let mut out = Vec::new();
     while !rest.is_empty() {
         let mut field = rest;
         match next_field(&mut rest, shape).ok_or(Problem::Malformed)? {
@@ -166,7 +169,8 @@ fn balanced(message: &[u8], shape: &Shape, depth: usize) -> Result<Vec<u8>, Prob
 /// Joins operands, of which there is one more than operators.
 fn tree(operators: &[Vec<u8>], operands: &[&[u8]], depth: usize) -> Result<Vec<u8>, Problem> {
     let Some(root) = operators.first() else { return balanced(operands[0], &EXPR, depth) };
-    let (mut out, half) = (root.clone(), operands.len() / 2);
+    let mut out = root.clone();
+    let half = operands.len() / 2;
     put_message(&mut out, CHILDREN, &tree(&operators[1..half], &operands[..half], depth + 1)?);
     put_message(&mut out, CHILDREN, &tree(&operators[half..], &operands[half..], depth + 1)?);
     Ok(out)
@@ -187,7 +191,9 @@ struct Connective<'a> {
 
 impl<'a> Connective<'a> {
     fn parse(mut rest: &'a [u8]) -> Option<Self> {
-        let (mut sig, mut children, mut other_fields) = (0, Vec::new(), Vec::new());
+        let mut sig = 0;
+        let mut children = Vec::new();
+        let mut other_fields = Vec::new();
         while !rest.is_empty() && children.len() <= 2 {
             let mut field = rest;
             if let (child, Some(_)) = next_field(&mut rest, &EXPR)? {

@@ -210,7 +210,8 @@ pub(crate) fn encode_uint(out: &mut Vec<u8>, value: u64) {
 pub fn encode(columns: &[(i64, Datum)]) -> Vec<u8> {
     let mut order: Vec<&(i64, Datum)> = columns.iter().collect();
     order.sort_by_key(|(id, value)| (value.lend().is_null(), *id));
-    let (mut values, mut ends) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut ends = Vec::new();
     for (_, value) in order.iter().filter(|(_, value)| !value.lend().is_null()) {
         encode_value(&mut values, value);
         ends.push(u32::try_from(values.len()).expect("a row is smaller than 4 GiB"));

@@ -58,7 +58,8 @@ impl WriteBatch {
 
     /// Sets the value of `key`.
     pub fn put(&mut self, cf: Cf, key: impl Into<Bytes>, value: impl Into<Bytes>) {
-        let (key, value) = (checked(key.into()), value.into());
+        let key = checked(key.into());
+        let value = value.into();
         self.size_bytes += key.len() + value.len() + OP_OVERHEAD_BYTES;
         self.ops.push(Op::Put { cf, key, value });
     }
@@ -72,7 +73,8 @@ impl WriteBatch {
 
     /// Deletes all keys in `[start, end)`. An empty `end` means that the range has no end.
     pub fn delete_range(&mut self, cf: Cf, start: impl Into<Bytes>, end: impl Into<Bytes>) {
-        let (start, end) = (checked(start.into()), checked(end.into()));
+        let start = checked(start.into());
+        let end = checked(end.into());
         self.size_bytes += start.len() + end.len() + OP_OVERHEAD_BYTES;
         self.ops.push(Op::DeleteRange { cf, start, end });
     }

@@ -133,7 +133,8 @@ impl Engine for Faulty {
     /// Taking a snapshot does not read the disk, but reading from it does.
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
         self.poison.check()?;
-        let (snapshot, faults) = (self.live.snapshot()?, Arc::clone(&self.faults));
+        let snapshot = self.live.snapshot()?;
+        let faults = Arc::clone(&self.faults);
         Ok(Arc::new(FaultySnapshot { snapshot, faults }))
     }
 

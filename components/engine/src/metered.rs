@@ -32,7 +32,8 @@ impl Metered {
         let help = "How long writing a batch takes";
         let writes = metrics.latency_by("write", help, "durability");
         let bytes = metrics.counter("written", Unit::Bytes, "Bytes of batches written");
-        let (unsynced, synced) = (writes.of("unsynced"), writes.of("synced"));
+        let unsynced = writes.of("unsynced");
+        let synced = writes.of("synced");
         Metered { engine, clock, unsynced, synced, bytes }
     }
 

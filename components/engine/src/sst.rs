@@ -146,7 +146,8 @@ fn parse(content: &Bytes) -> std::result::Result<Vec<(Bytes, Bytes)>, &'static s
             break;
         }
         let value_length = rest.try_get_u32_le().map_err(|_| CUT_SHORT)?;
-        let (key_length, value_length) = (key_length as usize, value_length as usize);
+        let key_length = key_length as usize;
+        let value_length = value_length as usize;
         if rest.len() < key_length || rest.len() - key_length < value_length {
             return Err(CUT_SHORT);
         }

@@ -298,7 +298,8 @@ impl Leader {
         // A response from before the follower restarted with other settings may arrive late. Its
         // lease ends earlier.
         if round >= progress.round && round <= sent_round {
-            (progress.round, progress.lease_duration) = (round, lease_duration);
+            progress.round = round;
+            progress.lease_duration = lease_duration;
         }
         let was_installing = std::mem::replace(&mut progress.is_installing, is_installing);
         self.is_dirty = true;
@@ -367,7 +368,8 @@ impl Leader {
     fn answer_reads(&mut self, core: &mut Core<impl Storage>) {
         let round = self.confirmed_round(core);
         for read in self.reads.take_confirmed(round) {
-            let (index, context) = (read.index, read.context);
+            let index = read.index;
+            let context = read.context;
             if read.from == core.id {
                 core.read_states.push(ReadState { index, context });
             } else {

@@ -216,7 +216,8 @@ impl<S: Storage> RaftLog<S> {
             return Ok(Position { term: found, index });
         }
         // The first index with a higher term is between `low` and `high`.
-        let (mut low, mut high) = (first - 1, index);
+        let mut low = first - 1;
+        let mut high = index;
         while low < high {
             let middle = low + (high - low) / 2;
             if self.term(middle)? <= term {

@@ -340,10 +340,12 @@ impl<S: Storage> RawNode<S> {
     /// Remembers what `ready` hands out: the next `Ready` compares the states with it, and the driver
     /// will report its number.
     fn record(&mut self, ready: &Ready) {
-        let (before, after) = (self.hard_state, ready.hard_state.unwrap_or(self.hard_state));
+        let before = self.hard_state;
+        let after = ready.hard_state.unwrap_or(self.hard_state);
         let votes_for_itself =
             after.vote == self.raft.id() && (after.term, after.vote) != (before.term, before.vote);
-        let (log, snapshot) = (self.raft.log(), ready.snapshot.as_ref().map(Snapshot::index));
+        let log = self.raft.log();
+        let snapshot = ready.snapshot.as_ref().map(Snapshot::index);
         self.records.push_back(ReadyRecord {
             number: ready.number,
             last: ready.entries.last().map(Position::of),

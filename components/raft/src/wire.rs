@@ -27,7 +27,9 @@ impl TryFrom<eraftpb::Message> for Message {
         require(wire.to != 0, "no receiver")?;
         let numbers = [wire.term, wire.log_term, wire.index, wire.commit, wire.reject_hint];
         require(numbers.iter().all(|n| *n <= NUMBER_MAX), "a number is out of range")?;
-        let (from, to, term) = (wire.from, wire.to, wire.term);
+        let from = wire.from;
+        let to = wire.to;
+        let term = wire.term;
         let kind = MessageType::try_from(wire.msg_type);
         let body = read_body(kind.map_err(|_| Error::Malformed("unknown type of message"))?, wire)?;
         require(from != to || body.has_no_term(), "a message to oneself")?;
@@ -144,11 +146,13 @@ fn write_body(wire: &mut eraftpb::Message, body: Body) -> MessageType {
             MessageType::MsgReadIndex
         }
         Body::ReadIndexResponse { index, context } => {
-            (wire.index, wire.context) = (index, context);
+            wire.index = index;
+            wire.context = context;
             MessageType::MsgReadIndexResponse
         }
         Body::RequestPreVote { last } => {
-            (wire.index, wire.log_term) = (last.index, last.term);
+            wire.index = last.index;
+            wire.log_term = last.term;
             MessageType::MsgRequestPreVote
         }
         Body::PreVoteResponse { granted } => {
@@ -156,7 +160,9 @@ fn write_body(wire: &mut eraftpb::Message, body: Body) -> MessageType {
             MessageType::MsgRequestPreVoteResponse
         }
         Body::RequestVote { last, force } => {
-            (wire.index, wire.log_term, wire.force) = (last.index, last.term, force);
+            wire.index = last.index;
+            wire.log_term = last.term;
+            wire.force = force;
             MessageType::MsgRequestVote
         }
         Body::VoteResponse { granted } => {
@@ -164,8 +170,10 @@ fn write_body(wire: &mut eraftpb::Message, body: Body) -> MessageType {
             MessageType::MsgRequestVoteResponse
         }
         Body::Append { base, entries, commit } => {
-            (wire.index, wire.log_term) = (base.index, base.term);
-            (wire.entries, wire.commit) = (entries, commit);
+            wire.index = base.index;
+            wire.log_term = base.term;
+            wire.entries = entries;
+            wire.commit = commit;
             MessageType::MsgAppend
         }
         Body::AppendAccept { match_index } => {
@@ -173,8 +181,10 @@ fn write_body(wire: &mut eraftpb::Message, body: Body) -> MessageType {
             MessageType::MsgAppendResponse
         }
         Body::AppendReject { base_index, hint } => {
-            (wire.index, wire.reject) = (base_index, true);
-            (wire.reject_hint, wire.log_term) = (hint.index, hint.term);
+            wire.index = base_index;
+            wire.reject = true;
+            wire.reject_hint = hint.index;
+            wire.log_term = hint.term;
             MessageType::MsgAppendResponse
         }
         Body::Snapshot { snapshot } => {
@@ -182,17 +192,20 @@ fn write_body(wire: &mut eraftpb::Message, body: Body) -> MessageType {
             MessageType::MsgSnapshot
         }
         Body::Heartbeat { commit, round } => {
-            (wire.commit, wire.context) = (commit, write_round(round));
+            wire.commit = commit;
+            wire.context = write_round(round);
             MessageType::MsgHeartbeat
         }
         Body::HeartbeatResponse { round, is_installing, lease_duration } => {
-            (wire.context, wire.reject) = (write_round(round), is_installing);
+            wire.context = write_round(round);
+            wire.reject = is_installing;
             wire.index = lease_duration;
             MessageType::MsgHeartbeatResponse
         }
         Body::TimeoutNow => MessageType::MsgTimeoutNow,
         Body::Commit { position } => {
-            (wire.index, wire.log_term) = (position.index, position.term);
+            wire.index = position.index;
+            wire.log_term = position.term;
             MessageType::MsgCommit
         }
     }

@@ -9,7 +9,8 @@ use crate::error::Result;
 /// Replicas have equal hashes at the same log entry, unless a replica has lost or changed data.
 pub(crate) fn of(view: &dyn Snapshot, region: &Region) -> Result<u64> {
     let range = KeyRange::new(&region.start_key, &region.end_key);
-    let (mut checksum, mut records) = (crc32fast::Hasher::new(), 0u32);
+    let mut checksum = crc32fast::Hasher::new();
+    let mut records = 0u32;
     for cf in Cf::DATA {
         let mut cursor = view.uncached_cursor(cf, range)?;
         let mut is_valid = cursor.seek_to_first()?;

@@ -96,7 +96,8 @@ pub(crate) fn declare(metrics: &Metrics, clock: &Arc<dyn Clock>) -> (RaftMeters,
             slow: gauge("slow", "1 while a disk is so slow that the store gives its leaders away"),
         },
     };
-    let (apply, response) = (stages.of("apply"), stages.of("answer"));
+    let apply = stages.of("apply");
+    let response = stages.of("answer");
     let steps = raft.apply_steps.clone();
     let apply = ApplyMeters { clock: Arc::clone(clock), since: None, apply, response, steps };
     (raft, apply)

@@ -227,8 +227,9 @@ pub struct Node {
 impl Node {
     /// Starts the threads of a store, and declares its metrics in `metrics`.
     pub fn start(setup: Setup, alarm: &Alarm, metrics: &Metrics) -> Result<Node> {
-        let (engines, log, clock) =
-            (setup.engines.clone(), setup.log.clone(), Arc::clone(&setup.clock));
+        let engines = setup.engines.clone();
+        let log = setup.log.clone();
+        let clock = Arc::clone(&setup.clock);
         let tick = setup.config.tick.get();
         let StoreParts { router, apply, region, scheduler, raft } =
             setup.parts_with_metrics(false, metrics);

@@ -144,7 +144,8 @@ pub fn recover(
     let mut found = Recovery { regions: survivors.replicas.len(), ..Recovery::default() };
     // The scheduler's ids never come near this number.
     let mut next_id = epoch.version;
-    let (mut restarts, mut merged) = (Vec::new(), BTreeSet::new());
+    let mut restarts = Vec::new();
+    let mut merged = BTreeSet::new();
     for (id, replicas) in &survivors.replicas {
         let won = winners.remove(id).unwrap_or_default();
         if !won.values().any(|won| won.keeps_id) {
@@ -177,7 +178,8 @@ pub fn recover(
     found.recovered.sort_by_key(|it| it.region.id);
     for gap in &gaps {
         let taker = found.recovered.iter().find(|it| it.region.contains(&gap.start_key));
-        let (start, end) = (gap.start_key.clone(), gap.end_key.clone());
+        let start = gap.start_key.clone();
+        let end = gap.end_key.clone();
         found.gaps.extend(taker.map(|it| Gap { start, end, taken_by: it.region.region_id() }));
     }
     if writes {
@@ -304,7 +306,8 @@ struct Survivors<'a> {
 impl<'a> Survivors<'a> {
     fn load(stores: &'a BTreeMap<StoreId, Engines>) -> Result<Self> {
         let mut replicas: BTreeMap<RegionId, Vec<Replica>> = BTreeMap::new();
-        let (mut installs, mut tombstones) = (Vec::new(), BTreeMap::new());
+        let mut installs = Vec::new();
+        let mut tombstones = BTreeMap::new();
         let mut sources = BTreeSet::new();
         for (&store, engines) in stores {
             let markers = state::install_markers(&*engines.kv)?;
@@ -359,7 +362,8 @@ impl<'a> Survivors<'a> {
                 replicas.push(replica);
             }
         }
-        let (mut chosen, mut gaps) = (BTreeMap::new(), Vec::new());
+        let mut chosen = BTreeMap::new();
+        let mut gaps = Vec::new();
         let ends = covering.keys().skip(1).cloned().chain([Bytes::new()]);
         for ((start, replicas), end) in covering.iter().zip(ends) {
             let Some(latest) = replicas.iter().max_by_key(|it| it.region.epoch().version) else {
@@ -380,7 +384,8 @@ impl<'a> Survivors<'a> {
             }
         }
         // Each range reaches to the next chosen replica, so it includes the gap between them.
-        let (mut winners, mut start) = (Winners::new(), Bytes::new());
+        let mut winners = Winners::new();
+        let mut start = Bytes::new();
         let ends = chosen.keys().skip(1).cloned().chain([Bytes::new()]);
         for ((key, &replica), end) in chosen.iter().zip(ends) {
             let of_region = winners.entry(replica.region.region_id()).or_default();
@@ -430,7 +435,8 @@ impl<'a> Survivors<'a> {
 
     /// Returns whether a replica was removed from a surviving store in a later epoch than this one.
     fn is_outdated(&self, region: &Region) -> bool {
-        let (id, known) = (region.region_id(), region.epoch().conf_ver);
+        let id = region.region_id();
+        let known = region.epoch().conf_ver;
         let tombstones = self.stores.keys().filter_map(|store| self.tombstones.get(&(id, *store)));
         tombstones.into_iter().any(|tombstone| tombstone.epoch().conf_ver > known)
     }
@@ -470,7 +476,8 @@ impl<'a> Survivors<'a> {
     /// Replaces a replica by its parts.
     fn restart(&self, kept: &Kept<'_>, gaps: &[Region], epoch: RegionEpoch) -> Result<()> {
         let Replica { store, own, region: old, storage } = kept.replica;
-        let (mut batch, mut log) = (kept.replayed.batch.clone(), WriteBatch::new());
+        let mut batch = kept.replayed.batch.clone();
+        let mut log = WriteBatch::new();
         crate::safe_point::raise(&*self.stores[store].kv, &mut batch, kept.replayed.safe_point)?;
         // Of the regions that the log creates, only those among the parts remain.
         for id in kept.replayed.right_parts.iter().map(Region::region_id) {
@@ -505,7 +512,8 @@ impl<'a> Survivors<'a> {
                 state::initial_raft_state()
             };
             let hard_state = raft_state.hard_state.get_or_insert_default();
-            (hard_state.term, hard_state.vote) = (hard_state.term + TERM_INCREMENT, 0);
+            hard_state.term = hard_state.term + TERM_INCREMENT;
+            hard_state.vote = 0;
             state::put_raft_state(&mut log, id, &raft_state);
         }
         if !rest.is_empty() && is_before_end(rest, &old.end_key) {
@@ -559,7 +567,8 @@ fn replay(replica: &Replica) -> Result<Replayed> {
     let placeholder = Peer { id: 0, store_id: replica.store.get() };
     let no_tombstones = Memory::new(Layout::Kv);
     let storage = &replica.storage;
-    let (mut next, last) = (storage.applied_index() + 1, storage.last_index());
+    let mut next = storage.applied_index() + 1;
+    let last = storage.last_index();
     let state = storage.apply_state();
     let mut applier =
         Applier::new(placeholder, storage.region().clone(), state, storage.applied_term());

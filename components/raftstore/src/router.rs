@@ -122,7 +122,8 @@ impl Router {
         clock: Arc<dyn Clock>,
         inbox: Tasks<Inbound>,
     ) -> Self {
-        let (slots, is_caught_up) = (RwLock::default(), AtomicBool::new(false));
+        let slots = RwLock::default();
+        let is_caught_up = AtomicBool::new(false);
         let safe_point = AtomicU64::new(0);
         let dropped = AtomicUsize::new(0);
         Router(Arc::new(Shared {
@@ -347,7 +348,8 @@ impl Router {
             *slot.view.write().expect(UNPOISONED) = view;
             return;
         }
-        let (traffic, records_written) = (Traffic::default(), AtomicU64::new(0));
+        let traffic = Traffic::default();
+        let records_written = AtomicU64::new(0);
         let slot = Slot { view: RwLock::new(view), traffic, records_written };
         self.0.slots.write().expect(UNPOISONED).insert(region, Arc::new(slot));
     }

@@ -201,7 +201,8 @@ mod tests {
                 (Cf::Lock, boundary::at(locked), 1),
                 (Cf::Write, version("user00003", 1), 1),
             ]);
-            let (engine, mut region) = (engine(&rows), whole());
+            let engine = engine(&rows);
+            let mut region = whole();
             let cut =
                 |region: &Region| check(&engine, region, 1000, LIMITS).unwrap().split_key.unwrap();
             region.start_key = cut(&region);

@@ -162,7 +162,8 @@ impl Default for Config {
         let mut engine =
             engine::Config { block_cache: ByteSize::mib(16), ..engine::Config::default() };
         // A short log is soon overwritten. Syncing an overwritten log is cheaper than syncing one that grows.
-        (engine.raft.write_buffer, engine.raft.log_size) = (ByteSize::kib(256), ByteSize::mib(64));
+        engine.raft.write_buffer = ByteSize::kib(256);
+        engine.raft.log_size = ByteSize::mib(64);
         Config {
             name: "tinyscheduler".to_owned(),
             data_dir: PathBuf::new(),

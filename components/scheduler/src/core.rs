@@ -257,7 +257,8 @@ fn check(region: &RegionInfo) -> Result<()> {
     if region.meta.peers.is_empty() {
         return reject("zero region peer count");
     }
-    let (start, end) = (&region.meta.start_key, &region.meta.end_key);
+    let start = &region.meta.start_key;
+    let end = &region.meta.end_key;
     if !end.is_empty() && start >= end {
         return reject("it ends before it starts");
     }

@@ -69,7 +69,8 @@ impl Service<http::Request<Body>> for Endpoints {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let (chosen, current) = (self.chosen, Arc::clone(&self.current));
+        let chosen = self.chosen;
+        let current = Arc::clone(&self.current);
         let next = (chosen + 1) % self.members.len();
         let called = self.members[chosen].call(request);
         Box::pin(async move {

@@ -86,7 +86,8 @@ mod tests {
         ids.seen(7);
         ids.seen(3);
         assert_eq!(ids.take(), Some(8));
-        let (wanted, in_use) = (ids.next_batch(BATCH).unwrap(), 5 * BATCH);
+        let wanted = ids.next_batch(BATCH).unwrap();
+        let in_use = 5 * BATCH;
         ids.seen(in_use);
         ids.extended(wanted);
         assert_eq!(ids.take(), None, "the saved end is too low");

@@ -88,7 +88,8 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     use util::shutdown::Stop;
 
     let path = config.data_dir().join("meta");
-    let (mode, recovery) = (OpenMode::CreateIfMissing, Recovery::Strict);
+    let mode = OpenMode::CreateIfMissing;
+    let recovery = Recovery::Strict;
     let rocks = Rocks::open(&path, Layout::Raft, &config.engine, mode, recovery)?;
     let stop = Stop::new();
     listen_to_signals(stop.trigger(), logger.clone())?;
@@ -113,7 +114,8 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
         info!(logger, "serving"; "addr" => %running.addr);
         Ok::<_, NodeError>(running)
     })?;
-    let (own, security) = (running.own_url(), running.parts.security.clone());
+    let own = running.own_url();
+    let security = running.parts.security.clone();
     let console = crate::console::open(config, own, security, stop.stopping(), logger.clone())?;
     let (served, workers) = runtime.block_on(running.serve(&stop.stopping(), logger));
     // The runtime ends first. The queues of the workers then close, and their threads end.
@@ -213,7 +215,8 @@ impl Metadata {
                 to_etcd: Security::default(),
             });
         }
-        let (clock, logger) = (Arc::clone(&environment.clock), environment.logger.clone());
+        let clock = Arc::clone(&environment.clock);
+        let logger = environment.logger.clone();
         let to_etcd = Security::of_etcd(&config.etcd_security(), clock, logger)?;
         let connector = to_etcd.connector_to_etcd();
         let ours = Endpoints::new(endpoints, &connector, Some(ETCD_TIMEOUT))?;
@@ -285,7 +288,8 @@ fn own_space(
     let identity = Identity { cluster: state.cluster_id, member: state.membership.me().member_id };
     let space =
         KeySpace::open(environment.engine.as_ref(), identity, limits, environment.clock.now())?;
-    let (engine, clock) = (Arc::clone(&environment.engine), Arc::clone(&environment.clock));
+    let engine = Arc::clone(&environment.engine);
+    let clock = Arc::clone(&environment.clock);
     let runner = KeySpaceWorker::new(space, engine, clock, rng, Arc::clone(&environment.failure))
         .measured_by(state.meters.clone());
     Ok(Worker::spawn_ticking("space", SPACE_QUEUE, SPACE_TICK, alarm, runner)?)
@@ -369,7 +373,8 @@ impl Running {
         let limits = CallLimits::new(&config.limits);
         let status_addr = status.as_ref().map(|(_, addr)| *addr);
         let pages = status.map(|(listener, _)| {
-            let (about, logger) = (environment.about.clone(), environment.logger.clone());
+            let about = environment.about.clone();
+            let logger = environment.logger.clone();
             let certificate = ExpiryMeter::new(security.clone(), &metrics).and(metadata.to_etcd);
             let meters = LimitMeters::new(&metrics);
             let status =
@@ -392,7 +397,8 @@ impl Running {
         let Parts { listener, pages, etcd, settings, security, limits, candidate, ticker, workers } =
             parts;
         // These tasks end when this function returns.
-        let (mut elections, mut background) = (JoinSet::new(), JoinSet::new());
+        let mut elections = JoinSet::new();
+        let mut background = JoinSet::new();
         if let Some(candidate) = candidate {
             elections.spawn(candidate.run(stopping.clone()));
         }
@@ -469,7 +475,8 @@ fn new_state(
     let clock = Arc::clone(&environment.clock);
     let core = Core::new(config.schedule.clone(), rng, clock.now());
     let tso = Tso::new(config.tso_save_interval.get());
-    let (membership, meters) = (Membership::new(me), Meters::new(metrics));
+    let membership = Membership::new(me);
+    let meters = Meters::new(metrics);
     Arc::new(State::new(cluster_id, clock, membership, (core, tso), meters, security.clone()))
 }
 

@@ -123,7 +123,8 @@ pub(crate) fn plan(
         check_majorities(replicas, &present)?;
     }
     let safe_point = inventories.iter().map(|it| it.safe_point).fold(0, u64::max);
-    let (name, owner) = ("rebuild".to_owned(), "the scheduler".to_owned());
+    let name = "rebuild".to_owned();
+    let owner = "the scheduler".to_owned();
     let hold = Hold { name, owner, timestamp: safe_point, ends: 0 };
     let others = [
         Record::Timestamp(first_ms(inventories, wall)),
@@ -160,7 +161,8 @@ fn stores(
     }
     for id in lost {
         let store = stores.get_mut(id).ok_or(Error::StoreNotFound(*id))?;
-        (store.state, store.is_drained) = (StoreState::Tombstone.into(), false);
+        store.state = StoreState::Tombstone.into();
+        store.is_drained = false;
     }
     for (id, store) in &stores {
         let problem = match (store.state() == StoreState::Tombstone, present.contains(id)) {

@@ -85,7 +85,8 @@ impl Recorder {
         replicas: u32,
         logger: Logger,
     ) -> Self {
-        let (is_leader, ticks) = (false, 0);
+        let is_leader = false;
+        let ticks = 0;
         Recorder { state, records, region_storage, failure, replicas, is_leader, ticks, logger }
     }
 

@@ -288,7 +288,10 @@ mod tests {
         records.save_regions(&[Arc::new(Region { id: 7, ..Region::default() })], []).unwrap();
         let records = EngineRecords::new(Arc::new(engine.crash(0)));
         let cluster = Some(cluster);
-        let (timestamp, ids, safe_point, tokens) = (5, 6, u64::MAX, vec![token]);
+        let timestamp = 5;
+        let ids = 6;
+        let safe_point = u64::MAX;
+        let tokens = vec![token];
         let expected =
             Loaded { timestamp, ids, safe_point, requested: 8, holds, cluster, stores, tokens };
         assert_eq!(records.load().unwrap(), expected);

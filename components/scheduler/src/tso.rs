@@ -209,7 +209,8 @@ impl Window {
         }
         let physical = is.min(self.end.saturating_sub(1));
         if physical > self.physical {
-            (self.physical, self.logical) = (physical, 0);
+            self.physical = physical;
+            self.logical = 0;
         }
         if self.physical >= self.end {
             return Err(TsoError::Exhausted);
@@ -221,7 +222,8 @@ impl Window {
             if self.physical + 1 >= self.end {
                 return Err(TsoError::Exhausted);
             }
-            (self.physical, self.logical) = (self.physical + 1, 0);
+            self.physical = self.physical + 1;
+            self.logical = 0;
         }
         self.logical += count;
         assert!(self.physical < self.end, "T1: {} is not before {}", self.physical, self.end);

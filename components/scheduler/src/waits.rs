@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn a_report_reaches_other_stores_until_it_is_replaced_or_old() {
-        let (mut waits, start) = (Waits::default(), Instant::from_start(Duration::ZERO));
+        let mut waits = Waits::default();
+        let start = Instant::from_start(Duration::ZERO);
         let wait = |waiter| WaitFor { waiter, holder: 9 };
         waits.exchange(1, vec![wait(1); 5000], start);
         assert_eq!(waits.exchange(2, vec![wait(2)], start).len(), WAITS_MAX);

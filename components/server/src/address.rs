@@ -70,7 +70,8 @@ mod tests {
     fn a_wildcard_is_never_registered() {
         let logger = Logger::root(Discard, o!());
         let address = |bound: &str, advertised: &str, scheduler: &str| {
-            let (advertise_addr, scheduler) = (advertised.to_owned(), scheduler.to_owned());
+            let advertise_addr = advertised.to_owned();
+            let scheduler = scheduler.to_owned();
             let config = Config { advertise_addr, scheduler, ..Config::default() };
             registered(&config, bound.parse().unwrap(), &logger)
         };

@@ -62,7 +62,8 @@ pub(crate) struct Disk {
 impl Disk {
     /// Returns the disk of the data directory. It has enough space until it is checked.
     pub(crate) fn new(config: &Config) -> Arc<Self> {
-        let (path, reserve) = (config.path.clone(), config.reserve.get());
+        let path = config.path.clone();
+        let reserve = config.reserve.get();
         Arc::new(Disk { path, reserve, ..Disk::default() })
     }
 

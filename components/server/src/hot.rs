@@ -50,16 +50,19 @@ impl Watcher {
         kv: Arc<dyn Engine>,
         log: Logger,
     ) -> Self {
-        let (sampler, router) = (storage.sampler(), storage.router().clone());
+        let sampler = storage.sampler();
+        let router = storage.router().clone();
         Watcher { config: config.hot_regions.clone(), sampler, router, kv, log }
     }
 
     /// Looks at the sample of each period. The future never ends, and it reads the disk.
     pub(crate) async fn run(self, scheduler: &SchedulerAdapter) {
-        let (mut last, mut began) = (Sample::default(), SystemClock.now());
+        let mut last = Sample::default();
+        let mut began = SystemClock.now();
         loop {
             tokio::time::sleep(self.config.period.get()).await;
-            let (sample, now) = (self.sampler.take(), SystemClock.now());
+            let sample = self.sampler.take();
+            let now = SystemClock.now();
             let millis = u64::try_from(now.since(began).as_millis()).unwrap_or(u64::MAX);
             let calls = sample.calls * 1000 / millis.max(1);
             let hot = hot_regions(&sample, calls, self.config.calls);
@@ -73,7 +76,8 @@ impl Watcher {
             {
                 self.split(&view, key, scheduler).await;
             }
-            (last, began) = (sample, now);
+            last = sample;
+            began = now;
         }
     }
 
@@ -81,7 +85,8 @@ impl Watcher {
     async fn split(&self, view: &RegionView, key: Vec<u8>, scheduler: &SchedulerAdapter) {
         let Ok((id, new_peers)) = scheduler.client.ask_split(&view.region).await else { return };
         info!(self.log, "splitting a hot region"; "region" => view.region.id);
-        let (region, epoch) = (view.region.region_id(), view.region.epoch());
+        let region = view.region.region_id();
+        let epoch = view.region.epoch();
         let header = Header { region, peer: Some(view.peer), epoch, term: 0 };
         let split = Admin::Split { key: key.into(), new_region: RegionId::new(id), new_peers };
         self.router.command(header, Command::Admin(split), Reply::from_fn(|_: CommandResult| ()));
@@ -132,8 +137,8 @@ fn split_key(region: &Region, periods: [&Sample; 2], kv: &dyn Engine) -> Option<
     if let Some(fence) = fences.min_by_key(|fence| !divides(fence)) {
         return Some(fence);
     }
-    let (snapshot, range) =
-        (kv.snapshot().ok()?, KeyRange::new(&region.start_key, &region.end_key));
+    let snapshot = kv.snapshot().ok()?;
+    let range = KeyRange::new(&region.start_key, &region.end_key);
     for cf in Cf::TXN {
         if snapshot.cursor(cf, range).ok()?.seek_to_first().ok()? {
             return None;
@@ -154,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_region_is_split_only_where_that_divides_its_calls() {
-        let (region, kv) = (Region::new(RegionId::new(1), "", ""), Memory::new(Layout::Kv));
+        let region = Region::new(RegionId::new(1), "", "");
+        let kv = Memory::new(Layout::Kv);
         let cut = |keys: [fn(u8) -> u8; 2]| {
             let [last, this] = keys.map(|key| sample(|number| boundary::at(&[key(number)])));
             split_key(&region, [&last, &this], &kv)
@@ -168,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_raw_boundary_needs_fences_and_no_transactional_data() {
-        let (mut region, kv) = (Region::new(RegionId::new(1), "", ""), Memory::new(Layout::Kv));
+        let mut region = Region::new(RegionId::new(1), "", "");
+        let kv = Memory::new(Layout::Kv);
         let keys = sample(|number| format!("user0000{number:02}").into_bytes());
         let cut = |region: &Region| split_key(region, [&keys, &keys], &kv);
         region.start_key = cut(&region).unwrap().into();

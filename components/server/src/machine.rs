@@ -112,7 +112,8 @@ mod tests {
         };
         let mut config = Config::default();
         assert_eq!(fitted(&config), ([8192, 256, 256], 2000));
-        (config.memory, config.engine.block_cache) = (ByteSize::gib(1), ByteSize::mib(7));
+        config.memory = ByteSize::gib(1);
+        config.engine.block_cache = ByteSize::mib(7);
         assert_eq!(fitted(&config), ([7, 128, 128], 256));
     }
 }

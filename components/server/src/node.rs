@@ -114,7 +114,8 @@ fn run_until(
         certificate,
         &metrics,
     ));
-    let (source, log) = (Arc::clone(&status) as _, logger.clone());
+    let source = Arc::clone(&status) as _;
+    let log = logger.clone();
     let pages = Pages::new(source, metrics.clone(), about.clone(), security.clone(), log);
     let port = open_port(config, pages, logger)?;
     let disk = Disk::new(config);
@@ -143,9 +144,11 @@ fn run_until(
     }
     let kv = Arc::new(backend.kv(waits::limits(config), runtime.handle()));
     runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
-    let (reporter, store) = (Arc::clone(failure), backend.store());
+    let reporter = Arc::clone(failure);
+    let store = backend.store();
     let service = Service::new(kv, reporter, store, Arc::clone(&limiter), &metrics, logger.clone());
-    let (service, reflection) = (service.with_disk(disk), config.reflection);
+    let service = service.with_disk(disk);
+    let reflection = config.reflection;
     let security = security.clone();
     let settings = about.settings.clone();
     let frontend = Frontend { listener, security, settings, service, limiter, status, reflection };
@@ -249,7 +252,8 @@ impl Backend {
             return Ok(Some((Backend::Standalone { storage: Arc::new(storage), writer }, status)));
         }
         let is_stopping = || environment.stopping.is_asked();
-        let (disk, security) = (Arc::clone(environment.disk), environment.security);
+        let disk = Arc::clone(environment.disk);
+        let security = environment.security;
         let Some(scheduler) =
             SchedulerAdapter::connect(config, security, disk, failure, logger, is_stopping)?
         else {

@@ -38,7 +38,8 @@ pub(crate) struct Reserve {
 impl Reserve {
     /// Deletes the file if the disk is full. This must happen before anything else is written.
     pub(crate) fn open(config: &Config, log: &Logger) -> Self {
-        let (dir, bytes) = (config.path.clone(), config.reserve.get());
+        let dir = config.path.clone();
+        let bytes = config.reserve.get();
         let reserve = Reserve { dir, bytes, log: log.clone() };
         match free_bytes(&reserve.dir).and_then(|free| reserve.release(free)) {
             Ok(true) => error!(
@@ -83,7 +84,8 @@ impl Reserve {
     /// Deletes the file if less than its size is free. Returns whether that is so. Also deletes a file whose size is
     /// not that of the settings, and one that occupies less, because it was copied.
     fn release(&self, free: u64) -> io::Result<bool> {
-        let (is_full, file) = (free < self.bytes, fs::metadata(self.file())?);
+        let is_full = free < self.bytes;
+        let file = fs::metadata(self.file())?;
         let occupied = file.blocks().saturating_mul(512);
         if is_full || file.len() != self.bytes || occupied < self.bytes {
             fs::remove_file(self.file())?;
@@ -128,7 +130,8 @@ mod tests {
             };
             Reserve::open(&config, &Logger::root(slog::Discard, slog::o!()))
         };
-        let (file, kib) = (home.path().join("RESERVE"), 1 << 10);
+        let file = home.path().join("RESERVE");
+        let kib = 1 << 10;
         assert!(!reserve(64).create(127 * kib).unwrap() && !file.exists(), "too little room");
         assert!(reserve(64).create(128 * kib).unwrap());
         assert!(fs::metadata(&file).unwrap().blocks() * 512 >= 64 * kib, "the space is allocated");

@@ -91,7 +91,8 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
         Ours::Held(held) => out.locked = Some(pessimistic_lock_info(held)),
         Ours::AlreadyExists { key } => out.already_exist = Some(AlreadyExist { key: key.clone() }),
         Ours::Deadlock { holder_ts, key, .. } => {
-            let (lock_ts, lock_key) = (*holder_ts, key.clone());
+            let lock_ts = *holder_ts;
+            let lock_key = key.clone();
             out.deadlock = Some(Deadlock { lock_ts, lock_key, deadlock_key_hash: 0 });
         }
         Ours::TxnNotFound { start_ts, primary } => {

@@ -106,13 +106,16 @@ impl SchedulerAdapter {
         };
         info!(log, "connected to the scheduler"; "cluster" => client.cluster_id());
         if security.is_on() {
-            let (client, security, log) = (client.clone(), security.clone(), log.clone());
+            let client = client.clone();
+            let security = security.clone();
+            let log = log.clone();
             runtime.spawn(async move { client.follow_tokens(&security, &log).await });
         }
         let router: Arc<Mutex<Option<Router>>> = Arc::default();
         let heartbeats = {
             let _inside = runtime.enter();
-            let (router, log) = (Arc::clone(&router), log.clone());
+            let router = Arc::clone(&router);
+            let log = log.clone();
             client.region_heartbeats(move |response| match response {
                 Ok(command) => execute(&router, &command),
                 Err(error) => {
@@ -372,7 +375,8 @@ impl SchedulerClient for SchedulerAdapter {
 
 impl Resolver for SchedulerAdapter {
     fn resolve(&self, store: StoreId) -> AddressFuture<'_> {
-        let (client, id) = (self.client.clone(), store.get());
+        let client = self.client.clone();
+        let id = store.get();
         let known = self.addresses.lock().expect(UNPOISONED).get(&id).cloned();
         // The connections of the client belong to the runtime of this adapter.
         let found = self.runtime.spawn(async move {

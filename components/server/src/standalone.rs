@@ -25,7 +25,8 @@ pub(crate) fn open(
     metrics: &Metrics,
 ) -> Result<(Standalone, Option<Worker>, status::BackendStatus), NodeError> {
     let path = config.path.join("kv");
-    let (mode, recovery) = (OpenMode::CreateIfMissing, Recovery::Strict);
+    let mode = OpenMode::CreateIfMissing;
+    let recovery = Recovery::Strict;
     let rocks = Rocks::open(&path, Layout::Kv, &config.engine, mode, recovery)?;
     let measured = Metered::new(Arc::new(rocks), Arc::new(SystemClock), metrics, "kv");
     let engine: Arc<dyn Engine> = Arc::new(measured);

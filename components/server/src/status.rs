@@ -65,7 +65,8 @@ impl NodeStatus {
         let calls = metrics.gauge("calls_under_way", Unit::Count, "Calls in progress");
         let bytes = metrics.gauge("calls_held", Unit::Bytes, "Bytes of calls in progress");
         let limits = LimitMeters::new(metrics);
-        let (metrics, backend) = (metrics.clone(), OnceLock::new());
+        let metrics = metrics.clone();
+        let backend = OnceLock::new();
         NodeStatus {
             address,
             stopping,

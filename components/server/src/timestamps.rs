@@ -31,8 +31,8 @@ pub(crate) struct CommitTimestamps {
 impl CommitTimestamps {
     pub(crate) fn new(scheduler: &SchedulerAdapter, runtime: &Handle, log: Logger) -> Self {
         let _inside = runtime.enter();
-        let (client, cut_off) =
-            (scheduler.client.with_own_connection(WAIT_MAX), scheduler.cut_off());
+        let client = scheduler.client.with_own_connection(WAIT_MAX);
+        let cut_off = scheduler.cut_off();
         CommitTimestamps { client, cut_off, paused_until: Mutex::default(), log }
     }
 }

@@ -71,7 +71,8 @@ struct Progress {
 impl Collector {
     /// Creates the collector of the store behind `router`.
     pub fn new(router: Router) -> Self {
-        let (regions, queue) = (BTreeMap::new(), VecDeque::new());
+        let regions = BTreeMap::new();
+        let queue = VecDeque::new();
         let storage = Replicated::new(router);
         Collector { storage, page_records: GC_PAGE_RECORDS, regions, queue, removed: 0 }
     }
@@ -131,7 +132,8 @@ impl Collector {
     /// Returns the report for the scheduler.
     pub fn stats(&self, now: Instant) -> GcStats {
         let router = self.storage.router();
-        let (store_id, safe_point) = (router.store().get(), router.safe_point());
+        let store_id = router.store().get();
+        let safe_point = router.safe_point();
         let mut stats =
             GcStats { store_id, safe_point, removed: self.removed, ..GcStats::default() };
         for view in self.led() {

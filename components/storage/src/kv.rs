@@ -137,7 +137,8 @@ impl Kv {
         let context = context.into();
         // A repetition must reach a key with its commit record before the list of conflicts is full.
         prewrite.mutations.sort_by_key(Mutation::only_checks);
-        let (region, timestamps) = (context.region.region_id, self.timestamps.as_ref());
+        let region = context.region.region_id;
+        let timestamps = self.timestamps.as_ref();
         let command =
             FullPrewrite { prewrite, options, region, latches: &self.latches, timestamps };
         self.run(context, command).await
@@ -211,7 +212,8 @@ impl Kv {
         loop {
             let latches = Some(self.latches.acquire_range(&range.start, &range.end).await);
             let reader = self.storage.snapshot(context).await?;
-            let (outcome, stamp) = (range.execute(&*reader).await?, reader.stamp());
+            let outcome = range.execute(&*reader).await?;
+            let stamp = reader.stamp();
             drop(reader);
             if !outcome.writes.is_empty() {
                 self.storage

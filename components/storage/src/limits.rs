@@ -72,7 +72,8 @@ impl Limits {
     /// Checks a value that a request writes.
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<()> {
         if value.len() > self.value_bytes {
-            let (len, limit) = (value.len(), self.value_bytes);
+            let len = value.len();
+            let limit = self.value_bytes;
             return Err(Error::invalid(format!("the value has {len} bytes, the limit is {limit}")));
         }
         Ok(())

@@ -18,9 +18,12 @@ pub fn list_lock_free(router: &Router, start_id: u64) -> ListLockFreeResponse {
 }
 
 fn lock_free(router: &Router, view: &RegionView) -> Option<LockFreeReplica> {
-    let (data, region) = (router.read_settled(view)?, &view.region);
+    let data = router.read_settled(view)?;
+    let region = &view.region;
     let range = KeyRange::new(&region.start_key, &region.end_key);
     let has_lock = data.snapshot.cursor(Cf::Lock, range).ok()?.seek_to_first().ok()?;
-    let (region_id, peer_id, region_epoch) = (region.id, view.peer.id, region.region_epoch);
+    let region_id = region.id;
+    let peer_id = view.peer.id;
+    let region_epoch = region.region_epoch;
     (!has_lock).then_some(LockFreeReplica { region_id, peer_id, region_epoch })
 }

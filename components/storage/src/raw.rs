@@ -87,7 +87,8 @@ impl Kv {
         let cf = self.raw_cf(cf)?;
         let RequestContext { region, budget } = context.into();
         let reader = self.storage().snapshot(region).await?;
-        let (mut pairs, mut size) = (Vec::new(), ResponseSize::new(self.limits(), budget));
+        let mut pairs = Vec::new();
+        let mut size = ResponseSize::new(self.limits(), budget);
         for (index, key) in keys.into_iter().enumerate() {
             self.limits().check_key(&key)?;
             reader.check(&key)?;
@@ -111,7 +112,8 @@ impl Kv {
     ) -> Result<()> {
         let cf = self.raw_cf(cf)?;
         self.limits().check_count(writes.len())?;
-        let (mut batch, mut keys) = (WriteBatch::new(), Vec::new());
+        let mut batch = WriteBatch::new();
+        let mut keys = Vec::new();
         for (key, value) in writes {
             self.limits().check_key(&key)?;
             keys.push(key.clone());
@@ -144,7 +146,8 @@ impl Kv {
         guard.await_blind_writes(&key).await;
         let reader = self.storage().snapshot(context).await?;
         reader.check(&key)?;
-        let (previous, stamp) = (reader.get(cf, &key)?, reader.stamp());
+        let previous = reader.get(cf, &key)?;
+        let stamp = reader.stamp();
         drop(reader);
         if previous.as_deref() == expected {
             let mut batch = WriteBatch::new();

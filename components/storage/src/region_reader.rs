@@ -89,7 +89,8 @@ impl Reader for RegionReader {
             return Ok(self.0.snapshot.cursor(cf, self.clip(range))?);
         }
         let encode = |key: &[u8]| if key.is_empty() { Bytes::new() } else { lock_key(key) };
-        let (start, end) = (encode(range.start), encode(range.end));
+        let start = encode(range.start);
+        let end = encode(range.end);
         let inner = self.0.snapshot.cursor(cf, self.clip(KeyRange::new(&start, &end)))?;
         Ok(Box::new(LockCursor { inner, key: Vec::new() }))
     }
@@ -107,7 +108,8 @@ impl LockCursor<'_> {
         self.key.clear();
         if is_valid {
             self.key = decode_user_key(self.inner.key()).map_err(|error| {
-                let (path, reason) = (PathBuf::from("lock"), format!("a key of a lock: {error}"));
+                let path = PathBuf::from("lock");
+                let reason = format!("a key of a lock: {error}");
                 engine::Error::Corrupt { path, reason }
             })?;
         }

@@ -126,7 +126,8 @@ impl Storage for Replicated {
         }
         let mut header = header(context);
         if stamp != Stamp::NONE {
-            (header.term, header.epoch) = (stamp.term, stamp.epoch);
+            header.term = stamp.term;
+            header.epoch = stamp.epoch;
         }
         let (decided, outcome) = self.reply();
         // The latches are released when the outcome of the write is known, even if the client has disconnected.

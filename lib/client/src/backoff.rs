@@ -60,7 +60,8 @@ impl Backoff {
         let whole = first.saturating_mul(1 << (*count).min(20)).min(longest);
         *count += 1;
         // Microseconds, so that also the shortest pauses differ.
-        let (half, whole) = (whole * 500, whole * 1000);
+        let half = whole * 500;
+        let whole = whole * 1000;
         Duration::from_micros(self.rng.range(half..whole + 1))
     }
 

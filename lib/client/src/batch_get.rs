@@ -30,7 +30,9 @@ impl Raw {
     ) -> Result<BTreeMap<Bytes, Bytes>> {
         let keys = sorted(keys)?;
         let get = async |operation: &mut Operation| {
-            let (mut rest, mut most, mut found) = (keys.as_slice(), KEYS_MAX, BTreeMap::new());
+            let mut rest = keys.as_slice();
+            let mut most = KEYS_MAX;
+            let mut found = BTreeMap::new();
             while let Some(first) = rest.first() {
                 let route = self.requests.locate(operation, first).await?;
                 let count = rest.partition_point(|key| route.region.contains(key)).min(most);
@@ -58,9 +60,12 @@ impl<E: Environment> Snapshot<E> {
         &self,
         keys: impl IntoIterator<Item = impl IntoBytes>,
     ) -> Result<BTreeMap<Bytes, Bytes>> {
-        let (keys, version) = (sorted(keys)?, self.version().get());
+        let keys = sorted(keys)?;
+        let version = self.version().get();
         let get = async |operation: &mut Operation| {
-            let (mut rest, mut most, mut found) = (keys.as_slice(), KEYS_MAX, BTreeMap::new());
+            let mut rest = keys.as_slice();
+            let mut most = KEYS_MAX;
+            let mut found = BTreeMap::new();
             while let Some(first) = rest.first() {
                 let route = self.requests.locate(operation, &encode(first)).await?;
                 let count =

@@ -20,7 +20,8 @@ impl Client {
     /// **This is no transaction, and it also removes history**: older snapshots miss the keys, too. After any error, a
     /// part of the range may be deleted. A running backup fails, and the next one is full.
     pub async fn delete_range(&self, start: impl IntoBytes, end: impl IntoBytes) -> Result<()> {
-        let (start, end) = (start.into_bytes(), end.into_bytes());
+        let start = start.into_bytes();
+        let end = end.into_bytes();
         let version = self.unlock_range(start.clone(), end.clone(), false).await?;
         self.delete_unlocked_range(start, end, version).await
     }
@@ -59,7 +60,8 @@ impl Client {
     pub async fn unlock_range(&self, first: Bytes, end: Bytes, force: bool) -> Result<u64> {
         let version = self.scheduler().timestamp().await?.get();
         let covers = |key: &Bytes| *key >= first && is_before_end(key, &end);
-        let (admin, mut start) = (self.admin(), Bytes::new());
+        let admin = self.admin();
+        let mut start = Bytes::new();
         loop {
             let page = async |operation: &mut Operation| loop {
                 let found = admin.scan_locks(start.clone(), version).await;
@@ -93,7 +95,8 @@ impl Raw {
     ///
     /// After any error, a part of the range may be deleted. A running backup fails, and the next one is full.
     pub async fn delete_range(&self, start: impl IntoBytes, end: impl IntoBytes) -> Result<()> {
-        let (start_key, end_key) = (start.into_bytes(), end.into_bytes());
+        let start_key = start.into_bytes();
+        let end_key = end.into_bytes();
         let mut request =
             RawDeleteRangeRequest { start_key, end_key, ..RawDeleteRangeRequest::default() };
         loop {

@@ -269,7 +269,8 @@ mod tests {
             committed_at: Timestamp::new(2),
             key: Bytes::new(),
         };
-        let (victim, holder) = (Timestamp::new(2), Timestamp::new(1));
+        let victim = Timestamp::new(2);
+        let holder = Timestamp::new(1);
         let cases = [
             (Cause::Locked { holder, key: "k".into() }, (true, false)),
             (Cause::Deadlock { victim, holder, key: "k".into() }, (true, false)),

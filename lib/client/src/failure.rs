@@ -288,7 +288,8 @@ impl KeyFailure {
         }
         if let Some(deadlock) = error.deadlock {
             // The victim is the sender of the request, which fills in its timestamp.
-            let (victim, holder) = (Timestamp::default(), Timestamp::new(deadlock.lock_ts));
+            let victim = Timestamp::default();
+            let holder = Timestamp::new(deadlock.lock_ts);
             return KeyFailure::Final(Cause::Deadlock { victim, holder, key: deadlock.lock_key });
         }
         if error.primary_mismatch.is_some() {

@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn text_and_bytes_are_accepted() {
-        let (text, bytes) = ("k".to_owned(), vec![b'k']);
+        let text = "k".to_owned();
+        let bytes = vec![b'k'];
         let keys = [
             "k".into_bytes(),
             (&text).into_bytes(),

@@ -60,7 +60,8 @@ impl PagedScan {
 
     /// Returns `start_key` and `end_key` of the next request. A reverse request starts at the end of its range.
     pub(crate) fn request_keys(&self) -> (Bytes, Bytes) {
-        let (start, end) = (self.start.clone(), self.end.clone());
+        let start = self.start.clone();
+        let end = self.end.clone();
         if self.is_reverse { (end, start) } else { (start, end) }
     }
 

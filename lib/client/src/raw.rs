@@ -65,11 +65,13 @@ impl Raw {
 
     /// Writes a key.
     pub async fn put(&self, key: impl IntoBytes, value: impl IntoBytes) -> Result<()> {
-        let (key, value) = (key.into_bytes(), value.into_bytes());
+        let key = key.into_bytes();
+        let value = value.into_bytes();
         let put = async |operation: &mut Operation| {
             check_key(&key)?;
             check_value(&value)?;
-            let (key, value) = (key.clone(), value.clone());
+            let key = key.clone();
+            let value = value.clone();
             let request = RawPutRequest { key, value, ..RawPutRequest::default() };
             let (response, _) = self.requests.send(operation, &request.key, &request).await?;
             check_write(operation, response.error)
@@ -179,8 +181,8 @@ impl Raw {
     ) -> Result<Vec<(Bytes, Bytes)>> {
         let range = (start.into_bytes(), end.into_bytes());
         let scan = async |operation: &mut Operation| {
-            let (mut scan, mut pairs) =
-                (PagedScan::new(direction, range.clone(), PAGE), Vec::new());
+            let mut scan = PagedScan::new(direction, range.clone(), PAGE);
+            let mut pairs = Vec::new();
             while let Some(page) = scan.page_size(limit.saturating_sub(pairs.len())) {
                 pairs.extend(self.read_page(operation, &mut scan, page).await?);
             }
@@ -211,8 +213,8 @@ impl Raw {
     ) -> Result<Page> {
         let range = (start.into_bytes(), end.into_bytes());
         let read = async |operation: &mut Operation| {
-            let (mut scan, mut pairs) =
-                (PagedScan::new(direction, range.clone(), limit), Vec::new());
+            let mut scan = PagedScan::new(direction, range.clone(), limit);
+            let mut pairs = Vec::new();
             while pairs.is_empty()
                 && let Some(page) = scan.page_size(usize::MAX)
             {
@@ -235,7 +237,8 @@ impl Raw {
         } else {
             self.requests.locate(operation, &scan.start).await?
         };
-        let ((start_key, end_key), reverse) = (scan.request_keys(), scan.is_reverse);
+        let (start_key, end_key) = scan.request_keys();
+        let reverse = scan.is_reverse;
         let request =
             RawScanRequest { start_key, end_key, reverse, limit: page, ..Default::default() };
         let pairs = match self.requests.try_read(operation, &route, &request).await {
@@ -244,7 +247,8 @@ impl Raw {
             Err(Cause::Rejected(_)) if scan.shrink(page) => return Ok(Vec::new()),
             Err(cause) => return Err(cause),
         };
-        let (is_full, exit) = (pairs.len() >= page as usize, scan.exit(&route.region));
+        let is_full = pairs.len() >= page as usize;
+        let exit = scan.exit(&route.region);
         scan.advance(pairs.last().map(|pair| &pair.key), is_full, exit);
         Ok(pairs.into_iter().map(|pair| (pair.key, pair.value)).collect())
     }

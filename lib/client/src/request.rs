@@ -102,7 +102,8 @@ impl Operation {
 
     /// Forgets an unknown outcome, because a later response has revealed it.
     pub(crate) fn set_known(&mut self) {
-        (self.is_unknown, self.is_in_flight) = (false, false);
+        self.is_unknown = false;
+        self.is_in_flight = false;
     }
 
     /// Returns the result for the caller. An unknown outcome takes precedence over every later error, because such an

@@ -35,7 +35,8 @@ pub fn shorten(key: &[u8]) -> &[u8] {
 ///
 /// Different boundaries may have the same first key. The first key of a boundary such as `00` is empty.
 pub fn first_key(boundary: &[u8]) -> Vec<u8> {
-    let (mut key, mut rest) = (Vec::new(), boundary);
+    let mut key = Vec::new();
+    let mut rest = boundary;
     while rest.get(GROUP) == Some(&MARKER) {
         key.extend_from_slice(&rest[..GROUP]);
         rest = &rest[ENCODED_GROUP..];

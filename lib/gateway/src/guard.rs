@@ -121,7 +121,8 @@ impl Guard {
 
     /// Ends the events for a page when its token or its session ends, or when the gateway stops.
     fn limit(&self, token: Option<Credential>, events: Response) -> Response {
-        let (tokens, stopping) = (self.tokens.clone(), self.stopping.clone());
+        let tokens = self.tokens.clone();
+        let stopping = self.stopping.clone();
         events.map(|body| {
             let is_valid = move |_: &_| {
                 let owner = token.as_ref().map(|token| tokens.owner_of(token));

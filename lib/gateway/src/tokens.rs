@@ -130,7 +130,8 @@ mod tests {
 
     #[test]
     fn sessions_are_limited_in_time_and_for_each_token_in_number() {
-        let (tokens, start) = (Tokens::new(Security::default()), Instant::now());
+        let tokens = Tokens::new(Security::default());
+        let start = Instant::now();
         let [ada, bob] = ["ada", "bob"].map(|token| tokens.begin_session(token, start).unwrap());
         let now = start + Duration::from_secs(1);
         for _ in 0..SESSIONS_MAX {

@@ -182,7 +182,8 @@ impl Authority {
         directory: &Path,
         der: &CertificateDer<'_>,
     ) -> Result<Self, CredentialsError> {
-        let (path, key_path) = (directory.join(CA), directory.join(CA_KEY));
+        let path = directory.join(CA);
+        let key_path = directory.join(CA_KEY);
         let own = Certificate::read(der).ok_or_else(|| failed(&path, &"it is malformed"))?;
         let parsed = ParsedCertificate::try_from(der).map_err(|error| failed(&path, &error))?;
         let keys = fs::read_to_string(&key_path).map_err(|error| failed(&key_path, &error))?;

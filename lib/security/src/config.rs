@@ -68,7 +68,8 @@ impl Config {
         }
         if !set.is_empty() {
             let verb = if set.len() == 1 { "does" } else { "do" };
-            let (missing, set) = (names(&missing), names(&set));
+            let missing = names(&missing);
+            let set = names(&set);
             return vec![format!(
                 "{missing} must name a file, because {set} {verb}; encryption needs ca, \
                  certificate and key"

@@ -174,7 +174,8 @@ impl Credentials {
         let time = || Arc::new(WallClock(Arc::clone(clock)));
         let resolver = Arc::new(SingleCertAndKey::from(files.own.clone()));
         let server = |is_mandatory, protocol: &[u8]| {
-            let (trust, rules) = (Arc::clone(&files.clients), Arc::clone(&rules));
+            let trust = Arc::clone(&files.clients);
+            let rules = Arc::clone(&rules);
             let verifier = Arc::new(ClientVerifier { trust, rules, is_mandatory });
             let mut server = ServerConfig::builder_with_details(Arc::clone(provider), time())
                 .with_protocol_versions(versions)
@@ -229,7 +230,8 @@ impl Credentials {
         let (_, trust) = verifiers(config, &roots, provider)?;
         let rules = Arc::new(Rules::of_any_cluster());
         let (cluster, etcd) = clients(&trust, &rules, &[&TLS13], provider, clock);
-        let (cluster, etcd) = (Arc::new(cluster), Arc::new(etcd));
+        let cluster = Arc::new(cluster);
+        let etcd = Arc::new(etcd);
         Ok(Credentials { ports: None, cluster, etcd, token: Some(value), ends: Duration::MAX })
     }
 }
@@ -254,7 +256,8 @@ fn clients(
         client.resumption = Resumption::disabled();
         client
     };
-    let (trust, rules) = (Arc::clone(trust), Arc::clone(rules));
+    let trust = Arc::clone(trust);
+    let rules = Arc::clone(rules);
     (client(Arc::new(ServerVerifier { trust: Arc::clone(&trust), rules })), client(trust))
 }
 
@@ -324,7 +327,8 @@ impl<'a> Files<'a> {
         let mut keys: Vec<PrivateKeyDer<'_>> = read("key", &config.key, "private key")?;
         let own = CertifiedKey::from_der(chain, keys.swap_remove(0), provider);
         let own = own.map_err(|error| {
-            let (key, certificate) = (config.key.display(), config.certificate.display());
+            let key = config.key.display();
+            let certificate = config.certificate.display();
             if error != rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) {
                 return CredentialsError(format!("cannot use {key} (security.key): {error}"));
             }

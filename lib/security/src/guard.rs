@@ -97,8 +97,8 @@ impl Guard {
             return Err((UNAUTHENTICATED, UNIDENTIFIED.to_owned()));
         }
         let roles: Vec<_> = roles.iter().map(|role| role.as_str()).collect();
-        let (what, roles) =
-            (if owner.is_some() { "token" } else { "certificate" }, roles.join(", "));
+        let what = if owner.is_some() { "token" } else { "certificate" };
+        let roles = roles.join(", ");
         Err((PERMISSION_DENIED, format!("the {what} does not permit {class}; its roles: {roles}")))
     }
 }

@@ -79,7 +79,8 @@ impl Keyring {
         let credentials = Arc::new(load(&config, &token, usage, &provider, &clock)?);
         let checked = clock.now();
         let state = State { credentials, versions, checked, complaint: None, warned: None };
-        let (state, tokens) = (Mutex::new(state), Tokens::default());
+        let state = Mutex::new(state);
+        let tokens = Tokens::default();
         let keyring = Keyring { config, token, usage, tokens, provider, clock, log, state };
         keyring.warn_of_end(&mut keyring.lock());
         Ok(keyring)
@@ -138,8 +139,10 @@ impl Keyring {
         }
         match load(&self.config, &self.token, self.usage, &self.provider, &self.clock) {
             Ok(credentials) => {
-                (state.credentials, state.versions) = (Arc::new(credentials), versions);
-                (state.complaint, state.warned) = (None, None);
+                state.credentials = Arc::new(credentials);
+                state.versions = versions;
+                state.complaint = None;
+                state.warned = None;
                 info!(self.log, "certificates renewed";
                     "path" => %self.config.certificate.display());
             }

@@ -217,7 +217,8 @@ impl Rules {
     /// Who the owner of a certificate is. Rejects an owner without a role.
     pub(crate) fn identify(&self, der: &[u8]) -> Result<Identity, IdentityError> {
         let certificate = self.admit(der)?;
-        let (name, roles) = (certificate.name(), self.roles.of(&certificate));
+        let name = certificate.name();
+        let roles = self.roles.of(&certificate);
         if roles.is_empty() {
             return Err(IdentityError::WithoutRole(name.to_owned()));
         }

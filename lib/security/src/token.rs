@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn tokens_differ_and_have_the_standard_hash() {
-        let (one, other) = (generate().unwrap(), generate().unwrap());
+        let one = generate().unwrap();
+        let other = generate().unwrap();
         assert_eq!((one.len(), one.starts_with(PREFIX)), (PREFIX.len() + 2 * RANDOM, true));
         assert_ne!(one, other);
         assert_eq!(hash("abc")[..4], [0xba, 0x78, 0x16, 0xbf]);

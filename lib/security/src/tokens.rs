@@ -77,7 +77,8 @@ mod tests {
     #[test]
     fn a_token_is_valid_until_it_ends() {
         let tokens = Tokens::default();
-        let (ada, store) = (hash("a"), hash("b"));
+        let ada = hash("a");
+        let store = hash("b");
         let token = Token { hash: &ada, name: "ada", role: "client", ends: 20 };
         tokens.replace([token, Token { hash: &store, role: "store", ..token }]);
         assert_eq!(tokens.owner(&ada, 19).unwrap().name(), "token ada");

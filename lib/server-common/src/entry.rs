@@ -35,7 +35,8 @@ pub struct About {
 impl About {
     /// Returns these settings with their defaults and origins.
     pub fn new<C: Config + 'static>(settings: Settings, level: LevelSwitch) -> Self {
-        let (settings, switch) = (LiveSettings::new::<C>(settings), level.clone());
+        let settings = LiveSettings::new::<C>(settings);
+        let switch = level.clone();
         settings.on_change("log.level", move |config: &C| switch.set(config.log().level));
         About { settings, level }
     }

@@ -114,17 +114,20 @@ async fn serve_with(
 /// Serves one connection. An error concerns only its client, and is not logged.
 async fn serve_connection(connection: Connection, routes: Router, stopping: Stopping) {
     let mode = connection.mode;
-    let (peer, activity) = (connection.stream.peer().clone(), Arc::clone(&connection.activity));
+    let peer = connection.stream.peer().clone();
+    let activity = Arc::clone(&connection.activity);
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
-        let (in_progress, routes) = (activity.begin(), routes.clone());
+        let in_progress = activity.begin();
+        let routes = routes.clone();
         async move {
             let response = routes.oneshot(request).await;
             drop(in_progress);
             response
         }
     });
-    let (mut builder, stream) = (http1::Builder::new(), TokioIo::new(connection));
+    let mut builder = http1::Builder::new();
+    let stream = TokioIo::new(connection);
     match mode {
         Mode::OneRequest => {
             builder.keep_alive(false).max_buf_size(ONE_REQUEST_HEADER_MAX);

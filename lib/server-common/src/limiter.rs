@@ -456,7 +456,8 @@ mod tests {
     #[test]
     fn one_connection_cannot_take_everything() {
         let limiter = Limiter::new(8192, 256 << 20);
-        let (greedy, other) = (Arc::<Share>::default(), Arc::<Share>::default());
+        let greedy = Arc::<Share>::default();
+        let other = Arc::<Share>::default();
         let calls = |share: &Arc<Share>| -> Vec<Permit> {
             let permits = std::iter::from_fn(|| limiter.expect_call(Some(share)));
             permits.take_while(Permit::acquire_slot).collect()
@@ -477,9 +478,11 @@ mod tests {
     #[tokio::test]
     async fn the_scans_of_one_connection_wait_for_each_other() {
         let limiter = Limiter::new(1000, 1);
-        let (greedy, other) = (Arc::<Share>::default(), Arc::<Share>::default());
+        let greedy = Arc::<Share>::default();
+        let other = Arc::<Share>::default();
         let call = |share| limiter.expect_call(Some(share)).expect("below the limit");
-        let (scans, alone) = (call(&greedy), call(&other));
+        let scans = call(&greedy);
+        let alone = call(&other);
         let mut running = Vec::new();
         while greedy.scans.available_permits() > 0 {
             running.push(scans.begin_scan().await.expect("there is a connection"));

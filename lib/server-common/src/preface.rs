@@ -56,7 +56,8 @@ pub(crate) struct PrefaceCheck {
 impl PrefaceCheck {
     /// Returns the state of a new connection.
     pub(crate) fn new(replaces_authority: bool) -> Self {
-        let (free, missing) = (PREFACE, PREFACE);
+        let free = PREFACE;
+        let missing = PREFACE;
         PrefaceCheck { held: Vec::new(), free, missing, replaces_authority, is_over: false }
     }
 
@@ -217,14 +218,16 @@ mod tests {
     #[test]
     fn only_the_first_request_is_touched_however_the_bytes_arrive() {
         let settings = frame(4, 0, b"\x00\x03\x00\x00\x00\x64");
-        let (typed, replaced) = (block(b"\x41\x08http://a"), block(b"\x41\x01-"));
+        let typed = block(b"\x41\x08http://a");
+        let replaced = block(b"\x41\x01-");
         let stream = |first: &[u8]| {
             let first = frame(HEADERS, 4, first);
             [&[b'P'; PREFACE], &settings[..], &first, &frame(HEADERS, 4, &typed), b"rest"].concat()
         };
         let sent = stream(&typed);
         for step in 1..sent.len() {
-            let (mut opening, mut got) = (PrefaceCheck::new(true), Vec::new());
+            let mut opening = PrefaceCheck::new(true);
+            let mut got = Vec::new();
             for bytes in sent.chunks(step) {
                 opening.push(bytes);
                 got.extend(opening.pull(7));

@@ -179,7 +179,8 @@ mod tests {
     fn a_manual_clock_moves_only_when_moved_and_each_scale_alone() {
         let clock = ManualClock::new();
         let seen: Box<dyn Clock> = Box::new(clock.clone());
-        let (now, wall) = (seen.now(), seen.wall());
+        let now = seen.now();
+        let wall = seen.wall();
         assert_eq!((seen.now(), seen.wall()), (now, wall));
 
         clock.advance(SECOND);

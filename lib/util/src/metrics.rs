@@ -181,7 +181,8 @@ impl Metrics {
         let name = self.name(name);
         let mut declared = self.lock();
         assert!(declared.names.insert(name.clone()), "the metric {name} is declared twice");
-        let (registry, handle) = (&mut declared.registry, metric.clone());
+        let registry = &mut declared.registry;
+        let handle = metric.clone();
         match unit.suffix() {
             Some(unit) => registry.register_with_unit(name, help, unit, metric),
             None => registry.register(name, help, metric),

@@ -226,13 +226,15 @@ impl Settings {
             let value = self.get(name).expect("a setting with an origin was set").clone();
             *alone.value_mut(name).expect("it has a default") = value.clone();
             if alone.table.try_into::<T>().is_err() {
-                let (name, value) = (name.clone(), value.to_string());
+                let name = name.clone();
+                let value = value.to_string();
                 return SettingsError::Unfit { name, value, origin: origin.clone(), reason };
             }
         }
         // Each value is valid by itself, so only all of them together cause the error.
         let names: Vec<_> = self.origins.keys().map(String::as_str).collect();
-        let (name, value) = (names.join(", "), "this together".to_owned());
+        let name = names.join(", ");
+        let value = "this together".to_owned();
         SettingsError::Unfit { name, value, origin: Origin::Default, reason }
     }
 }

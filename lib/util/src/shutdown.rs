@@ -191,7 +191,8 @@ mod tests {
     #[test]
     fn dropping_asks_and_a_trigger_does_not_keep_from_it() {
         let stop = Stop::new();
-        let (stopping, trigger) = (stop.stopping(), stop.trigger());
+        let stopping = stop.stopping();
+        let trigger = stop.trigger();
         drop(trigger.clone());
         assert!(!stopping.is_asked());
         drop(stop);

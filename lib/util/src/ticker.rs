@@ -160,7 +160,8 @@ mod tests {
     fn duties_are_due_at_their_interval_and_phase() {
         let mut duties = duties();
         let due: Vec<_> = (1..=9).map(|_| duties.tick()).collect();
-        let (beat, gc) = ([Duty::Heartbeat].as_slice(), [Duty::LogGc].as_slice());
+        let beat = [Duty::Heartbeat].as_slice();
+        let gc = [Duty::LogGc].as_slice();
         assert_eq!(due, [gc, beat, &[], beat, gc, beat, &[], beat, gc]);
     }
 

@@ -97,7 +97,8 @@ fn damage<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usiz
             bytes
         })
     });
-    let (mut read, mut rejected) = (0, 0);
+    let mut read = 0;
+    let mut rejected = 0;
     for bytes in cut.chain(changed) {
         match M::decode(Bytes::from(bytes)) {
             Ok(damaged) => {

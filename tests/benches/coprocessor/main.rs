@@ -48,7 +48,8 @@ struct Bench {
 
 impl Bench {
     fn new(dir: &Path, rows: i64) -> Self {
-        let (mode, recovery) = (OpenMode::CreateIfMissing, Recovery::PointInTime);
+        let mode = OpenMode::CreateIfMissing;
+        let recovery = Recovery::PointInTime;
         let engine = Rocks::open(dir, Layout::Kv, &Config::default(), mode, recovery)
             .expect("a new directory opens");
         let mut rng = Rng::new(1);
@@ -93,8 +94,9 @@ impl Bench {
         let mut rows = 1000;
         while rows <= self.rows {
             let cost = |plan| self.cost_ns(plan, rows);
-            let (count, select, sum) =
-                (cost(plans::count()), cost(plans::select(1)), cost(plans::sum()));
+            let count = cost(plans::count());
+            let select = cost(plans::select(1));
+            let sum = cost(plans::sum());
             print(&format!("| {rows} | {count:.0} | {select:.0} | {sum:.0} |"));
             rows *= 10;
         }
@@ -121,7 +123,8 @@ impl Bench {
 
     /// Scans the rows, and returns their number.
     fn scan(&self, rows: i64, keys_only: bool) -> usize {
-        let (start, end) = (table::record_key(TABLE, 0), table::record_key(TABLE, rows));
+        let start = table::record_key(TABLE, 0);
+        let end = table::record_key(TABLE, rows);
         let scanner = Scanner::new(&*self.reader, &start, &end, VERSION, Direction::Forward);
         let mut scanner = scanner.expect("the disk works").keys_only(keys_only);
         let mut count = 0;

@@ -61,7 +61,8 @@ pub(crate) fn request(rest: Vec<Executor>, rows: i64) -> Request {
     let scan = Executor { tbl_scan: Some(scan), ..step(ExecType::TypeTableScan) };
     let executors = std::iter::once(scan).chain(rest).collect();
     let plan = DagRequest { executors, output_offsets: vec![0, 1], ..DagRequest::default() };
-    let (start, end) = (table::record_key(TABLE, 0), table::record_key(TABLE, rows));
+    let start = table::record_key(TABLE, 0);
+    let end = table::record_key(TABLE, rows);
     Request {
         tp: DAG,
         data: plan.encode_to_vec().into(),

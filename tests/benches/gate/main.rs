@@ -62,7 +62,8 @@ fn raft(figures: &mut Figures) {
         for batch in [1, 32] {
             let mut group = ours::Trio::new(wire);
             group.run(ENTRIES, batch);
-            let (traffic, count) = (group.traffic(), allocations::count());
+            let traffic = group.traffic();
+            let count = allocations::count();
             let bytes = group.run(ENTRIES, batch);
             let count = allocations::count() - count;
             assert_eq!(bytes, (3 * ENTRIES * ENTRY_BYTES) as u64, "all three applied all of it");

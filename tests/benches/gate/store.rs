@@ -46,7 +46,8 @@ fn leader(world: &mut World) -> (u64, Header) {
     let found = world.run_until(Duration::from_secs(30), |world| {
         let region = world.scheduler().region_by_key(b"")?;
         let leader = world.scheduler().leader(region.region_id())?;
-        let (id, epoch) = (region.region_id(), region.epoch());
+        let id = region.region_id();
+        let epoch = region.epoch();
         Some((leader.store_id, Header { region: id, peer: Some(leader), epoch, term: 0 }))
     });
     found.expect("nothing is wrong").expect("a leader is elected")

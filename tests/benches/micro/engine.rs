@@ -40,7 +40,8 @@ fn scan(engine: &Rocks, from: u64, rows: u64) -> usize {
 /// Measures get, put and scan on one database.
 pub(crate) fn all(criterion: &mut Criterion) {
     let home = tempfile::tempdir().expect("a place for the data");
-    let (mode, recovery) = (OpenMode::CreateIfMissing, Recovery::PointInTime);
+    let mode = OpenMode::CreateIfMissing;
+    let recovery = Recovery::PointInTime;
     let engine = Rocks::open(home.path(), Layout::Kv, &Config::default(), mode, recovery)
         .expect("a new directory opens");
     put(&engine, 0..KEYS, Durability::Unsynced);

@@ -34,7 +34,9 @@ fn wait<T>(future: impl Future<Output = storage::Result<T>>) -> T {
 
 /// Prewrites one key in transaction number n, which starts at timestamp 2n + 1.
 fn prewrite(kv: &Kv, number: u64) {
-    let (start_ts, ttl, primary) = (2 * number + 1, 3000, key(number));
+    let start_ts = 2 * number + 1;
+    let ttl = 3000;
+    let primary = key(number);
     let mutations = vec![Mutation::Put(primary.clone(), Bytes::from_static(&[7; 100]))];
     let rejected =
         wait(kv.run(&Context::default(), Prewrite { mutations, primary, start_ts, ttl }));
@@ -42,13 +44,16 @@ fn prewrite(kv: &Kv, number: u64) {
 }
 
 fn commit(kv: &Kv, number: u64) {
-    let (start_ts, commit_ts, keys) = (2 * number + 1, 2 * number + 2, vec![key(number)]);
+    let start_ts = 2 * number + 1;
+    let commit_ts = 2 * number + 2;
+    let keys = vec![key(number)];
     wait(kv.run(&Context::default(), Commit { keys, start_ts, commit_ts }));
 }
 
 /// Measures the prewrite and the commit of a transaction with one key.
 pub(crate) fn transaction(criterion: &mut Criterion) {
-    let (first, second) = (kv(), kv());
+    let first = kv();
+    let second = kv();
     let mut number = 0;
     criterion.bench_function("storage/prewrite of a key", |bencher| {
         let next = || {

@@ -12,7 +12,8 @@ use util::clock::{Clock as _, SystemClock};
 
 /// Measures a new connection: both ends, on one thread.
 pub(crate) fn handshake(criterion: &mut Criterion) {
-    let (directory, now) = (tempfile::tempdir().expect("a directory"), SystemClock.wall());
+    let directory = tempfile::tempdir().expect("a directory");
+    let now = SystemClock.wall();
     let authority = Authority::create(directory.path(), "bench", now).expect("an authority");
     let files = |CertificateFiles { certificate, key }| {
         let ca = directory.path().join("ca.pem");

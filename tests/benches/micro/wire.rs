@@ -20,7 +20,8 @@ fn both<M: Message + Default>(criterion: &mut Criterion, name: &str, message: &M
 
 /// Measures a put of a hundred bytes.
 pub(crate) fn raw_put(criterion: &mut Criterion) {
-    let (key, value) = (Bytes::from_static(b"key0000000000001"), Bytes::from(vec![7; 100]));
+    let key = Bytes::from_static(b"key0000000000001");
+    let value = Bytes::from(vec![7; 100]);
     let put = RawPutRequest { key, value, ..RawPutRequest::default() };
     both(criterion, "RawPut of 100 bytes", &put);
 }

@@ -37,8 +37,8 @@ struct Direct(Arc<Network>);
 impl Transport for Direct {
     fn send(&self, message: RaftMessage) -> Result<(), Unsent> {
         let unknown = Unsent { why: "there is no such store" };
-        let (from, to) =
-            (message.from_peer.unwrap_or_default(), message.to_peer.unwrap_or_default());
+        let from = message.from_peer.unwrap_or_default();
+        let to = message.to_peer.unwrap_or_default();
         let (target, target_files) = self.0.find(to.store_id).ok_or(unknown)?;
         let carried = message.message.as_ref().and_then(|inner| inner.snapshot.clone());
         let Some(carried) = carried else {

@@ -193,8 +193,10 @@ fn spawn(body: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
 
 fn raft_engines(dir: &Path) -> Vec<Arc<dyn Engine>> {
     let open = |name: u64| -> Arc<dyn Engine> {
-        let (mode, recovery) = (engine::OpenMode::CreateIfMissing, engine::Recovery::Strict);
-        let (dir, config) = (dir.join(name.to_string()), engine::Config::default());
+        let mode = engine::OpenMode::CreateIfMissing;
+        let recovery = engine::Recovery::Strict;
+        let dir = dir.join(name.to_string());
+        let config = engine::Config::default();
         std::fs::create_dir_all(&dir).expect("a place for the data");
         let opened = engine::Rocks::open(&dir, engine::Layout::Raft, &config, mode, recovery);
         Arc::new(opened.expect("it opens"))
@@ -232,7 +234,9 @@ fn puts(dir: &Path) {
 }
 
 fn row(what: u64, ours: &dyn Fn() -> f64, theirs: &dyn Fn() -> f64) {
-    let (mut mine, mut bare, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let mut mine = Vec::new();
+    let mut bare = Vec::new();
+    let mut ratios = Vec::new();
     for round in 0..ROUNDS {
         let (a, b) = if round % 2 == 0 {
             let a = ours();
@@ -248,7 +252,8 @@ fn row(what: u64, ours: &dyn Fn() -> f64, theirs: &dyn Fn() -> f64) {
     for values in [&mut mine, &mut bare, &mut ratios] {
         values.sort_by(f64::total_cmp);
     }
-    let (least, most) = (ratios[0], ratios[ROUNDS - 1]);
+    let least = ratios[0];
+    let most = ratios[ROUNDS - 1];
     let middle = ROUNDS / 2;
     print(&format!(
         "| {what} | {:.0} | {:.0} | **{:.2}** | {least:.2} to {most:.2} |",
@@ -312,7 +317,8 @@ fn idle(dir: &Path) {
         for region in 1..=1000 {
             leader_of(&cluster, region);
         }
-        let (start, used) = (SystemClock.now(), cpu_time());
+        let start = SystemClock.now();
+        let used = cpu_time();
         while since(start) < Duration::from_secs(10) {
             std::thread::park_timeout(Duration::from_millis(500));
         }

@@ -30,7 +30,8 @@ pub(super) fn serve() {
         let plain = Security::default().acceptor(Logger::root(Discard, o!()));
         let limiter = Limiter::new(4096, 256 << 20);
         let incoming = Incoming::new(listener, plain, &limiter);
-        let (echo, mut transport) = (TinyKvServer::new(echo), server::node::transport());
+        let echo = TinyKvServer::new(echo);
+        let mut transport = server::node::transport();
         let served = if std::env::var(VARIABLE).as_deref() == Ok(LIMITED) {
             let log = Logger::root(Discard, o!());
             let guarded =

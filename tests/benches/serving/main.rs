@@ -192,7 +192,8 @@ impl<'a> Bench<'a> {
         let clock = SystemClock;
         let mut figures: Vec<(f64, f64)> = (0..rounds::ROUNDS)
             .map(|_| {
-                let (start, cpu) = (clock.now(), self.server_cpu());
+                let start = clock.now();
+                let cpu = self.server_cpu();
                 let mut client = self.ours[0].clone();
                 for scan in 0..SCANS {
                     let start = row(versions, u64::from(scan) * 97 % (KEYS - u64::from(SCAN_ROWS)));
@@ -206,7 +207,8 @@ impl<'a> Bench<'a> {
             .collect();
         figures.sort_by(|left, right| left.0.total_cmp(&right.0));
         let (per_core, wall) = figures[figures.len() / 2];
-        let (least, most) = (figures[0].0, figures[figures.len() - 1].0);
+        let least = figures[0].0;
+        let most = figures[figures.len() - 1].0;
         print(&format!(
             "KvScan of {SCAN_ROWS} rows, versions per row {versions}: {per_core:.0} rows/s per core of the \
              server ({least:.0} to {most:.0}), {wall:.0} rows/s as one client sees it"
@@ -269,7 +271,8 @@ async fn kv_scan(client: &mut Client, start_key: Bytes) {
 async fn write_rows(mut client: Client, keys: Vec<Bytes>, version: u64) {
     let mutation =
         |key: &Bytes| Mutation { key: key.clone(), value: value(), ..Mutation::default() };
-    let (start_version, commit_version) = (version * 10 + 10, version * 10 + 15);
+    let start_version = version * 10 + 10;
+    let commit_version = version * 10 + 15;
     let prewrite = PrewriteRequest {
         mutations: keys.iter().map(mutation).collect(),
         primary_lock: keys[0].clone(),

@@ -165,7 +165,8 @@ async fn scans(target: &Target) {
     loop {
         let mut scans = JoinSet::new();
         for _ in 0..300 {
-            let (mut stub, request) = (TinyKvClient::new(channel.clone()), whole_region(target));
+            let mut stub = TinyKvClient::new(channel.clone());
+            let request = whole_region(target);
             scans.spawn(async move { stub.raw_scan(request).await.is_ok() });
         }
         scans.join_all().await;
@@ -192,7 +193,8 @@ async fn empty_parts(target: &Target) {
     message.put_slice(&[0x7b, 0x7c]);
     // The second field of each of these requests is a list.
     message.extend([0x12, 0].repeat(PARTS));
-    let (message, channel) = (message.freeze(), connect(&target.store).await.unwrap());
+    let message = message.freeze();
+    let channel = connect(&target.store).await.unwrap();
     let paths = [
         "/tinykvpb.TinyKv/KvPrewrite",
         "/tikvpb.Tikv/KvPrewrite",
@@ -209,7 +211,8 @@ async fn empty_parts(target: &Target) {
 }
 
 async fn unread(target: &Target) {
-    let (mut calls, mut responses) = (JoinSet::new(), Vec::new());
+    let mut calls = JoinSet::new();
+    let mut responses = Vec::new();
     for _ in 0..20 {
         let Some(channel) = connect(&target.store).await else { continue };
         for _ in 0..30 {
@@ -224,12 +227,14 @@ async fn unread(target: &Target) {
 }
 
 fn get_row(target: &Target) -> RawGetRequest {
-    let (context, key) = (Some(target.context.clone()), Bytes::from_static(b"row0"));
+    let context = Some(target.context.clone());
+    let key = Bytes::from_static(b"row0");
     RawGetRequest { context, key, cf: String::new() }
 }
 
 async fn small_windows(target: &Target) {
-    let (mut calls, mut responses) = (JoinSet::new(), Vec::new());
+    let mut calls = JoinSet::new();
+    let mut responses = Vec::new();
     for _ in 0..20 {
         let endpoint = Endpoint::try_from(format!("http://{}", target.store)).unwrap();
         // All but the last bytes of the row fit.
@@ -254,7 +259,8 @@ async fn unread_batches(target: &Target) {
         requests: vec![request; 500],
         request_ids: (0..500).collect(),
     });
-    let (mut calls, mut streams) = (JoinSet::new(), Vec::new());
+    let mut calls = JoinSet::new();
+    let mut streams = Vec::new();
     for _ in 0..20 {
         let Some(channel) = connect(&target.store).await else { continue };
         for _ in 0..20 {
@@ -300,7 +306,8 @@ async fn region_queries(target: &Target) {
     let keys = vec![Bytes::new(); 10_000];
     let query =
         proto::pdpb::QueryRegionRequest { header: Some(target.header), keys, ..Default::default() };
-    let (queries, mut calls) = (Bytes::from(framed(&query).repeat(30)), JoinSet::new());
+    let queries = Bytes::from(framed(&query).repeat(30));
+    let mut calls = JoinSet::new();
     for _ in 0..10 {
         let Some(channel) = connect(&target.scheduler).await else { continue };
         for _ in 0..20 {
@@ -359,7 +366,8 @@ async fn columns(target: &Target) {
     loop {
         let mut calls = JoinSet::new();
         for _ in 0..16 {
-            let (mut stub, request) = (stub.clone(), request.clone());
+            let mut stub = stub.clone();
+            let request = request.clone();
             calls.spawn(async move { stub.coprocessor(request).await.is_ok() });
         }
         calls.join_all().await;
@@ -409,7 +417,8 @@ async fn watchers(target: &Target) {
     };
     let request =
         framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    let (mut calls, mut streams) = (JoinSet::new(), Vec::new());
+    let mut calls = JoinSet::new();
+    let mut streams = Vec::new();
     for _ in 0..5 {
         let Some(channel) = connect(&target.scheduler).await else { continue };
         for _ in 0..10 {
@@ -422,7 +431,8 @@ async fn watchers(target: &Target) {
     }
     let mut stub = KvClient::new(connect(&target.scheduler).await.unwrap());
     loop {
-        let (key, value) = (Bytes::from_static(b"watched"), vec![b'v'; 10 << 10].into());
+        let key = Bytes::from_static(b"watched");
+        let value = vec![b'v'; 10 << 10].into();
         let _ = stub.put(PutRequest { key, value, ..PutRequest::default() }).await;
     }
 }

@@ -49,7 +49,8 @@ pub(crate) struct Target {
 
 impl Target {
     async fn find(cluster: &Cluster) -> Self {
-        let (config, rng) = (tinykv_client::Config::default(), Rng::new(1));
+        let config = tinykv_client::Config::default();
+        let rng = Rng::new(1);
         let scheduler = SchedulerClient::connect(&[cluster.address()], config, rng).await.unwrap();
         let (region, peer) = eventually("a leader", async || {
             let found = scheduler.region(b"k").await.ok()??;
@@ -64,7 +65,8 @@ impl Target {
             ..Context::default()
         };
         let header = RequestHeader { cluster_id: scheduler.cluster_id() };
-        let (store, scheduler) = (cluster.store_address(0), cluster.address());
+        let store = cluster.store_address(0);
+        let scheduler = cluster.address();
         Target { store: store.to_owned(), scheduler: scheduler.to_owned(), context, header }
     }
 
@@ -133,7 +135,8 @@ async fn hostile_clients_take_neither_the_memory_nor_the_service_of_others() {
         // The first half of the time is for the beginning of the attack: thousands of connections and calls.
         let half = length / 2;
         let before = normal.rate(half).await;
-        let (attackers, attacked) = (attackers(), Arc::clone(&target));
+        let attackers = attackers();
+        let attacked = Arc::clone(&target);
         attackers.spawn(async move { attack.run(&attacked).await });
         tokio::time::sleep(half).await;
         let during = normal.rate(half).await;

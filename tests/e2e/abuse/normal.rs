@@ -32,11 +32,13 @@ pub(crate) struct NormalClients {
 
 impl NormalClients {
     pub(crate) async fn start(target: &Target) -> Self {
-        let (answered, is_over) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
+        let answered = Arc::<AtomicU64>::default();
+        let is_over = Arc::<AtomicBool>::default();
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
             let stub = TinyKvClient::new(connect(&target.store).await.unwrap());
-            let (answered, is_over) = (Arc::clone(&answered), Arc::clone(&is_over));
+            let answered = Arc::clone(&answered);
+            let is_over = Arc::clone(&is_over);
             let context = target.context.clone();
             clients.spawn(async move {
                 while !is_over.load(Relaxed) {
@@ -94,7 +96,9 @@ async fn exchange(mut stub: TinyKvClient, context: &Context, number: usize) {
         sleep(PAUSE).await;
     }
     loop {
-        let (context, key, cf) = (Some(context.clone()), key.clone(), String::new());
+        let context = Some(context.clone());
+        let key = key.clone();
+        let cf = String::new();
         if let Ok(response) = stub.raw_get(RawGetRequest { context, key, cf }).await
             && let response = response.into_inner()
             && response.region_error.is_none()

@@ -90,7 +90,8 @@ async fn report_stores(client: SchedulerClient, stores: Vec<u64>) {
     loop {
         period.tick().await;
         for &store_id in &stores {
-            let (capacity, available) = (1 << 40, 1 << 39);
+            let capacity = 1 << 40;
+            let available = 1 << 39;
             let stats = StoreStats { store_id, capacity, available, ..StoreStats::default() };
             client.store_heartbeat(&stats).await.unwrap();
         }

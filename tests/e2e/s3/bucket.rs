@@ -38,10 +38,12 @@ fn names(files: &dyn Files, directory: &Path) -> BTreeSet<String> {
 
 #[test]
 fn a_bucket_behaves_like_a_disk() {
-    let (home, server) = (tempfile::tempdir().unwrap(), Server::start());
+    let home = tempfile::tempdir().unwrap();
+    let server = Server::start();
     let in_s3 = Arc::new(bucket(&server, BUCKET, SECRET));
     for location in [Location::local(home.path()), Location::new(in_s3, format!("s3://{BUCKET}"))] {
-        let (files, directory) = (location.files(), location.path().join("monday"));
+        let files = location.files();
+        let directory = location.path().join("monday");
         let path = |name: &str| directory.join(name);
         let kind = |error: std::io::Error| error.kind();
         files.create_directory(&directory).unwrap();

@@ -210,7 +210,8 @@ async fn both_kinds_of_keys_are_restored_whatever_the_boundaries() {
     for boundary in ["\0", "user000030", "user000060"] {
         client.admin().split(boundary).await.unwrap();
     }
-    let (raw, mut txn) = (client.raw(), client.begin().await.unwrap());
+    let raw = client.raw();
+    let mut txn = client.begin().await.unwrap();
     for number in 0..100 {
         raw.put(format!("user{number:06}"), vec![b'v'; number]).await.unwrap();
         txn.put(format!("user{number:06}"), "transactional").unwrap();
@@ -319,7 +320,8 @@ async fn an_export_shows_one_moment_or_fails() {
     let (_cluster, client) = start().await;
     fill(&client).await;
     for is_collected in [false, true] {
-        let ((reached, first_write), (resume, resumed)) = (sync_channel(1), sync_channel(1));
+        let (reached, first_write) = sync_channel(1);
+        let (resume, resumed) = sync_channel(1);
         let mut out = Paused { reached, resumed };
         let exporter = client.clone();
         let mut running = JoinSet::new();

@@ -62,7 +62,8 @@ async fn rearrange(client: &Client, round: usize) {
 
 /// Saves the cluster while a program changes keys.
 async fn save_busy(client: &Client, path: &Path, content: Content<'_>) -> Manifest {
-    let (writer, mut running) = (client.clone(), JoinSet::new());
+    let writer = client.clone();
+    let mut running = JoinSet::new();
     let is_saved = Arc::new(AtomicBool::new(false));
     let is_over = Arc::clone(&is_saved);
     running.spawn(async move {
@@ -144,7 +145,8 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
 async fn a_series_begins_again_with_a_full_backup() {
     let home = tempfile::tempdir().unwrap();
     let (_cluster, client) = start(1).await;
-    let (mut told, mut directories) = (Vec::new(), Vec::new());
+    let mut told = Vec::new();
+    let mut directories = Vec::new();
     let mut save = async |told: &mut Vec<String>| {
         change(&client, directories.len()).await;
         let keep = NonZeroUsize::new(3).unwrap();
@@ -222,7 +224,8 @@ async fn the_hold_of_an_interrupted_series_ends_within_minutes() {
     let (_cluster, client) = start(1).await;
     change(&client, 0).await;
     leases_ended(&client).await;
-    let (location, mut ignored) = (Location::local(home.path()), |_| ());
+    let location = Location::local(home.path());
+    let mut ignored = |_| ();
     let slow =
         save_and_keep(&client, &location, NonZeroUsize::MIN, true, Some(64 << 10), &mut ignored);
     let listed = eventually("a hold", async || client.scheduler().holds().await.unwrap().pop());

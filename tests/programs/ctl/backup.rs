@@ -158,8 +158,8 @@ fn keys_are_exported_as_text_and_imported() {
     );
     assert_eq!(run("ctl txn get c").0, 0, "the line before it is written");
 
-    let (plain, raw) =
-        ("{\"key\":\"c\",\"value\":\"3\"}\n", "{\"key\":\"c\",\"value\":\"4\",\"raw\":true}\n");
+    let plain = "{\"key\":\"c\",\"value\":\"3\"}\n";
+    let raw = "{\"key\":\"c\",\"value\":\"4\",\"raw\":true}\n";
     fs::write(dir.join("in"), raw).unwrap();
     assert_eq!(run("ctl import in").0, 0);
     assert_eq!(run("ctl export --prefix c").1, [plain, raw].concat());

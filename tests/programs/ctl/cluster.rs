@@ -167,7 +167,8 @@ fn regions(playground: &Playground) {
 
     // Transfer the leadership to another store. This store must confirm it.
     let id = right["region"].as_u64().expect("a number");
-    let (leader, stores) = (right["leader"].as_u64(), numbers(&right["stores"]));
+    let leader = right["leader"].as_u64();
+    let stores = numbers(&right["stores"]);
     let other = stores.into_iter().find(|store| Some(*store) != leader).expect("there are three");
     assert_eq!(playground.json(&format!("transfer-leader {id} {other}"))["leader"], other);
     let peers = playground.json(&format!("region {id}"));

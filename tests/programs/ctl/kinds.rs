@@ -52,7 +52,8 @@ async fn both_kinds_of_keys_work_at_any_boundary() {
     assert!(warns());
 
     let now = client.scheduler().timestamp().await.unwrap();
-    let (mut changed, mut next) = (Vec::new(), Some(bytes::Bytes::new()));
+    let mut changed = Vec::new();
+    let mut next = Some(bytes::Bytes::new());
     while let Some(start) = next {
         let page = client.snapshot(now).changes_page(since, start, "").await.unwrap();
         changed.extend(page.changes.into_iter().map(|(key, _)| key));

@@ -17,7 +17,8 @@ async fn no_peer_is_added_on_a_store_that_is_removed_or_forgotten_or_does_not_re
     let region = scheduler.region(b"a").await.unwrap().unwrap().region;
     let mut store = scheduler.store(region.peers[0].store_id).await.unwrap().unwrap();
     let id = scheduler.alloc_id().await.unwrap();
-    (store.id, store.address) = (id, "127.0.0.1:1".to_owned());
+    store.id = id;
+    store.address = "127.0.0.1:1".to_owned();
     scheduler.put_store(&store).await.unwrap();
     let peer = Peer { id: scheduler.alloc_id().await.unwrap(), store_id: id };
     let rejected = client.admin().add_peer(&region, peer).await.unwrap_err();
@@ -32,7 +33,8 @@ async fn no_peer_is_added_on_a_store_that_is_removed_or_forgotten_or_does_not_re
     assert!(rejected.to_string().contains("removed"), "{rejected}");
 
     let lost = scheduler.alloc_id().await.unwrap();
-    (store.id, store.address) = (lost, "127.0.0.1:2".to_owned());
+    store.id = lost;
+    store.address = "127.0.0.1:2".to_owned();
     scheduler.put_store(&store).await.unwrap();
     let forget = async || scheduler.change_store(lost, StoreChange::Forget).await.ok();
     eventually("the store to count as down", forget).await;

@@ -54,7 +54,8 @@ async fn the_role_decides_about_peers_holds_and_hashes() {
     store.scheduler().timestamp().await.unwrap();
     viewer.timestamp().await.unwrap_err();
 
-    let (at, period) = (ada.timestamp().await.unwrap(), Duration::from_mins(10));
+    let at = ada.timestamp().await.unwrap();
+    let period = Duration::from_mins(10);
     ada.hold_safe_point("night", at, period).await.unwrap();
     bob.hold_safe_point("night", at, Duration::ZERO).await.unwrap();
     let rejected = bob.release_hold("night").await.unwrap_err();

@@ -44,7 +44,8 @@ async fn only_certificates_and_tokens_that_permit_it_read_data() {
     let ca = directory.path().join("ca.pem");
     let server = authority.store(&[], now).unwrap();
     let client = |name, role| authority.client(name, role, now).unwrap();
-    let (writer, viewer) = (client("ada", Role::Client), client("eve", Role::Viewer));
+    let writer = client("ada", Role::Client);
+    let viewer = client("eve", Role::Viewer);
 
     let variables = |prefix: &str, made: &CertificateFiles| {
         let files = [("CA", &ca), ("CERTIFICATE", &made.certificate), ("KEY", &made.key)];

@@ -47,7 +47,8 @@ impl Encrypted {
             printed(ctl(&directory, &format!("cert --directory . {line}")));
         }
         let variables = |prefix: &str, role: &str| {
-            let (own, key) = (format!("{role}-localhost.pem"), format!("{role}-localhost-key.pem"));
+            let own = format!("{role}-localhost.pem");
+            let key = format!("{role}-localhost-key.pem");
             [("CA", "ca.pem".to_owned()), ("CERTIFICATE", own), ("KEY", key)].map(|(name, file)| {
                 (format!("{prefix}_SECURITY_{name}").leak() as &str, directory.path().join(file))
             })
@@ -101,7 +102,8 @@ async fn only_its_owner_uses_a_transaction() {
     let bob = world.bob();
     for (owner, other) in [(ADA, EVE), (bob.as_str(), ADA)] {
         let txn = world.begin(owner);
-        let (key, commit) = (format!("{txn}/keys/a"), format!("{txn}/commit"));
+        let key = format!("{txn}/keys/a");
+        let commit = format!("{txn}/commit");
         assert_eq!(world.send(&format!("{owner} --data 1"), "PUT", &key), "204");
         assert_eq!(world.send(other, "GET", &key), "404");
         assert_eq!(world.send(other, "POST", &commit), "504");

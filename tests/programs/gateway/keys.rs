@@ -70,7 +70,8 @@ fn pages(world: &World) {
         world.put(&format!("/v1/keys/page/{number}"), "x");
     }
     let mut page = world.get("/v1/keys?start=page/11&end=page/28&limit=6");
-    let (mut found, at) = (Vec::new(), page.json()["at"].clone());
+    let mut found = Vec::new();
+    let at = page.json()["at"].clone();
     // The cursor continues with the same state.
     world.put("/v1/keys/page/200", "x");
     loop {

@@ -22,8 +22,9 @@ fn a_transaction_lasts_over_several_requests() {
     let world = World::start(&[]);
     world.put("/v1/keys/a", "1");
     let txn = world.begin();
-    let (keys, commit, rollback) =
-        (format!("{txn}/keys"), format!("{txn}/commit"), format!("{txn}/rollback"));
+    let keys = format!("{txn}/keys");
+    let commit = format!("{txn}/commit");
+    let rollback = format!("{txn}/rollback");
     assert_eq!(world.get(&format!("{keys}/a")).text(), "1");
     world.put(&format!("{keys}/b"), "2");
     assert_eq!(world.send("DELETE", &format!("{keys}?key=a"), &[], b"").status, 204);

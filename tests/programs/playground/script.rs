@@ -40,7 +40,8 @@ fn a_script_runs_line_by_line() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().to_str().expect("the path is text").to_owned();
     let result = run_script(&["--dir", &dir, "--zones", "3"], SCRIPT);
-    let (output, errors) = (text(&result.stdout), text(&result.stderr));
+    let output = text(&result.stdout);
+    let errors = text(&result.stderr);
     assert!(result.status.success(), "{output}{errors}");
     let (_, output) = output.split_once("Ctrl-c stops the cluster.\n").expect("a banner");
     for part in [
@@ -60,7 +61,8 @@ fn a_script_runs_line_by_line() {
     // The data is still there. Errors are printed and counted.
     let script = "get pear\nget apple\ndance\nkill 99\n";
     let result = run_script(&["--dir", &dir], script);
-    let (output, errors) = (text(&result.stdout), text(&result.stderr));
+    let output = text(&result.stdout);
+    let errors = text(&result.stderr);
     assert!(!result.status.success(), "{output}{errors}");
     assert!(output.contains("value  green and round\n"), "{output}{errors}");
     for part in [

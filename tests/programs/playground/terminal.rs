@@ -59,7 +59,8 @@ impl Terminal {
     fn wait_for(&mut self, text: &str) -> String {
         loop {
             if let Some((before, after)) = self.shown.split_once(text) {
-                let (before, after) = (before.to_owned(), after.to_owned());
+                let before = before.to_owned();
+                let after = after.to_owned();
                 self.shown = after;
                 return before;
             }

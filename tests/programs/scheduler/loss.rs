@@ -76,7 +76,8 @@ async fn a_cluster_goes_on_after_the_loss_of_its_scheduler_and_of_a_store() {
     take_inventory(&mut cluster, 0);
     take_inventory(&mut cluster, 1);
     // No store has seen these.
-    let (id, time) = (scheduler.alloc_id().await.unwrap(), scheduler.timestamp().await.unwrap());
+    let id = scheduler.alloc_id().await.unwrap();
+    let time = scheduler.timestamp().await.unwrap();
     rebuild(&cluster, "--data-dir=other --rebuild=0,1", "still runs");
     lose_scheduler(&mut cluster);
     rebuild(&cluster, "--data-dir=scheduler --rebuild=0,1", "is missing");

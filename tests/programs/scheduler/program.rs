@@ -77,7 +77,9 @@ impl<I: Iterator + Unpin> tonic::codegen::tokio_stream::Stream for Stream<I> {
 async fn kills_lose_no_data_and_repeat_no_timestamp() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("deep/data");
-    let (mut newest, mut newest_id, mut revision) = (0, 0, 1);
+    let mut newest = 0;
+    let mut newest_id = 0;
+    let mut revision = 1;
     for round in 0..4 {
         let mut running = start(&dir).await;
         let store = Store { id: 1, address: "127.0.0.1:20160".to_owned(), ..Store::default() };

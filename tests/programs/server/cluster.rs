@@ -167,7 +167,8 @@ async fn a_region_counts_its_reads_and_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_request_splits_a_region_at_several_encoded_keys() {
     let cluster = Cluster::start(1, &Settings::default());
-    let (config, rng) = (tinykv_client::Config::default(), Rng::new(1));
+    let config = tinykv_client::Config::default();
+    let rng = Rng::new(1);
     let scheduler = SchedulerClient::connect(&[cluster.address()], config, rng).await.unwrap();
     let client = Client { scheduler };
     client.put("k", "v").await;

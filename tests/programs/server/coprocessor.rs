@@ -31,7 +31,8 @@ fn request(tp: i64, start_ts: u64) -> Request {
         output_offsets: vec![0, 1],
         ..DagRequest::default()
     };
-    let (start, end) = (table::record_key(TABLE, i64::MIN), table::record_key(TABLE, i64::MAX));
+    let start = table::record_key(TABLE, i64::MIN);
+    let end = table::record_key(TABLE, i64::MAX);
     let ranges = vec![KeyRange { start: start.into(), end: end.into() }];
     let data = plan.encode_to_vec().into();
     Request { tp, data, ranges, start_ts, ..Request::default() }

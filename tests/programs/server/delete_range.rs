@@ -33,20 +33,23 @@ async fn a_range_delete_without_a_version_tears_no_transaction() {
     let client = Client::connect(cluster.address()).await.unwrap();
     client.raw().put("a", "raw").await.unwrap();
     let found = client.scheduler().region(b"a").await.unwrap().unwrap().region;
-    let (region_epoch, peer) = (found.region_epoch, Some(found.peers[0]));
+    let region_epoch = found.region_epoch;
+    let peer = Some(found.peers[0]);
     let region = Context { region_id: found.id, region_epoch, peer, ..Context::default() };
     let url = format!("http://{}", client.scheduler().stores(false).await.unwrap()[0].address);
     let mut store = TikvClient::new(Endpoint::try_from(url).unwrap().connect().await.unwrap());
 
     for (destroys, secondary) in [(false, "x"), (true, "y")] {
         // One transaction is committed only at its primary key, and another one is alive.
-        let (start_version, alive) = (now(&client).await, now(&client).await);
+        let start_version = now(&client).await;
+        let alive = now(&client).await;
         for (keys, ts) in [(["a", secondary], start_version), (["z", "h"], alive)] {
             let response =
                 store.kv_prewrite(prewrite(&region, keys, ts)).await.unwrap().into_inner();
             assert!(response.region_error.is_none() && response.errors.is_empty(), "{response:?}");
         }
-        let (context, commit_version) = (Some(region.clone()), now(&client).await);
+        let context = Some(region.clone());
+        let commit_version = now(&client).await;
         let commit =
             CommitRequest { context, start_version, keys: vec!["a".into()], commit_version };
         store.kv_commit(commit).await.unwrap();

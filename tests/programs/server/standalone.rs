@@ -142,7 +142,8 @@ async fn a_stopping_node_ends_its_streams_after_the_requests_in_progress() {
     let mut responses =
         tikv.batch_commands(ReceiverStream::new(sent)).await.expect(SERVES).into_inner();
     let put = |id| {
-        let (key, value) = (bytes("key"), bytes("value"));
+        let key = bytes("key");
+        let value = bytes("value");
         let put = RawPutRequest { key, value, ..RawPutRequest::default() };
         let request = Some(batched_request::Request::RawPut(Box::new(put)));
         BatchCommandsRequest { requests: vec![BatchedRequest { request }], request_ids: vec![id] }
@@ -218,7 +219,8 @@ async fn an_invalid_request_gets_an_error_and_changes_nothing() {
         ("key", "local", "no column family \"local\""),
         ("key", "DEFAULT", "no column family"),
     ] {
-        let (key, cf) = (bytes(key), cf.to_owned());
+        let key = bytes(key);
+        let cf = cf.to_owned();
         let put = RawPutRequest { key: key.clone(), cf: cf.clone(), ..RawPutRequest::default() };
         let response = client.raw_put(put).await.unwrap().into_inner();
         assert!(response.error.contains(message), "{}", response.error);

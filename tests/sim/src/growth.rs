@@ -145,7 +145,9 @@ impl World {
         let loads = |world: &World| -> Vec<_> {
             world.alive.keys().map(|&id| world.core.cluster.regions.load(id)).collect()
         };
-        let (before, began, mut busy) = (loads(self), self.tick, self.tick);
+        let before = loads(self);
+        let began = self.tick;
+        let mut busy = self.tick;
         let ticks_max = (100 + 3 * self.core.cluster.regions.len() as u64) * TICKS_PER_SECOND;
         while self.tick < (busy + QUIET_TICKS).min(began + ticks_max) {
             self.step();
@@ -153,7 +155,8 @@ impl World {
                 busy = self.tick;
             }
         }
-        let (after, phase) = (loads(self), std::mem::take(&mut self.phase));
+        let after = loads(self);
+        let phase = std::mem::take(&mut self.phase);
         let gains =
             after.iter().zip(&before).map(|(new, old)| new.regions.saturating_sub(old.regions));
         let sizes = after.iter().map(|load| load.region_mib.max(1));

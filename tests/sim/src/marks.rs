@@ -26,7 +26,8 @@ pub fn missing(reached: &Reached) -> Option<String> {
     }
     let missing: Vec<&String> =
         known.iter().filter(|name| !reached.contains_key(name.as_str())).collect();
-    let (count, all) = (missing.len(), known.len());
+    let count = missing.len();
+    let all = known.len();
     let names: Vec<String> = missing.into_iter().map(|name| format!("\n  {name}")).collect();
     Some(format!("{count} of {all} marks were never reached:{}", names.concat()))
 }

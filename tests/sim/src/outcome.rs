@@ -62,7 +62,9 @@ pub(crate) struct Plan {
 impl Plan {
     /// Returns the failure of a run that could not begin.
     pub(crate) fn failure(&self, violation: Violation) -> Box<Failure> {
-        let (seed, replay, after) = (self.seed, self.replay.clone(), "the start".to_owned());
+        let seed = self.seed;
+        let replay = self.replay.clone();
+        let after = "the start".to_owned();
         Box::new(Failure { seed, violation, after, events: Vec::new(), replay, page: None })
     }
 

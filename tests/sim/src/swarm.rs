@@ -22,7 +22,8 @@ impl Seeds {
     /// Calls in progress are completed. If `work` panics, this function panics as well.
     pub fn each(self, work: impl Fn(u64) -> ControlFlow<()> + Sync) {
         let start = SystemClock.now();
-        let (next, end) = (AtomicU64::new(self.from), self.from.saturating_add(self.count));
+        let next = AtomicU64::new(self.from);
+        let end = self.from.saturating_add(self.count);
         let is_over = AtomicBool::new(false);
         let worker = || {
             while !is_over.load(Ordering::Relaxed) {

@@ -131,7 +131,8 @@ impl Bench<'_> {
             let cluster = Cluster::start(&self.clock, stores.into(), settings).await?;
             let mut started = cluster.into_started();
             let system = self.connect(&mut started).await?;
-            let (about, address) = (started.about.clone(), started.address.clone());
+            let about = started.about.clone();
+            let address = started.address.clone();
             let security = started.security.clone();
             self.add(name, system, Some(started), about)?;
             self.add_batched(&address, &security).await?;
@@ -145,7 +146,8 @@ impl Bench<'_> {
                     continue;
                 }
             };
-            let (system, about) = (self.connect(&mut started).await?, started.about.clone());
+            let system = self.connect(&mut started).await?;
+            let about = started.about.clone();
             self.add(name, system, Some(started), about)?;
         }
         if self.systems.is_empty() { Err(BenchError::NoSystem) } else { Ok(()) }
@@ -161,10 +163,12 @@ impl Bench<'_> {
         if self.systems.iter().any(|system| system.name == name) {
             return Err(BenchError::DuplicateName(name.to_owned()));
         }
-        let (name, first) = (name.to_owned(), self.systems.len());
+        let name = name.to_owned();
+        let first = self.systems.len();
         let started = started.map(Arc::new);
         self.results.systems.push((name.clone(), about));
-        let (has_keys, has_bank) = (false, false);
+        let has_keys = false;
+        let has_bank = false;
         self.systems.push(NamedSystem { name, system, started, first, has_keys, has_bank });
         Ok(())
     }
@@ -174,7 +178,8 @@ impl Bench<'_> {
         let Some(last) = self.systems.last().filter(|_| self.options.batched) else {
             return Ok(());
         };
-        let (name, first) = (format!("{} batched", last.name), last.first);
+        let name = format!("{} batched", last.name);
+        let first = last.first;
         let started = last.started.clone();
         let transactions = self.options.transactions;
         let Some(system) =
@@ -184,7 +189,8 @@ impl Bench<'_> {
         };
         self.add(&name, system, None, "the same cluster with batched requests".to_owned())?;
         let added = self.systems.last_mut().expect("the system was just added");
-        (added.first, added.started) = (first, started);
+        added.first = first;
+        added.started = started;
         Ok(())
     }
 
@@ -247,9 +253,12 @@ impl Bench<'_> {
 
     /// Writes the keys that a workload needs, unless they exist.
     async fn prepare(&mut self, index: usize, workload: Workload) -> Result<(), BenchError> {
-        let (keys, seed) = (self.options.keys, self.options.seed);
+        let keys = self.options.keys;
+        let seed = self.options.seed;
         let NamedSystem { name, system, first, .. } = &self.systems[index];
-        let (name, system, first) = (name.clone(), system.clone(), *first);
+        let name = name.clone();
+        let system = system.clone();
+        let first = *first;
         let failed = |error: FillError| BenchError::Fill(name.clone(), error);
         let first = &mut self.systems[first];
         if workload.needs_keys() && !first.has_keys {
@@ -281,13 +290,16 @@ impl Bench<'_> {
             sessions.push(system.session().await?);
         }
         let seed = options.seed.wrapping_mul(1_000_003).wrapping_add(u64::from(round));
-        let (warm_up, length) = (options.warm_up, options.seconds);
+        let warm_up = options.warm_up;
+        let length = options.seconds;
         let shape = Shape { rate: options.rate, warm_up, length, seed };
         let load = Load { workload: workload_name(options, workload), clients, rate: options.rate };
         let title = format!("{name}, {}, round {round} of {}", load.title(), options.rounds);
         let servers_cpu = || started.as_ref().and_then(|started| started.cpu());
-        let (client_before, servers_before) = (own_cpu(), servers_cpu());
-        let (generator, clock) = (Arc::new(generator), Arc::clone(&self.clock));
+        let client_before = own_cpu();
+        let servers_before = servers_cpu();
+        let generator = Arc::new(generator);
+        let clock = Arc::clone(&self.clock);
         let measured = run(sessions, generator, &shape, clock, &title).await;
         let measured = measured.map_err(|error| BenchError::Drive(name.clone(), error))?;
         // The CPU time includes the warm-up, so the number of operations must include it, too.

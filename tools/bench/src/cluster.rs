@@ -117,7 +117,8 @@ impl<'a> Cluster<'a> {
         let address = scheduler.address.clone();
         let config = Config { security: encryption.client.clone(), ..Config::default() };
         let client = Client::connect_with(&address, config).await?;
-        let (clock, stores) = (Arc::clone(clock), Vec::new());
+        let clock = Arc::clone(clock);
+        let stores = Vec::new();
         let mut cluster =
             Cluster { clock, settings, encryption, client, address, scheduler, stores, home };
         for wrapper in wrappers {

@@ -20,7 +20,8 @@ pub(crate) fn compare(before: &Results, after: &Results) -> String {
     let mut missing = String::new();
     for load in before.loads() {
         for system in before.systems_under(load) {
-            let (old, new) = (before.rounds(load, system), after.rounds(load, system));
+            let old = before.rounds(load, system);
+            let new = after.rounds(load, system);
             let title = format!("{system}: {}", load.title());
             if new.is_empty() {
                 let _ = writeln!(missing, "- only before: {title}");
@@ -42,7 +43,8 @@ pub(crate) fn compare(before: &Results, after: &Results) -> String {
 fn cells(old: &[&Run], new: &[&Run]) -> String {
     let of = |runs: &[&Run], figure: fn(&Run) -> f64| spread(runs.iter().map(|run| figure(run)));
     let rate = |runs| of(runs, |run| run.per_second);
-    let (before, after) = (rate(old), rate(new));
+    let before = rate(old);
+    let after = rate(new);
     let ratio = |figure: fn(&Run) -> f64| quotient(of(new, figure).median, of(old, figure).median);
     format!(
         "{:.0} | {:.0} | **{}** | {} | {} | {}",

@@ -173,7 +173,8 @@ mod tests {
     }
 
     fn shape(rate: Option<u64>) -> Shape {
-        let (warm_up, length) = (Duration::ZERO, Duration::from_millis(400));
+        let warm_up = Duration::ZERO;
+        let length = Duration::from_millis(400);
         Shape { rate, warm_up, length, seed: 1 }
     }
 

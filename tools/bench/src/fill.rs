@@ -32,7 +32,8 @@ pub(crate) async fn fill(system: &System, keys: u64, seed: u64) -> Result<(), Fi
     let seed = Rng::new(seed).fork("fill");
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS.min(keys) {
-        let (mut session, next) = (system.session().await?, Arc::clone(&next));
+        let mut session = system.session().await?;
+        let next = Arc::clone(&next);
         let mut rng = seed.fork(&client.to_string());
         clients.spawn(async move {
             loop {

@@ -65,7 +65,8 @@ struct Zipf {
 impl Zipf {
     fn new(ranks: u64) -> Self {
         let zeta = |upto: u64| (1..=upto).map(|rank| float(rank).powf(-THETA)).sum::<f64>();
-        let (all, two) = (zeta(ranks), zeta(ranks.min(2)));
+        let all = zeta(ranks);
+        let two = zeta(ranks.min(2));
         let ranks = float(ranks);
         let eta = (1.0 - (2.0 / ranks).powf(1.0 - THETA)) / (1.0 - two / all);
         Zipf { ranks, zeta: all, eta }
@@ -147,7 +148,8 @@ mod tests {
 
     /// Returns how often each key is drawn, and its number; the most frequent key comes first.
     fn drawn(distribution: Distribution) -> Vec<(u64, u64)> {
-        let (chooser, mut rng) = (Chooser::new(distribution, KEYS), Rng::new(7));
+        let chooser = Chooser::new(distribution, KEYS);
+        let mut rng = Rng::new(7);
         let mut counts: Vec<(u64, u64)> = (0..KEYS).map(|key| (0, key)).collect();
         for _ in 0..DRAWS {
             let key = chooser.choose(&mut rng, KEYS);
@@ -182,7 +184,8 @@ mod tests {
     fn latest_draws_the_newest_key_most() {
         let counts = drawn(Distribution::Latest);
         assert_eq!([counts[0].1, counts[1].1], [999, 998]);
-        let (chooser, mut rng) = (Chooser::new(Distribution::Latest, 1), Rng::new(1));
+        let chooser = Chooser::new(Distribution::Latest, 1);
+        let mut rng = Rng::new(1);
         assert_eq!(chooser.choose(&mut rng, 1), 0, "a key space of one");
         assert!(chooser.choose(&mut rng, 2) < 2);
     }

@@ -48,7 +48,8 @@ fn lines<'a>(results: &'a Results, load: &Load, figure: fn(&Slice) -> f64) -> Ve
 fn plot(title: &str, lines: &[Line<'_>]) -> String {
     let most = lines.iter().flat_map(|(_, line)| line).copied().fold(0.0, f64::max).max(1e-9);
     let seconds = lines.iter().map(|(_, line)| line.len()).max().unwrap_or(0).max(2);
-    let (width, height) = (WIDTH + 2.0 * MARGIN, HEIGHT + 2.0 * MARGIN);
+    let width = WIDTH + 2.0 * MARGIN;
+    let height = HEIGHT + 2.0 * MARGIN;
     let bottom = MARGIN + HEIGHT;
     let mut svg = format!(
         "<svg width=\"{width}\" height=\"{height}\" role=\"img\" aria-label=\"{title} over time\">\

@@ -171,7 +171,8 @@ impl Results {
         );
         let maybe = |figure: Option<f64>| figure.map_or(String::new(), |figure| figure.to_string());
         for run in &self.runs {
-            let (counts, latency) = (&run.measured.counts, &run.measured.latency);
+            let counts = &run.measured.counts;
+            let latency = &run.measured.latency;
             let cells = [
                 run.load.workload.clone(),
                 run.load.clients.to_string(),

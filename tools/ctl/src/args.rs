@@ -533,7 +533,8 @@ mod tests {
             })
         };
         let export = |prefix: Option<&str>, file: Option<&str>| {
-            let (file, prefix) = (file.map(PathBuf::from), prefix.map(str::to_owned));
+            let file = file.map(PathBuf::from);
+            let prefix = prefix.map(str::to_owned);
             Command::Export(Export { file, prefix, ..Export::default() })
         };
         let cases = [

@@ -97,7 +97,8 @@ impl From<CredentialsError> for CtlError {
 
 /// Runs a command.
 pub(crate) fn run(args: &Cert) -> Result<Output> {
-    let (directory, now) = (&args.directory, SystemClock.wall());
+    let directory = &args.directory;
+    let now = SystemClock.wall();
     let file = |name, path: &Path| (name, Cell::Text(path.display().to_string()));
     let written = |made: &CertificateFiles| {
         vec![
@@ -156,7 +157,8 @@ mod tests {
         }
         run(CertCommand::Gateway { hosts: Vec::new() }).unwrap();
         assert!(directory.join("client-localhost.pem").is_file());
-        let (name, role) = ("ada".to_owned(), ClientRole::Admin);
+        let name = "ada".to_owned();
+        let role = ClientRole::Admin;
         run(CertCommand::Client { name, role }).unwrap();
         let certificate = directory.join("admin-ada.pem");
         let revoke =

@@ -44,7 +44,9 @@ pub(crate) async fn split(session: &Session, key: &str, is_raw: bool) -> Result<
 /// Splits a region at the key in its middle.
 pub(crate) async fn halve(session: &Session, id: u64) -> Result<()> {
     let region = find(session, id).await?;
-    let (client, start, end) = (&session.client, &region.start_key, &region.end_key);
+    let client = &session.client;
+    let start = &region.start_key;
+    let end = &region.end_key;
     let raw = client.raw().scan(start.clone(), end.clone(), KEYS_MAX).await?;
     let snapshot = client.snapshot(client.scheduler().timestamp().await?);
     let transactional = snapshot.scan(first_key(start), first_key(end), KEYS_MAX).await?;

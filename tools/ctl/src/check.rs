@@ -10,9 +10,12 @@ use crate::{PROGRESS_EVERY, Progress, Report, Result, Session};
 /// replicas respond with the same hash.
 pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Result<Output> {
     let admin = session.client.admin();
-    let (mut regions, mut replicas) = (0, 0);
-    let (mut different, mut incomplete) = (Vec::new(), Vec::new());
-    let (mut start, mut silent) = (bytes::Bytes::new(), std::collections::BTreeSet::new());
+    let mut regions = 0;
+    let mut replicas = 0;
+    let mut different = Vec::new();
+    let mut incomplete = Vec::new();
+    let mut start = bytes::Bytes::new();
+    let mut silent = std::collections::BTreeSet::new();
     loop {
         let hashed = admin.hash_replicas(&start, &mut silent).await?;
         regions += 1;

@@ -10,7 +10,8 @@ use crate::{Form, Result, Session};
 
 /// Runs a command on raw keys, without a transaction.
 pub(crate) async fn raw(session: &Session, args: &Data) -> Result<Output> {
-    let (raw, form) = (session.client.raw(), session.form);
+    let raw = session.client.raw();
+    let form = session.form;
     match args {
         Data::Get { at: Some(_), .. }
         | Data::BatchGet { at: Some(_), .. }

@@ -67,7 +67,8 @@ pub(crate) async fn write(
     args: &Export,
     progress: Progress<'_>,
 ) -> Result<Output> {
-    let (client, range) = (&session.client, args.range(session.form)?);
+    let client = &session.client;
+    let range = args.range(session.form)?;
     let only = args.raw.then_some(Kind::Raw).or(args.txn.then_some(Kind::Transactional));
     let progress = &mut on_terminal(progress);
     let Some(path) = &args.file else {

@@ -27,7 +27,8 @@ pub(crate) async fn collect(
     progress: Progress<'_>,
 ) -> Result<Output> {
     let scheduler = session.client.scheduler();
-    let (first, now) = (scheduler.gc_status().await?, scheduler.timestamp().await?);
+    let first = scheduler.gc_status().await?;
+    let now = scheduler.timestamp().await?;
     let keep = args.keep.map_or(Duration::from_millis(first.life_time_ms), Period::get);
     let wanted = args.safe_point.map_or(before(now, keep), Timestamp::new);
     if wanted > now {

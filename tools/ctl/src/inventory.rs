@@ -19,7 +19,8 @@ const TIMESTAMP_END: u64 = 1 << 62;
 
 pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
     let engines = Engines::open_read_only(dir, &engine::Config::default())?;
-    let (kv, ident) = (&*engines.kv, ident_of(dir, &engines)?);
+    let kv = &*engines.kv;
+    let ident = ident_of(dir, &engines)?;
     let states = state::region_states(kv)?.into_iter().map(|(_, local)| local);
     let living = states.filter(|local| local.state() == PeerState::Normal).map(|it| it.region);
     let installing = state::install_markers(kv)?.into_values().map(|marker| marker.region);
@@ -43,7 +44,8 @@ pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
 fn last_commit(kv: &dyn Engine) -> Result<u64> {
     let snapshot = kv.snapshot()?;
     let mut cursor = snapshot.cursor(Cf::Write, KeyRange::ALL)?;
-    let (mut last, mut is_valid) = (None, cursor.seek_to_first()?);
+    let mut last = None;
+    let mut is_valid = cursor.seek_to_first()?;
     while is_valid {
         last = last.max(timestamp_of(cursor.key()).filter(|found| *found < TIMESTAMP_END));
         is_valid = cursor.next()?;

@@ -34,7 +34,8 @@ pub(crate) fn run(dirs: &[PathBuf], lost: Option<&[u64]>, form: Form) -> Result<
     let mut cluster = None;
     // RocksDB reserves disk space for a whole write buffer, and the disk may be nearly full.
     let mut config = engine::Config { block_cache: ByteSize::mib(8), ..engine::Config::default() };
-    (config.kv.write_buffer, config.raft.write_buffer) = (ByteSize::mib(1), ByteSize::mib(1));
+    config.kv.write_buffer = ByteSize::mib(1);
+    config.raft.write_buffer = ByteSize::mib(1);
     for dir in dirs {
         let engines = if writes {
             Engines::open(dir, &config, OpenMode::MustExist)?
@@ -168,7 +169,8 @@ fn installing(regions: &[(RegionId, StoreId)]) -> Table {
 
 fn gaps(gaps: &[Gap], form: Form) -> Table {
     let row = |gap: &Gap| {
-        let (start, end) = (form.boundary(&gap.start), form.boundary(&gap.end));
+        let start = form.boundary(&gap.start);
+        let end = form.boundary(&gap.end);
         vec![Cell::Key(start), Cell::Key(end), Cell::Number(gap.taken_by.get())]
     };
     Table { columns: &["start", "end", "now_in_region"], rows: gaps.iter().map(row).collect() }

@@ -77,7 +77,8 @@ pub(crate) async fn run(session: &Session, command: &ConfigCommand) -> Result<Ou
 }
 
 async fn show(session: &Session, servers: Servers) -> Result<Output> {
-    let (mut texts, mut failed) = (Vec::new(), Vec::new());
+    let mut texts = Vec::new();
+    let mut failed = Vec::new();
     for Server { name, address } in find(session, servers).await? {
         match session.client.admin().settings(&address).await {
             Ok(settings) => texts.push(format!("# {name} at {address}\n\n{settings}")),
@@ -95,7 +96,8 @@ async fn show(session: &Session, servers: Servers) -> Result<Output> {
 
 /// Changes the setting on all servers that respond, and reports the others.
 async fn change(session: &Session, servers: Servers, name: &str, value: &str) -> Result<Output> {
-    let (mut changed, mut failed) = (Vec::new(), Vec::new());
+    let mut changed = Vec::new();
+    let mut failed = Vec::new();
     for server in find(session, servers).await? {
         let result = session.client.admin().change_setting(&server.address, name, value).await;
         let Err(error) = result else {

@@ -94,7 +94,8 @@ pub(crate) async fn region(session: &Session, args: &Region) -> Result<Output> {
     };
     let RegionAndLeader { region, leader } = found;
     let admin = session.client.admin();
-    let (mut rows, mut size) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut size = 0;
     for peer in &region.peers {
         let state = admin.raft_state(peer.store_id, region.id).await;
         if leader.is_some_and(|leader| leader.store_id == peer.store_id)

@@ -40,7 +40,8 @@ pub enum TokenCommand {
 
 /// Runs a command for tokens.
 pub(crate) async fn run(session: &Session, command: &TokenCommand) -> Result<Output> {
-    let (scheduler, now) = (session.client.scheduler(), SystemClock.wall());
+    let scheduler = session.client.scheduler();
+    let now = SystemClock.wall();
     match command {
         TokenCommand::Create { name, role, expires } => {
             let text = token::generate()

@@ -32,7 +32,8 @@ pub(crate) fn print_banner(
     print("The cluster is running:");
     print("");
     for server in cluster.servers() {
-        let (pages, log) = (format!("{scheme}://{}", server.status_address), server.log.display());
+        let pages = format!("{scheme}://{}", server.status_address);
+        let log = server.log.display();
         print(&format!("  {:<10} {:<16} {pages:<23} {log}", server.name, server.address));
     }
     print("");

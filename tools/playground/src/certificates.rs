@@ -17,7 +17,8 @@ pub(crate) struct Certificates {
 impl Certificates {
     /// Makes new certificates. The authority may exist from an earlier start.
     pub(crate) fn make(dir: &Path) -> Result<Self, CredentialsError> {
-        let (directory, now) = (dir.join("certificates"), SystemClock.wall());
+        let directory = dir.join("certificates");
+        let now = SystemClock.wall();
         let authority = if directory.join("ca.pem").exists() {
             Authority::open(&directory)?
         } else {

@@ -121,7 +121,9 @@ impl Cluster {
             (temporary.path().to_owned(), Some(temporary))
         };
         let certificates = Certificates::default();
-        let (line, stores, faults) = (line.clone(), Vec::new(), Faults::default());
+        let line = line.clone();
+        let stores = Vec::new();
+        let faults = Faults::default();
         Ok(Cluster { line, dir, temporary, certificates, scheduler: None, stores, faults })
     }
 

@@ -73,7 +73,8 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
             data(Data::Scan { start: word(0), end: word(1), limit: 100, reverse: false, at: None })
         }
         ("regions", []) => {
-            let (start, limit) = (String::new(), 1000);
+            let start = String::new();
+            let limit = 1000;
             Input::Ctl(Command::Regions(Regions { start, raw: is_raw, limit }))
         }
         ("region", [which]) => {
@@ -89,7 +90,9 @@ pub(crate) fn parse(line: &str, is_raw: bool) -> Result<Input, UsageError> {
             Input::Ctl(Command::TransferLeader(place))
         }
         ("move", [region, from, to]) => {
-            let (region, from, to) = (number(region)?, number(from)?, number(to)?);
+            let region = number(region)?;
+            let from = number(from)?;
+            let to = number(to)?;
             Input::Ctl(Command::MovePeer(Move { region, from, to }))
         }
         ("kill", [store]) => Input::Kill(number(store)?),

@@ -79,14 +79,16 @@ impl Lines {
             if let Ok(external) = editor.create_external_printer() {
                 printer = Some(Box::new(external));
             }
-            let (history, is_closing) = (open_history(&mut editor), Arc::clone(&is_closing));
+            let history = open_history(&mut editor);
+            let is_closing = Arc::clone(&is_closing);
             read = Box::new(move || edit_line(&mut editor, history.as_ref(), &is_closing));
         }
         let serve = move || {
             while requested.blocking_recv().is_some() && sender.blocking_send(read()).is_ok() {}
         };
         drop(Thread::spawn("prompt", &Alarm::ignored(), serve)?);
-        let (is_requested, has_started) = (false, false);
+        let is_requested = false;
+        let has_started = false;
         Ok(Lines {
             requests,
             responses,

@@ -145,7 +145,8 @@ impl<S> Log<S> {
 ";
 
     fn cut(function: &str) -> Result<String> {
-        let (file, hint) = (String::new(), "First.\n\nSecond.\n".to_owned());
+        let file = String::new();
+        let hint = "First.\n\nSecond.\n".to_owned();
         Exercise { file, function: function.to_owned(), hint, stub: None }.cut("2ab", SOURCE)
     }
 

@@ -31,7 +31,8 @@ fn main() -> ExitCode {
 
 /// Writes the workspace, and returns what the student does next.
 fn create(directory: &Path, from: &str, bug: &str) -> Result<String> {
-    let (lessons, shown) = (lesson::all()?, directory.display());
+    let lessons = lesson::all()?;
+    let shown = directory.display();
     if bug.is_empty() {
         let open = if from.is_empty() { &lessons } else { lesson::from(&lessons, from)? };
         workspace::create(directory, |directory| open.iter().try_for_each(|it| it.cut(directory)))?;

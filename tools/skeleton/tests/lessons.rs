@@ -57,7 +57,8 @@ fn a_bug_is_planted_also_inside_a_repository_and_is_not_named() {
 #[test]
 fn bad_input_says_what_to_do_and_writes_nothing() {
     let home = tempfile::tempdir().unwrap();
-    let (new, inside) = (home.path().join("new"), root().join("docs/mine"));
+    let new = home.path().join("new");
+    let inside = root().join("docs/mine");
     let bugs = format!("1 to {}", bug::all(&lesson::all().unwrap()).unwrap().len());
     let cases = [
         (home.path(), "", "", "exists already"),

@@ -35,7 +35,8 @@ impl Collector {
         memory: &mut Memory<'_>,
         is_original: bool,
     ) -> Result<Self> {
-        let (depth, width) = (request.cmsketch_depth(), request.cmsketch_width());
+        let depth = request.cmsketch_depth();
+        let width = request.cmsketch_width();
         let has_counts = depth > 0 && width > 0;
         let counts = has_counts.then(|| CountSketch::new(depth, width, memory, is_original));
         let hashes_max = usize::try_from(request.sketch_size)

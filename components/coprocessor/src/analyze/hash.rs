@@ -12,7 +12,8 @@ pub(crate) fn hash64(bytes: &[u8]) -> u64 {
 
 /// Returns both halves of the hash.
 pub(crate) fn hash128(bytes: &[u8]) -> (u64, u64) {
-    let (mut h1, mut h2) = (0_u64, 0_u64);
+    let mut h1 = 0_u64;
+    let mut h2 = 0_u64;
     let (blocks, tail) = bytes.as_chunks::<16>();
     for block in blocks {
         let (k1, k2) = words(*block);

@@ -73,13 +73,15 @@ impl Histogram {
         memory.take(value.len())?;
         last.upper.clear();
         last.upper.extend_from_slice(value);
-        (last.count, last.repeats) = (count, 1);
+        last.count = count;
+        last.repeats = 1;
         Ok(())
     }
 
     fn open(&mut self, count: i64, value: &[u8], memory: &mut Memory<'_>) -> Result<()> {
         memory.take(BUCKET_BYTES + 2 * value.len())?;
-        let (lower, upper) = (value.to_vec(), value.to_vec());
+        let lower = value.to_vec();
+        let upper = value.to_vec();
         self.buckets.push(Bucket { count, repeats: 1, lower, upper });
         Ok(())
     }

@@ -81,7 +81,8 @@ fn index(
     while let Some(collected) = ranges.next(|key, _| collect(key))? {
         collected?;
     }
-    let (hist, cms) = (Some(histogram.into_message()), sketch.map(CountSketch::into_message));
+    let hist = Some(histogram.into_message());
+    let cms = sketch.map(CountSketch::into_message);
     Ok(AnalyzeIndexResp { hist, cms })
 }
 

@@ -110,8 +110,8 @@ mod tests {
     use crate::datum::DatumRef;
 
     fn sketch(hashes_max: usize, hashes: impl IntoIterator<Item = u64>) -> FmSketch {
-        let (mut sketch, mut memory) =
-            (DistinctSketch::new(hashes_max), Memory::new(1 << 20, &Unlimited));
+        let mut sketch = DistinctSketch::new(hashes_max);
+        let mut memory = Memory::new(1 << 20, &Unlimited);
         for hash in hashes {
             sketch.insert(hash, &mut memory).unwrap();
         }

@@ -74,7 +74,8 @@ impl<'a> Ranges<'a> {
     pub(crate) fn new(view: View<'a>, ranges: &'a [KeyRange]) -> Result<Self> {
         for range in ranges {
             if range.start >= range.end {
-                let (start, end) = (decimal_list(&range.start), decimal_list(&range.end));
+                let start = decimal_list(&range.start);
+                let end = decimal_list(&range.end);
                 return Err(Error::Range { start, end });
             }
         }

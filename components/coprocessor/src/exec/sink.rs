@@ -69,7 +69,8 @@ impl<'p> Sink<'p> {
                 let states = functions.iter().map(State::of).collect();
                 let groups = Groups::new(functions.len() * STATE_BYTES);
                 let is_never_empty = *is_never_empty;
-                let (key, numbers) = (Vec::new(), Vec::new());
+                let key = Vec::new();
+                let numbers = Vec::new();
                 let aggregation =
                     Aggregation { by, functions, states, groups, is_never_empty, key, numbers };
                 (none, Kind::Groups(aggregation))

@@ -58,7 +58,8 @@ impl<'a> Source<'a> {
         self.batch.clear();
         let mut bytes = 0;
         while self.batch.rows < rows_max && bytes < BATCH_BYTES {
-            let (decoder, batch) = (&mut self.decoder, &mut self.batch);
+            let decoder = &mut self.decoder;
+            let batch = &mut self.batch;
             match self.ranges.next(|key, value| decoder.push(key, value, batch)) {
                 Ok(Some(Ok(size))) => bytes += size + self.padding_bytes,
                 Ok(Some(Err(error))) => {

@@ -119,7 +119,8 @@ impl Top {
     }
 
     fn compare_entries(&self, left: &Entry, right: &Entry) -> Ordering {
-        let (left_key, right_key) = (left.key.iter(), right.key.iter());
+        let left_key = left.key.iter();
+        let right_key = right.key.iter();
         let keys = self.compare(left_key.map(Datum::lend), right_key.map(Datum::lend));
         keys.then(left.arrived.cmp(&right.arrived))
     }

@@ -103,7 +103,8 @@ impl<'a> Call<'a, '_> {
         symbol: char,
         compute: impl Fn(i128, i128) -> i128,
     ) -> Result<Values<'a, i64>> {
-        let (left, right) = (self.is_unsigned(0), self.is_unsigned(1));
+        let left = self.is_unsigned(0);
+        let right = self.is_unsigned(1);
         self.pairs_of_ints(session, |a, b| {
             let result = u64::try_from(compute(exact(a, left), exact(b, right)));
             result.map(u64::cast_signed).map_err(|_| self.out(UNSIGNED, symbol))

@@ -118,7 +118,8 @@ impl<'a> Builder<'a> {
             arguments.extend(values);
         }
         if !function.takes(arguments.len()) {
-            let (name, count) = (function.name(), arguments.len());
+            let name = function.name();
+            let count = arguments.len();
             return Err(Error::invalid(format!("{name} does not take {count} arguments")));
         }
         Ok(Expr { node: Node::Call(function, arguments), ty })

@@ -20,7 +20,8 @@ impl<'a> Call<'a, '_> {
         let rows = self.rows;
         match class {
             Class::Int => {
-                let (left, right) = (self.ints(0, rows, session)?, self.ints(1, rows, session)?);
+                let left = self.ints(0, rows, session)?;
+                let right = self.ints(1, rows, session)?;
                 let signs = (self.is_unsigned(0), self.is_unsigned(1));
                 if signs == (false, false) {
                     let holds = |a: i64, b: i64| Ok(Some(i64::from(comparison.holds(a.cmp(&b)))));
@@ -33,7 +34,8 @@ impl<'a> Call<'a, '_> {
                 zip(self.len(), rows, (&left, &right), holds)
             }
             Class::Real => {
-                let (left, right) = (self.reals(0, rows, session)?, self.reals(1, rows, session)?);
+                let left = self.reals(0, rows, session)?;
+                let right = self.reals(1, rows, session)?;
                 let holds = |a, b| {
                     let order = compare_doubles(a, b);
                     Ok(Some(i64::from(comparison.holds(order))))
@@ -53,7 +55,8 @@ impl<'a> Call<'a, '_> {
         session: &mut Session,
     ) -> Result<Values<'a, i64>> {
         let rows = self.rows;
-        let (left, right) = (self.strings(0, rows, session)?, self.strings(1, rows, session)?);
+        let left = self.strings(0, rows, session)?;
+        let right = self.strings(1, rows, session)?;
         let mut out = Cells::nulls(self.len());
         for &row in rows {
             if let (Some(left), Some(right)) = (left.get(row), right.get(row)) {

@@ -89,7 +89,10 @@ impl<'a> Prefix<'a> {
 /// Returns the length of the prefix that looks like a number. It also accepts a sign after the
 /// first character. So `1+2` and `--5` are accepted here, and rejected by the parser.
 fn number_len(text: &[u8]) -> usize {
-    let (mut has_dot, mut has_digit, mut exponent, mut len) = (false, false, 0, 0);
+    let mut has_dot = false;
+    let mut has_digit = false;
+    let mut exponent = 0;
+    let mut len = 0;
     for (index, byte) in text.iter().enumerate() {
         match byte {
             b'+' | b'-' if index == 0 || index == exponent + 1 => {}

@@ -60,7 +60,8 @@ fn any_bytes_for_a_plan_are_answered() {
     let mut served = 0;
     for _ in 0..cases(CASES) {
         let (tp, bytes) = rng.pick(&seeds).unwrap();
-        let (tp, mut bytes) = (*tp, bytes.clone());
+        let tp = *tp;
+        let mut bytes = bytes.clone();
         damage(&mut bytes, &mut rng);
         let ranges = vec![all_rows(TABLE)];
         let request =
@@ -85,7 +86,8 @@ fn any_bytes_for_rows_are_answered() {
     let mut outcomes = [0_u64; 2];
     for number in 0..cases(CASES) / 10 {
         let mut world = World::new();
-        let (mut value, mut key) = (good.clone(), entry[table::RECORD_KEY_LEN..].to_vec());
+        let mut value = good.clone();
+        let mut key = entry[table::RECORD_KEY_LEN..].to_vec();
         damage(&mut value, &mut rng);
         damage(&mut key, &mut rng);
         let key = [&entry[..table::RECORD_KEY_LEN], &key].concat();

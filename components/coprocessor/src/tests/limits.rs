@@ -215,7 +215,8 @@ impl Reader for Part {
             return Ok(());
         }
         let key = Bytes::copy_from_slice(key);
-        let (start, end) = (self.start.clone().into(), self.end.clone().into());
+        let start = self.start.clone().into();
+        let end = self.end.clone().into();
         Err(RegionError::KeyNotInRegion { key, region: 1, start, end }.into())
     }
 

@@ -254,12 +254,15 @@ impl Row<'_> {
     ) -> Result<Option<Ordering>, Failure> {
         Ok(match class {
             "Int" => {
-                let (left, right) = (self.int(&kids[0], session)?, self.int(&kids[1], session)?);
-                let (first, second) = (self.is_unsigned(&kids[0]), self.is_unsigned(&kids[1]));
+                let left = self.int(&kids[0], session)?;
+                let right = self.int(&kids[1], session)?;
+                let first = self.is_unsigned(&kids[0]);
+                let second = self.is_unsigned(&kids[1]);
                 left.zip(right).map(|(a, b)| exact(a, first).cmp(&exact(b, second)))
             }
             "Real" => {
-                let (left, right) = (self.real(&kids[0], session)?, self.real(&kids[1], session)?);
+                let left = self.real(&kids[0], session)?;
+                let right = self.real(&kids[1], session)?;
                 left.zip(right).map(|(a, b)| {
                     if a < b {
                         Ordering::Less
@@ -271,7 +274,8 @@ impl Row<'_> {
                 })
             }
             _ => {
-                let (left, right) = (self.text(&kids[0], session)?, self.text(&kids[1], session)?);
+                let left = self.text(&kids[0], session)?;
+                let right = self.text(&kids[1], session)?;
                 left.zip(right).map(|(a, b)| a.cmp(&b))
             }
         })
@@ -347,7 +351,8 @@ impl Row<'_> {
         let unsigned = |value: i128| {
             u64::try_from(value).map(u64::cast_signed).map_err(|_| out_of("BIGINT UNSIGNED"))
         };
-        let (left, right) = (exact(a, first), exact(b, second));
+        let left = exact(a, first);
+        let right = exact(b, second);
         let bits = match sig {
             Sig::PlusInt if first || second => unsigned(left + right)?,
             Sig::PlusInt => signed(left + right)?,

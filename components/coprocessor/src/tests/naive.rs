@@ -139,7 +139,8 @@ fn fold(
         });
     }
     let same = |known: &[Datum]| {
-        let (mut left, mut right) = (Vec::new(), Vec::new());
+        let mut left = Vec::new();
+        let mut right = Vec::new();
         for (known, datum) in known.iter().zip(&key) {
             known.lend().encode_value(&mut left);
             datum.lend().encode_value(&mut right);

@@ -47,7 +47,8 @@ impl Runner for Script {
             "decode" => return Ok(decoded(&unhex(&next(&mut arguments)), false)),
             "cut" => return Ok(decoded(&unhex(&next(&mut arguments)), true)),
             "is-point" => {
-                let (start, end) = (unhex(&next(&mut arguments)), unhex(&next(&mut arguments)));
+                let start = unhex(&next(&mut arguments));
+                let end = unhex(&next(&mut arguments));
                 table::is_point(&start, &end).to_string()
             }
             "is-sorted" => {
@@ -94,10 +95,12 @@ fn encoded(name: &str, arguments: &mut ArgumentConsumer<'_>) -> Vec<u8> {
         }
         "index" => {
             let handle = arguments.take_key("handle").map(|handle| handle.parse().unwrap());
-            let (table, index) = (next(arguments), next(arguments));
+            let table = next(arguments);
+            let index = next(arguments);
             let values: Vec<Datum> = positions(arguments).map(|text| datum(&text)).collect();
             let values: Vec<_> = values.iter().map(Datum::lend).collect();
-            let (table, index) = (table.parse().unwrap(), index.parse().unwrap());
+            let table = table.parse().unwrap();
+            let index = index.parse().unwrap();
             return table::index_key(table, index, &values, handle);
         }
         "handle-in-key" => return vec![table::HANDLE_IN_KEY],

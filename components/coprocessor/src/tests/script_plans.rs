@@ -64,7 +64,8 @@ struct Arguments {
 
 impl Arguments {
     fn of(command: &Command) -> Self {
-        let (mut named, mut others) = (Vec::new(), Vec::new());
+        let mut named = Vec::new();
+        let mut others = Vec::new();
         for argument in &command.args {
             match argument {
                 Argument::KeyValue(name, value) => named.push((name.clone(), value.clone())),
@@ -121,7 +122,8 @@ impl Runner for Script {
                 let key = table::record_key(TABLE, arguments.others[0].parse()?);
                 let primary = arguments.number("primary").expect("a primary");
                 let primary = table::record_key(TABLE, primary);
-                let (ts, ttl) = (arguments.number("ts").expect("ts"), arguments.number("ttl"));
+                let ts = arguments.number("ts").expect("ts");
+                let ttl = arguments.number("ttl");
                 self.world.lock(key, primary, ts, ttl.unwrap_or(3000));
                 String::new()
             }
@@ -130,7 +132,8 @@ impl Runner for Script {
                 String::new()
             }
             "raw" => {
-                let (tp, data) = (arguments.others[0].parse()?, unhex(&arguments.others[1]));
+                let tp = arguments.others[0].parse()?;
+                let data = unhex(&arguments.others[1]);
                 let index = arguments.number("index");
                 let ranges = ranges(&arguments, index);
                 let request =
@@ -205,7 +208,8 @@ impl Script {
             for collector in &response.collectors {
                 let samples: Vec<String> =
                     collector.samples.iter().map(|sample| hex(sample, "")).collect();
-                let (nulls, count) = (collector.null_count, collector.count);
+                let nulls = collector.null_count;
+                let count = collector.count;
                 let size = collector.total_size();
                 writeln!(out, "count {count}, NULLs {nulls}, bytes {size}").unwrap();
                 writeln!(out, "samples {}", samples.join(" ")).unwrap();
@@ -248,8 +252,10 @@ impl Script {
 fn tell_histogram(histogram: &Histogram, out: &mut String) {
     writeln!(out, "{} different values", histogram.ndv).unwrap();
     for bucket in &histogram.buckets {
-        let (lower, upper) = (hex(bucket.lower_bound(), ""), hex(bucket.upper_bound(), ""));
-        let (count, repeats) = (bucket.count, bucket.repeats);
+        let lower = hex(bucket.lower_bound(), "");
+        let upper = hex(bucket.upper_bound(), "");
+        let count = bucket.count;
+        let repeats = bucket.repeats;
         writeln!(out, "up to {count}, the last {repeats} times: {lower} to {upper}").unwrap();
     }
 }
@@ -366,8 +372,10 @@ fn ranges(arguments: &Arguments, index: Option<i64>) -> Vec<KeyRange> {
 fn text_of(answer: &Response, width: usize) -> String {
     let mut out = String::new();
     if let Some(locked) = &answer.locked {
-        let (key, primary) = (hex(&locked.key, ""), hex(&locked.lock.primary, ""));
-        let (ts, ttl) = (locked.lock.ts, locked.lock.ttl);
+        let key = hex(&locked.key, "");
+        let primary = hex(&locked.lock.primary, "");
+        let ts = locked.lock.ts;
+        let ttl = locked.lock.ttl;
         writeln!(out, "locked {key} by {primary} from {ts} for {ttl}").unwrap();
     }
     if !answer.other_error.is_empty() {

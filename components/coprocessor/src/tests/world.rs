@@ -44,7 +44,8 @@ pub(super) struct World {
 
 /// Waits for a future that does not depend on other threads.
 pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
-    let (mut context, mut future) = (TaskContext::from_waker(Waker::noop()), pin!(future));
+    let mut context = TaskContext::from_waker(Waker::noop());
+    let mut future = pin!(future);
     // Long work pauses, but waits for nothing.
     for _ in 0..1000 {
         if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
@@ -68,7 +69,8 @@ impl World {
         let put = |(key, value): (Vec<u8>, Vec<u8>)| Mutation::Put(key.into(), value.into());
         let mutations = pairs.into_iter().map(put).collect();
         self.clock += 2;
-        let (start_ts, commit_ts) = (self.clock, self.clock + 1);
+        let start_ts = self.clock;
+        let commit_ts = self.clock + 1;
         let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0 };
         let context = Context::default();
         assert_eq!(wait(self.kv.run(&context, prewrite)).unwrap(), []);
@@ -78,7 +80,9 @@ impl World {
     /// Commits the rows of the golden cases, and their index entries.
     pub(super) fn put_fixture(&mut self) {
         let text = |text: &str| Datum::Bytes(text.as_bytes().to_vec());
-        let (int, uint, real) = (Datum::Int, Datum::Uint, Datum::Real);
+        let int = Datum::Int;
+        let uint = Datum::Uint;
+        let real = Datum::Real;
         let rows = [
             [int(10), uint(5), real(1.5), real(0.5), text("aa")],
             [int(-3), uint(u64::MAX), real(-2.25), real(-0.5), text("b")],

@@ -51,7 +51,8 @@ impl Engines {
     /// with an empty log would have lost its vote and the entries that it acknowledged. Therefore a
     /// new store creates the raft engine first.
     pub fn open(dir: &Path, config: &Config, mode: OpenMode) -> Result<Engines> {
-        let (kv, raft) = (dir.join(Layout::Kv.name()), dir.join(Layout::Raft.name()));
+        let kv = dir.join(Layout::Kv.name());
+        let raft = dir.join(Layout::Raft.name());
         if directory::holds_engine(&kv) && !directory::holds_engine(&raft) {
             let reason = format!(
                 "there is a kv engine in {} and no raft engine beside it; check that all of the \

@@ -40,7 +40,8 @@ fn open_one(opener: &Opener<'_>, path: &Path, layout: Layout) -> Result<Rocks> {
     directory::check_label(path, layout)?;
     let lock = lock(path)?;
     let attempt = Attempt { opener, path, layout, recovery: Recovery::PointInTime };
-    let (options, descriptors) = (attempt.options(), attempt.descriptors());
+    let options = attempt.options();
+    let descriptors = attempt.descriptors();
     let db = DB::open_cf_descriptors_read_only(&options, path, descriptors, false)
         .map_err(|error| on_open(path, &error))?;
     let seen = Opened { db, path: path.to_owned(), layout, _lock: lock };

@@ -131,7 +131,8 @@ impl Rocks {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(last_level);
-        let (start, end) = (Some(range.start), Some(explicit_end(range)));
+        let start = Some(range.start);
+        let end = Some(explicit_end(range));
         self.db().compact_range_cf_opt(self.opened.handle(cf), start, end, &options);
     }
 }

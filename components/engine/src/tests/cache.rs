@@ -8,7 +8,8 @@ use crate::{
 
 /// Returns an engine with a file for each version of the even keys below 100. Each value fills a block.
 fn ingested(dir: &Path) -> Rocks {
-    let (config, mode) = (Config::default(), OpenMode::CreateIfMissing);
+    let config = Config::default();
+    let mode = OpenMode::CreateIfMissing;
     let engine = Rocks::open(&dir.join("kv"), Layout::Kv, &config, mode, Recovery::Strict).unwrap();
     for version in [1, 2] {
         let path = dir.join("new.sst");
@@ -27,7 +28,9 @@ fn ingested(dir: &Path) -> Rocks {
 }
 
 fn scan(snapshot: &dyn Snapshot, start: u8, end: u8, reverse: bool) -> Result<Vec<u8>> {
-    let (start, end, mut found) = ([start], [end], Vec::new());
+    let start = [start];
+    let end = [end];
+    let mut found = Vec::new();
     let mut cursor = snapshot.cursor(Cf::Raw, KeyRange::new(&start, &end))?;
     let mut is_valid = if reverse { cursor.seek_to_last()? } else { cursor.seek_to_first()? };
     while is_valid {

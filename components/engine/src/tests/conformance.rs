@@ -397,7 +397,8 @@ fn a_size_is_about_right(case: &Case<'_>) {
     }
     case.engine.flush().unwrap();
     let size = |from: u32, to: u32| {
-        let (from, to) = (from.to_be_bytes(), to.to_be_bytes());
+        let from = from.to_be_bytes();
+        let to = to.to_be_bytes();
         case.engine.approximate_size(Cf::Default, KeyRange::new(&from, &to)).unwrap()
     };
     let all = case.engine.approximate_size(Cf::Default, KeyRange::ALL).unwrap();

@@ -150,7 +150,8 @@ impl Observer for Counting {
 
 #[test]
 fn a_witness_sees_each_call_and_may_let_a_read_fail() {
-    let (faults, observer) = (Faults::none(), Arc::new(Counting::default()));
+    let faults = Faults::none();
+    let observer = Arc::new(Counting::default());
     faults.set_observer(Arc::clone(&observer) as _);
     let engine = Faulty::new(Layout::Kv, Arc::clone(&faults));
     engine.write(&put("key"), Unsynced).unwrap();

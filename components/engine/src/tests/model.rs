@@ -196,7 +196,9 @@ pub(super) fn compare(subject: &dyn Subject, layout: Layout, steps: &[Step]) {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("engine");
     let engine = subject.open(&home, layout);
-    let (model, snapshots, files) = (Model::default(), Vec::new(), 0);
+    let model = Model::default();
+    let snapshots = Vec::new();
+    let files = 0;
     let mut run = Run { subject, dir: dir.path(), layout, engine, model, snapshots, files };
     for step in steps {
         run.step(step);

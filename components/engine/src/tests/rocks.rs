@@ -375,7 +375,8 @@ fn a_damaged_file_is_noticed_at_open_or_at_the_first_read() {
     let sorted = files(&dir, ".sst");
     let (name, whole) = sorted.iter().next().expect("the flush wrote a file");
 
-    let (mut at_open, mut at_read) = (0, 0);
+    let mut at_open = 0;
+    let mut at_read = 0;
     for at in (0..whole.len()).step_by(whole.len() / 23) {
         let mut content = whole.clone();
         content[at] ^= 0x01;
@@ -451,7 +452,8 @@ fn writers_in_many_threads_keep_the_synced_position_true() {
 #[test]
 fn an_engine_that_is_open_for_reading_changes_nothing() {
     let home = tempfile::tempdir().unwrap();
-    let (dir, config) = (home.path().join("store"), Config::default());
+    let dir = home.path().join("store");
+    let config = Config::default();
     assert!(
         Engines::open_read_only(&dir, &config).is_err_and(|e| e.to_string().contains("no engine"))
     );

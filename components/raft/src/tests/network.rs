@@ -123,7 +123,8 @@ impl Network {
 
     fn record_nodes(&mut self) {
         for raft in self.peers.values().flatten() {
-            let (status, term) = (Status::of(raft), |index| raft.log().term(index).ok());
+            let status = Status::of(raft);
+            let term = |index| raft.log().term(index).ok();
             self.recording.peer(1, raft.id(), status.to_string(), status.last_index, term);
         }
     }

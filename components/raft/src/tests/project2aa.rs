@@ -110,7 +110,8 @@ fn follower_vote() {
     ];
     for (vote, candidate, granted) in table {
         let mut raft = raft(1, &[1, 2, 3], 10, 1);
-        (raft.core.term, raft.core.vote) = (1, vote);
+        raft.core.term = 1;
+        raft.core.vote = vote;
         raft.step(message(candidate, 1, 1, request_vote(0, 0))).unwrap();
         let want = [message(1, candidate, 1, Body::VoteResponse { granted })];
         assert_eq!(raft.take_messages(), want, "voted for {vote:?}, {candidate} asks");
@@ -308,7 +309,8 @@ fn recv_message_type_msg_beat() {
     for (role, want) in table {
         let mut raft = raft(1, &[1, 2, 3], 10, 1);
         raft.force_log(MemoryStorage::with_entries(vec![entry(0, 0), entry(1, 0), entry(2, 1)]));
-        (raft.core.term, raft.core.vote) = (1, Some(1));
+        raft.core.term = 1;
+        raft.core.vote = Some(1);
         raft.force_role(role);
         raft.step(beat(1)).unwrap();
         let messages = raft.take_messages();

@@ -240,7 +240,8 @@ fn raw_node_propose_add_duplicate_node() {
         }
         node.advance(&ready).unwrap();
     };
-    let (first, second) = (super::add_node(1), super::add_node(2));
+    let first = super::add_node(1);
+    let second = super::add_node(2);
     propose_and_apply(&mut node, &first);
     // The same request again must not block the following ones.
     propose_and_apply(&mut node, &first);

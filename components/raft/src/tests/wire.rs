@@ -197,7 +197,8 @@ fn any_bytes_are_rejected_or_decode_to_a_message_that_encodes_again() {
         .map(|message| eraftpb::Message::from(message).encode_to_vec())
         .collect();
     let mut rng = Rng::new(3);
-    let (mut read, mut rejected) = (0, 0);
+    let mut read = 0;
+    let mut rejected = 0;
     for _ in 0..cases {
         let mut bytes = rng.pick(&seeds).unwrap().clone();
         damage(&mut bytes, &mut rng);

@@ -18,7 +18,8 @@ impl Applier {
         request: Option<&CompactLogRequest>,
     ) -> Result<Executed, RegionError> {
         let request = request.ok_or_else(malformed)?;
-        let (index, term) = (request.compact_index, request.compact_term);
+        let index = request.compact_index;
+        let term = request.compact_term;
         let truncated = self.state.truncated_state.unwrap_or_default();
         // A late request finds its entries gone, and changes nothing.
         if index > truncated.index && index <= self.state.applied_index {

@@ -45,7 +45,8 @@ impl Applier {
     ) -> Result<Executed, RegionError> {
         let request = request.ok_or_else(malformed)?;
         self.check_epoch(epoch)?;
-        let (step, partner) = (request.step(), request.partner.unwrap_or_default());
+        let step = request.step();
+        let partner = request.partner.unwrap_or_default();
         let region = after_merge_step(&self.region, step, &partner)?;
         let absorbed = (step == MergeStep::Commit).then(|| partner.region_id());
         if let Some(source) = absorbed {
@@ -96,7 +97,8 @@ pub(crate) fn after_merge_step(
     step: MergeStep,
     partner: &Region,
 ) -> Result<Region, RegionError> {
-    let (mut after, mut epoch) = (region.clone(), region.epoch());
+    let mut after = region.clone();
+    let mut epoch = region.epoch();
     let begin = |stage: MergeStage| MergeState {
         stage: stage.into(),
         partner_id: partner.id,
@@ -118,7 +120,8 @@ pub(crate) fn after_merge_step(
             epoch.conf_ver += 1;
         }
         (MergeStep::Commit, _) if region.accepts(partner) => {
-            (after.merge, after.end_key) = (None, partner.end_key.clone());
+            after.merge = None;
+            after.end_key = partner.end_key.clone();
             // The scheduler and the clients replace a region only by a newer one.
             epoch.version = epoch.version.max(partner.epoch().version) + 1;
             epoch.conf_ver = epoch.conf_ver.max(partner.epoch().conf_ver) + 1;

@@ -142,7 +142,8 @@ impl Applier {
         let next = self.state.applied_index + 1;
         assert_eq!(entry.index, next, "A1: region {} applies out of order", self.region.id);
         let executed = self.execute(entry, kv, context)?;
-        (self.state.applied_index, self.term) = (entry.index, entry.term);
+        self.state.applied_index = entry.index;
+        self.term = entry.term;
         Ok(executed)
     }
 

@@ -118,7 +118,8 @@ struct Write<'a> {
 impl<'a> Write<'a> {
     fn decode(data: &'a Bytes) -> Option<Self> {
         let (version, changes) = entry::split_version(data)?;
-        let (mut rest, mut safe_point) = (changes, 0);
+        let mut rest = changes;
+        let mut safe_point = 0;
         while let Some(change) = Change::take(&mut rest) {
             if change.cf == Cf::Local {
                 safe_point = safe_point::parse(change.key, change.value?)?.max(safe_point);
@@ -176,7 +177,8 @@ impl Applier {
     /// Adds the changes of a checked write to the batch, and counts them for splits and for the garbage collection.
     fn add_to_batch(&mut self, write: &Write<'_>, context: &mut ApplyContext) {
         context.safe_point = context.safe_point.max(write.safe_point);
-        let (data, batch) = (write.data, &mut context.batch);
+        let data = write.data;
+        let batch = &mut context.batch;
         let before = batch.size_bytes();
         let mut has_range = false;
         for Change { cf, key, value, end } in write.changes() {
@@ -244,7 +246,8 @@ mod tests {
             prop_assert_eq!(decoded, version);
             for op in batch.ops() {
                 let Change { cf, key, value, .. } = Change::take(&mut rest).unwrap();
-                let (key, value) = (data.slice_ref(key), value.map(|value| data.slice_ref(value)));
+                let key = data.slice_ref(key);
+                let value = value.map(|value| data.slice_ref(value));
                 let decoded = match value {
                     Some(value) => Op::Put { cf, key, value },
                     None => Op::Delete { cf, key },

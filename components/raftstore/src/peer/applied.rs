@@ -65,7 +65,8 @@ impl Peer {
                     self.duties.was_split();
                     store_effects.push(StoreEffect::RegionChanged(left));
                     if is_right_here {
-                        let (campaigns, written) = (is_leader, self.duties.all_written());
+                        let campaigns = is_leader;
+                        let written = self.duties.all_written();
                         store_effects.push(StoreEffect::NewSplitRegion {
                             right,
                             campaigns,

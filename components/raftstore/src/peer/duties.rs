@@ -97,7 +97,8 @@ impl PeerDuties {
 
     /// Forgets the size. The next check counts it, because the files may contain deleted keys.
     fn forget_size(&mut self) {
-        (self.size, self.deleted_since) = (None, u64::MAX);
+        self.size = None;
+        self.deleted_since = u64::MAX;
     }
 
     /// Whether enough has changed to pay for a count. Writes may have replaced data, and deletes may have removed more
@@ -128,7 +129,8 @@ impl PeerDuties {
 
     /// Forgets size and counters, because a snapshot has replaced all data.
     pub(crate) fn was_replaced(&mut self) {
-        (self.written, self.written_since) = (0, 0);
+        self.written = 0;
+        self.written_since = 0;
         self.forget_size();
     }
 
@@ -216,8 +218,8 @@ impl Peer {
 
     /// Requests a check of the region's size, if the region may have reached its limit, or may have shrunk.
     fn check_size(&mut self, context: &Context, out: &mut Outgoing) {
-        let (max, split) =
-            (context.config.region_size_max.get(), context.config.region_size_split.get());
+        let max = context.config.region_size_max.get();
+        let split = context.config.region_size_split.get();
         let duties = &mut self.duties;
         let may_be_large = duties.size.is_none_or(|size| size >= max);
         // The counted size is exact, so an upper bound above the limit means that much was written. If old
@@ -231,7 +233,8 @@ impl Peer {
             return;
         }
         duties.is_checking = true;
-        (duties.written_since, duties.deleted_since) = (0, 0);
+        duties.written_since = 0;
+        duties.deleted_since = 0;
         // A region that may be at its limit is counted, not estimated.
         let written = if must_count { max } else { duties.written };
         out.region.push(RegionTask::CheckSize { region: self.region().clone(), written });

@@ -35,7 +35,8 @@ use raft::{Body, Message};
 /// Whether a message is from the only remaining member to the peer of this tombstone, and the member does not
 /// know of the removal yet.
 pub(crate) fn is_from_last_member(message: &RaftMessage, tombstone: &Region) -> bool {
-    let (from, to) = (message.from_peer.unwrap_or_default(), message.to_peer.unwrap_or_default());
+    let from = message.from_peer.unwrap_or_default();
+    let to = message.to_peer.unwrap_or_default();
     let epoch = message.region_epoch.unwrap_or_default();
     // The removed peer is the last in its tombstone.
     tombstone.voters().eq(&[from, to]) && epoch.conf_ver < tombstone.epoch().conf_ver

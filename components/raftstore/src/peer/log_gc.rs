@@ -94,10 +94,12 @@ impl Peer {
     pub(crate) fn measure_log(&mut self, context: &Context, out: &mut Outgoing) -> Result<()> {
         let region = self.region_id();
         let size = |from, to| {
-            let (from, to) = (keys::raft_log(region, from), keys::raft_log(region, to));
+            let from = keys::raft_log(region, from);
+            let to = keys::raft_log(region, to);
             context.engines.raft.approximate_size(Cf::Local, KeyRange::new(&from, &to))
         };
-        let (first, last) = (self.storage().first_index(), self.storage().last_index());
+        let first = self.storage().first_index();
+        let last = self.storage().last_index();
         self.log_gc.chunks.push_back((last, size(first, last + 1)?));
         if size(0, first)? > 0 {
             out.region.push(RegionTask::DeleteLog { region, end: first });
@@ -107,13 +109,15 @@ impl Peer {
 
     /// Proposes to compact the log, if enough of it can go.
     pub(super) fn compact_log(&mut self, context: &Context) {
-        let (config, gc) = (&context.config, &self.log_gc);
-        let (applied, truncated) =
-            (self.storage().applied_index(), self.storage().truncated().index);
+        let config = &context.config;
+        let gc = &self.log_gc;
+        let applied = self.storage().applied_index();
+        let truncated = self.storage().truncated().index;
         let followers = self.node.status().followers;
         let matched = followers.iter().map(|follower| follower.match_index);
         let replicated = matched.fold(applied, u64::min).max(truncated);
-        let (needed, size_max) = (gc.bytes_after(replicated), config.log_gc_size.get());
+        let needed = gc.bytes_after(replicated);
+        let size_max = config.log_gc_size.get();
         let is_too_long = applied - replicated >= config.log_gc_count
             || needed >= size_max
             || gc.share.is_some_and(|share| needed > share);

@@ -84,14 +84,16 @@ impl Peer {
         reply: Reply<CommandResult>,
     ) {
         assert_eq!(header.epoch.version, self.region().epoch().version, "B1: the epoch is checked");
-        let (term, entry_bytes_max) = (self.term(), context.config.entry_size_max.get());
+        let term = self.term();
+        let entry_bytes_max = context.config.entry_size_max.get();
         if let Some(batch) = &mut self.proposal_batch
             && batch.takes(header, term, &changes, entry_bytes_max)
         {
             return batch.push(changes, reply);
         }
         self.propose_batch(context);
-        let (header, replies) = (*header, vec![reply]);
+        let header = *header;
+        let replies = vec![reply];
         self.proposal_batch = Some(ProposalBatch { header, term, changes, since, replies });
     }
 

@@ -139,7 +139,8 @@ impl Peer {
         if self.reads.waiting.is_empty() {
             return Ok(());
         }
-        let (term, is_leader) = (self.term(), self.is_leader());
+        let term = self.term();
+        let is_leader = self.is_leader();
         if !is_leader || self.reads.waiting.iter().any(|batch| batch.term != term) {
             let region = self.region().id;
             let error = RegionError::NotLeader { region, leader: self.leader() };

@@ -122,7 +122,8 @@ impl Peer {
     pub(crate) fn tick_awake(&mut self, context: &Context, out: &mut Outgoing) -> Result<()> {
         let now = context.liveness.now();
         self.make_up_ticks(context, None)?;
-        (self.sleep.is_asleep, self.sleep.active_at) = (false, now + 1);
+        self.sleep.is_asleep = false;
+        self.sleep.active_at = now + 1;
         self.tick(context, out)?;
         let Some(sleep_after) = context.ticks.sleep_after else { return Ok(()) };
         if !self.is_leader() {
@@ -153,7 +154,8 @@ impl Peer {
             return;
         }
         self.sleep.contact_at = now;
-        let (region, leader) = (self.region(), self.leader());
+        let region = self.region();
+        let leader = self.leader();
         let others = region.peers.iter().filter(|peer| **peer != self.own);
         for to in others.filter(|peer| leader.is_none_or(|leader| leader == **peer)) {
             out.messages.push(RaftMessage {

@@ -39,14 +39,16 @@ impl PeerStorage {
             batch.put(Cf::Local, keys::raft_log(region, entry.index), entry.encode_to_vec());
         }
         if last.index < self.raft_state.last_index {
-            let (start, end) = (last.index + 1, self.raft_state.last_index + 1);
+            let start = last.index + 1;
+            let end = self.raft_state.last_index + 1;
             batch.delete_range(
                 Cf::Local,
                 keys::raft_log(region, start),
                 keys::raft_log(region, end),
             );
         }
-        (after.last_index, after.last_term) = (last.index, last.term);
+        after.last_index = last.index;
+        after.last_term = last.term;
         after
     }
 

@@ -242,8 +242,8 @@ impl Storage for PeerStorage {
         if high > self.raft_state.last_index + 1 {
             return Err(StorageError::Unavailable);
         }
-        let (start, end) =
-            (keys::raft_log(self.region_id(), low), keys::raft_log(self.region_id(), high));
+        let start = keys::raft_log(self.region_id(), low);
+        let end = keys::raft_log(self.region_id(), high);
         let snapshot = self.engines.raft.snapshot().map_err(Self::failed)?;
         let range = KeyRange::new(&start, &end);
         let mut cursor = snapshot.cursor(Cf::Local, range).map_err(Self::failed)?;

@@ -130,7 +130,8 @@ impl PeerStorage {
             last_term: snapshot.term(),
         };
         let region = region_of(&snapshot);
-        let (raft_state, snapshot) = (Some(raft_state), Some(snapshot));
+        let raft_state = Some(raft_state);
+        let snapshot = Some(snapshot);
         InstallMarker { raft_state, snapshot, region, ..InstallMarker::default() }
     }
 
@@ -222,7 +223,8 @@ fn merge_hard_state(marker: &mut InstallMarker, saved: Option<RaftLocalState>) {
     if let Some(state) = &mut marker.raft_state {
         let mut hard_state = state.hard_state.unwrap_or_default();
         if saved.term > hard_state.term {
-            (hard_state.term, hard_state.vote) = (saved.term, saved.vote);
+            hard_state.term = saved.term;
+            hard_state.vote = saved.vote;
         } else if saved.term == hard_state.term && hard_state.vote == 0 {
             hard_state.vote = saved.vote;
         }

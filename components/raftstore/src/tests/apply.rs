@@ -58,7 +58,8 @@ impl Bench {
         let kv = Arc::new(Faulty::new(Layout::Kv, faults));
         let (reports, completions) = queue(1000, true);
         let log = Logger::root(Discard, o!());
-        let (engine, clock) = (Arc::clone(&kv) as Arc<dyn Engine>, Arc::new(ManualClock::new()));
+        let engine = Arc::clone(&kv) as Arc<dyn Engine>;
+        let clock = Arc::new(ManualClock::new());
         let router = Router::new(StoreId::new(1), Arc::clone(&engine), clock, queue(1, true).0);
         let worker = ApplyWorker::new(engine, router, reports, unread(), log);
         let (tasks, worker) = Inline::new(100, worker);
@@ -126,7 +127,8 @@ impl Bench {
         let mut proposals = Vec::new();
         for entry in &entries {
             let (reply, waiter) = Reply::new();
-            let (index, term) = (entry.index, entry.term);
+            let index = entry.index;
+            let term = entry.term;
             proposals.push(Proposal { index, term, replies: vec![reply] });
             waiters.push(waiter);
         }
@@ -155,7 +157,8 @@ impl Bench {
 }
 
 fn split_at(key: &str) -> Admin {
-    let (new_region, new_peers) = (RegionId::new(2), vec![21, 22]);
+    let new_region = RegionId::new(2);
+    let new_peers = vec![21, 22];
     Admin::Split { key: key.to_owned().into(), new_region, new_peers }
 }
 

@@ -157,7 +157,8 @@ fn commands_that_can_never_be_done_are_rejected() {
     let change = |change, peer| Command::Admin(Admin::ChangePeer { change, peer });
     let cut = |index, term| Command::Admin(Admin::CompactLog { index, term });
     let applied = cluster.status(1, FIRST).unwrap().applied;
-    let (mut range, mut own_record) = (batch(&[("a", "1")]), batch(&[("a", "1")]));
+    let mut range = batch(&[("a", "1")]);
+    let mut own_record = batch(&[("a", "1")]);
     range.delete_range(Cf::Local, "a", "b");
     own_record.put(Cf::Local, "a", "1");
     for (what, command) in [

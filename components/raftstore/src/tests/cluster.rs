@@ -105,7 +105,8 @@ impl Cluster {
         let clock = ManualClock::new();
         let (log, records) =
             Capture::open(Level::Debug, 10_000, std::sync::Arc::new(clock.clone()));
-        let (net, scheduler) = (Net::default(), TestScheduler::new());
+        let net = Net::default();
+        let scheduler = TestScheduler::new();
         let world = World {
             config,
             clock,
@@ -193,7 +194,8 @@ impl Cluster {
         let from = message.from_peer.unwrap_or_default();
         let data = RaftSnapshotData::decode(carried.data.clone()).unwrap();
         let Some(sender) = self.process(from.store_id) else { return };
-        let (sender, region) = (sender.router.clone(), RegionId::new(message.region_id));
+        let sender = sender.router.clone();
+        let region = RegionId::new(message.region_id);
         let to = message.to_peer.unwrap_or_default().id;
         let taken = Reply::from_fn(move |SnapshotAccepted(taken)| {
             sender.snapshot_sent(region, to, key, taken);

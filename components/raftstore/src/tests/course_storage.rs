@@ -34,10 +34,12 @@ fn storage_with(log: &[(u64, u64)]) -> (PeerStorage, Engines) {
     let engines = engines();
     bootstrap::bootstrap_store(&engines, 1, STORE).unwrap();
     let region = bootstrap::prepare_bootstrap(&engines, STORE, REGION, 1.into()).unwrap();
-    let (raft, applied) = (RaftLocalState::default(), RaftApplyState::default());
+    let raft = RaftLocalState::default();
+    let applied = RaftApplyState::default();
     let empty = PeerStorage::with(engines.clone(), region.clone(), raft, applied, 0);
     let raft = append(&empty, &engines, &log[1..]);
-    let ((index, term), (last, last_term)) = (log[0], *log.last().unwrap());
+    let (index, term) = log[0];
+    let (last, last_term) = *log.last().unwrap();
     let truncated_state = Some(RaftTruncatedState { index, term });
     let applied = RaftApplyState { applied_index: last, truncated_state, range_deletes: 0 };
     (PeerStorage::with(engines.clone(), region, raft, applied, last_term), engines)
@@ -57,7 +59,8 @@ fn appended(storage: &PeerStorage, engines: &Engines, log: &[(u64, u64)]) -> Pee
     state::put_raft_state(&mut batch, REGION, &after);
     engines.raft.write(&batch, Durability::Synced).unwrap();
     let applied = storage.apply_state();
-    let (region, term) = (storage.region().clone(), storage.applied_term());
+    let region = storage.region().clone();
+    let term = storage.applied_term();
     PeerStorage::with(engines.clone(), region, after, applied, term)
 }
 

@@ -116,7 +116,8 @@ fn an_install_waits_until_the_log_is_replaced() {
 #[test]
 fn a_split_keeps_a_vote_that_is_not_on_disk_yet() {
     let mut cluster = led_by_first(quiet());
-    let (right, own) = (RegionId::new(2), Peer { id: 23, store_id: 3 });
+    let right = RegionId::new(2);
+    let own = Peer { id: 23, store_id: 3 };
     cluster.at(3).holds_apply = true;
     cluster.split(FIRST, "m", 2);
     cluster.isolate(3);

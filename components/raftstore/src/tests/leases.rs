@@ -155,7 +155,8 @@ fn a_leader_has_no_lease_while_a_split_is_pending() {
     cluster.put("a", "1");
     cluster.tick(2);
     cluster.at(1).holds_apply = true;
-    let (new_region, new_peers) = (RegionId::new(2), vec![21, 22, 23]);
+    let new_region = RegionId::new(2);
+    let new_peers = vec![21, 22, 23];
     let header = cluster.header(1, FIRST);
     let split = Admin::Split { key: "m".into(), new_region, new_peers };
     let mut waiter = cluster.send(1, header, Command::Admin(split));

@@ -110,7 +110,8 @@ pub(crate) struct Process {
 impl Machine {
     /// Creates a store with empty disks, without a process.
     pub(crate) fn new(id: u64) -> Self {
-        let (kv, raft_turn) = (Disk::new(Layout::Kv), Arc::<RaftTurn>::default());
+        let kv = Disk::new(Layout::Kv);
+        let raft_turn = Arc::<RaftTurn>::default();
         kv.faults.set_observer(Arc::clone(&raft_turn) as _);
         Machine {
             id: StoreId::new(id),
@@ -126,7 +127,8 @@ impl Machine {
     }
 
     pub(crate) fn engines(&self) -> Engines {
-        let (kv, raft) = (Arc::clone(&self.kv.engine), Arc::clone(&self.raft_disk.engine));
+        let kv = Arc::clone(&self.kv.engine);
+        let raft = Arc::clone(&self.raft_disk.engine);
         Engines::new(kv, raft)
     }
 
@@ -174,8 +176,8 @@ impl Machine {
     /// Crashes the store. `loss` decides which unsynced writes are kept.
     pub(crate) fn crash(&mut self, loss: usize) {
         self.process = None;
-        let (kv, raft) =
-            (self.kv.engine.pending_batches(), self.raft_disk.engine.pending_batches());
+        let kv = self.kv.engine.pending_batches();
+        let raft = self.raft_disk.engine.pending_batches();
         let (kv, raft) = match loss % LOSSES {
             0 => (0, 0),
             1 => (kv, raft),

@@ -320,7 +320,8 @@ fn neighbours() -> Cluster {
 }
 
 fn begin_merge(cluster: &mut Cluster) {
-    let (target, header) = (cluster.region(1, FIRST), cluster.header(1, SECOND));
+    let target = cluster.region(1, FIRST);
+    let header = cluster.header(1, SECOND);
     drop(cluster.send(1, header, Command::Admin(Admin::PrepareMerge { target: Box::new(target) })));
 }
 

@@ -228,7 +228,8 @@ fn a_disk_that_fails_stops_the_store_which_says_why() {
         // A write, and a split, because only the split syncs the kv engine.
         send(&cluster, &responses, 1, 0, write(0));
         cluster.settle();
-        let (new_region, new_peers) = (RegionId::new(2), vec![21, 22, 23]);
+        let new_region = RegionId::new(2);
+        let new_peers = vec![21, 22, 23];
         let split = Admin::Split { key: "m".into(), new_region, new_peers };
         send(&cluster, &responses, 1, 1, Command::Admin(split));
         cluster.settle();

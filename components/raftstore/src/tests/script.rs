@@ -264,7 +264,8 @@ fn disturb(cluster: &mut Cluster, name: &str, args: &mut ArgumentConsumer<'_>) -
         "start" => cluster.start(store),
         "release" => {
             let machine = cluster.at(store);
-            (machine.holds_apply, machine.holds_region) = (false, false);
+            machine.holds_apply = false;
+            machine.holds_region = false;
         }
         "spoil" => {
             let dir = cluster.world.dir.join(format!("snap-{store}"));
@@ -306,7 +307,8 @@ fn look(cluster: &Cluster, name: &str, args: &mut ArgumentConsumer<'_>) -> Outpu
             for message in cluster.net.sent() {
                 let name = kind_name(&message);
                 if kinds.split('/').any(|wanted| wanted == name) {
-                    let (from, to) = (from_store(&message), to_store(&message));
+                    let from = from_store(&message);
+                    let to = to_store(&message);
                     writeln!(output, "{from} -> {to} region {} {name}", message.region_id)?;
                 }
             }
@@ -344,7 +346,8 @@ fn shown_region(region: &Region) -> String {
     if region.is_uninitialized() {
         return String::new();
     }
-    let (start, end) = (region.start_key.escape_ascii(), region.end_key.escape_ascii());
+    let start = region.start_key.escape_ascii();
+    let end = region.end_key.escape_ascii();
     let epoch = region.epoch();
     let peers: Vec<String> =
         region.peers.iter().map(|peer| format!("{}@{}", peer.id, peer.store_id)).collect();

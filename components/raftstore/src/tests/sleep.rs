@@ -41,7 +41,8 @@ fn term(cluster: &Cluster, store: u64) -> u64 {
 #[test]
 fn a_sleeping_region_sends_nothing_and_answers_without_a_tick() {
     let mut cluster = asleep(sleepy());
-    let (before, header) = (term(&cluster, 1), cluster.header(1, FIRST));
+    let before = term(&cluster, 1);
+    let header = cluster.header(1, FIRST);
     mark::reset();
     for command in [put("a", "2"), Command::Read] {
         drop(cluster.net.sent());

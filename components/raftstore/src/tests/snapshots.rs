@@ -375,7 +375,8 @@ fn a_snapshot_of_something_else_is_not_shown_to_raft() {
         |data| data.region.as_mut().unwrap().peers.retain(|peer| peer.id != 3),
         |data| {
             let region = data.region.as_mut().unwrap();
-            (region.start_key, region.end_key) = ("m".into(), "c".into());
+            region.start_key = "m".into();
+            region.end_key = "c".into();
         },
     ];
     for spoil in spoiled {

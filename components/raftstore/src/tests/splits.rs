@@ -84,7 +84,8 @@ pub(crate) fn called_before_its_split() -> (Cluster, RaftMessage) {
     let mut cluster = Cluster::new(3, &[1, 2], quiet());
     cluster.lead(FIRST, 1);
     let mut call = message(1, Peer { id: 23, store_id: 3 }, 1);
-    (call.region_id, call.from_peer) = (2, Some(Peer { id: 21, store_id: 1 }));
+    call.region_id = 2;
+    call.from_peer = Some(Peer { id: 21, store_id: 1 });
     call.message = Some(Message {
         msg_type: MessageType::MsgRequestVote.into(),
         from: 21,
@@ -115,7 +116,9 @@ fn keeps_vote_and_promise(restarts: bool) {
     let (mut cluster, mut heartbeat) = called_before_its_split();
     let second = RegionId::new(2);
     let inner = heartbeat.message.as_mut().unwrap();
-    (inner.msg_type, inner.index, inner.log_term) = (MessageType::MsgHeartbeat.into(), 0, 0);
+    inner.msg_type = MessageType::MsgHeartbeat.into();
+    inner.index = 0;
+    inner.log_term = 0;
     cluster.deliver(heartbeat);
     cluster.settle();
     if restarts {
@@ -133,7 +136,8 @@ fn keeps_vote_and_promise(restarts: bool) {
     // timeout.
     let ask = |term| {
         let mut ask = message(2, Peer { id: 23, store_id: 3 }, 1);
-        (ask.region_id, ask.from_peer) = (2, Some(Peer { id: 22, store_id: 2 }));
+        ask.region_id = 2;
+        ask.from_peer = Some(Peer { id: 22, store_id: 2 });
         ask.message = Some(Message {
             msg_type: MessageType::MsgRequestVote.into(),
             from: 22,
@@ -162,7 +166,8 @@ fn a_split_meets_its_right_part_while_that_is_being_removed() {
     cluster.at(3).holds_apply = true;
     cluster.split(FIRST, "m", 2);
     let mut tombstone = call;
-    (tombstone.is_tombstone, tombstone.message) = (true, None);
+    tombstone.is_tombstone = true;
+    tombstone.message = None;
     tombstone.region_epoch = Some(RegionEpoch { conf_ver: 5, version: 2 });
     cluster.deliver(tombstone);
     cluster.settle();

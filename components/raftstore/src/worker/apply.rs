@@ -219,7 +219,8 @@ impl ApplyWorker {
         // J4: the source of a merge ends in the batch after which its target can no longer apply Commit.
         let source = applier.and_then(|target| target.source_replaced_by(new_region));
         let source = source.and_then(|id| self.appliers.remove(&id)).map(Applier::into_tombstone);
-        (marker.clear_start, marker.clear_end) = (cleared.start, cleared.end);
+        marker.clear_start = cleared.start;
+        marker.clear_end = cleared.end;
         let mut batch = match &source {
             Some((_, tombstone)) => state::removal(&*self.kv, tombstone.region_id(), tombstone)?,
             None => WriteBatch::new(),

@@ -56,7 +56,8 @@ impl RaftWorker {
     fn share_in_flight(&mut self) {
         let Config { in_flight_total, in_flight_size_max, applying_size_max, .. } =
             self.context.config;
-        let (mut behind, mut applying) = (BTreeMap::<u64, u64>::new(), 0);
+        let mut behind = BTreeMap::<u64, u64>::new();
+        let mut applying = 0;
         for peer in self.awake_peers() {
             let log = peer.node.raft().log();
             for member in peer.region().peers.iter().filter(|member| peer.node.is_behind(member.id))

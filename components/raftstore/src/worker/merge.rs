@@ -53,7 +53,8 @@ impl RaftWorker {
     }
 
     fn advance_source(&mut self, id: RegionId, merge: MergeState) {
-        let (source, target_id) = (self.peers[&id].region(), RegionId::new(merge.partner_id));
+        let source = self.peers[&id].region();
+        let target_id = RegionId::new(merge.partner_id);
         let target = self.active_region(target_id);
         let is_ready = target.is_some_and(|target| target.accepts(source));
         if target.is_some_and(|target| target.region_epoch == merge.partner_epoch) {
@@ -107,7 +108,8 @@ impl RaftWorker {
     /// J5: removes a peer if the scheduler knows a newer region at the first key of the peer's region.
     pub(super) fn on_successor(&mut self, id: RegionId, successor: &Region) {
         let Some(known) = self.peers.get(&id).map(Peer::known_region) else { return };
-        let (old, new) = (known.epoch(), successor.epoch());
+        let old = known.epoch();
+        let new = successor.epoch();
         // A recovery takes keys without their data, so this peer may have the only copy.
         let is_newer = old.version < new.version && old.generation() == new.generation();
         if is_newer && successor.contains(&known.start_key) {

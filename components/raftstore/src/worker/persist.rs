@@ -145,8 +145,8 @@ impl RaftWorker {
         }
         for mut message in messages {
             message.is_from_slow_store = self.slow_disk.wants_no_leaders();
-            let (region, to) =
-                (RegionId::new(message.region_id), message.to_peer.unwrap_or_default());
+            let region = RegionId::new(message.region_id);
+            let to = message.to_peer.unwrap_or_default();
             let is_snapshot =
                 message.message.as_ref().is_some_and(|inner| inner.snapshot.is_some());
             if self.context.transport.send(message).is_err()

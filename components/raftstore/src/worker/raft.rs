@@ -398,7 +398,8 @@ impl RaftWorker {
     fn load_restart_wait(&mut self) -> Result<()> {
         assert!(self.peers.is_empty(), "the restart wait is known before any peer can vote");
         let config = &self.context.config;
-        let (tick, own) = (config.tick.get(), config.election_timeout());
+        let tick = config.tick.get();
+        let own = config.election_timeout();
         let known = state::promise(&*self.context.engines.raft)?;
         let longest = known.max(own);
         let ticks = longest.as_nanos().div_ceil(tick.as_nanos());
@@ -467,7 +468,8 @@ impl RaftWorker {
         let Some(own) = region.peer_on_store(self.context.store).copied() else {
             return Err(Error::corrupt("install marker", id.get(), "it has no peer on this store"));
         };
-        let (start, end) = (marker.clear_start.clone(), marker.clear_end.clone());
+        let start = marker.clear_start.clone();
+        let end = marker.clear_end.clone();
         let carried = marker.snapshot.clone().unwrap_or_default();
         let data = RaftSnapshotData::decode(carried.data.clone()).unwrap_or_default();
         // If the files are missing, the install reports it.

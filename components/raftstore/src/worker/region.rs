@@ -213,11 +213,13 @@ impl RegionWorker {
     /// Determines the size of a region. An error does not stop the store: it would stop again at each check after a
     /// restart, and all its other regions with it.
     fn check_size(&mut self, region: &Region, written: u64) {
-        let (id, epoch) = (region.region_id(), region.epoch());
+        let id = region.region_id();
+        let epoch = region.epoch();
         let checked = split_check::check(&*self.engines.kv, region, written, self.limits);
         self.report(match checked {
             Ok(found) => {
-                let (size, split_key) = (found.size, found.split_key);
+                let size = found.size;
+                let split_key = found.split_key;
                 Completion::SizeKnown { region: id, epoch, size, split_key }
             }
             Err(error) => {
@@ -237,7 +239,8 @@ impl RegionWorker {
         self.engines.kv.sync()?;
         let mut batch = WriteBatch::new();
         for (region, end) in std::mem::take(&mut self.log_gc_ends) {
-            let (from, to) = (keys::raft_log(region, 0), keys::raft_log(region, end));
+            let from = keys::raft_log(region, 0);
+            let to = keys::raft_log(region, end);
             batch.delete_range(Cf::Local, from, to);
         }
         self.engines.raft.write(&batch, Durability::Unsynced)?;

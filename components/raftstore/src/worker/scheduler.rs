@@ -54,7 +54,8 @@ impl Runner for SchedulerWorker {
             }
             SchedulerTask::AskSplit { region, key } => {
                 let ids = self.ok_or_log("ask split", self.client.ask_split(&region));
-                let (id, epoch) = (region.region_id(), region.epoch());
+                let id = region.region_id();
+                let epoch = region.epoch();
                 let report = Completion::SplitIds { region: id, epoch, key, ids };
                 drop(self.completions.send(report));
             }

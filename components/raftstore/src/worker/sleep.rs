@@ -136,7 +136,8 @@ impl RaftWorker {
     /// Wakes one peer in each election timeout, because it may have missed all messages about its removal.
     /// Also ends the pings to stores that no longer share a region with this one.
     fn patrol(&mut self) {
-        let (now, long) = (self.context.liveness.now(), self.context.ticks.leader_missing);
+        let now = self.context.liveness.now();
+        let long = self.context.ticks.leader_missing;
         if now.is_multiple_of(long) {
             let members = self.peers.values().flat_map(|peer| &peer.region().peers);
             self.context.liveness.watch_only(&members.map(|member| member.store_id).collect());

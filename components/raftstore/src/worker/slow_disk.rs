@@ -106,7 +106,8 @@ impl RaftWorker {
         let dropped = self.context.router.take_dropped() + self.out.unpersisted.drop_excess();
         self.meters.dropped.inc_by(dropped as u64);
         let was_slow = self.slow_disk.is_slow;
-        let (log, apply) = (self.meters.log_steps.running(), self.meters.apply_steps.running());
+        let log = self.meters.log_steps.running();
+        let apply = self.meters.apply_steps.running();
         self.slow_disk.tick(log, apply, self.context.config.election_ticks);
         let is_slow = self.slow_disk.is_slow;
         if is_slow != was_slow {

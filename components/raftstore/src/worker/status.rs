@@ -40,8 +40,9 @@ impl RaftWorker {
             peer.node.check_invariants();
             assert_eq!(*id, peer.region_id(), "a peer stands under another region's id");
             let storage = peer.storage();
-            let (truncated, applied, last) =
-                (storage.truncated().index, storage.applied_index(), storage.last_index());
+            let truncated = storage.truncated().index;
+            let applied = storage.applied_index();
+            let last = storage.last_index();
             assert!(
                 truncated <= applied && applied <= last,
                 "P1: region {id}: truncated {truncated} <= applied {applied} <= last {last}"

@@ -22,7 +22,8 @@ use crate::storage::PeerStorage;
 
 /// Checks the fields that every Raft message between stores must have. Returns the sender.
 pub(super) fn validate(envelope: &RaftMessage, store: StoreId) -> Option<PeerRecord> {
-    let (from, to) = (envelope.from_peer?, envelope.to_peer?);
+    let from = envelope.from_peer?;
+    let to = envelope.to_peer?;
     let is_complete = envelope.region_id != 0
         && from.id != 0
         && from.store_id != 0

@@ -54,8 +54,9 @@ impl Cursor {
 impl RaftWorker {
     /// Does the duties of the sleeping leaders whose turn it is.
     pub(super) fn sweep(&mut self) {
-        let (sweeps, leaders, ticks) =
-            (&mut self.sweeps, &self.sleepers.leaders, self.context.ticks);
+        let sweeps = &mut self.sweeps;
+        let leaders = &self.sleepers.leaders;
+        let ticks = self.context.ticks;
         if self.context.router.take_lost_reports() {
             // During the first lap, other stores may still deliver the queued reports of former leaders.
             sweeps.urgent = 2 * leaders.len();

@@ -65,7 +65,8 @@ impl Cluster {
     fn check_is_not_stale(&self, region: &RegionInfo, known: Option<&RegionInfo>) -> Result<()> {
         let reported = region.epoch();
         let reject_if_newer = |known: &RegionInfo| {
-            let (epoch, id) = (known.epoch(), region.id());
+            let epoch = known.epoch();
+            let id = region.id();
             let is_stale = reported.version < epoch.version || reported.conf_ver < epoch.conf_ver;
             if is_stale {
                 return Err(Error::Stale { region: id, reported, known: epoch });
@@ -75,7 +76,8 @@ impl Cluster {
         if let Some(known) = known {
             reject_if_newer(known)?;
         }
-        let (start, end) = (&region.meta.start_key, &region.meta.end_key);
+        let start = &region.meta.start_key;
+        let end = &region.meta.end_key;
         let stays = |known: &RegionInfo| known.meta.start_key == start && known.meta.end_key == end;
         if !known.is_some_and(stays) {
             for other in self.regions.scan(start, end).filter(|other| other.id() != region.id()) {

@@ -106,7 +106,8 @@ impl Cluster {
                 && other.has_space()
                 && other.has_recent_heartbeat(now)
         };
-        let (others, needed) = (self.stores.iter().filter(can_take).count(), self.replicas());
+        let others = self.stores.iter().filter(can_take).count();
+        let needed = self.replicas();
         if others < needed {
             return Err(reject(format!(
                 "the replicas of store {id} have no store to move to: each region needs {needed} stores, and {others} \
@@ -144,9 +145,11 @@ impl Cluster {
 
     /// L3: checks that a store is down, and that every region works without it.
     fn check_loss(&self, store: &Store, now: Instant) -> Result<()> {
-        let (id, silence) = (store.id(), store.down_time(now));
+        let id = store.id();
+        let silence = store.down_time(now);
         if !store.is_disconnected(now) {
-            let (seconds, least) = (silence.as_secs(), store.disconnected_after.as_secs());
+            let seconds = silence.as_secs();
+            let least = store.disconnected_after.as_secs();
             return Err(reject(format!(
                 "store {id} is not down: it has been silent for {seconds} s, and {least} s are necessary; remove a \
                  running store instead"

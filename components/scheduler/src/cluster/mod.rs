@@ -82,7 +82,8 @@ impl Cluster {
     /// still on its way.
     pub fn check_is_current(&self, region: &Region) -> Result<()> {
         let known = self.regions.at(&region.start_key).ok_or(Error::RegionNotFound(None))?;
-        let (asked, known_epoch) = (region.region_epoch.unwrap_or_default(), known.epoch());
+        let asked = region.region_epoch.unwrap_or_default();
+        let known_epoch = known.epoch();
         if asked.version < known_epoch.version || asked.conf_ver < known_epoch.conf_ver {
             return Err(Error::Stale { region: region.id, reported: asked, known: known_epoch });
         }

@@ -108,7 +108,8 @@ impl Regions {
     /// Counts the ends that this region connects: its own end with the next region, and the end of the previous
     /// region with this one.
     fn count_connected_ends(&self, region: &RegionInfo) -> usize {
-        let (start, end) = (&region.meta.start_key, &region.meta.end_key);
+        let start = &region.meta.start_key;
+        let end = &region.meta.end_key;
         let below = (Bound::Unbounded, Bound::Excluded(start.as_ref()));
         let before = self.starts.range::<[u8], _>(below).next_back();
         let is_joined = before.is_some_and(|(_, before)| before.meta.end_key == start);

@@ -21,7 +21,8 @@ pub struct Shortage {
 impl Cluster {
     /// Returns the shortage, or `None` if there are enough stores. The call is cheap enough for every tick.
     pub fn shortage(&self, now: Instant) -> Option<Shortage> {
-        let (replicas, needed) = (self.regions.fewest_replicas()?, self.replicas());
+        let replicas = self.regions.fewest_replicas()?;
+        let needed = self.replicas();
         let usable =
             self.stores.iter().filter(|store| store.is_up() && !store.is_disconnected(now));
         let stores = usable.count();

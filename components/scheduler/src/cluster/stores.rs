@@ -291,7 +291,8 @@ impl Stores {
         let Some(other) = others.find(|store| is_loopback(&store.meta.address) != is_local) else {
             return Ok(());
         };
-        let (id, known) = (other.id(), &other.meta.address);
+        let id = other.id();
+        let known = &other.meta.address;
         Err(Error::invalid(if is_local {
             format!(
                 "store {id} at {known} cannot reach this store at {address}; set the advertise-addr of this store"

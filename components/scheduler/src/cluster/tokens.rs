@@ -92,7 +92,8 @@ mod tests {
         for name in ["", "a/b", "a b", "\u{e4}", &long] {
             assert!(Tokens::default().check(&token(name, 1, 20), 10).is_err(), "{name:?}");
         }
-        let (store, short) = (token("a", 1, 20), token("a", 1, 20));
+        let store = token("a", 1, 20);
+        let short = token("a", 1, 20);
         let store = Token { role: "store".into(), ..store };
         let short = Token { hash: vec![1].into(), ..short };
         assert!(Tokens::default().check(&store, 10).is_err());

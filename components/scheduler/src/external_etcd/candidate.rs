@@ -139,7 +139,8 @@ impl<E: Etcd> Candidate<E> {
         if response.ttl <= 0 {
             return Err(Status::not_found("the lease has ended"));
         }
-        (session.renewed, session.ends) = (sent, sent + granted(response.ttl, self.ttl));
+        session.renewed = sent;
+        session.ends = sent + granted(response.ttl, self.ttl);
         if session.is_leader {
             self.state.membership.become_leader(Lease::Until(session.ends));
         }
@@ -148,7 +149,8 @@ impl<E: Etcd> Candidate<E> {
 
     /// Creates the leader key, unless it exists. If it exists, the scheduler that it names is the leader.
     async fn campaign(&self, session: &mut Session, me: &Bytes) -> Answer<()> {
-        let (name, term) = (self.client.leader_key(), self.client.term_key());
+        let name = self.client.leader_key();
+        let term = self.client.term_key();
         let compare = vec![created_at(&name, 0), created_at(&term, 0)];
         let success = [&name, &term].map(|key| put(key, me.clone(), session.lease)).into();
         let request = TxnRequest { compare, success, failure: vec![get(&name)] };

@@ -195,7 +195,8 @@ impl<E: Etcd> EtcdClient<E> {
 
     /// Returns a request for all keys with a prefix, which must end in a slash.
     fn prefix_range(prefix: &str) -> RangeRequest {
-        let (key, range_end) = (key(prefix), prefix_end(prefix));
+        let key = key(prefix);
+        let range_end = prefix_end(prefix);
         RangeRequest { key, range_end, ..RangeRequest::default() }
     }
 

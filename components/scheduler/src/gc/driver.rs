@@ -68,7 +68,8 @@ impl Driver {
     /// Returns the target of a round that is due. It is zero if the safe point cannot advance.
     fn due(&self) -> Option<u64> {
         self.state.check_leader().ok()?;
-        let (config, time) = (*self.state.gc_config(), Time::of(self.state.clock.as_ref()));
+        let config = *self.state.gc_config();
+        let time = Time::of(self.state.clock.as_ref());
         let physical = self.state.tso().physical(time)?;
         let cluster = &mut self.state.core().cluster;
         cluster.meta?;
@@ -79,10 +80,12 @@ impl Driver {
 
     /// Asks all stores that send heartbeats for their replicas without locks.
     async fn list_lock_free(&self, admin: &Admin) -> LockFree {
-        let (mut lists, now) = (JoinSet::new(), self.state.clock.now());
+        let mut lists = JoinSet::new();
+        let now = self.state.clock.now();
         for store in self.state.core().cluster.stores.iter() {
             if !store.is_tombstone() && !store.is_disconnected(now) {
-                let (admin, id) = (admin.clone(), store.id());
+                let admin = admin.clone();
+                let id = store.id();
                 lists.spawn(async move { (id, Box::pin(admin.list_lock_free(id)).await) });
             }
         }
@@ -135,7 +138,8 @@ impl Driver {
             record(&self.recorder, |reply| Task::UpdateSafePoint(wanted, reply)).await?;
         self.state.core().cluster.gc.finished(safe_point > before);
         debug!(self.logger, "round finished"; "safe-point" => safe_point);
-        let (key, value) = (TINYSQL_KEY.into(), safe_point.to_string().into());
+        let key = TINYSQL_KEY.into();
+        let value = safe_point.to_string().into();
         let put = self.etcd.put(Request::new(PutRequest { key, value, ..PutRequest::default() }));
         // Stores reject old reads anyway, so a key space that is full or slow must not stop the collection.
         if !matches!(tokio::time::timeout(RETRY, put).await, Ok(Ok(_))) {

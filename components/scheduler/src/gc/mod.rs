@@ -81,7 +81,8 @@ impl Rounds {
 
     /// Asks for a round.
     pub fn request(&mut self, safe_point: u64) {
-        (self.requested, self.is_asked) = (self.requested.max(safe_point), true);
+        self.requested = self.requested.max(safe_point);
+        self.is_asked = true;
         self.error.clear();
     }
 
@@ -182,7 +183,8 @@ mod tests {
 
     #[test]
     fn rounds_follow_the_period_and_pause_for_one_life_time_after_a_leap() {
-        let (mut rounds, year) = (Rounds::default(), 365 * 86_400);
+        let mut rounds = Rounds::default();
+        let year = 365 * 86_400;
         let targets = [59, 60, 119, 120].map(|now| poll(&mut rounds, now, 1000));
         assert_eq!(targets, [None, Some(460), None, Some(520)]);
         let targets = [180, 779, 780].map(|now| poll(&mut rounds, now, year));

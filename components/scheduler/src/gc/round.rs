@@ -125,7 +125,8 @@ impl Round {
 
     /// Notes that the locks of the transaction are resolved.
     pub fn resolved(&mut self) {
-        let (before, ended) = (self.locks.len(), self.locks.last().map(|lock| lock.lock_version));
+        let before = self.locks.len();
+        let ended = self.locks.last().map(|lock| lock.lock_version);
         self.locks.retain(|lock| Some(lock.lock_version) != ended);
         self.progress.locks += (before - self.locks.len()) as u64;
         self.commit_ts = None;
@@ -133,7 +134,8 @@ impl Round {
 
     /// Notes that a step has failed. The round continues at the start of the page.
     pub fn failed(&mut self) {
-        (self.locks, self.commit_ts) = (Vec::new(), None);
+        self.locks = Vec::new();
+        self.commit_ts = None;
     }
 
     /// Returns what the round has found so far.

@@ -56,7 +56,8 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        let (bytes, request_bytes) = (256 << 20, 3 << 19);
+        let bytes = 256 << 20;
+        let request_bytes = 3 << 19;
         Limits { bytes, request_bytes, txn_ops: 128, revisions: 100_000, leases: 100_000 }
     }
 }
@@ -252,7 +253,8 @@ impl KeySpace {
     pub(super) fn delete(&mut self, txn: &mut WriteTxn, range: &KeyRange) -> Vec<Arc<KeyValue>> {
         let found = self.at(range, i64::MAX);
         for prev in &found {
-            let (key, mod_revision) = (prev.key.clone(), txn.revision);
+            let key = prev.key.clone();
+            let mod_revision = txn.revision;
             let kv = KeyValue { key, mod_revision, ..KeyValue::default() };
             self.change(txn, kv, Some(Arc::clone(prev)));
         }

@@ -196,7 +196,8 @@ impl KeySpace {
         if self.leases.contains(id) {
             return Err(MetaError::LeaseExists);
         }
-        let (leases, max) = (self.leases.len(), self.limits.leases);
+        let leases = self.leases.len();
+        let max = self.limits.leases;
         if leases >= max {
             return Err(MetaError::TooManyLeases);
         }

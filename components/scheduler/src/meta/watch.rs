@@ -257,7 +257,8 @@ impl Watcher {
             if from < space.compacted() {
                 return self.cancel_compacted(id, space);
             }
-            let (mut events, mut bytes) = (Vec::new(), 0);
+            let mut events = Vec::new();
+            let mut bytes = 0;
             let mut next = space.revision() + 1;
             for revision in space.since(from) {
                 if events.len() >= EVENTS_PER_MESSAGE || bytes >= BYTES_PER_MESSAGE {

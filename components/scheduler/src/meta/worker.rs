@@ -184,7 +184,8 @@ impl KeySpaceWorker {
         &self,
         request: &LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, MetaError> {
-        let (header, id) = (Some(self.space.header()), request.id);
+        let header = Some(self.space.header());
+        let id = request.id;
         let none = LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
         let Some((ttl, granted_ttl, keys)) = self.space.leases.describe(id, self.clock.now())
         else {

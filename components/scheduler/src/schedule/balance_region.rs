@@ -70,7 +70,8 @@ impl<'a> Context<'a> {
         store: u64,
         role: PeerRole,
     ) -> impl Iterator<Item = &'a Arc<RegionInfo>> + use<'a> {
-        let (view, operators) = (self.view, self.operators);
+        let view = self.view;
+        let operators = self.operators;
         // The target of a merge stays where it is, or its source would follow it forever.
         let merging: Vec<u64> = operators.iter().filter_map(Operator::merge_target).collect();
         // The replica checker repairs the other regions first.

@@ -201,7 +201,8 @@ impl Coordinator {
     }
 
     fn patrol(&mut self, tick: &mut TickContext<'_>, now: Instant, commands: &mut Vec<Command>) {
-        let (cluster, from) = (tick.cluster, std::mem::take(&mut self.patrol_from));
+        let cluster = tick.cluster;
+        let from = std::mem::take(&mut self.patrol_from);
         for region in cluster.regions.scan(&from, b"").take(PATROL_REGIONS) {
             let limit = tick.config.replica_schedule_limit;
             if limit > 0 && tick.controller.count(Kind::REPLICA) >= limit {

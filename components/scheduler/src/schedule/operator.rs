@@ -236,7 +236,8 @@ impl Operator {
     pub fn new(desc: &'static str, region: &RegionInfo, kind: Kind, steps: Vec<Step>) -> Self {
         let priority = if kind.intersects(Kind::ADMIN) { Priority::High } else { Priority::Normal };
         let due_changes = due_changes(region);
-        let (epoch, region) = (region.epoch(), region.id());
+        let epoch = region.epoch();
+        let region = region.id();
         Operator {
             desc,
             region,

@@ -133,7 +133,8 @@ impl SchedulerExt for Extension {
     ) -> Answer<GcHeartbeatResponse> {
         let GcHeartbeatRequest { header, stats } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
-        let (stats, now) = (stats.unwrap_or_default(), self.state.clock.now());
+        let stats = stats.unwrap_or_default();
+        let now = self.state.clock.now();
         let found = self.state.run_as_leader(|core| {
             if core.cluster.stores.get(stats.store_id).is_some() {
                 core.cluster.gc.report(stats, now);
@@ -161,7 +162,8 @@ impl SchedulerExt for Extension {
 
     async fn gc_status(&self, request: Request<GcStatusRequest>) -> Answer<GcStatusResponse> {
         respond::check(&self.state, request.into_inner().header.as_ref())?;
-        let (config, time) = (*self.state.gc_config(), Time::of(self.state.clock.as_ref()));
+        let config = *self.state.gc_config();
+        let time = Time::of(self.state.clock.as_ref());
         let physical = self.state.tso().physical(time).unwrap_or_default();
         let found =
             self.state.run_as_leader(|core| Ok(core.cluster.gc_status(&config, time, physical)));

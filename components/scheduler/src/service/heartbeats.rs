@@ -66,7 +66,8 @@ fn check(state: &State, request: &RegionHeartbeatRequest, store: u64) -> Result<
 
 /// Handles one heartbeat. Returns an error message if the heartbeat is rejected.
 fn report(state: &State, request: RegionHeartbeatRequest) -> Option<RegionHeartbeatResponse> {
-    let (id, leader) = (request.region.as_ref().map_or(0, |region| region.id), request.leader);
+    let id = request.region.as_ref().map_or(0, |region| region.id);
+    let leader = request.leader;
     let region = RegionInfo::from_heartbeat(request);
     let now = state.clock.now();
     // The lock is released here, before anything is sent.

@@ -73,7 +73,8 @@ impl PdService {
     /// Scatters regions. Returns the percentage for which this was possible.
     fn scatter(&self, ids: &[u64]) -> Result<u64, Status> {
         check_count(ids.len())?;
-        let (now, mut scattered) = (self.state.clock.now(), 0);
+        let now = self.state.clock.now();
+        let mut scattered = 0;
         for &id in ids {
             match self.state.run_as_leader(|core| core.scatter(id, None, now)) {
                 Ok(command) => {

@@ -25,7 +25,8 @@ pub fn check(state: &State, header: Option<&RequestHeader>) -> Result<(), Status
     let Some(header) = header else {
         return Err(Status::invalid_argument("the request has no header"));
     };
-    let (need, got) = (state.cluster_id, header.cluster_id);
+    let need = state.cluster_id;
+    let got = header.cluster_id;
     if need != got {
         let text = format!("mismatch cluster id, need {need} but got {got}");
         return Err(Status::failed_precondition(text));

@@ -146,7 +146,8 @@ impl Scheduler for Service {
         let membership = &self.state.membership;
         let leader = membership.leader();
         let etcd_leader = leader.clone();
-        let (header, members) = (self.state.header(), membership.members());
+        let header = self.state.header();
+        let members = membership.members();
         Ok(Response::new(GetMembersResponse { header, members, leader, etcd_leader }))
     }
 
@@ -278,7 +279,8 @@ impl Scheduler for Service {
         let permit = request.extensions_mut().remove();
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        let (start, end) = (&request.start_key, &request.end_key);
+        let start = &request.start_key;
+        let end = &request.end_key;
         if !end.is_empty() && start > end {
             return Err(respond::invalid("the range ends before it starts"));
         }

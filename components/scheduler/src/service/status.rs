@@ -32,7 +32,8 @@ impl SchedulerStatus {
 
 /// Updates the gauges of the cluster. They are zero on a follower, whose core is empty.
 fn measure_cluster(state: &State) {
-    let (meters, now) = (&state.meters, state.clock.now());
+    let meters = &state.meters;
+    let now = state.clock.now();
     meters.leader.set(i64::from(state.membership.is_leader(now)));
     let gc_config = *state.gc_config();
     let core = state.core();

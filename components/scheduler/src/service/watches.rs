@@ -118,7 +118,8 @@ struct Watcher {
 
 impl Sink for Watcher {
     fn send(&self, response: WatchResponse) -> SendResult {
-        let (size, Responses { sender, memory }) = (size(&response), &self.responses);
+        let size = size(&response);
+        let Responses { sender, memory } = &self.responses;
         if !self.responses.acquire(size) {
             return if sender.is_closed() { SendResult::Closed } else { SendResult::Full };
         }

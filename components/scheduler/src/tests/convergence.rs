@@ -47,7 +47,8 @@ impl World {
     /// Creates a cluster in which all regions are on the first three stores, and the first store leads them.
     pub(super) fn new(seed: u64, stores: u64, regions: u64) -> Self {
         let config = Config { max_store_down_time: Period::secs(300), ..Config::default() };
-        let (now, rng) = (Instant::default(), Rng::new(seed));
+        let now = Instant::default();
+        let rng = Rng::new(seed);
         let mut core = Core::new(config, rng.fork("core"), now);
         core.cluster.meta = Some(metapb::Cluster { id: 1, max_peer_count: 3 });
         core.ids.extended(1_000_000);
@@ -77,7 +78,8 @@ impl World {
             (info.id(), RegionInfo { size_mib: SIZE_MIB, ..info })
         };
         let regions = (0..regions).map(region).collect();
-        let (alive, lags) = ((1..=stores).collect(), BTreeMap::new());
+        let alive = (1..=stores).collect();
+        let lags = BTreeMap::new();
         World { core, now, second: 0, rng, regions, lags, alive, ticks: 1, commands: 0 }
     }
 
@@ -97,7 +99,8 @@ impl World {
     fn step(&mut self) {
         self.second += 1;
         self.now = self.now + SECOND;
-        let (second, alive) = (self.second, &self.alive);
+        let second = self.second;
+        let alive = &self.alive;
         self.lags.retain(|_, until| *until > second);
         for &store_id in alive.iter().filter(|&&id| (second + id) % 10 == 0) {
             let stats = StoreStats { store_id, ..StoreStats::default() };
@@ -171,10 +174,13 @@ impl World {
     /// Splits the last region, as a load with ascending keys does. The same store leads both parts.
     fn split(&mut self) {
         let last = self.regions.values().find(|region| region.meta.end_key.is_empty());
-        let (mut left, mut right) = (last.unwrap().clone(), last.unwrap().clone());
+        let mut left = last.unwrap().clone();
+        let mut right = last.unwrap().clone();
         let number = 1000 + self.regions.len() as u64;
         let key = bytes::Bytes::from(number.to_string());
-        (left.meta.end_key, right.meta.start_key, right.meta.id) = (key.clone(), key, number);
+        left.meta.end_key = key.clone();
+        right.meta.start_key = key;
+        right.meta.id = number;
         for region in [&mut left, &mut right] {
             region.meta.region_epoch.as_mut().unwrap().version += 1;
         }

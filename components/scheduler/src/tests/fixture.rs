@@ -112,7 +112,8 @@ impl World {
     pub(super) fn silence(&mut self, id: u64, silence: Duration) {
         let since = Instant::from_start(self.now.since(Instant::default()).saturating_sub(silence));
         let store = self.store(id);
-        (store.last_heartbeat, store.known_since) = (None, since);
+        store.last_heartbeat = None;
+        store.known_since = since;
     }
 
     /// Creates a region that is led by the first of these stores.

@@ -37,7 +37,9 @@ struct Trial {
 impl Trial {
     fn new(seed: u64) -> Self {
         let world = World::new(seed, 5, 8);
-        let (stopped, lost, replaced) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let stopped = BTreeSet::new();
+        let lost = BTreeSet::new();
+        let replaced = BTreeSet::new();
         Trial { world, stopped, lost, replaced, stores: 5, restarts: 0, done: [0; 5] }
     }
 
@@ -123,7 +125,8 @@ impl Trial {
             let now = self.world.now.since(Instant::default());
             let last = Instant::from_start(now.saturating_sub(silence));
             let store = self.world.core.cluster.stores.get_mut(store).unwrap();
-            (store.last_heartbeat, store.known_since) = (Some(last), last);
+            store.last_heartbeat = Some(last);
+            store.known_since = last;
         } else {
             self.world.alive = alive;
         }
@@ -132,7 +135,8 @@ impl Trial {
     fn restart_scheduler(&mut self) {
         let is_blank = self.world.rng.chance(1, 2);
         let World { core, now, .. } = &mut self.world;
-        let (meta, stores) = (core.cluster.meta, &core.cluster.stores);
+        let meta = core.cluster.meta;
+        let stores = &core.cluster.stores;
         let records: Vec<_> = stores.iter().map(|store| store.meta.clone()).collect();
         let regions = core.cluster.regions.iter().map(|region| region.meta.clone()).collect();
         core.reset(*now);

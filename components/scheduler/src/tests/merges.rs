@@ -102,7 +102,8 @@ fn a_fence_stays_as_long_as_the_raw_boundary_behind_it() {
     let boundaries = [Bytes::new(), at(b"u"), Bytes::from("user00005"), at(b"v"), Bytes::new()];
     let regions = [1, 2, 3, 4].map(|id| world.known(id));
     for (mut region, range) in regions.into_iter().zip(boundaries.windows(2)) {
-        (region.meta.start_key, region.meta.end_key) = (range[0].clone(), range[1].clone());
+        region.meta.start_key = range[0].clone();
+        region.meta.end_key = range[1].clone();
         world.put(region);
     }
     for id in [2, 4] {

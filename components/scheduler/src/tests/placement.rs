@@ -14,7 +14,8 @@ fn stores(all: &[(&str, u64)]) -> World {
         world.holds(id, regions);
         let (zone, host) = labels.split_once('/').unwrap_or((labels, ""));
         let meta = &mut store(&mut world, id).meta;
-        (meta.zone, meta.host) = (zone.to_owned(), host.to_owned());
+        meta.zone = zone.to_owned();
+        meta.host = host.to_owned();
     }
     world
 }
@@ -100,7 +101,8 @@ fn a_merge_keeps_the_replicas_apart() {
 fn a_new_store_needs_a_zone_if_all_others_have_one_and_a_restart_changes_it() {
     let world = stores(&[("a", 0), ("bb", 0)]);
     let register = |id: u64, zone: &str| {
-        let (address, zone) = (format!("s{id}"), zone.to_owned());
+        let address = format!("s{id}");
+        let zone = zone.to_owned();
         let wanted = metapb::Store { id, address, zone, ..Default::default() };
         world.core.cluster.stores.registered(&wanted)
     };
@@ -132,7 +134,8 @@ fn balancing_weighs_bytes_disks_and_free_space() {
             let store = store(&mut world, id);
             store.load.region_mib = mib;
             let stats = store.stats.get_or_insert_default();
-            (stats.capacity, stats.available) = (disk << 30, free << 30);
+            stats.capacity = disk << 30;
+            stats.available = free << 30;
         }
         assert_eq!(world.balance_region().is_some(), moves, "{first:?} {second:?}");
     }

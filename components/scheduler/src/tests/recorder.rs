@@ -41,10 +41,8 @@ struct Fixture {
 impl Fixture {
     fn on(engine: Faulty, clock: ManualClock) -> Self {
         let engine = Arc::new(engine);
-        let (core, tso) = (
-            Core::new(Config::default(), Rng::new(1), clock.now()),
-            Tso::new(Duration::from_secs(3)),
-        );
+        let core = Core::new(Config::default(), Rng::new(1), clock.now());
+        let tso = Tso::new(Duration::from_secs(3));
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
         let membership = Membership::new(Member::default());
         let meters = Meters::new(&Metrics::new("test"));
@@ -81,7 +79,8 @@ impl Fixture {
 fn no_timestamp_repeats_after_crashes_and_clock_jumps() {
     let mut fixture = Fixture::new();
     let mut rng = Rng::new(3);
-    let (mut newest, mut newest_id) = (0, 0);
+    let mut newest = 0;
+    let mut newest_id = 0;
     for _ in 0..300 {
         match rng.below(10) {
             0 => fixture = fixture.crash(),
@@ -136,7 +135,8 @@ fn changes_of_stores_survive_a_crash_and_count_for_the_next_administrator() {
         let peers: Vec<Peer> = (1..=3).map(|id| Peer { id: 10 + id, store_id: id }).collect();
         let leader = peers.first().copied();
         let meta = Region { id: 4, peers, ..Region::default() };
-        let (mut core, now) = (fixture.state.core(), fixture.clock.now());
+        let mut core = fixture.state.core();
+        let now = fixture.clock.now();
         core.region_heartbeat(RegionInfo::new(meta, leader), now).unwrap();
         for id in 1..=3 {
             core.store_heartbeat(StoreStats { store_id: id, ..StoreStats::default() }, now)

@@ -14,7 +14,8 @@ use crate::cluster::regions::{PeerRole, Regions};
 use crate::cluster::stores::Stores;
 
 fn region(id: u64, start: &str, end: &str) -> RegionInfo {
-    let (start, end) = (start.to_owned().into_bytes(), end.to_owned().into_bytes());
+    let start = start.to_owned().into_bytes();
+    let end = end.to_owned().into_bytes();
     let meta = Region { id, start_key: start.into(), end_key: end.into(), ..Region::default() };
     RegionInfo::new(meta, None)
 }
@@ -29,7 +30,8 @@ pub(super) fn split(regions: &[RegionInfo]) -> Vec<RegionInfo> {
         let middle = Bytes::copy_from_slice(&[start / 2 + end / 2]);
         let mut epoch = region.epoch();
         epoch.version += 1;
-        let (mut left, mut right) = (region.clone(), region.clone());
+        let mut left = region.clone();
+        let mut right = region.clone();
         left.meta.id += count;
         left.meta.end_key = middle.clone();
         left.meta.region_epoch = Some(epoch);
@@ -45,7 +47,8 @@ pub(super) fn split(regions: &[RegionInfo]) -> Vec<RegionInfo> {
 pub(super) fn merged(regions: &[RegionInfo]) -> Vec<RegionInfo> {
     let count = regions.len() as u64;
     let merge = |pair: &[RegionInfo]| {
-        let (left, right) = (&pair[0], pair.last().unwrap());
+        let left = &pair[0];
+        let right = pair.last().unwrap();
         let newer = if left.epoch().version > right.epoch().version { left } else { right };
         let mut merged = left.clone();
         merged.meta.id += count;

@@ -160,7 +160,9 @@ impl Cluster {
             let address = format!("store-{id}");
             core.cluster.stores.put(metapb::Store { id, address, ..Default::default() }, now);
         }
-        let (stopped, regions, commands) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+        let stopped = BTreeSet::new();
+        let regions = BTreeMap::new();
+        let commands = BTreeMap::new();
         let mut cluster = Cluster { core, now, stopped, regions, commands, restarts: 0 };
         cluster.send_store_heartbeats();
         cluster
@@ -242,7 +244,8 @@ impl Cluster {
             "wait" => return self.wait(args),
             "stop" => drop(self.stopped.insert(number(args)?)),
             "peers" => {
-                let (store_id, region_count) = (number(args)?, number(args)?.try_into()?);
+                let store_id = number(args)?;
+                let region_count = number(args)?.try_into()?;
                 let stats = StoreStats { store_id, region_count, ..StoreStats::default() };
                 self.core.store_heartbeat(stats, self.now)?;
             }
@@ -336,7 +339,8 @@ impl Cluster {
             }
             _ => {
                 for region in self.core.cluster.regions.scan(b"", b"") {
-                    let (id, leader) = (region.id(), region.leader_store());
+                    let id = region.id();
+                    let leader = region.leader_store();
                     let stores: Vec<u64> = region.stores().collect();
                     let keys = (&region.meta.start_key, &region.meta.end_key);
                     let RegionEpoch { conf_ver, version } = region.epoch();
@@ -356,7 +360,8 @@ fn region(id: u64, stores: &[u64], (start, end): (&str, &str)) -> RegionInfo {
         stores.iter().map(|&store_id| Peer { id: id * 10 + store_id, store_id }).collect();
     let leader = peers.first().copied();
     let key = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-    let (start_key, end_key) = (key(start), key(end));
+    let start_key = key(start);
+    let end_key = key(end);
     let region_epoch = Some(RegionEpoch { conf_ver: 1, version: 1 });
     RegionInfo::new(
         Region {
@@ -387,7 +392,8 @@ fn changed(
 ) -> Result<RegionInfo, Box<dyn Error>> {
     if let Some(epoch) = args.take_key("epoch") {
         let (version, conf_ver) = epoch.split_once('.').ok_or("epochs are written 2.5")?;
-        let (version, conf_ver) = (version.parse()?, conf_ver.parse()?);
+        let version = version.parse()?;
+        let conf_ver = conf_ver.parse()?;
         region.meta.region_epoch = Some(RegionEpoch { conf_ver, version });
     }
     if let Some(mib) = args.take_key("mib") {

@@ -332,7 +332,8 @@ proptest! {
         let mut states = States::from([(1, BTreeMap::new())]);
         for step in steps {
             let (&newest, state) = states.last_key_value().unwrap();
-            let (next, mut state) = (newest + 1, state.clone());
+            let next = newest + 1;
+            let mut state = state.clone();
             match step {
                 Step::Put(name, value) => {
                     let request = PutRequest {

@@ -36,7 +36,8 @@ fn leases_have_a_limit_and_expire_in_order() {
 #[test]
 fn a_watcher_without_room_costs_nothing_at_a_write() {
     let mut fixture = Fixture::new();
-    let (sink, mut watchers) = (SlowSink::default(), Watchers::default());
+    let sink = SlowSink::default();
+    let mut watchers = Watchers::default();
     watchers.insert((1, 0), options("a", "z", 2), Box::new(sink.clone()), &fixture.space);
     fixture.put("a", "1");
     show_newest(&mut watchers, &fixture.space);
@@ -106,7 +107,8 @@ fn a_watcher_sees_every_change_once_however_slow_it_is() {
     for value in ["1", "2", "3"] {
         fixture.put("a", value);
     }
-    let (sink, mut watchers) = (SlowSink::default(), Watchers::default());
+    let sink = SlowSink::default();
+    let mut watchers = Watchers::default();
     watchers.insert((1, 0), options("a", "", 3), Box::new(sink.clone()), &fixture.space);
     watchers.sync(&fixture.space);
     assert_eq!(sink.seen(), Vec::<Vec<i64>>::new(), "there is no room");
@@ -134,7 +136,8 @@ fn an_unsynced_watcher_gets_large_values_in_several_messages() {
     for _ in 0..5 {
         fixture.put("a", &"x".repeat(600_000));
     }
-    let (sink, mut watchers) = (SlowSink::default(), Watchers::default());
+    let sink = SlowSink::default();
+    let mut watchers = Watchers::default();
     sink.make(9);
     watchers.insert((1, 0), options("a", "", 2), Box::new(sink.clone()), &fixture.space);
     watchers.sync(&fixture.space);
@@ -148,7 +151,8 @@ fn a_watcher_of_compacted_revisions_is_canceled() {
     fixture.put("a", "2");
     fixture.put("a", "3");
     fixture.space.compact(CompactionRequest { revision: 3, physical: false }).unwrap();
-    let (sink, mut watchers) = (SlowSink::default(), Watchers::default());
+    let sink = SlowSink::default();
+    let mut watchers = Watchers::default();
     sink.make(9);
     watchers.insert((1, 0), options("a", "", 2), Box::new(sink.clone()), &fixture.space);
     watchers.insert((1, 1), options("a", "", 3), Box::new(sink.clone()), &fixture.space);

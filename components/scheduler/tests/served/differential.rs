@@ -205,7 +205,9 @@ impl Generator {
 
 fn header(header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
-        (header.cluster_id, header.member_id, header.raft_term) = (0, 0, 0);
+        header.cluster_id = 0;
+        header.member_id = 0;
+        header.raft_term = 0;
     }
 }
 
@@ -298,7 +300,8 @@ async fn events(channel: &Channel, from: i64, until: i64) -> Vec<Event> {
 
 async fn compare(seed: u64) {
     let etcd = Etcd::start().await;
-    let (ours, theirs) = (Fixture::new().await, channel(&etcd.url).await);
+    let ours = Fixture::new().await;
+    let theirs = channel(&etcd.url).await;
     let mut generator = Generator { rng: Rng::new(seed), revision: 1, leases: Vec::new() };
     let mut compacted = 0;
     for number in 0..STEPS {

@@ -97,7 +97,8 @@ impl Watching {
 }
 
 pub(crate) fn watch(key: &str, end: &str, start_revision: i64) -> WatchCreateRequest {
-    let (key, range_end) = (bytes(key), bytes(end));
+    let key = bytes(key);
+    let range_end = bytes(end);
     WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() }
 }
 

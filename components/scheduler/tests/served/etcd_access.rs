@@ -20,14 +20,18 @@ use crate::fixture::config;
 
 /// Makes an authority, and returns the settings of one of its servers.
 fn authority(home: &Path, name: &str) -> security::Config {
-    let (directory, now) = (home.join(name), SystemClock.wall());
+    let directory = home.join(name);
+    let now = SystemClock.wall();
     let made = Authority::create(&directory, name, now).unwrap().store(&[], now).unwrap();
-    let (ca, certificate, key) = (directory.join("ca.pem"), made.certificate, made.key);
+    let ca = directory.join("ca.pem");
+    let certificate = made.certificate;
+    let key = made.key;
     security::Config { ca, certificate, key, ..security::Config::default() }
 }
 
 async fn start_and_stop(config: &Config) -> Result<(), NodeError> {
-    let (stop, logger) = (Stop::new(), Logger::root(Discard, o!()));
+    let stop = Stop::new();
+    let logger = Logger::root(Discard, o!());
     let environment = Environment {
         engine: Arc::new(Faulty::new(Layout::Raft, Arc::new(Faults::default()))),
         clock: Arc::new(SystemClock),
@@ -56,7 +60,9 @@ async fn a_scheduler_starts_only_if_etcd_rejects_the_certificates_of_the_cluster
     let down = format!("https://127.0.0.1:{}", free_port());
     let mut config = config();
     let security::Config { ca, certificate, key, .. } = own.clone();
-    (config.etcd.ca, config.etcd.certificate, config.etcd.key) = (ca, certificate, key);
+    config.etcd.ca = ca;
+    config.etcd.certificate = certificate;
+    config.etcd.key = key;
     // The certificates of the cluster, a second member, and the member that the scheduler objects to.
     let cases = [
         (foreign.clone(), &down, None),

@@ -61,7 +61,9 @@ async fn time_and_ids_go_on_when_leaders_go_and_followers_reject() {
         all.push((name.to_owned(), start(&etcd.urls, name).await));
     }
     assert!(all.iter().all(|(_, fixture)| fixture.cluster_id == all[0].1.cluster_id));
-    let (mut newest, mut newest_id, mut gaps) = (0, 0, Vec::new());
+    let mut newest = 0;
+    let mut newest_id = 0;
+    let mut gaps = Vec::new();
     for round in 0..2 {
         let see = || async {
             let mut seen = Vec::new();
@@ -119,7 +121,8 @@ async fn time_and_ids_go_on_when_leaders_go_and_followers_reject() {
 async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() {
     let etcd = Etcd::start().await;
     let urls = [etcd.url.clone()];
-    let (one, two) = (start(&urls, "one").await, start(&urls, "two").await);
+    let one = start(&urls, "one").await;
+    let two = start(&urls, "two").await;
     let all = [&one, &two];
     let mut direct = KvClient::new(channel(&etcd.url).await);
     let mut newest = 0;

@@ -72,7 +72,8 @@ impl Fixture {
             logger: logger.clone(),
         };
         let running = Running::start(config, environment).await?;
-        let (addr, status_addr) = (running.addr, running.status_addr);
+        let addr = running.addr;
+        let status_addr = running.status_addr;
         let stopping = stop.stopping();
         let serving = tokio::spawn(async move { running.serve(&stopping, &logger).await });
         let url = format!("http://{addr}");

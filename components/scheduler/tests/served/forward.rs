@@ -32,7 +32,8 @@ fn range(key: &str, end: &'static str) -> RangeRequest {
 async fn clients_reach_only_their_own_keys_and_get_bounded_responses() {
     let etcd = Etcd::start().await;
     let fixture = start(&etcd, ByteSize::mib(16)).await;
-    let (mut kv, safe_point) = (fixture.kv(), "/tidb/store/gcworker/saved_safe_point");
+    let mut kv = fixture.kv();
+    let safe_point = "/tidb/store/gcworker/saved_safe_point";
     kv.put(put(safe_point, "7")).await.unwrap();
     assert_eq!(kv.range(read(safe_point)).await.unwrap().into_inner().kvs[0].value, "7");
     kv.range(read("health")).await.unwrap();

@@ -116,7 +116,8 @@ fn seeds(fixture: &Fixture) -> Vec<(&'static str, Vec<u8>)> {
 async fn any_bytes_for_any_call_are_answered() {
     let mut fixture = Fixture::new().await;
     fixture.bootstrap(1).await;
-    let (seeds, mut rng) = (seeds(&fixture), Rng::new(5));
+    let seeds = seeds(&fixture);
+    let mut rng = Rng::new(5);
     let mut client = Grpc::new(fixture.channel.clone());
     let mut served = 0;
     for _ in 0..cases(CASES) {

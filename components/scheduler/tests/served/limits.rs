@@ -28,7 +28,8 @@ type Answers = JoinSet<Result<Response<PutResponse>, Status>>;
 fn puts(fixture: &Fixture, count: usize, value: &str) -> Answers {
     let mut responses = JoinSet::new();
     for number in 0..count {
-        let (mut kv, request) = (fixture.kv(), put(&format!("k{number}"), value));
+        let mut kv = fixture.kv();
+        let request = put(&format!("k{number}"), value);
         responses.spawn(async move { kv.put(request).await });
     }
     responses
@@ -79,7 +80,8 @@ async fn responses_take_no_more_memory_than_they_may() {
     for number in 0..11 {
         fixture.kv().put(put(&format!("k{number}"), &"x".repeat(1_000_000))).await.unwrap();
     }
-    let (key, range_end) = (Bytes::from_static(b"k"), Bytes::from_static(b"l"));
+    let key = Bytes::from_static(b"k");
+    let range_end = Bytes::from_static(b"l");
     let all =
         RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
     let rejected = fixture.kv().range(all.clone()).await.unwrap_err();
@@ -117,7 +119,8 @@ async fn a_stream_beyond_the_limit_is_rejected_and_calls_continue() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_beyond_the_limit_is_rejected_and_the_others_continue() {
     let fixture = limited(Limits { watchers: 2, ..Limits::default() }).await;
-    let (mut one, mut two) = (Watching::open(&fixture).await, Watching::open(&fixture).await);
+    let mut one = Watching::open(&fixture).await;
+    let mut two = Watching::open(&fixture).await;
     one.create(watch("k", "", 0)).await;
     two.create(watch("k", "", 0)).await;
     two.send(RequestUnion::CreateRequest(watch("k", "", 0))).await;

@@ -41,8 +41,8 @@ async fn with_regions() -> Fixture {
 async fn a_query_has_an_id_for_every_key_and_each_region_once() {
     let fixture = with_regions().await;
     let empty = QueryRegionRequest { header: fixture.header(), ..Default::default() };
-    let (keys, prev_keys) =
-        (vec!["g".into(), "z".into(), "h".into()], vec!["a".into(), "g".into()]);
+    let keys = vec!["g".into(), "z".into(), "h".into()];
+    let prev_keys = vec!["a".into(), "g".into()];
     let request = QueryRegionRequest { ids: vec![9, 99], keys, prev_keys, header: empty.header };
     let found = query(&fixture, vec![empty.clone(), request]).await.unwrap().remove(1);
     assert_eq!((found.key_id_map, found.prev_key_id_map), (vec![8, 0, 8], vec![0, 7]));
@@ -72,7 +72,8 @@ async fn scattering_fails_only_where_a_repetition_helps() {
 #[tokio::test]
 async fn stores_have_a_version_only_for_the_clients_of_tikv() {
     let mut fixture = with_regions().await;
-    let (mut pd, header) = (pd(&fixture), fixture.header());
+    let mut pd = pd(&fixture);
+    let header = fixture.header();
     let one = |store_id| GetStoreRequest { header, store_id };
     let store = pd.get_store(one(1)).await.unwrap().into_inner().store.unwrap();
     assert_eq!(store.version, "5.0.0");
@@ -88,7 +89,8 @@ async fn stores_have_a_version_only_for_the_clients_of_tikv() {
 async fn a_service_safe_point_limits_requests_and_no_request_is_in_effect_without_a_round() {
     let mut fixture = Fixture::new().await;
     fixture.bootstrap(1).await;
-    let (mut pd, header) = (pd(&fixture), fixture.header());
+    let mut pd = pd(&fixture);
+    let header = fixture.header();
     let hold = |ttl| UpdateServiceGcSafePointRequest {
         header,
         service_id: "spark".into(),

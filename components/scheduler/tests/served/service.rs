@@ -281,7 +281,8 @@ async fn a_removed_store_cannot_register_again() {
 #[tokio::test]
 async fn the_safe_point_never_goes_back() {
     // The largest safe point is also a time: that of the largest timestamp.
-    let (clock, config) = (ManualClock::new(), config());
+    let clock = ManualClock::new();
+    let config = config();
     clock.set_wall(Duration::from_millis(u64::MAX >> LOGICAL_BITS));
     let mut fixture = Fixture::with(config.clone(), Arc::new(clock.clone())).await;
     fixture.bootstrap(1).await;
@@ -307,7 +308,8 @@ async fn no_timestamp_and_no_id_repeats_after_crashes_and_clock_jumps() {
     let mut fixture = Fixture::with(config.clone(), Arc::new(clock.clone())).await;
     fixture.bootstrap(2).await;
     let cluster_id = fixture.cluster_id;
-    let (mut newest, mut newest_id) = (0, 0);
+    let mut newest = 0;
+    let mut newest_id = 0;
     let day = Duration::from_hours(24);
     for jump in [0, 3, -2, 1, -4, 0] {
         let request = AllocIdRequest { header: fixture.header() };
@@ -451,7 +453,8 @@ async fn the_number_of_replicas_can_be_changed() {
 #[tokio::test]
 async fn a_directory_of_another_cluster_is_rejected() {
     let fixture = Fixture::new().await;
-    let (engine, faults) = (Arc::new(fixture.engine.crash(0)), Arc::clone(&fixture.faults));
+    let engine = Arc::new(fixture.engine.crash(0));
+    let faults = Arc::clone(&fixture.faults);
     let config = scheduler::config::Config { cluster_id: fixture.cluster_id ^ 1, ..config() };
     fixture.stop().await;
     let rejected = Fixture::on(engine, faults, &config, Arc::new(SystemClock)).await;

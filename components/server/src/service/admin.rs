@@ -124,7 +124,8 @@ fn region_loads(hottest: Vec<RegionTraffic>) -> Vec<RegionLoad> {
     let mut room = LOAD_KEYS_MAX;
     let loads = hottest.into_iter().map_while(|traffic| {
         let RegionTraffic { region, snapshots, computed_writes, blind_writes } = traffic;
-        let (start_key, end_key) = (region.start_key.clone(), region.end_key.clone());
+        let start_key = region.start_key.clone();
+        let end_key = region.end_key.clone();
         room = room.checked_sub(start_key.len() + end_key.len())?;
         let region_id = region.id;
         Some(RegionLoad { region_id, start_key, end_key, snapshots, computed_writes, blind_writes })
@@ -297,13 +298,15 @@ impl TinyKvExt for Service {
         &self,
         request: Request<ListLockFreeRequest>,
     ) -> CallResult<ListLockFreeResponse> {
-        let (router, start) = (self.store()?.router.clone(), request.into_inner().start_id);
+        let router = self.store()?.router.clone();
+        let start = request.into_inner().start_id;
         let page = tokio::task::spawn_blocking(move || storage::list_lock_free(&router, start));
         Ok(Response::new(page.await.unwrap_or_default()))
     }
 
     async fn store_load(&self, _: Request<StoreLoadRequest>) -> CallResult<StoreLoadResponse> {
-        let (mut reads, mut writes) = (Counts::default(), Counts::default());
+        let mut reads = Counts::default();
+        let mut writes = Counts::default();
         for (effect, latency) in self.meters.all() {
             match effect {
                 Effect::Read => reads += latency.counts(),
@@ -312,7 +315,8 @@ impl TinyKvExt for Service {
                 }
             }
         }
-        let (reads, writes) = (reads.as_slice().to_vec(), writes.as_slice().to_vec());
+        let reads = reads.as_slice().to_vec();
+        let writes = writes.as_slice().to_vec();
         // A standalone node has no regions.
         let (hottest, left_out) =
             self.store.as_ref().map(|store| store.router.hottest(LOADS_MAX)).unwrap_or_default();
@@ -340,7 +344,9 @@ impl TinyKvExt for Service {
         let budget = |bytes| permit.acquire_bytes(bytes);
         let request = request.into_inner();
         let context = context(request.context);
-        let (start, since, until) = (request.start_key, request.since, request.version);
+        let start = request.start_key;
+        let since = request.since;
+        let until = request.version;
         let _scans = permit.begin_scan().await;
         let scan = ScanChanges { start, since, until };
         match self.kv.read(RequestContext::new(&context, &budget), scan).await {

@@ -172,9 +172,12 @@ impl Exchange {
     /// Starts the requests that have arrived, and collects the responses that are ready. Completes when something has
     /// changed, and returns whether other tasks should run now.
     fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, Status>> {
-        let (mut is_new, mut is_turn_over) = (false, false);
+        let mut is_new = false;
+        let mut is_turn_over = false;
         if self.closing.as_mut().is_some_and(|closing| closing.as_mut().poll(context).is_ready()) {
-            (self.closing, self.is_closing, is_new) = (None, true, true);
+            self.closing = None;
+            self.is_closing = true;
+            is_new = true;
         }
         while !self.is_ended
             && !is_turn_over
@@ -186,7 +189,8 @@ impl Exchange {
                 Some(Ok(batch)) => batch,
                 ended => {
                     // The requests that have arrived still get their responses.
-                    (self.is_ended, self.failure) = (true, ended.and_then(Result::err));
+                    self.is_ended = true;
+                    self.failure = ended.and_then(Result::err);
                     break;
                 }
             };
@@ -205,7 +209,8 @@ impl Exchange {
             let rejected: Vec<_> = rejected.map(|response| (response, None)).collect();
             self.ready.extend(rejected);
         }
-        let (mut responses, mut bytes) = (0, 0);
+        let mut responses = 0;
+        let mut bytes = 0;
         while let Poll::Ready(Some((response, permit))) =
             Pin::new(&mut self.in_progress).poll_next(context)
         {
@@ -241,7 +246,8 @@ impl Exchange {
     /// Returns the next message. It has at least one response, or says that the node stops.
     fn next_message(&mut self) -> Message {
         let is_closing = std::mem::take(&mut self.is_closing);
-        let (mut message, mut permits) = (BatchCommandsResponse::default(), Vec::new());
+        let mut message = BatchCommandsResponse::default();
+        let mut permits = Vec::new();
         message.is_closing = is_closing;
         let mut bytes = 0;
         while message.responses.len() < RESPONSES_MAX
@@ -261,8 +267,8 @@ impl Exchange {
 fn list_length(request: &AnyRequest) -> usize {
     match request {
         AnyRequest::Prewrite(request) => {
-            let (actions, constraints) =
-                (&request.pessimistic_actions, &request.for_update_ts_constraints);
+            let actions = &request.pessimistic_actions;
+            let constraints = &request.for_update_ts_constraints;
             request.mutations.len().max(actions.len()).max(constraints.len())
         }
         AnyRequest::PessimisticLock(request) => request.mutations.len(),

@@ -26,7 +26,9 @@ impl Service {
             return Ok(DeleteRangeResponse::default());
         }
         let context = context(request.context);
-        let (start, end, mut version) = (request.start_key, request.end_key, request.version);
+        let start = request.start_key;
+        let end = request.end_key;
+        let mut version = request.version;
         if version == 0 {
             // A request for the wrong store must not cost a pass over all regions.
             self.kv.storage().snapshot(&context).await?;
@@ -45,7 +47,8 @@ impl Service {
         request: UnsafeDestroyRangeRequest,
         _: &Permit,
     ) -> Result<UnsafeDestroyRangeResponse, CallError> {
-        let (start, end) = (request.start_key, request.end_key);
+        let start = request.start_key;
+        let end = request.end_key;
         if is_before_end(&start, &end) {
             let version = self.unlock_range(start.clone(), end.clone()).await?;
             let delete = Box::pin(self.cluster()?.delete_unlocked_range(start, end, version));

@@ -87,14 +87,16 @@ impl Service {
         let help = "Latency of calls, without rejected ones";
         let meters = CallMeters::new(&metrics.latency_by("call", help, "call"));
         let disk = Arc::default();
-        let (plan_slots, read_pool) = (Slots::new(), ReadPool::new());
+        let plan_slots = Slots::new();
+        let read_pool = ReadPool::new();
         Service { kv, failure, plan_slots, read_pool, store, disk, meters, limiter, log }
     }
 
     /// Returns a service without a node, for simulations and tests. They call [`answer`](Self::answer).
     pub fn detached(kv: Arc<storage::Kv>) -> Self {
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
-        let (limiter, log) = (Limiter::new(1 << 20, 1 << 30), Logger::root(Discard, o!()));
+        let limiter = Limiter::new(1 << 20, 1 << 30);
+        let log = Logger::root(Discard, o!());
         Service::new(kv, failure, None, limiter, &Metrics::new("tinykv"), log)
     }
 

@@ -24,7 +24,8 @@ impl Service {
         _: &Permit,
     ) -> Result<RawGetResponse, CallError> {
         let value = self.kv.raw_get(&context(request.context), &request.cf, request.key).await?;
-        let (not_found, value) = (value.is_none(), value.unwrap_or_default());
+        let not_found = value.is_none();
+        let value = value.unwrap_or_default();
         Ok(RawGetResponse { value, not_found, ..RawGetResponse::default() })
     }
 
@@ -33,7 +34,8 @@ impl Service {
         request: RawBatchGetRequest,
         permit: &Permit,
     ) -> Result<RawBatchGetResponse, CallError> {
-        let (context, budget) = (context(request.context), |bytes| permit.acquire_bytes(bytes));
+        let context = context(request.context);
+        let budget = |bytes| permit.acquire_bytes(bytes);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
         let pairs = self.kv.raw_batch_get(context, &request.cf, request.keys).await?;
@@ -87,7 +89,9 @@ impl Service {
         request: RawDeleteRangeRequest,
         permit: &Permit,
     ) -> Result<RawDeleteRangeResponse, CallError> {
-        let (context, start, end) = (context(request.context), request.start_key, request.end_key);
+        let context = context(request.context);
+        let start = request.start_key;
+        let end = request.end_key;
         let _scans = permit.begin_scan().await;
         self.kv.raw_delete_range(&context, &request.cf, start, end).await?;
         Ok(RawDeleteRangeResponse::default())
@@ -98,7 +102,8 @@ impl Service {
         request: RawCasRequest,
         permit: &Permit,
     ) -> Result<RawCasResponse, CallError> {
-        let (context, pair) = (context(request.context), (request.key, request.value));
+        let context = context(request.context);
+        let pair = (request.key, request.value);
         self.check_space(&context)?;
         let expected = (!request.previous_not_exist).then_some(&request.previous_value[..]);
         let previous = self.kv.raw_compare_and_swap(&context, &request.cf, pair, expected).await?;
@@ -120,7 +125,8 @@ impl Service {
         request: kvrpcpb::RawScanRequest,
         permit: &Permit,
     ) -> Result<kvrpcpb::RawScanResponse, CallError> {
-        let (context, budget) = (context(request.context), |bytes| permit.acquire_bytes(bytes));
+        let context = context(request.context);
+        let budget = |bytes| permit.acquire_bytes(bytes);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
         let pairs =
@@ -134,7 +140,8 @@ impl Service {
         permit: &Permit,
     ) -> Result<RawScanResponse, CallError> {
         let RawScanRequest { context, start_key, limit, key_only, cf, reverse, end_key } = request;
-        let (ranges, each_limit) = (vec![KeyRange { start_key, end_key }], limit);
+        let ranges = vec![KeyRange { start_key, end_key }];
+        let each_limit = limit;
         let batch = RawBatchScanRequest { context, ranges, each_limit, key_only, cf, reverse };
         let kvs = self.raw_batch_scan(batch, permit).await?.kvs;
         Ok(RawScanResponse { region_error: None, kvs })
@@ -145,12 +152,15 @@ impl Service {
         request: RawBatchScanRequest,
         permit: &Permit,
     ) -> Result<RawBatchScanResponse, CallError> {
-        let (limit, reverse, key_only) = (request.each_limit, request.reverse, request.key_only);
+        let limit = request.each_limit;
+        let reverse = request.reverse;
+        let key_only = request.key_only;
         let bounds = |KeyRange { start_key, end_key }| {
             if reverse { (end_key, start_key) } else { (start_key, end_key) }
         };
         let ranges = request.ranges.into_iter().map(bounds).collect();
-        let (context, budget) = (context(request.context), |bytes| permit.acquire_bytes(bytes));
+        let context = context(request.context);
+        let budget = |bytes| permit.acquire_bytes(bytes);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
         let scan = RawScan { ranges, limit, reverse, key_only };

@@ -80,7 +80,8 @@ impl Service {
         call: C,
         permit: &Permit,
     ) -> Result<C::Response, CallError> {
-        let (service, memory) = (self.clone(), permit.for_memory());
+        let service = self.clone();
+        let memory = permit.for_memory();
         let (reply, response) = tokio::sync::oneshot::channel();
         let work = Box::pin(async move {
             let result = call.handle(&service, &memory).await;
@@ -107,8 +108,10 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_read_from_the_disk_needs_the_pool() {
-        let (dir, config) = (tempfile::tempdir().unwrap(), engine::Config::default());
-        let (path, mode) = (dir.path().join("kv"), OpenMode::CreateIfMissing);
+        let dir = tempfile::tempdir().unwrap();
+        let config = engine::Config::default();
+        let path = dir.path().join("kv");
+        let mode = OpenMode::CreateIfMissing;
         let engine: Arc<dyn Engine> =
             Arc::new(Rocks::open(&path, Layout::Kv, &config, mode, Recovery::Strict).unwrap());
         let storage = Standalone::unsynced(Arc::clone(&engine)).unwrap();

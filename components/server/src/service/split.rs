@@ -26,7 +26,8 @@ impl Service {
         request: SplitRegionRequest,
         _: &Permit,
     ) -> Result<SplitRegionResponse, CallError> {
-        let (mut context, mut keys) = (context(request.context), request.split_keys);
+        let mut context = context(request.context);
+        let mut keys = request.split_keys;
         let view = self.store()?.router.view(RegionId::new(context.region_id));
         let view = view.ok_or(RegionError::NotFound { region: context.region_id })?;
         if !request.split_key.is_empty() {
@@ -49,7 +50,8 @@ impl Service {
             regions.splice(..0, parts);
         }
         let part = |index: usize| (regions.len() == 2).then(|| regions[index].clone());
-        let (left, right) = (part(0), part(1));
+        let left = part(0);
+        let right = part(1);
         Ok(SplitRegionResponse { region_error: None, left, right, regions })
     }
 

@@ -199,10 +199,12 @@ impl Waiting {
     fn add(&mut self, bytes: usize, queued: usize) -> bool {
         if queued == 0 {
             self.permit.release_bytes();
-            (self.marked, self.later) = (0, 0);
+            self.marked = 0;
+            self.later = 0;
         } else if queued < self.later {
             self.permit.release(self.marked);
-            (self.marked, self.later) = (self.permit.bytes(), 0);
+            self.marked = self.permit.bytes();
+            self.later = 0;
         }
         let fits = bytes <= SMALL_BYTES || self.permit.acquire_bytes(bytes);
         self.later += usize::from(fits);

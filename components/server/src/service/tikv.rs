@@ -32,7 +32,8 @@ impl Service {
         mut request: PrewriteRequest,
         permit: &Permit,
     ) -> Result<PrewriteResponse, CallError> {
-        let (context, try_one_pc) = (context(request.context.take()), request.try_one_pc);
+        let context = context(request.context.take());
+        let try_one_pc = request.try_one_pc;
         if request.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert)) {
             self.check_space(&context)?;
         }
@@ -267,7 +268,8 @@ fn mutation(
 
 /// Returns the pessimistic locks that a prewrite relies on.
 fn locking(request: &PrewriteRequest) -> storage::Result<Locking> {
-    let (mutations, actions) = (&request.mutations, &request.pessimistic_actions);
+    let mutations = &request.mutations;
+    let actions = &request.pessimistic_actions;
     if request.for_update_ts == 0 {
         return Ok(Locking::Optimistic);
     }

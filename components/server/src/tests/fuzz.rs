@@ -115,7 +115,8 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
 /// Returns a valid request for each call that has another form in `tikvpb.Tikv`, or exists only there.
 fn tikv_seeds() -> Vec<(&'static str, Vec<u8>)> {
     let mut one_phase = tikv::put("other", 40);
-    (one_phase.try_one_pc, one_phase.max_commit_ts) = (true, 50);
+    one_phase.try_one_pc = true;
+    one_phase.max_commit_ts = 50;
     let scan = ScanRequest { limit: 9, version: 30, reverse: true, ..Default::default() };
     let cleanup =
         tikvpb::CleanupRequest { key: "key".into(), start_version: 10, ..Default::default() };
@@ -211,7 +212,9 @@ async fn any_bytes_for_any_call_are_answered() {
     let node = Node::new();
     let mut calls = node.calls.clone().into_server();
     let mut tikv_calls = node.calls.clone().into_tikv_server();
-    let (course_seeds, tikv_seeds, mut rng) = (seeds(), tikv_seeds(), Rng::new(7));
+    let course_seeds = seeds();
+    let tikv_seeds = tikv_seeds();
+    let mut rng = Rng::new(7);
     let mut served = 0;
     for _ in 0..cases(CASES) {
         let is_tikv = rng.chance(1, 2);
@@ -282,7 +285,8 @@ fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
 async fn any_bytes_for_a_stream_of_batches_are_answered() {
     let node = Node::new();
     let mut calls = node.calls.clone().into_tikv_server();
-    let (seeds, mut rng) = ([seeds(), tikv_seeds()].concat(), Rng::new(11));
+    let seeds = [seeds(), tikv_seeds()].concat();
+    let mut rng = Rng::new(11);
     let members: Vec<_> = seeds.iter().filter_map(|(name, seed)| member(name, seed)).collect();
     let mut served = 0;
     for number in 0..cases(CASES) / 4 {

@@ -73,8 +73,8 @@ fn every_key_error_has_its_failure() {
         storage::Conflict { start_ts: 1, conflict_ts: 2, key: key(), primary: Bytes::new() };
     let heard =
         Conflict { started_at: Timestamp::new(1), committed_at: Timestamp::new(2), key: key() };
-    let (retryable, abort) =
-        (Retryable::RolledBack { start_ts: 1 }, Abort::Committed { start_ts: 1, commit_ts: 2 });
+    let retryable = Retryable::RolledBack { start_ts: 1 };
+    let abort = Abort::Committed { start_ts: 1, commit_ts: 2 };
     let cases = [
         (KeyError::Locked(Locked { key: key(), lock }), KeyFailure::Locked(info)),
         (KeyError::Conflict(conflict), KeyFailure::Final(Cause::Conflict(Box::new(heard)))),

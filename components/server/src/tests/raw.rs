@@ -32,12 +32,14 @@ fn shown(pairs: &[KvPair]) -> String {
 
 pub(super) fn put(keys: &[&'static str]) -> RawBatchPutRequest {
     let pair = |key: &&'static str| KvPair { error: None, key: (*key).into(), value: "v".into() };
-    let (pairs, ttls) = (keys.iter().map(pair).collect(), vec![0; keys.len()]);
+    let pairs = keys.iter().map(pair).collect();
+    let ttls = vec![0; keys.len()];
     RawBatchPutRequest { pairs, ttls, ..Default::default() }
 }
 
 pub(super) fn scan(start: &'static str, end: &'static str, reverse: bool) -> RawScanRequest {
-    let (start_key, end_key) = (start.into(), end.into());
+    let start_key = start.into();
+    let end_key = end.into();
     RawScanRequest { start_key, end_key, reverse, limit: 3, ..Default::default() }
 }
 

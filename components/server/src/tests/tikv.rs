@@ -57,7 +57,8 @@ fn mutation(op: impl Into<i32>, key: &'static str) -> Mutation {
 }
 
 pub(super) fn put(key: &'static str, start_version: u64) -> PrewriteRequest {
-    let (mutations, primary_lock) = (vec![mutation(Op::Put, key)], key.into());
+    let mutations = vec![mutation(Op::Put, key)];
+    let primary_lock = key.into();
     PrewriteRequest { mutations, primary_lock, start_version, lock_ttl: 9, ..Default::default() }
 }
 

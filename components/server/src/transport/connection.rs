@@ -189,7 +189,9 @@ mod tests {
 
     fn shared(directory: &Path, resolver: Arc<dyn Resolver>) -> Arc<Shared> {
         let log = Logger::root(Discard, o!());
-        let (builds, sends, receives) = (1, 1, 1);
+        let builds = 1;
+        let sends = 1;
+        let receives = 1;
         let age = Duration::from_mins(1);
         let limits = Limits { space_bytes: 1, builds, sends, receives, age };
         let snapshots = SnapManager::open(directory.join("snap"), limits, log.clone()).unwrap();

@@ -145,7 +145,8 @@ impl GrpcTransport {
         let router = Mutex::default();
         let shared =
             Shared { cluster, security, resolver, snapshots, rate_limiter, meters, log, router };
-        let (shared, record) = (Arc::new(shared), Arc::default());
+        let shared = Arc::new(shared);
+        let record = Arc::default();
         GrpcTransport { shared, runtime, connections: Mutex::default(), record, cut_off, disk }
     }
 

@@ -69,12 +69,14 @@ impl Queue {
             self.flushed.notified().await;
         }
         let mut waiting = self.waiting();
-        let (mut count, mut total) = (0, 0);
+        let mut count = 0;
+        let mut total = 0;
         for (_, bytes) in &waiting.messages {
             if count > 0 && total + bytes > BATCH_BYTES {
                 break;
             }
-            (count, total) = (count + 1, total + bytes);
+            count = count + 1;
+            total = total + bytes;
         }
         waiting.bytes -= total;
         waiting.messages.drain(..count).map(|(message, _)| message).collect()

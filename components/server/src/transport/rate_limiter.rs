@@ -22,7 +22,8 @@ struct Reserved {
 impl RateLimiter {
     /// Returns a limiter for this rate.
     pub(crate) fn new(rate: ByteSize) -> Self {
-        let (bytes_per_second, free_at) = (as_number(rate), Instant::default());
+        let bytes_per_second = as_number(rate);
+        let free_at = Instant::default();
         RateLimiter(Mutex::new(Reserved { bytes_per_second, free_at }))
     }
 

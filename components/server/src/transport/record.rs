@@ -46,7 +46,8 @@ impl Record {
     }
 
     fn add_at(&self, clock: &dyn Clock, message: &RaftMessage) {
-        let (mut regions, now) = (self.regions(), clock.now());
+        let mut regions = self.regions();
+        let now = clock.now();
         regions.retain(|_, region| now.since(region.asked) <= ASKED_MAX);
         self.is_on.store(!regions.is_empty(), Relaxed);
         let Some(region) = regions.get_mut(&message.region_id) else { return };
@@ -74,7 +75,8 @@ impl Record {
     }
 
     fn after_at(&self, clock: &dyn Clock, region: u64, number: u64) -> Vec<SentMessage> {
-        let (mut regions, asked) = (self.regions(), clock.now());
+        let mut regions = self.regions();
+        let asked = clock.now();
         if regions.len() >= REGIONS_MAX && !regions.contains_key(&region) {
             return Vec::new();
         }
@@ -107,7 +109,8 @@ mod tests {
 
     #[test]
     fn only_watched_regions_are_recorded() {
-        let (record, clock) = (Record::default(), ManualClock::default());
+        let record = Record::default();
+        let clock = ManualClock::default();
         let send = |region| record.add_at(&clock, &heartbeat(region));
         let numbers = |region, after| {
             let messages = record.after_at(&clock, region, after);

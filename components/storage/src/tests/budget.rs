@@ -18,7 +18,8 @@ const ROWS: u8 = 60;
 
 /// Returns the numbers of rows that three reads found, or why they failed, and the conflicts of a prewrite.
 fn ask(builder: &Builder, context: RequestContext<'_>, limit: u8) -> [Result<usize>; 4] {
-    let (start, direction) = (Bytes::new(), Direction::Forward);
+    let start = Bytes::new();
+    let direction = Direction::Forward;
     let scan = Scan { start: start.clone(), limit: limit.into(), version: 10, direction };
     let locks =
         ScanLocks { start: start.clone(), end: Bytes::new(), max_ts: 100, limit: limit.into() };
@@ -41,7 +42,8 @@ fn a_response_that_finds_no_memory_fails_as_busy_and_is_never_short() {
     }
     let builder = Builder::with(&rows);
     let region = Context::default();
-    let (used, steps) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let used = AtomicUsize::new(0);
+    let steps = AtomicUsize::new(0);
     let budget = |bytes| {
         steps.fetch_add(1, Ordering::Relaxed);
         used.fetch_add(bytes, Ordering::Relaxed) + bytes <= 70_000
@@ -85,7 +87,8 @@ fn a_rejected_prewrite_reports_conflicts_up_to_a_limit() {
 #[test]
 fn a_prewrite_that_finds_no_memory_for_its_locks_writes_nothing() {
     let builder = Builder::new();
-    let (region, used) = (Context::default(), AtomicUsize::new(0));
+    let region = Context::default();
+    let used = AtomicUsize::new(0);
     let budget = |bytes| used.fetch_add(bytes, Ordering::Relaxed) + bytes <= 70_000;
     let prewrite = |keys: u8| Prewrite {
         mutations: (0..keys).map(|key| delete(&[key])).collect(),

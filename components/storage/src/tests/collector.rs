@@ -25,7 +25,8 @@ struct Bench {
 impl Bench {
     fn new(page: usize) -> Self {
         let (stepped, storage, kv) = store();
-        let (router, region) = (storage.router().clone(), context(&storage));
+        let router = storage.router().clone();
+        let region = context(&storage);
         let stepped = Mutex::new(stepped);
         let turn = Box::new(move || stepped.lock().unwrap().turn());
         let subject = Subject { storage: Box::new(storage), turn, region };
@@ -35,7 +36,8 @@ impl Bench {
 
     /// Writes a version of the keys `0..keys`. With its key, a value has 100 bytes.
     fn commit(&self, keys: u16, kind: WriteKind, ts: u64) {
-        let (mut batch, start_ts) = (WriteBatch::new(), ts - 1);
+        let mut batch = WriteBatch::new();
+        let start_ts = ts - 1;
         for key in (0..keys).map(u16::to_be_bytes) {
             batch.put(Cf::Write, encode_key(&key, ts), Write { kind, start_ts }.to_bytes());
             if kind == Put {

@@ -98,7 +98,8 @@ macro_rules! contract {
 fn on_rocks(open: fn(Arc<dyn Engine>) -> Subject, case: fn(&Subject)) {
     use engine::{Config, OpenMode, Recovery, Rocks};
     let dir = tempfile::tempdir().unwrap();
-    let (mode, recovery) = (OpenMode::CreateIfMissing, Recovery::PointInTime);
+    let mode = OpenMode::CreateIfMissing;
+    let recovery = Recovery::PointInTime;
     let rocks = Rocks::open(dir.path(), Layout::Kv, &Config::default(), mode, recovery);
     case(&open(Arc::new(rocks.unwrap())));
 }

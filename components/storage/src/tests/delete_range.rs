@@ -42,7 +42,8 @@ fn a_range_delete_keeps_what_decides_about_other_keys() {
 fn a_range_delete_of_several_writes_begins_with_the_oldest_version() {
     let key = vec![b'k'; 8000];
     let rows: Vec<Row> = (1..=100).flat_map(|ts| version(&key, 2 * ts, 2 * ts + 1)).collect();
-    let (builder, context) = (Builder::with(&rows), Context::default());
+    let builder = Builder::with(&rows);
+    let context = Context::default();
     let reader = wait(builder.kv.storage().snapshot(&context)).unwrap();
     let first = wait(range(200).execute(&*reader)).unwrap().writes;
     assert_eq!(first.ops()[0], Op::Delete { cf: Cf::Write, key: encode_key(&key, 3).into() });

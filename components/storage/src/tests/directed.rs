@@ -438,7 +438,8 @@ fn changes_are_returned_in_pages() {
         rows.push(write(&numbered(n), start + 1, Put, start));
     }
     let builder = Builder::with(&rows);
-    let (mut start, mut sizes) = (Bytes::new(), Vec::new());
+    let mut start = Bytes::new();
+    let mut sizes = Vec::new();
     loop {
         let scan = ScanChanges { start, since: 15, until: 30 };
         let found = wait(builder.kv.read(&Context::default(), scan)).unwrap();

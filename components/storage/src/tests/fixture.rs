@@ -194,7 +194,8 @@ impl Builder {
 
     pub(super) fn check_status(&mut self, primary: &[u8]) -> CheckStatus {
         let low = self.next_ts();
-        let (lock_ts, current_ts) = ((5 << 40) + low, (6 << 40) + low);
+        let lock_ts = (5 << 40) + low;
+        let current_ts = (6 << 40) + low;
         CheckStatus { primary: Bytes::copy_from_slice(primary), lock_ts, current_ts }
     }
 

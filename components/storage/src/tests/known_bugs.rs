@@ -113,7 +113,8 @@ fn read_during_commit<Q: Query>(query: Q) -> Q::Answer {
     fn is_pending(future: Pin<&mut impl Future>) -> bool {
         future.poll(&mut TaskContext::from_waker(Waker::noop())).is_pending()
     }
-    let (store, context) = (Store::new(), Context::default());
+    let store = Store::new();
+    let context = Context::default();
     let mut commit = pin!(store.kv.prewrite(&context, puts(10, "b"), one_phase()));
     while store.timestamps.0.load(Relaxed) == 0 {
         assert!(is_pending(commit.as_mut()));
@@ -135,7 +136,8 @@ fn a_reverse_scan_waits_for_a_commit_below_its_start() {
 
 #[test]
 fn batch_gets_and_scans_with_an_end_wait_for_a_commit() {
-    let (keys, version) = (vec!["a".into(), "b".into()], 101);
+    let keys = vec!["a".into(), "b".into()];
+    let version = 101;
     assert_eq!(
         read_during_commit(BatchGet { keys, version, known: KnownLocks::default() }).len(),
         1

@@ -38,7 +38,8 @@ fn latches() -> Arc<Latches> {
 
 #[test]
 fn a_waiting_command_is_woken_once_when_it_has_all_latches() {
-    let (latches, bell) = (latches(), Arc::<Bell>::default());
+    let latches = latches();
+    let bell = Arc::<Bell>::default();
     let a = latches.try_acquire(keys(&[b"a"])).unwrap();
     let b = latches.try_acquire(keys(&[b"b"])).unwrap();
     let mut both = latches.acquire(keys(&[b"b", b"a", b"b"])).unwrap();
@@ -55,7 +56,8 @@ fn a_waiting_command_is_woken_once_when_it_has_all_latches() {
 
 #[test]
 fn a_range_waits_for_earlier_commands_and_rejects_later_ones() {
-    let (latches, bell) = (latches(), Arc::<Bell>::default());
+    let latches = latches();
+    let bell = Arc::<Bell>::default();
     let earlier = latches.try_acquire(keys(&[b"a", b"c"])).unwrap();
     let mut range = latches.acquire_range(&"b".into(), &"d".into());
     assert!(granted(&mut range, &bell).is_none());
@@ -68,7 +70,8 @@ fn a_range_waits_for_earlier_commands_and_rejects_later_ones() {
 
 #[test]
 fn no_command_overtakes_an_earlier_one_with_a_common_key() {
-    let (latches, bell) = (latches(), Arc::<Bell>::default());
+    let latches = latches();
+    let bell = Arc::<Bell>::default();
     let first = latches.try_acquire(keys(&[b"b"])).unwrap();
     let mut wants_both = latches.acquire(keys(&[b"a", b"b"])).unwrap();
     // Key a is free, but an earlier command waits for it.
@@ -84,7 +87,8 @@ fn no_command_overtakes_an_earlier_one_with_a_common_key() {
 
 #[test]
 fn commands_with_keys_in_opposite_order_do_not_deadlock() {
-    let (latches, bell) = (latches(), Arc::<Bell>::default());
+    let latches = latches();
+    let bell = Arc::<Bell>::default();
     let mut first = latches.acquire(keys(&[b"a", b"b"])).unwrap();
     let mut second = latches.acquire(keys(&[b"b", b"a"])).unwrap();
     assert!(granted(&mut second, &bell).is_none());
@@ -94,7 +98,8 @@ fn commands_with_keys_in_opposite_order_do_not_deadlock() {
 
 #[test]
 fn a_dropped_command_leaves_its_queues() {
-    let (latches, bell) = (latches(), Arc::<Bell>::default());
+    let latches = latches();
+    let bell = Arc::<Bell>::default();
     let held = latches.try_acquire(keys(&[b"b"])).unwrap();
     let wants_both = latches.acquire(keys(&[b"a", b"b"])).unwrap();
     let mut late = latches.acquire(keys(&[b"a"])).unwrap();

@@ -79,7 +79,8 @@ impl Model {
         let mut model = Model::default();
         let mut ts = 1;
         for step in steps {
-            let (start_ts, commit_ts) = (ts, ts + 1);
+            let start_ts = ts;
+            let commit_ts = ts + 1;
             ts += 2;
             model.happen(KEYS[step.key], step.kind, start_ts, commit_ts);
         }
@@ -198,7 +199,8 @@ impl Model {
 
 /// Prewrites a transaction for each key, and returns what a reader knows about them, and the rows that it must find.
 fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (KnownLocks, Vec<Row>) {
-    let (mut known, mut rows) = (KnownLocks::default(), Vec::new());
+    let mut known = KnownLocks::default();
+    let mut rows = Vec::new();
     for ((start_ts, key), &(change, outcome)) in (model.end..).zip(KEYS).zip(cases) {
         let (key, old) = (Bytes::from_static(key), model.value(key, start_ts));
         // A delete, a short value or a long value.
@@ -208,7 +210,8 @@ fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (Know
             None => Mutation::Delete(key.clone()),
         };
         if outcome > 0 {
-            let (mutations, primary) = (vec![mutation], Bytes::from("p"));
+            let mutations = vec![mutation];
+            let primary = Bytes::from("p");
             assert_eq!(builder.run(Prewrite { mutations, primary, start_ts, ttl: 0 }).unwrap(), []);
         }
         known.resolved.extend((outcome == 1).then_some(start_ts));
@@ -226,7 +229,8 @@ fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (Know
 
 /// Compares the reads of TiKV's protocol with `all` rows, which are in the order of [`KEYS`].
 fn check_full_reads(builder: &Builder, known: &KnownLocks, mut all: Vec<Row>, limit: u32) {
-    let (context, version) = (Context::default(), 1000);
+    let context = Context::default();
+    let version = 1000;
     let batch =
         BatchGet { keys: KEYS.map(Bytes::from_static).into(), version, known: known.clone() };
     assert_eq!(wait(builder.kv.read(&context, batch)).unwrap(), all);

@@ -124,7 +124,8 @@ fn waiting<F: Future>(future: F) -> Pin<Box<F>> {
 #[test]
 fn a_short_value_is_one_record_after_one_phase_or_two() {
     for (len, values) in [(0, 0), (255, 0), (256, 1)] {
-        let ((builder, _), value) = (store(), vec![7; len]);
+        let (builder, _) = store();
+        let value = vec![7; len];
         wait(commit(&builder, 10, &[put(b"a", &value)]));
         assert_eq!((builder.storage.writes(), builder.lens()), (1, (values, 0, 1)));
         builder.run(prewrite(11, &[put(b"b", &value)])).unwrap();
@@ -139,8 +140,10 @@ fn a_short_value_is_one_record_after_one_phase_or_two() {
 
 #[test]
 fn every_reader_waits_for_a_commit_whose_client_has_left() {
-    let ((builder, world), region) = (store(), Context::default());
-    let (changes, kv) = (world.abandon_commit(&builder), &builder.kv);
+    let (builder, world) = store();
+    let region = Context::default();
+    let changes = world.abandon_commit(&builder);
+    let kv = &builder.kv;
     let scan = |start: &'static str, direction| {
         kv.read(&region, Scan { start: start.into(), limit: 9, version: 25, direction })
     };
@@ -181,7 +184,8 @@ fn a_former_leader_does_not_let_readers_wait() {
 
 #[test]
 fn the_delete_of_a_range_waits_for_a_commit() {
-    let ((builder, world), region) = (store(), Context::default());
+    let (builder, world) = store();
+    let region = Context::default();
     let changes = world.abandon_commit(&builder);
     let range = DeleteRange { start: "a".into(), end: "z".into(), version: 25 };
     let delete = waiting(builder.kv.delete_range(&region, range));
@@ -198,12 +202,14 @@ fn readers_wait_before_the_timestamp_is_known_and_wake_if_the_client_leaves() {
             self.0.store(true, Relaxed);
         }
     }
-    let ((builder, world), mutations) = (store(), [put(b"k", b"v")]);
+    let (builder, world) = store();
+    let mutations = [put(b"k", b"v")];
     world.now.store(SILENT, Relaxed);
     let writer = waiting(commit(&builder, 10, &mutations));
     let woken = Arc::new(Flag(false.into()));
     let [patient, impatient] = [25, 26].map(|version| {
-        let (mut read, waker) = (Box::pin(get(&builder, "k", version)), Arc::clone(&woken).into());
+        let mut read = Box::pin(get(&builder, "k", version));
+        let waker = Arc::clone(&woken).into();
         assert!(read.as_mut().poll(&mut task::Context::from_waker(&waker)).is_pending());
         read
     });
@@ -247,7 +253,8 @@ fn without_a_suitable_timestamp_the_store_declines_for_good_or_writes_nothing() 
     for (now, min_commit_ts, for_update_ts) in
         [(AWAY, 0, 0), (10, 0, 0), (20, 21, 0), (20, 0, 20), (51, 0, 0)]
     {
-        let ((builder, world), mutations) = (store(), [put(b"k", b"v")]);
+        let (builder, world) = store();
+        let mutations = [put(b"k", b"v")];
         let send = |max_commit_ts| {
             world.now.store(now, Relaxed);
             let options =

@@ -74,7 +74,8 @@ fn numbered(count: usize) -> Vec<Bytes> {
 
 #[test]
 fn a_lock_writes_nothing_and_stops_only_writers() {
-    let (store, context) = (locked(), Context::default());
+    let store = locked();
+    let context = Context::default();
     assert_eq!(store.storage.writes(), 2);
     assert_eq!(wait(store.kv.read(&context, Get { key: K, version: 30 })).unwrap().unwrap(), "v");
     assert!(matches!(store.rejected(acquire(30, 30)), KeyError::Held(_)));
@@ -115,7 +116,8 @@ fn a_lost_lock_fails_the_prewrite_only_if_another_transaction_has_used_the_key()
 fn a_lock_that_comes_back_does_not_hide_a_commit() {
     let relock = AcquireLocks { may_be_relock: true, ..acquire(10, 40) };
     for (again, known_ts) in [(forced(), 22), (relock, TS_MAX)] {
-        let (kept, lost) = (locked(), locked());
+        let kept = locked();
+        let lost = locked();
         release(&lost, 10, TS_MAX);
         commit(&lost, 30);
         lost.run(again.clone()).unwrap();
@@ -189,7 +191,8 @@ fn a_resolved_pessimistic_lock_leaves_no_record() {
 fn a_full_table_drops_its_older_locks() {
     let store = locked();
     for keys in numbered(4500).chunks(1500) {
-        let (keys, primary) = (keys.to_vec(), vec![1; 8000].into());
+        let keys = keys.to_vec();
+        let primary = vec![1; 8000].into();
         store.run(AcquireLocks { keys, primary, ..acquire(10, 10) }).unwrap();
     }
     assert!((2000..3000).contains(&held(&store)));

@@ -63,7 +63,8 @@ impl Wrapper for Register {
 
 impl Register {
     fn open() -> (Arc<Self>, Kv) {
-        let (inner, stamp) = (Standalone::in_memory(), Stamp { term: 1, ..Stamp::NONE }.into());
+        let inner = Standalone::in_memory();
+        let stamp = Stamp { term: 1, ..Stamp::NONE }.into();
         let register = Arc::new(Register { inner, stamp, in_flight: Mutex::default() });
         let kv = Kv::new(Arc::clone(&register) as Arc<dyn Storage>, Limits::default());
         (register, kv)
@@ -132,7 +133,8 @@ const PUT: u64 = 0;
 const SWAP: u64 = 4;
 
 async fn request(kv: &Kv, number: u64, swaps: &Cell<u64>) -> Result<()> {
-    let (region, key) = (Context::default(), Bytes::from_static(KEY));
+    let region = Context::default();
+    let key = Bytes::from_static(KEY);
     let value = Bytes::from(number.to_string());
     match number % 8 {
         PUT => kv.raw_put(&region, "", key, value).await,
@@ -153,7 +155,8 @@ async fn request(kv: &Kv, number: u64, swaps: &Cell<u64>) -> Result<()> {
 fn no_write_comes_between_the_comparison_and_the_swap() {
     let swaps = Cell::new(0);
     for seed in 0..200 {
-        let ((register, kv), mut rng) = (Register::open(), Rng::new(seed));
+        let (register, kv) = Register::open();
+        let mut rng = Rng::new(seed);
         let mut calls = Vec::new();
         for _ in 0..400 {
             match rng.below(40) {
@@ -177,7 +180,8 @@ fn no_write_comes_between_the_comparison_and_the_swap() {
 
 #[test]
 fn puts_of_one_key_are_under_way_together_before_and_after_a_swap() {
-    let ((register, kv), swaps) = (Register::open(), Cell::new(0));
+    let (register, kv) = Register::open();
+    let swaps = Cell::new(0);
     let mut calls = Vec::new();
     let settle = |calls: &mut Vec<Call<'_>>| (0..4).for_each(|_| calls.retain_mut(Call::continues));
     for number in [PUT, PUT, SWAP, PUT, PUT, PUT] {

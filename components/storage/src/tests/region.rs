@@ -33,7 +33,8 @@ struct RegionStorage {
 
 impl RegionStorage {
     fn reader(&self) -> RegionReader {
-        let (region, snapshot) = (Arc::clone(&self.region), self.engine.snapshot().unwrap());
+        let region = Arc::clone(&self.region);
+        let snapshot = self.engine.snapshot().unwrap();
         RegionReader::new(RegionSnapshot { region, term: 5, snapshot })
     }
 }
@@ -79,17 +80,20 @@ fn regions() -> (Kv, Kv) {
     let boundary = Bytes::from(encode_user_key(BOUNDARY));
     let kv = |id, start_key: &Bytes, end_key: &Bytes| {
         let region_epoch = Some(RegionEpoch { conf_ver: 1, version: 2 });
-        let (start_key, end_key) = (start_key.clone(), end_key.clone());
+        let start_key = start_key.clone();
+        let end_key = end_key.clone();
         let region = Region { id, start_key, end_key, region_epoch, ..Region::default() };
         let inner = Standalone::unsynced(Arc::clone(&engine)).unwrap();
-        let (engine, region) = (Arc::clone(&engine), Arc::new(region));
+        let engine = Arc::clone(&engine);
+        let region = Arc::new(region);
         Kv::new(Arc::new(RegionStorage { inner, engine, region }), Limits::default())
     };
     (kv(1, &Bytes::new(), &boundary), kv(2, &boundary, &Bytes::new()))
 }
 
 fn prewrite(kv: &Kv, mutations: &[Mutation], start_ts: u64) -> Result<()> {
-    let (mutations, primary) = (mutations.to_vec(), Bytes::from_static(b"a"));
+    let mutations = mutations.to_vec();
+    let primary = Bytes::from_static(b"a");
     let prewrite = Prewrite { mutations, primary, start_ts, ttl: 0 };
     let rejected = wait(kv.run(&Context::default(), prewrite))?;
     assert_eq!(rejected, []);
@@ -167,7 +171,8 @@ fn a_transaction_over_two_regions_is_resolved_in_each_by_itself() {
 #[test]
 fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
     let (left, right) = regions();
-    let (region, parts) = (Context::default(), [(left, "b"), (right, "y")]);
+    let region = Context::default();
+    let parts = [(left, "b"), (right, "y")];
     for (kv, key) in &parts {
         wait(kv.raw_put(&region, "", (*key).into(), Bytes::new())).unwrap();
     }
@@ -214,8 +219,10 @@ fn a_region_with_transactional_data_is_split_only_at_encoded_keys() {
 
 #[test]
 fn a_pessimistic_lock_belongs_to_its_region_and_its_term() {
-    let ((left, right), context) = (regions(), Context::default());
-    let (keys, primary) = (keys(&[b"a"]), Bytes::from_static(b"a"));
+    let (left, right) = regions();
+    let context = Context::default();
+    let keys = keys(&[b"a"]);
+    let primary = Bytes::from_static(b"a");
     let acquire =
         AcquireLocks { keys: keys.clone(), primary: primary.clone(), ..AcquireLocks::default() };
     assert!(matches!(wait(right.run(&context, acquire)), Err(Error::Region(_))));

@@ -289,7 +289,9 @@ impl Script {
         let mut output = String::new();
         for (key, record) in self.storage.rows(Cf::Lock) {
             let lock = Lock::parse(&record).unwrap();
-            let (kind, ts, primary) = (lock.kind, stamp(lock.ts), show(&lock.primary));
+            let kind = lock.kind;
+            let ts = stamp(lock.ts);
+            let primary = show(&lock.primary);
             let key = show(&key);
             writeln!(
                 output,
@@ -375,7 +377,8 @@ fn rejection(error: &StorageError) -> String {
 fn key_error(error: &KeyError) -> String {
     match error {
         KeyError::Locked(locked) => {
-            let (key, primary) = (show(&locked.key), show(&locked.lock.primary));
+            let key = show(&locked.key);
+            let primary = show(&locked.lock.primary);
             format!("{key} is locked by {}, primary {primary}", stamp(locked.lock.ts))
         }
         KeyError::Conflict(conflict) => {

@@ -108,7 +108,8 @@ fn stalled(kv: &Kv) -> Vec<WaitFor> {
 fn a_released_lock_goes_to_the_oldest_waiter_and_no_newcomer_passes() {
     let kv = Builder::new().kv;
     hold(&kv, "k", 50);
-    let (mut young, mut old) = (waiter(&kv, "k", 30), waiter(&kv, "k", 20));
+    let mut young = waiter(&kv, "k", 30);
+    let mut old = waiter(&kv, "k", 20);
     assert_eq!(hits("a request waits for a lock"), 2);
     // The holder repeats its request, and does not wait for its own lock.
     hold(&kv, "k", 50);
@@ -129,9 +130,11 @@ fn a_commit_hands_the_lock_over_with_the_new_value() {
     let mut store = Builder::new();
     let prewrite = store.prewrite(&[put(b"k", b"new")]);
     let mut commit = store.commit(&[b"k"]);
-    (commit.start_ts, commit.commit_ts) = (prewrite.start_ts, 200);
+    commit.start_ts = prewrite.start_ts;
+    commit.commit_ts = 200;
     assert!(store.run(prewrite).unwrap().is_empty());
-    let (mut plain, mut forced) = (waiter(&store.kv, "kl", 110), waiter(&store.kv, "k", 120));
+    let mut plain = waiter(&store.kv, "kl", 110);
+    let mut forced = waiter(&store.kv, "k", 120);
     store.run(commit).unwrap();
     assert!(matches!(plain.key_error(), KeyError::Conflict(_)));
     let acquired = forced.answer().unwrap().unwrap().remove(0);
@@ -142,8 +145,10 @@ fn a_commit_hands_the_lock_over_with_the_new_value() {
 fn a_waiter_that_disconnects_gives_up_or_needs_another_key_passes_its_turn_on() {
     let kv = Builder::new().kv;
     hold(&kv, "kl", 10);
-    let (gone, mut cancelled) = (waiter(&kv, "k", 20), waiter(&kv, "k", 30));
-    let (mut both, mut last) = (waiter(&kv, "kl", 40), waiter(&kv, "k", 50));
+    let gone = waiter(&kv, "k", 20);
+    let mut cancelled = waiter(&kv, "k", 30);
+    let mut both = waiter(&kv, "kl", 40);
+    let mut last = waiter(&kv, "k", 50);
     release(&kv, "k", 30);
     release(&kv, "k", 10);
     drop(gone);

@@ -101,7 +101,8 @@ impl Commit {
 /// Returns the record of the transaction on a key, and its timestamp. Fails if GC may have deleted
 /// the record of its commit; a status check may have written a rollback since.
 fn own_record(view: &View<'_>, txn: &mut MvccTxn<'_>, key: &Bytes) -> Result<Option<(Write, u64)>> {
-    let (record, ts) = (txn.current_write(key)?, txn.start_ts());
+    let record = txn.current_write(key)?;
+    let ts = txn.start_ts();
     if view.may_be_collected(ts) && record.is_none_or(|(it, _)| it.kind == WriteKind::Rollback) {
         let safe_point = view.safe_point;
         return Err(KeyError::Abort(Abort::BelowSafePoint { ts, safe_point }).into());

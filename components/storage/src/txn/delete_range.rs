@@ -57,7 +57,9 @@ impl DeleteRange {
         let mut versions = reader.cursor(Cf::Write, KeyRange::new(&start, &end))?;
         locks.seek_to_first()?;
         records.seek_to_first()?;
-        let (mut deletes, mut next, mut count) = (Deletes::default(), None, 0_usize);
+        let mut deletes = Deletes::default();
+        let mut next = None;
+        let mut count = 0_usize;
         while records.is_valid() && next.is_none() {
             let encoded = split_key(records.key())?.0.to_vec();
             let key = decode_user_key(&encoded)?;
@@ -93,7 +95,8 @@ impl DeleteRange {
 
     /// Returns the record at the cursor if it is to be deleted.
     fn old_commit(&self, cursor: &dyn Cursor) -> Result<Option<Write>> {
-        let (write, ts) = (Write::parse(cursor.value())?, split_key(cursor.key())?.1);
+        let write = Write::parse(cursor.value())?;
+        let ts = split_key(cursor.key())?.1;
         Ok((ts <= self.version && write.kind != WriteKind::Rollback).then_some(write))
     }
 

@@ -127,7 +127,8 @@ impl Query for BatchGet {
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Vec<Row>> {
-        let (mut rows, mut size) = (Vec::new(), ResponseSize::new(&view.limits, view.budget));
+        let mut rows = Vec::new();
+        let mut size = ResponseSize::new(&view.limits, view.budget);
         for (count, key) in (1..).zip(&self.keys) {
             if count % KEYS_PER_TURN == 0 || size.is_turn_over() {
                 YieldNow::default().await;

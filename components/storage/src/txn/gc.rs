@@ -116,7 +116,8 @@ impl Pass {
     fn read_page(&mut self, reader: &dyn Reader, records: usize) -> Result<WriteBatch> {
         let mut batch = WriteBatch::new();
         let mut cursor = reader.cursor(Cf::Write, KeyRange::from(&self.next))?;
-        let (mut is_valid, mut read) = (cursor.seek_to_first()?, 0);
+        let mut is_valid = cursor.seek_to_first()?;
+        let mut read = 0;
         while is_valid {
             let (key, record) = cursor.entry();
             let is_full = batch.len() >= GC_PAGE_DELETES || batch.size_bytes() >= GC_PAGE_BYTES;
@@ -126,7 +127,8 @@ impl Pass {
                 return Ok(batch);
             }
             self.visit(reader, key, record, &mut batch)?;
-            (is_valid, read) = (cursor.next()?, read + 1);
+            is_valid = cursor.next()?;
+            read = read + 1;
         }
         self.leave_key(&mut batch);
         self.is_finished = true;

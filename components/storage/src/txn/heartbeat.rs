@@ -31,7 +31,8 @@ impl Command for Heartbeat {
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<u64>> {
-        let (key, start_ts) = (&self.primary, self.start_ts);
+        let key = &self.primary;
+        let start_ts = self.start_ts;
         view.reader.check(&encode_user_key(key))?;
         let mut txn = MvccTxn::new(view.reader, start_ts);
         if let Some(lock) = txn.get_lock(key)?.filter(|lock| lock.ts == start_ts) {

@@ -100,7 +100,8 @@ impl Latches {
 
     /// Waits for the commands with keys in a range. Later ones are rejected as busy. Ranges may overlap each other.
     pub fn acquire_range(self: &Arc<Self>, start: &Bytes, end: &Bytes) -> Acquire {
-        let (mut queues, range) = (self.lock(), KeyRange::new(start, end));
+        let mut queues = self.lock();
+        let range = KeyRange::new(start, end);
         let keys = queues.by_key.keys().filter(|key| range.contains(key)).cloned().collect();
         let command = queues.enter(keys);
         queues.ranges.insert(command, (start.clone(), end.clone()));

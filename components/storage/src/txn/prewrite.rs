@@ -160,7 +160,8 @@ impl Prewrite {
             return Ok(Checked::Rejected(vec![rejected]));
         }
         let mut txn = MvccTxn::new(view.reader, ts);
-        let (mut free, mut rejected) = (Vec::new(), Vec::new());
+        let mut free = Vec::new();
+        let mut rejected = Vec::new();
         let mut size = ResponseSize::new(&view.limits, view.budget);
         for (count, mutation) in (1..).zip(&self.mutations) {
             if count % KEYS_PER_TURN == 0 {
@@ -214,7 +215,8 @@ impl Prewrite {
             self.check_write(write, ts)
         };
         if let Some(conflict_ts) = txn.reader().walk(key, TS_MAX, check)?.flatten() {
-            let (key, primary) = (key.clone(), self.primary.clone());
+            let key = key.clone();
+            let primary = self.primary.clone();
             let conflict = Conflict { start_ts: self.start_ts, conflict_ts, key, primary };
             return Ok(KeyState::Rejected(KeyError::Conflict(conflict)));
         }
@@ -260,7 +262,8 @@ impl Prewrite {
     ) -> Result<WriteBatch> {
         let mut txn = MvccTxn::new(view.reader, self.start_ts);
         // Each lock repeats the primary key, so a small request can become a large write.
-        let (mut bytes, mut memory) = (0, Reservation::new(view.budget));
+        let mut bytes = 0;
+        let mut memory = Reservation::new(view.budget);
         for (count, &(mutation, ttl)) in (1..).zip(free) {
             if count % KEYS_PER_TURN == 0 {
                 YieldNow::default().await;
@@ -291,7 +294,8 @@ impl Prewrite {
                 txn.put_value(mutation.key(), value.clone());
             }
         }
-        let (primary, kind) = (self.primary.clone(), mutation.kind());
+        let primary = self.primary.clone();
+        let kind = mutation.kind();
         Lock { primary, ts: self.start_ts, ttl, kind, short_value }
     }
 }

@@ -159,7 +159,8 @@ pub(super) fn find_locks(
     wanted: impl Fn(&Lock) -> bool,
 ) -> Result<FoundLocks> {
     let mut cursor = view.reader.cursor(Cf::Lock, range)?;
-    let (mut locks, mut bytes) = (Vec::new(), 0);
+    let mut locks = Vec::new();
+    let mut bytes = 0;
     let mut is_valid = cursor.seek_to_first()?;
     for _ in 0..SEARCH_PAGE_LOCKS {
         if !is_valid || locks.len() == limit || bytes >= FOUND_BYTES_MAX {

@@ -95,7 +95,9 @@ impl Query for ScanChanges {
         let end = locked.next.as_deref().map(encode_user_key).unwrap_or_default();
         let mut cursor = view.reader.cursor(Cf::Write, KeyRange::new(&first, &end))?;
         let mut size = ResponseSize::new(&view.limits, view.budget);
-        let (mut changes, mut user, mut keys) = (Vec::new(), Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut user = Vec::new();
+        let mut keys = 0;
         let mut is_valid = cursor.seek_to_first()?;
         while is_valid {
             user.clear();

@@ -42,7 +42,8 @@ impl ScanLocks {
     pub(crate) async fn execute(&self, view: &View<'_>) -> Result<LocksFound> {
         let limit = if self.limit == 0 { usize::MAX } else { self.limit };
         let mut size = ResponseSize::new(&view.limits, view.budget);
-        let (mut locks, mut start) = (Vec::new(), self.start.clone());
+        let mut locks = Vec::new();
+        let mut start = self.start.clone();
         loop {
             let range = KeyRange::new(&start, &self.end);
             let found =

@@ -31,7 +31,8 @@ impl Command for StrictCommit {
     }
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
-        let (keys, start_ts) = (&self.0.keys, self.0.start_ts);
+        let keys = &self.0.keys;
+        let start_ts = self.0.start_ts;
         let outcome = match self.0.execute(view).await {
             Err(Error::Key(error))
                 if matches!(*error, KeyError::Abort(Abort::Committed { .. })) =>

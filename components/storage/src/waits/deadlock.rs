@@ -17,7 +17,8 @@ impl Graph {
 
     /// Returns whether a path of older transactions leads from the holder back to the waiter.
     pub(super) fn is_victim(&self, wait: WaitFor) -> bool {
-        let (mut open, mut seen) = (vec![wait.holder], BTreeSet::new());
+        let mut open = vec![wait.holder];
+        let mut seen = BTreeSet::new();
         while let Some(txn) = open.pop() {
             if txn == wait.waiter {
                 return true;

@@ -114,7 +114,9 @@ impl LockWaits {
             self.change(|state| {
                 let Some(waiter) = state.waiters.get_mut(&place) else { return };
                 util::mark!("a deadlock is broken");
-                let (start_ts, holder_ts, key) = (wait.waiter, wait.holder, waiter.key.clone());
+                let start_ts = wait.waiter;
+                let holder_ts = wait.holder;
+                let key = waiter.key.clone();
                 waiter.error = Some(KeyError::Deadlock { start_ts, holder_ts, key }.into());
                 state.woken.extend(waiter.wake());
             });

@@ -30,7 +30,8 @@ impl Admin {
     /// Returns the replicas of a store that have applied their whole log and have no lock, ordered by region id. The
     /// list ends early if the store does not answer.
     pub async fn list_lock_free(&self, store: u64) -> Vec<LockFreeReplica> {
-        let (mut replicas, mut start_id) = (Vec::new(), 0);
+        let mut replicas = Vec::new();
+        let mut start_id = 0;
         loop {
             let ask = self.requests.environment.call_store(store, move |mut stub| async move {
                 stub.ext.list_lock_free(ListLockFreeRequest { start_id }).await
@@ -99,7 +100,8 @@ impl Admin {
     }
 
     async fn send_to<R: Rpc>(&self, key: Bytes, request: R) -> Result<(R::Response, Arc<Region>)> {
-        let (key, total) = (encode(&key), self.requests.config.operation_total);
+        let key = encode(&key);
+        let total = self.requests.config.operation_total;
         let mut operation = self.requests.operation(OPERATION, total);
         let result = timeout(total, self.requests.send(&mut operation, &key, &request)).await;
         operation.finish(result.ok())

@@ -141,7 +141,8 @@ impl Admin {
 
     /// Asks the leader of every region for the losses so far. The scheduler learns of a recovery only later.
     pub async fn losses(&self) -> Result<Losses> {
-        let (mut losses, mut start) = (Losses::default(), Bytes::new());
+        let mut losses = Losses::default();
+        let mut start = Bytes::new();
         // The sum before each region that is counted.
         let mut sums = BTreeMap::new();
         loop {
@@ -171,7 +172,8 @@ impl Admin {
             let request = ComputeHashRequest { context: None };
             let (response, region) = self.requests.send(operation, start, &request).await?;
             check_error(response.error)?;
-            let (region, index) = (Region::clone(&region), response.index);
+            let region = Region::clone(&region);
+            let index = response.index;
             let mut replicas: Vec<_> = region.peers.iter().map(|peer| (*peer, None)).collect();
             // These stores respond, but have no replica of this region yet.
             let mut lacking = BTreeSet::new();

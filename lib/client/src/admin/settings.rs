@@ -35,7 +35,8 @@ impl Admin {
         address: &str,
         ask: impl AsyncFnOnce(SettingsClient) -> Result<Response<T>, Status>,
     ) -> Result<T, Failure> {
-        let (config, url) = (&self.requests.config, url(address)?);
+        let config = &self.requests.config;
+        let url = url(address)?;
         let channel = dial(&url, config).await?;
         let response = timeout(config.store_attempt, ask(SettingsClient::new(channel))).await;
         let response = response.map_err(|_| Failure::from_timeout(config.store_attempt))?;

@@ -71,7 +71,8 @@ pub(crate) enum AttemptError {
 
 impl Members {
     pub(crate) fn new(initial: Vec<String>, config: Config) -> Self {
-        let (advertised, known) = (Arc::default(), Mutex::default());
+        let advertised = Arc::default();
+        let known = Mutex::default();
         Members { config, cluster: OnceLock::new(), initial, advertised, known }
     }
 
@@ -151,7 +152,8 @@ impl Members {
                 Ok((channel, url)) => {
                     known.found += 1;
                     let extension = SchedulerExtClient::new(channel.clone());
-                    let (stub, number) = (Stub::new(channel.clone()), known.found);
+                    let stub = Stub::new(channel.clone());
+                    let number = known.found;
                     return Ok(Leader { stub, extension, channel, header, url, number });
                 }
                 Err(error) => rejected = format!("the leader at {address}: {error}"),

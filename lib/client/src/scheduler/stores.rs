@@ -56,7 +56,8 @@ impl SchedulerClient {
     /// Changes what a store is used for. The scheduler rejects a change that could cost a region its majority.
     pub async fn change_store(&self, id: u64, change: StoreChange) -> Result<()> {
         let changed = self.call_leader("change a store", |mut leader| async move {
-            let (header, change) = (leader.header, change.into());
+            let header = leader.header;
+            let change = change.into();
             let request = ChangeStoreRequest { header, store_id: id, change };
             leader.extension.change_store(request).await
         });

@@ -29,7 +29,8 @@ impl Snapshot {
         start: impl IntoBytes,
         end: impl IntoBytes,
     ) -> Result<ChangesPage> {
-        let (start, end) = (start.into_bytes(), end.into_bytes());
+        let start = start.into_bytes();
+        let end = end.into_bytes();
         let read = async |operation: &mut Operation| {
             self.read_changes(operation, since, &start, &end).await
         };

@@ -54,7 +54,8 @@ pub(super) struct Lease<E> {
 
 impl<E: Environment> Lease<E> {
     pub(super) fn new(requests: &Arc<Requests<E>>, start: Timestamp) -> Self {
-        let (start, mut leases) = (start.get(), requests.leases.lock());
+        let start = start.get();
+        let mut leases = requests.leases.lock();
         *leases.open.entry(start).or_default() += 1;
         if requests.config.holds_safe_point && !std::mem::replace(&mut leases.has_task, true) {
             let environment = &requests.environment;
@@ -76,7 +77,9 @@ impl<E> Drop for Lease<E> {
 /// Moves, renews and ends the hold, until the client is dropped. No other client has the timestamp `id`.
 async fn hold<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, id: u64) {
     let name = format!("{LEASE_PREFIX}{id}");
-    let (mut held, mut safe_point, mut age) = (None, 0, 0);
+    let mut held = None;
+    let mut safe_point = 0;
+    let mut age = 0;
     let mut is_used = true;
     while is_used {
         environment.sleep(TICK).await;
@@ -90,7 +93,9 @@ async fn hold<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, 
         let (at, period) = wanted.map_or((0, Duration::ZERO), |at| (at, LEASE));
         // After an error, the next tick tries again.
         if let Ok(reached) = environment.hold_safe_point(&name, Timestamp::new(at), period).await {
-            (held, safe_point, age) = (wanted, reached.get(), 0);
+            held = wanted;
+            safe_point = reached.get();
+            age = 0;
         }
     }
 }

@@ -183,7 +183,8 @@ impl<E: Environment> Transaction<E> {
         end: impl IntoBytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let (start, end) = (start.into_bytes(), end.into_bytes());
+        let start = start.into_bytes();
+        let end = end.into_bytes();
         // Each buffered write may hide one pair of the snapshot, so the client reads as many more. Buffered
         // writes after the last pair of the snapshot then never appear too early.
         let enough = limit.saturating_add(self.buffer.count(&start, &end));
@@ -215,7 +216,8 @@ impl<E: Environment> Transaction<E> {
         end: impl IntoBytes,
         limit: u32,
     ) -> Result<Page> {
-        let (mut start, mut end) = (start.into_bytes(), end.into_bytes());
+        let mut start = start.into_bytes();
+        let mut end = end.into_bytes();
         let is_reverse = direction == Direction::Reverse;
         loop {
             let read =
@@ -257,7 +259,8 @@ impl<E: Environment> Transaction<E> {
 
     /// Writes a key. The value may be empty.
     pub fn put(&mut self, key: impl IntoBytes, value: impl IntoBytes) -> Result<()> {
-        let (key, value) = (key.into_bytes(), value.into_bytes());
+        let key = key.into_bytes();
+        let value = value.into_bytes();
         check_value(&value).map_err(|cause| Error::unsent("put", cause))?;
         self.write("put", key, Write::Put(value))
     }

@@ -41,7 +41,8 @@ impl<E: Environment> Committer<E> {
         {
             return Ok(Progress::Nothing);
         }
-        let (requests, total) = (&self.requests, self.requests.config.operation_total);
+        let requests = &self.requests;
+        let total = self.requests.config.operation_total;
         let mut operation = requests.operation("commit", total);
         let result =
             requests.within(total, pin!(self.try_one_phase(&mut operation, mutations))).await;
@@ -107,8 +108,10 @@ impl<E: Environment> Committer<E> {
 
     /// Rolls the transaction back unless it is committed. Returns the commit timestamp or zero, if the store knows it.
     async fn decide(&self) -> Option<u64> {
-        let (requests, primary) = (&self.requests, &self.prewrite.primary);
-        let (key, start_ts) = (encode(primary), self.prewrite.start.ts.get());
+        let requests = &self.requests;
+        let primary = &self.prewrite.primary;
+        let key = encode(primary);
+        let start_ts = self.prewrite.start.ts.get();
         let mut operation = requests.operation("commit", requests.config.commit_total);
         let check = CheckTxnStatusRequest {
             primary_key: primary.clone(),

@@ -94,7 +94,8 @@ impl<E: Environment> Transaction<E> {
             return Ok(());
         }
         self.locks.is_incomplete = true;
-        let (version, has_read) = (self.version(), *self.has_read.get_mut());
+        let version = self.version();
+        let has_read = *self.has_read.get_mut();
         let held = Box::pin(self.locks.request(key, version)).await.and_then(|held| {
             if held.at > version && has_read && !may_be_newer {
                 let conflict =

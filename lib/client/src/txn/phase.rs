@@ -314,7 +314,8 @@ pub(super) fn spawn<E: Environment, P: Phase>(
     if items.is_empty() {
         return None;
     }
-    let (environment, requests) = (&requests.environment, Arc::clone(requests));
+    let environment = &requests.environment;
+    let requests = Arc::clone(requests);
     let (sender, receiver) = oneshot::channel();
     environment.spawn(async move {
         let total = requests.config.operation_total;

@@ -94,8 +94,8 @@ impl<E: Environment> Snapshot<E> {
     ) -> Result<Vec<(Bytes, Bytes)>> {
         let range = (start.into_bytes(), end.into_bytes());
         let scan = async |operation: &mut Operation| {
-            let (mut scan, mut pairs) =
-                (PagedScan::new(direction, range.clone(), PAGE), Vec::new());
+            let mut scan = PagedScan::new(direction, range.clone(), PAGE);
+            let mut pairs = Vec::new();
             while let Some(page) = scan.page_size(limit.saturating_sub(pairs.len())) {
                 pairs.extend(self.read_page(operation, &mut scan, page).await?);
             }
@@ -126,8 +126,8 @@ impl<E: Environment> Snapshot<E> {
     ) -> Result<Page> {
         let range = (start.into_bytes(), end.into_bytes());
         let read = async |operation: &mut Operation| {
-            let (mut scan, mut pairs) =
-                (PagedScan::new(direction, range.clone(), limit), Vec::new());
+            let mut scan = PagedScan::new(direction, range.clone(), limit);
+            let mut pairs = Vec::new();
             while pairs.is_empty()
                 && let Some(page) = scan.page_size(usize::MAX)
             {
@@ -146,7 +146,8 @@ impl<E: Environment> Snapshot<E> {
         page: u32,
     ) -> Result<Vec<(Bytes, Bytes)>, Cause> {
         let route = self.locate_page(operation, scan).await?;
-        let ((mut start_key, end_key), reverse) = (scan.request_keys(), scan.is_reverse);
+        let (mut start_key, end_key) = scan.request_keys();
+        let reverse = scan.is_reverse;
         if reverse && !ends_within(&encode(&start_key), &route.region.end_key) {
             // No key names a raw boundary. The empty one stands for the end of the region.
             start_key.clear();

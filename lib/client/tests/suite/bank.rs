@@ -36,7 +36,8 @@ async fn found(client: &Client) {
 /// Transfers a small amount between two accounts, and writes a record. At the end, the records show which
 /// transfers succeeded.
 async fn transfer(client: &Client, rng: &mut Rng, record: &str) -> Result<bool, Error> {
-    let (from, to) = (rng.below(ACCOUNTS), rng.below(ACCOUNTS));
+    let from = rng.below(ACCOUNTS);
+    let to = rng.below(ACCOUNTS);
     let mut txn = client.begin().await?;
     let read = (txn.get(account(from)).await?, txn.get(account(to)).await?);
     let (Some(has), Some(gets)) = read else { panic!("accounts do not vanish") };
@@ -61,7 +62,8 @@ async fn the_total_never_changes() {
     let again = Arc::new(AtomicU64::new(0));
     let mut tellers = Vec::new();
     for teller in 0..TELLERS {
-        let (client, again) = (client.clone(), Arc::clone(&again));
+        let client = client.clone();
+        let again = Arc::clone(&again);
         tellers.push(tokio::spawn(async move {
             let mut rng = Rng::new(teller);
             let mut done = Vec::new();

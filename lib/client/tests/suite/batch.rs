@@ -10,7 +10,8 @@ use crate::world::{Fault, World};
 
 /// Starts a put, and returns when the store has received it.
 async fn put_that_waits(world: &World, client: &Client) -> JoinHandle<tinykv_client::Result<()>> {
-    let (before, raw) = (world.count("raw_put"), client.raw());
+    let before = world.count("raw_put");
+    let raw = client.raw();
     let put = tokio::spawn(async move { raw.put("k", "new").await });
     eventually(async || world.count("raw_put"), |count| *count > before).await;
     put

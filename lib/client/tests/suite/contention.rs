@@ -76,7 +76,8 @@ async fn who_waits_for_ever_in_its_function_stops_nobody_else() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everybody_sees_changes_in_the_same_order() {
     let world = World::start(1).await;
-    let (client, other) = (world.client().await, world.client().await);
+    let client = world.client().await;
+    let other = world.client().await;
     let mut callers = JoinSet::new();
     for caller in 0..24 {
         let client = client.clone();
@@ -126,7 +127,8 @@ enum Outcome {
 /// callers stop waiting.
 async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
     let before = count(client).await;
-    let (is_picky, pause) = (rng.chance(1, 4), rng.below(20));
+    let is_picky = rng.chance(1, 4);
+    let pause = rng.below(20);
     let call = client.transact(async |txn| {
         let next = next(txn).await?;
         if is_picky && next.is_multiple_of(3) {
@@ -168,7 +170,8 @@ async fn each_number_is_taken_once_whatever_happens() {
     for caller in 0..24 {
         let client = clients[caller % 2].clone();
         callers.spawn(async move {
-            let (mut rng, mut outcomes) = (Rng::new(caller as u64), Vec::new());
+            let mut rng = Rng::new(caller as u64);
+            let mut outcomes = Vec::new();
             for visit_number in 0..8 {
                 let name = format!("n{caller:02}-{visit_number}");
                 let outcome = visit(&client, &name, &mut rng).await;
@@ -185,7 +188,8 @@ async fn each_number_is_taken_once_whatever_happens() {
     let mut numbers: Vec<u64> = written.iter().map(|(_, value)| number(Some(value))).collect();
     numbers.sort_unstable();
     assert!(numbers.iter().copied().eq(1..=count(client).await), "each once: {numbers:?}");
-    let (mut taken, mut rejected) = (0, 0);
+    let mut taken = 0;
+    let mut rejected = 0;
     for (name, outcome) in &outcomes {
         let found = snapshot.get(name.clone()).await.unwrap();
         match outcome {

@@ -17,7 +17,8 @@ async fn start() -> (World, Client) {
 #[tokio::test]
 async fn a_waiter_gets_the_new_value_and_a_snapshot_that_fits_it() {
     let (world, client) = start().await;
-    let (mut holder, mut waiter) = (client.begin().await.unwrap(), client.begin().await.unwrap());
+    let mut holder = client.begin().await.unwrap();
+    let mut waiter = client.begin().await.unwrap();
     assert_eq!(holder.get_for_update("k").await.unwrap(), None);
     holder.put("k", "1").unwrap();
     holder.put("other", "1").unwrap();

@@ -271,7 +271,8 @@ impl Model {
         &mut self,
         request: &PessimisticLockRequest,
     ) -> PessimisticLockResponse {
-        let (key, start) = (&request.mutations[0].key, request.start_version);
+        let key = &request.mutations[0].key;
+        let start = request.start_version;
         let mut response = PessimisticLockResponse::default();
         if self.released.contains(&start) {
             response.errors.push(KeyError { retryable: "ended".to_owned(), ..KeyError::default() });
@@ -288,7 +289,8 @@ impl Model {
             };
             self.pessimistic.insert(key.clone(), lock);
             let row = self.rows.entry(key.clone()).or_default();
-            let (value, newest) = (row.read(u64::MAX), row.newest());
+            let value = row.read(u64::MAX);
+            let newest = row.newest();
             response.results.push(PessimisticLockKeyResult {
                 existence: value.is_some(),
                 value: value.unwrap_or_default(),

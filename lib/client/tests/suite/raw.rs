@@ -49,7 +49,8 @@ async fn a_scan_crosses_regions_and_ends_where_it_should() {
     }
 
     // A page ends at the end of its region.
-    let (mut next, mut sizes) = (Some(Bytes::new()), Vec::new());
+    let mut next = Some(Bytes::new());
+    let mut sizes = Vec::new();
     while let Some(start) = next {
         let page = raw.scan_page(start, "", 8).await.unwrap();
         sizes.push(page.pairs.len());

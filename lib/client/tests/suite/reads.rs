@@ -44,7 +44,8 @@ fn keys(pairs: Vec<(Bytes, Bytes)>) -> Vec<Bytes> {
 #[tokio::test]
 async fn a_reverse_scan_returns_the_last_keys_of_any_range() {
     let (world, client) = start().await;
-    let (raw, txn) = (client.raw(), client.begin().await.unwrap());
+    let raw = client.raw();
+    let txn = client.begin().await.unwrap();
     // Two pairs fit into a response.
     world.state().model.answer_bytes = Some(170);
     for (start, limit) in [("", 100), ("", 2), ("b", 100), ("m", 100)] {
@@ -69,7 +70,8 @@ async fn a_reverse_scan_shows_the_writes_of_its_transaction() {
     let expected = ["user0000", "n", "m\0", "c", "bb", "b", "a", "0"];
     assert_eq!(keys(txn.scan_in(Reverse, "", "", 3).await.unwrap()), expected[..3]);
     for limit in [1, 2, 10] {
-        let (mut next, mut paged) = (Some(Bytes::new()), Vec::new());
+        let mut next = Some(Bytes::new());
+        let mut paged = Vec::new();
         while let Some(end) = next {
             let page = txn.scan_page_in(Reverse, "", end, limit).await.unwrap();
             assert!(page.pairs.len() <= limit as usize);
@@ -84,7 +86,8 @@ async fn a_reverse_scan_shows_the_writes_of_its_transaction() {
 async fn a_batch_get_returns_what_single_gets_would() {
     let (world, client) = start().await;
     let options = Options { serializable: true, ..Options::default() };
-    let (raw, mut txn) = (client.raw(), client.begin_with(options).await.unwrap());
+    let raw = client.raw();
+    let mut txn = client.begin_with(options).await.unwrap();
     let asked: Vec<_> = ["z", "missing"].into_iter().chain(KEYS).collect();
     let mut expected = BTreeMap::from(KEYS.map(|key| (Bytes::from(key), Bytes::from(key))));
     for answer_bytes in [Some(100), None] {

@@ -51,7 +51,8 @@ async fn one_store_bootstraps_the_cluster_and_may_repeat_the_call() {
 
     let (members, leader) = client.members().await.unwrap();
     assert_eq!((members.len(), leader.as_ref()), (1, members.first()));
-    let (first, second) = (client.alloc_id().await.unwrap(), client.alloc_id().await.unwrap());
+    let first = client.alloc_id().await.unwrap();
+    let second = client.alloc_id().await.unwrap();
     assert!(0 < first && first < second);
     let settings = client.cluster_config().await.unwrap();
     assert_eq!(settings.id, client.cluster_id());
@@ -73,7 +74,8 @@ async fn stores_regions_and_the_safe_point_are_stored() {
     assert_eq!(found.stats.unwrap().available, 50);
 
     let heartbeats = client.region_heartbeats(|_| {});
-    let (left, right) = (region(2, "", "m"), region(3, "m", ""));
+    let left = region(2, "", "m");
+    let right = region(3, "m", "");
     for region in [&left, &right] {
         heartbeats.report(report(region.clone())).unwrap();
     }

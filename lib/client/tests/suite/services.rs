@@ -219,7 +219,8 @@ macro_rules! absent {
                 &self,
                 request: Request<Streaming<pd::TsoRequest>>,
             ) -> Answer<Self::TsoStream> {
-                let (mut requests, world) = (request.into_inner(), self.world.clone());
+                let mut requests = request.into_inner();
+                let world = self.world.clone();
                 let (sender, receiver) = mpsc::channel(1);
                 tokio::spawn(async move {
                     while let Ok(Some(request)) = requests.message().await {

@@ -33,7 +33,8 @@ async fn many_transactions_that_change_one_key_all_succeed() {
     let runs = std::sync::Arc::new(AtomicUsize::new(0));
     let mut visitors = JoinSet::new();
     for _ in 0..VISITORS {
-        let (client, runs) = (client.clone(), runs.clone());
+        let client = client.clone();
+        let runs = runs.clone();
         visitors.spawn(async move { visit(&client, &runs).await.unwrap() });
     }
     let mut numbers = visitors.join_all().await;
@@ -47,7 +48,8 @@ async fn many_transactions_that_change_one_key_all_succeed() {
 #[tokio::test]
 async fn after_a_conflict_the_function_runs_with_new_reads() {
     let world = World::start(1).await;
-    let (client, runs) = (world.client().await, AtomicUsize::new(0));
+    let client = world.client().await;
+    let runs = AtomicUsize::new(0);
     let seen = client
         .transact(async |txn| {
             let seen = txn.get("k").await?;
@@ -98,7 +100,8 @@ async fn after_the_timeout_transact_returns_the_last_error() {
 async fn an_undetermined_transaction_is_not_repeated_and_a_read_reveals_its_outcome() {
     for (fault, is_done) in [(Fault::LoseAnswer, true), (Fault::Silence, false)] {
         let world = World::start(1).await;
-        let (client, runs) = (world.client_with(impatient()).await, AtomicUsize::new(0));
+        let client = world.client_with(impatient()).await;
+        let runs = AtomicUsize::new(0);
         world.state().model.declines_one_phase = true;
         (0..1000).for_each(|_| world.fault("kv_commit", fault.clone()));
         let start = client.scheduler().timestamp().await.unwrap();

@@ -59,7 +59,8 @@ async fn a_transaction_sees_its_start_and_itself_and_others_see_it_from_its_comm
     assert_eq!(keys, [b"a", b"c", b"d"]);
     assert_eq!(txn.scan("", "", 2).await.unwrap().len(), 2);
     for limit in [1, 2, 10] {
-        let (mut next, mut paged) = (Some(Bytes::new()), Vec::new());
+        let mut next = Some(Bytes::new());
+        let mut paged = Vec::new();
         while let Some(start) = next {
             let page = txn.scan_page(start, "", limit).await.unwrap();
             assert!(page.pairs.len() <= limit as usize);
@@ -86,7 +87,8 @@ async fn a_transaction_sees_its_start_and_itself_and_others_see_it_from_its_comm
 async fn the_second_of_two_writers_gets_a_conflict() {
     let world = World::start(1).await;
     let client = world.client().await;
-    let (mut first, mut second) = (client.begin().await.unwrap(), client.begin().await.unwrap());
+    let mut first = client.begin().await.unwrap();
+    let mut second = client.begin().await.unwrap();
     first.put("a", "1").unwrap();
     second.put("a", "2").unwrap();
     second.put("b", "2").unwrap();
@@ -99,7 +101,8 @@ async fn the_second_of_two_writers_gets_a_conflict() {
     assert_eq!((read(&client, "a").await, read(&client, "b").await), (Some("1".into()), None));
 
     // A key that is only locked also causes a conflict.
-    let (mut first, mut second) = (client.begin().await.unwrap(), client.begin().await.unwrap());
+    let mut first = client.begin().await.unwrap();
+    let mut second = client.begin().await.unwrap();
     first.lock("a").unwrap();
     second.put("a", "3").unwrap();
     first.commit().await.unwrap();
@@ -214,8 +217,8 @@ async fn locks_of_a_crashed_client_follow_their_primary() {
         world.split(encode(b"b"));
         world.lead(&encode(b"b"), 2);
         let client = world.client().await;
-        let (start, at) =
-            (client.scheduler().timestamp().await.unwrap(), client.scheduler().timestamp().await);
+        let start = client.scheduler().timestamp().await.unwrap();
+        let at = client.scheduler().timestamp().await;
         die(&world, start, ttl, is_committed.then_some(at.unwrap()));
         let older = client.snapshot(Timestamp::new(start.get() - 1));
         assert_eq!(older.get("b").await.unwrap(), None);

@@ -83,7 +83,8 @@ impl World {
     pub(crate) async fn start(stores: u64) -> Self {
         let scheduler = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
         let address = scheduler.local_addr().expect("it is bound").to_string();
-        let (released, endings) = (watch::Sender::new(false), broadcast::Sender::new(4));
+        let released = watch::Sender::new(false);
+        let endings = broadcast::Sender::new(4);
         let world = World { state: Arc::default(), address, released, endings };
         for id in 1..=stores {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
@@ -104,7 +105,8 @@ impl World {
         {
             let mut state = world.state();
             state.regions.push(Led { region, leader: 1 });
-            (state.next_id, state.rng) = (2, Some(Rng::new(1)));
+            state.next_id = 2;
+            state.rng = Some(Rng::new(1));
         }
         world
     }
@@ -122,7 +124,8 @@ impl World {
     }
 
     pub(crate) async fn client_with(&self, config: Config) -> Client {
-        let (rng, address) = (Rng::new(7), [self.address()]);
+        let rng = Rng::new(7);
+        let address = [self.address()];
         let connected = SchedulerClient::connect(&address, config.clone(), rng.fork("a"));
         let scheduler = connected.await.expect("it is there");
         Client::new(scheduler, config, Arc::new(SystemClock), rng)
@@ -265,7 +268,8 @@ impl State {
         if chaos == 0 || !rng.chance(1, chaos) {
             return None;
         }
-        let (kind, leader) = (rng.below(6), 1 + rng.below(self.stores.len() as u64));
+        let kind = rng.below(6);
+        let leader = 1 + rng.below(self.stores.len() as u64);
         let key = format!("a{:02}", rng.below(20));
         match kind {
             0 | 1 => return Some(Fault::LoseAnswer),

@@ -33,7 +33,8 @@ fn comes_back<T: Debug + PartialEq>(
 fn compares(order: Ordering, left: Vec<u8>, right: Vec<u8>) {
     assert_eq!(left.cmp(&right), order, "{left:x?} and {right:x?}");
     if order.is_ne() {
-        let (left, right) = ([left, vec![0xff; 9]].concat(), [right, vec![0x00; 9]].concat());
+        let left = [left, vec![0xff; 9]].concat();
+        let right = [right, vec![0x00; 9]].concat();
         assert_eq!(left.cmp(&right), order, "followed: {left:x?} and {right:x?}");
     }
 }

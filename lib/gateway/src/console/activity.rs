@@ -104,13 +104,15 @@ fn change_of_replicas(old: &Region, new: &Region) -> Option<String> {
         stores.retain(|store| !others.stores.contains(store));
         stores
     };
-    let (added, removed) = (beyond(new, old), beyond(old, new));
+    let added = beyond(new, old);
+    let removed = beyond(old, new);
     let what = match (added.as_slice(), removed.as_slice()) {
         ([], []) => return None,
         (added, []) => format!("got a replica on store {}", list(added)),
         ([], removed) => format!("gave up its replica on store {}", list(removed)),
         (added, removed) => {
-            let (to, from) = (list(added), list(removed));
+            let to = list(added);
+            let from = list(removed);
             format!("got a replica on store {to} in place of the one on store {from}")
         }
     };

@@ -602,7 +602,8 @@ mod tests {
     #[test]
     fn whatever_else_needs_somebody_says_what_to_do() {
         let full = but(cluster(ALL, &[], &[ALL]), |cluster| {
-            (cluster.stores[1].capacity, cluster.stores[1].available) = (1000, 49);
+            cluster.stores[1].capacity = 1000;
+            cluster.stores[1].available = 49;
         });
         let headless = but(cluster(ALL, &[4], &[ALL]), |cluster| cluster.has_scheduler = false);
         let cases = [

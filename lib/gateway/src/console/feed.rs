@@ -253,7 +253,8 @@ mod tests {
             let view = View { region, ..View::default() };
             Box::pin(feed.changes(view).expect("there are few pages"))
         };
-        let (mut one, mut all) = (open(Some(7)), open(None));
+        let mut one = open(Some(7));
+        let mut all = open(None);
         let has_peers = |event: Option<String>| event.map(|event| event.contains("moment/7/1"));
         assert_eq!(has_peers(one.next().await), Some(true));
         assert_eq!(has_peers(all.next().await), Some(false));

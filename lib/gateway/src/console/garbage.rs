@@ -5,7 +5,8 @@ use util::units::Period;
 
 /// Describes the live data and the garbage of transactions, the age of the safe point, and what holds it.
 pub fn describe_garbage(gc: &GcStatusResponse) -> String {
-    let (live, garbage) = (size(gc.live_bytes), size(gc.garbage_bytes));
+    let live = size(gc.live_bytes);
+    let garbage = size(gc.garbage_bytes);
     let mut sentences =
         vec![format!("Transactions have {live} of live data and {garbage} of garbage.")];
     sentences.push(match gc.age_seconds / 60 {

@@ -127,11 +127,14 @@ impl Group {
         if self.end != region.end {
             changes.insert(0, format!("The region was split, and ends at {} now.", region.end));
         }
-        (self.peers, self.committed, self.end) = (peers, committed, region.end.clone());
+        self.peers = peers;
+        self.committed = committed;
+        self.end = region.end.clone();
         // What has no words belongs to the last moment.
         if !changes.is_empty() || self.last == 0 {
             let at = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
-            (self.at, self.changes) = (at.max(self.at + 1), changes);
+            self.at = at.max(self.at + 1);
+            self.changes = changes;
             self.last += 1;
         }
         let name = |number: u64| format!("moment/{}/{number}", region.id);
@@ -251,7 +254,8 @@ fn change_of_role((old, new): &Pair<'_>) -> Option<String> {
 fn progress(pairs: &[Pair<'_>], verb: &str, index: impl Fn(&Peer) -> u64) -> Vec<String> {
     let mut steps: BTreeMap<(u64, u64), Vec<u64>> = BTreeMap::new();
     for (old, new) in pairs {
-        let (before, now) = (index(old), index(new));
+        let before = index(old);
+        let now = index(new);
         if now > before {
             steps.entry((before + 1, now)).or_default().push(new.store);
         }

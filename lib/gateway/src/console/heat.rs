@@ -146,7 +146,8 @@ impl Slot {
         for ((region, store), range) in &self.ranges {
             // A store that is too busy to answer each time has no fewer calls.
             let count = f64::from(self.measurements.get(store).copied().unwrap_or(1));
-            let (reads, writes) = (range.reads / count, range.writes / count);
+            let reads = range.reads / count;
+            let writes = range.writes / count;
             match regions.last_mut().filter(|(last, _)| last == region) {
                 // The leader has changed in the meantime.
                 Some((_, known)) => {
@@ -165,7 +166,8 @@ impl Slot {
         for (load, [reads, writes]) in new {
             let range = self.ranges.entry((load.region_id, store)).or_default();
             // A split makes the range of a region smaller.
-            (range.start, range.end) = (beginning(&load.start_key), beginning(&load.end_key));
+            range.start = beginning(&load.start_key);
+            range.end = beginning(&load.end_key);
             range.reads += reads;
             range.writes += writes;
         }

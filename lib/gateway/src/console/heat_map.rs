@@ -116,7 +116,8 @@ fn draw(heat: &Heat) -> HeatMap {
 
 impl From<&(u64, Range)> for Hot {
     fn from((region, range): &(u64, Range)) -> Self {
-        let (start, end) = (text(&range.start), text(&range.end));
+        let start = text(&range.start);
+        let end = text(&range.end);
         Hot { region: *region, start, end, reads: round(range.reads), writes: round(range.writes) }
     }
 }
@@ -142,7 +143,8 @@ fn row_starts<'a>(ranges: &[&'a Range]) -> Vec<&'a [u8]> {
     let shared_max =
         ranges.iter().map(|range| range.calls()).sum::<f64>() / float(ROWS_MAX / 2 - 1);
     let mut changes = changes.into_iter();
-    let (mut heat, mut shared) = (0.0, f64::INFINITY);
+    let mut heat = 0.0;
+    let mut shared = f64::INFINITY;
     rows.retain(|_| {
         heat += changes.next().unwrap_or_default();
         let begins = shared + heat > shared_max;

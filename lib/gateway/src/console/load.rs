@@ -78,8 +78,8 @@ impl From<StoreLoadResponse> for Calls {
 
 impl Calls {
     fn since(self, earlier: &Calls) -> Calls {
-        let (reads, writes) =
-            (self.reads.since(&earlier.reads), self.writes.since(&earlier.writes));
+        let reads = self.reads.since(&earlier.reads);
+        let writes = self.writes.since(&earlier.writes);
         Calls { reads, writes }
     }
 
@@ -88,7 +88,8 @@ impl Calls {
             let micros = counts.percentile(PERCENT)?.as_micros();
             u64::try_from(micros).ok()
         };
-        let (read_latency, write_latency) = (latency(&self.reads), latency(&self.writes));
+        let read_latency = latency(&self.reads);
+        let write_latency = latency(&self.writes);
         Load { reads, writes, read_latency, write_latency }
     }
 }
@@ -103,12 +104,15 @@ impl History {
         self.last.retain(|store, _| responses.contains_key(store));
         self.stores.clear();
         let is_first = self.last.is_empty();
-        let (mut all, mut reads, mut writes) = (Calls::default(), 0.0, 0.0);
+        let mut all = Calls::default();
+        let mut reads = 0.0;
+        let mut writes = 0.0;
         for (store, response) in responses {
             let Some((now, calls)) = response else { continue };
             // The first response of a store says nothing about the time in which it made these calls.
             let Some((before, earlier)) = self.last.insert(store, (now, calls)) else { continue };
-            let (new, passed) = (calls.since(&earlier), now.since(before));
+            let new = calls.since(&earlier);
+            let passed = now.since(before);
             let load = new.load(per_second(&new.reads, passed), per_second(&new.writes, passed));
             all.reads += new.reads;
             all.writes += new.writes;
@@ -162,7 +166,8 @@ mod tests {
     fn add(history: &mut History, second: u64, responses: &[Option<[u64; 2]>]) -> Option<Rates> {
         let now = Instant::from_start(Duration::from_secs(second));
         let answer = |[reads, writes]: [u64; 2]| {
-            let (reads, writes) = (vec![reads], vec![0, writes]);
+            let reads = vec![reads];
+            let writes = vec![0, writes];
             let response = StoreLoadResponse { reads, writes, ..StoreLoadResponse::default() };
             (now, response.into())
         };

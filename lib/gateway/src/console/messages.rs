@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn messages_are_told_in_words() {
         let sent = |kind: MessageType, entries, reject| {
-            let (kind, to_store) = (kind.into(), 4);
+            let kind = kind.into();
+            let to_store = 4;
             SentMessage {
                 kind,
                 to_store,

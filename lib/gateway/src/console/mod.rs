@@ -131,7 +131,8 @@ pub async fn serve_playground(
     let console = without_actions(&feed, heat, client.clone());
     let console = console.merge(actions::routes(feed, actions));
     let routes = data::routes(client, config).merge(console).layer(from_fn(guard::guard));
-    let (stop, logger) = (Stop::new(), Logger::root(Discard, o!()));
+    let stop = Stop::new();
+    let logger = Logger::root(Discard, o!());
     // The port is open to this machine only, and needs no tokens.
     serve(listener, routes, config, &Security::default(), stop.stopping(), &logger).await
 }

@@ -169,7 +169,8 @@ impl Observer {
             recorder.put(&mut parts);
         }
         self.others = others(&self.client, &cluster, watched).await;
-        (self.found, self.last) = (parts, Some(cluster));
+        self.found = parts;
+        self.last = Some(cluster);
         self.with_groups(watched).await
     }
 
@@ -296,8 +297,10 @@ impl Sampler for Observer {
     }
 
     fn forget(&mut self) {
-        (self.last, self.scan) = (None, None);
-        (self.late, self.groups) = (BTreeSet::new(), Groups::default());
+        self.last = None;
+        self.scan = None;
+        self.late = BTreeSet::new();
+        self.groups = Groups::default();
     }
 }
 
@@ -337,7 +340,8 @@ async fn scan_regions(client: &Client, cluster: &Cluster) -> Option<Scan> {
     let began = SystemClock.now();
     let mut regions: Vec<Region> = Vec::new();
     let mut start = Vec::new();
-    let (mut is_complete, mut gaps) = (false, 0);
+    let mut is_complete = false;
+    let mut gaps = 0;
     while regions.len() < REGIONS_MAX && !is_complete {
         let page = soon(client.scheduler().scan_regions(&start, b"", PAGE)).await?;
         let ends = page.iter().map(|found| found.region.end_key.as_ref());
@@ -392,7 +396,8 @@ fn parts(cluster: &Cluster) -> Parts {
     parts.put("replicas", &cluster.replicas);
     parts.put("complete", &cluster.is_complete);
     let replicas = cluster.regions.iter().map(|region| region.voters().count());
-    let (fewest, most) = (replicas.clone().min(), replicas.max());
+    let fewest = replicas.clone().min();
+    let most = replicas.max();
     parts.put("regions", &(cluster.regions.len(), fewest, most));
     for store in &cluster.stores {
         parts.put(format!("store/{}", store.id), store);

@@ -100,8 +100,8 @@ fn describe(region: &Region, states: &[Option<RaftStateResponse>]) -> Vec<Peer> 
             State::Follower => Role::Follower,
             State::PreCandidate | State::Candidate => Role::Candidate,
         };
-        let (hard, apply) =
-            (state.hard_state.unwrap_or_default(), state.apply_state.unwrap_or_default());
+        let hard = state.hard_state.unwrap_or_default();
+        let apply = state.apply_state.unwrap_or_default();
         let voted = region.peers.iter().position(|peer| *peer == hard.vote);
         Peer {
             store: *store,

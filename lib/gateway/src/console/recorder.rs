@@ -42,7 +42,8 @@ impl Recorder {
 }
 
 async fn record(client: Client, history: Arc<Mutex<History>>, heat: SharedHeat) {
-    let (scheduler, admin) = (client.scheduler(), client.admin());
+    let scheduler = client.scheduler();
+    let admin = client.admin();
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stores = Vec::new();

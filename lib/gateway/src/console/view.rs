@@ -144,7 +144,8 @@ impl ClusterSample {
     }
 
     fn span<'a>(&self, regions: &'a [Region], to: Option<u64>) -> Span<'a> {
-        let (mut leaders, mut replicas) = (vec![0; self.stores.len()], vec![0; self.stores.len()]);
+        let mut leaders = vec![0; self.stores.len()];
+        let mut replicas = vec![0; self.stores.len()];
         let mut leaderless = 0;
         let add = |counts: &mut Vec<usize>, store: u64| {
             if let Ok(position) = self.stores.binary_search(&store) {
@@ -158,7 +159,8 @@ impl ClusterSample {
             }
             region.stores.iter().for_each(|store| add(&mut replicas, *store));
         }
-        let (first, last) = (&regions[0], &regions[regions.len() - 1]);
+        let first = &regions[0];
+        let last = &regions[regions.len() - 1];
         Span {
             from: first.id,
             to,

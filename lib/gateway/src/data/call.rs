@@ -46,7 +46,8 @@ impl Call {
         max: usize,
     ) -> Result<(Self, Bytes), Problem> {
         let permit = caller.expect_call()?;
-        let (mut received, mut skipped) = (Vec::new(), 0);
+        let mut received = Vec::new();
+        let mut skipped = 0;
         loop {
             let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context));
             let frame = match timeout(STALL_TIMEOUT, frame).await {

@@ -39,7 +39,8 @@ impl Caller {
             all.insert(Arc::clone(&identity), Arc::downgrade(&share));
             share
         });
-        (self.identity, self.share) = (Some(identity), Some(share));
+        self.identity = Some(identity);
+        self.share = Some(share);
     }
 
     /// Returns the permit of a request whose body has not arrived.

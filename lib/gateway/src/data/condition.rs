@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn each_header_has_its_condition() {
-        let (red, blue) = (etag(b"red"), etag(b"blue"));
+        let red = etag(b"red");
+        let blue = etag(b"blue");
         let either = format!("{red}, {blue}").leak();
         let cases = [
             (vec![], [true, true, true]),

@@ -153,7 +153,9 @@ pub(crate) async fn get(
         rest
     } else {
         let mut take = |name| parameters.take_key(name).map(Option::unwrap_or_default);
-        let (prefix, start, end) = (take("prefix")?, take("start")?, take("end")?);
+        let prefix = take("prefix")?;
+        let start = take("start")?;
+        let end = take("end")?;
         let end = first_end(end, prefix_end(&prefix));
         let direction = match parameters.take_text("reverse").as_deref() {
             None | Some(b"false") => Direction::Forward,
@@ -214,7 +216,8 @@ impl Source<'_> {
 
 /// Reads those of the keys that exist.
 async fn read_keys(call: &Call, source: &Source<'_>, keys: &[Bytes]) -> Result<Vec<Pair>, Problem> {
-    let (mut pairs, mut bytes) = (Vec::new(), 0);
+    let mut pairs = Vec::new();
+    let mut bytes = 0;
     for step in keys.chunks(KEYS_STEP) {
         for (key, value) in source.batch_get(step.to_vec()).await? {
             bytes += value.len();
@@ -235,7 +238,9 @@ async fn read(
     mut rest: Rest,
     limit: usize,
 ) -> Result<(Vec<Pair>, Option<Rest>), Problem> {
-    let (mut pairs, mut bytes, mut step) = (Vec::new(), 0, FIRST_STEP);
+    let mut pairs = Vec::new();
+    let mut bytes = 0;
+    let mut step = FIRST_STEP;
     while pairs.len() < limit && bytes < PAGE_BYTES {
         let wanted = step.min(limit - pairs.len());
         let page = source.page(&rest, u32::try_from(wanted).unwrap_or(u32::MAX)).await?;

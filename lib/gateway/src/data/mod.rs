@@ -106,9 +106,11 @@ fn table() -> Vec<Route> {
 fn transactional_routes() -> Vec<Route> {
     use Input::{At, Condition, Key, Known, Range};
     let list = "List transactional keys with their values, or read the key of the parameter `key`";
-    let (get, put) = ("Read a transactional key", "Write a transactional key");
+    let get = "Read a transactional key";
+    let put = "Write a transactional key";
     let delete = "Delete a transactional key, which need not exist";
-    let (all, one) = ("/v1/keys", "/v1/keys/{*key}");
+    let all = "/v1/keys";
+    let one = "/v1/keys/{*key}";
     vec![
         route(all, keys::get, Doc::list("listKeys", list, &[Key, Range, At, Known])),
         route(all, keys::put, Doc::put("putKeyOfQuery", put, &[Key, Condition])),
@@ -123,8 +125,10 @@ fn transactional_routes() -> Vec<Route> {
 fn raw_routes() -> Vec<Route> {
     use Input::{Condition, Key, Known, Range};
     let list = "List raw keys with their values, or read the key of the parameter `key`";
-    let (put, delete) = ("Write a raw key", "Delete a raw key, which need not exist");
-    let (all, one) = ("/v1/raw", "/v1/raw/{*key}");
+    let put = "Write a raw key";
+    let delete = "Delete a raw key, which need not exist";
+    let all = "/v1/raw";
+    let one = "/v1/raw/{*key}";
     vec![
         route(all, keys::get, Doc::list("listRawKeys", list, &[Key, Range, Known])),
         route(all, keys::put, Doc::put("putRawKeyOfQuery", put, &[Key, Condition])),
@@ -141,8 +145,10 @@ fn transaction_routes() -> Vec<Route> {
     let list =
         "List keys with their values in a transaction, or read the key of the parameter `key`";
     let get = "Read a key in a transaction, with its own writes";
-    let (put, delete) = ("Write a key at the commit", "Delete a key at the commit");
-    let (all, one) = ("/v1/txns/{id}/keys", "/v1/txns/{id}/keys/{*key}");
+    let put = "Write a key at the commit";
+    let delete = "Delete a key at the commit";
+    let all = "/v1/txns/{id}/keys";
+    let one = "/v1/txns/{id}/keys/{*key}";
     let in_query = "deleteKeyInTransactionOfQuery";
     vec![
         route("/v1/txn", txn::post, Doc::run_transaction()),
@@ -170,7 +176,8 @@ where
 
 /// Returns the routes below `/v1`.
 pub(crate) fn routes(client: Client, config: &Config) -> Router {
-    let (calls, bytes) = (config.limits.calls as usize, config.limits.bytes.as_usize());
+    let calls = config.limits.calls as usize;
+    let bytes = config.limits.bytes.as_usize();
     let caller = Caller::new(Limiter::with_streams(calls, bytes, session::OPEN_MAX, 0));
     let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);
     table()

@@ -155,7 +155,8 @@ impl Sessions {
         let Some(slot) = self.find(&id) else { return self.ended(&id) };
         let mut slot = slot.lock_owned().await;
         let Some(txn) = slot.take() else { return self.ended(&id) };
-        let (ending, sessions) = (end(txn), Arc::clone(self));
+        let ending = end(txn);
+        let sessions = Arc::clone(self);
         // Other requests for this transaction wait for the slot until everybody can see the end.
         let ended = tokio::spawn(async move {
             let end = ending.await;
@@ -316,7 +317,8 @@ pub(crate) async fn put(
     let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
     // The body may have taken longer than the next request may take.
     api.sessions.note_use(&id);
-    let (key, value) = (keep(&api.caller, key)?, keep(&api.caller, value)?);
+    let key = keep(&api.caller, key)?;
+    let value = keep(&api.caller, value)?;
     let mut slot = slot.lock().await;
     let txn = slot.as_mut().ok_or_else(|| api.sessions.reject(&id))?;
     condition.require(txn, &key).await?;

@@ -36,7 +36,8 @@ fn only_the_owner_reads_keys() {
 #[test]
 fn requests_that_make_no_sense_are_rejected() {
     let fixture = Fixture::new();
-    let (home, now) = (fixture.home.path(), fixture.clock.wall());
+    let home = fixture.home.path();
+    let now = fixture.clock.wall();
     let empty = tempfile::tempdir().unwrap();
     let authority = &fixture.authority;
     let store = |host: &str| authority.store(&[host.to_owned()], now).map(drop);

@@ -68,7 +68,8 @@ async fn a_certificate_that_is_not_valid_yet_is_rejected() {
 #[tokio::test]
 async fn a_revoked_certificate_is_rejected() {
     let fixture = Fixture::new();
-    let (ada, store) = (fixture.client(Role::Client), fixture.store());
+    let ada = fixture.client(Role::Client);
+    let store = fixture.store();
     let made = fixture.authority.client("bob", Role::Client, fixture.clock.wall()).unwrap();
     let bob = Fixture::config(fixture.home.path(), made);
     let revoked = fixture.authority.revoke(&ada.certificate, fixture.clock.wall()).unwrap().list;
@@ -88,7 +89,8 @@ async fn a_revoked_certificate_is_rejected() {
 #[tokio::test]
 async fn replaced_certificates_are_revoked_also_after_a_rotation() {
     let mut fixture = Fixture::new();
-    let (store, now) = (fixture.store(), fixture.clock.wall());
+    let store = fixture.store();
+    let now = fixture.clock.wall();
     // The clock of the clients stands still, so each keeps the files that it has read first.
     let still = clock_ahead(&fixture.clock, Duration::ZERO);
     let unrecorded = fixture.client_security_at(&fixture.client(Role::Client), &still);
@@ -328,7 +330,8 @@ async fn a_slow_handshake_ends_and_does_not_delay_other_clients() {
 #[test]
 fn files_that_do_not_fit_are_rejected_at_the_start() {
     let fixture = Fixture::new();
-    let (store, client) = (fixture.store(), fixture.client(Role::Admin));
+    let store = fixture.store();
+    let client = fixture.client(Role::Admin);
     let open = |config: &Config| {
         let clock = Arc::new(fixture.clock.clone());
         Security::of_server(config, clock, fixture.log.clone()).unwrap_err().to_string()

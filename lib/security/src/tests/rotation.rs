@@ -17,12 +17,14 @@ static SERVED: AtomicUsize = AtomicUsize::new(0);
 #[tokio::test]
 async fn every_file_is_replaced_under_load() {
     let mut fixture = Fixture::new();
-    let (store, client) = (fixture.store(), fixture.client(Role::Client));
+    let store = fixture.store();
+    let client = fixture.client(Role::Client);
     let server = fixture.serve(&store).await;
     let security = fixture.client_security(&client);
     let mut load = JoinSet::new();
     for _ in 0..4 {
-        let (security, url) = (security.clone(), server.url());
+        let security = security.clone();
+        let url = server.url();
         load.spawn(async move {
             loop {
                 assert_eq!(call(&security, &url, GET).await.as_deref(), Ok("ada"));

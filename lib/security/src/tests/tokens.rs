@@ -20,7 +20,8 @@ use crate::{Config, Role, Security, Token};
 /// Lets a server know one token, of Bob.
 fn learn(server: &Security, token: &str, role: Role, ends: Duration) {
     let hash = hash(token);
-    let (role, ends) = (role.as_str(), ends.as_secs());
+    let role = role.as_str();
+    let ends = ends.as_secs();
     server.learn_tokens([Token { hash: &hash, name: "bob", role, ends }]);
 }
 
@@ -39,7 +40,8 @@ async fn a_token_permits_the_calls_of_its_role_until_it_is_revoked() {
     let fixture = Fixture::new();
     let security = fixture.server_security(&fixture.store());
     let server = fixture.serve_with(&security, security.acceptor(fixture.log.clone())).await;
-    let (url, ends) = (server.url(), fixture.clock.wall() + Duration::from_hours(1));
+    let url = server.url();
+    let ends = fixture.clock.wall() + Duration::from_hours(1);
     let text = generate().unwrap();
     let client = open(&fixture, &format!("{text}\n")).unwrap();
 

@@ -57,7 +57,8 @@ async fn receive_within(
     policy: CallPolicy,
     lists: &'static Lists,
 ) -> Result<Body, Status> {
-    let (mut request, mut deadline) = (Parts::default(), Deadline::new(period));
+    let mut request = Parts::default();
+    let mut deadline = Deadline::new(period);
     let mut waits = false;
     // Every part has at least two bytes.
     let mut counted_at = 2 * message::PARTS_MAX;
@@ -174,7 +175,8 @@ impl Deadline {
 
     /// Starts anew with the next message.
     fn reset(&mut self) {
-        (self.timer, self.bytes) = (None, 0);
+        self.timer = None;
+        self.bytes = 0;
     }
 
     /// Completes when a period is over without progress.
@@ -210,7 +212,8 @@ impl Arriving {
         policy: CallPolicy,
         lists: &'static Lists,
     ) -> Self {
-        let (deadline, partial) = (Deadline::new(PERIOD), BytesMut::new());
+        let deadline = Deadline::new(PERIOD);
+        let partial = BytesMut::new();
         let memory = permit.for_messages();
         Arriving { body, permit, policy, lists, deadline, partial, memory }
     }
@@ -302,7 +305,8 @@ mod tests {
     }
 
     fn policy() -> CallPolicy {
-        let (too_much, stalled) = (|| Status::aborted("too much"), || Status::cancelled("stalled"));
+        let too_much = || Status::aborted("too much");
+        let stalled = || Status::cancelled("stalled");
         CallPolicy { too_much, stalled, no_slot: None }
     }
 

@@ -348,7 +348,8 @@ impl Watchdog {
         self.read = 0;
         while self.timer.as_mut().poll(context).is_ready() {
             self.timer = Box::pin(sleep(self.period));
-            let (is_idle, is_stalled) = (self.share.is_idle(), self.is_stalled());
+            let is_idle = self.share.is_idle();
+            let is_stalled = self.is_stalled();
             let connections = &self.permit.limiter.connections;
             // Idle connections make room for new ones. Their clients connect again with the next call.
             if is_stalled || (is_idle && connections.is_crowded()) {
@@ -371,7 +372,8 @@ mod tests {
     #[test]
     fn a_piece_that_waits_for_a_whole_period_is_stalled() {
         let share = Share::default();
-        let (_slow, done) = (share.wait(), share.wait());
+        let _slow = share.wait();
+        let done = share.wait();
         share.end_wait(done);
         assert!(!share.begin_period(), "less than a period may have passed");
         assert!(share.begin_period());
@@ -385,8 +387,8 @@ mod tests {
 
     #[test]
     fn no_address_gets_all_connections() {
-        let (connections, address) =
-            (ConnectionPool::new(90), |last| IpAddr::from([10, 0, 0, last]));
+        let connections = ConnectionPool::new(90);
+        let address = |last| IpAddr::from([10, 0, 0, last]);
         let taken = [1, 2].map(|last| (0..90).filter(|_| connections.take(address(last))).count());
         assert_eq!(taken, [60, 20]);
         assert!(connections.is_crowded() && connections.take(address(3)));
@@ -402,7 +404,8 @@ mod tests {
         let period = Duration::from_millis(5);
         let acquire = || limiter.acquire_connection(Ipv4Addr::LOCALHOST.into());
         let open = || acquire().map(|permit| Watchdog::with(permit, period));
-        let (mut stalled, mut idle) = (open().expect("a permit"), open().expect("a permit"));
+        let mut stalled = open().expect("a permit");
+        let mut idle = open().expect("a permit");
         assert!(stays(&mut stalled.permit, true) && stays(&mut idle.permit, true));
         stalled.share.wait();
         stalled.note_written(&Poll::Ready(Ok(WRITTEN_MIN)));

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn each_limit_has_its_metrics() {
-        let (metrics, limiter) = (Metrics::new("tinykv"), Limiter::new(1, 10));
+        let metrics = Metrics::new("tinykv");
+        let limiter = Limiter::new(1, 10);
         let meters = LimitMeters::new(&metrics);
         let stream = limiter.acquire_stream(None).expect("below the limit");
         let call = stream.acquire_call().expect("below the limit");

@@ -71,7 +71,8 @@ impl Pool {
 
     /// Returns whether a connection can probably take more. This costs less than to try it, and to fail after the work.
     pub(super) fn has_room(&self, own: Option<&AtomicUsize>) -> bool {
-        let (free, room) = (self.max.saturating_sub(self.taken()), self.max / ROOM);
+        let free = self.max.saturating_sub(self.taken());
+        let room = self.max / ROOM;
         match (own, self.guaranteed) {
             (Some(own), Some(guaranteed)) => {
                 let own = own.load(Ordering::Relaxed);
@@ -126,7 +127,8 @@ mod tests {
 
     #[test]
     fn a_small_pool_is_not_divided() {
-        let (pool, own) = (Pool::new(3, None), AtomicUsize::new(0));
+        let pool = Pool::new(3, None);
+        let own = AtomicUsize::new(0);
         assert_eq!(fill(&pool, &own), 3);
         assert!(pool.take(1, None, 1) && !pool.take(1, None, 1), "one more is in reserve");
     }

@@ -49,7 +49,9 @@ impl Sending {
     pub(super) fn new(body: Body, permit: Arc<Permit>) -> Self {
         let is_stream = permit.is_stream();
         let pieces = if is_stream { Arc::new(permit.for_memory()) } else { Arc::clone(&permit) };
-        let (rest, is_taken, has_request) = (Bytes::new(), None, !is_stream);
+        let rest = Bytes::new();
+        let is_taken = None;
+        let has_request = !is_stream;
         Sending { body, encoding: None, _permit: permit, pieces, has_request, rest, is_taken }
     }
 
@@ -82,7 +84,8 @@ impl Sending {
         let mut taken = None;
         if !self.rest.is_empty() {
             let (sender, receiver) = oneshot::channel();
-            (taken, self.is_taken) = (Some(sender), Some(receiver));
+            taken = Some(sender);
+            self.is_taken = Some(receiver);
         }
         let permit = Arc::clone(&self.pieces);
         let waits_since = permit.share.as_ref().map(|share| share.wait());

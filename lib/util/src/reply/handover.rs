@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn an_answer_for_which_the_queue_has_no_room_is_given_on_the_spot() {
         let (handover, giving) = Handover::new(1);
-        let ((first, mut waits), (second, mut answered)) = (handover.reply(), handover.reply());
+        let (first, mut waits) = handover.reply();
+        let (second, mut answered) = handover.reply();
         first.answer(Outcome::Done(1));
         second.answer(Outcome::Done(2));
         assert_eq!((waits.try_take(), answered.try_take()), (None, Some(Outcome::Done(2))));

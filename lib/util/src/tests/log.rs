@@ -88,7 +88,8 @@ fn the_level_changes_while_the_log_is_open() {
 fn keys_are_redacted_unless_the_log_shows_them() {
     let line = |keys| {
         let text = written(&Config { keys, ..Config::default() }, |log| {
-            let (short, long) = (b"t\x80\x00a".as_slice(), [b'x'; 130]);
+            let short = b"t\x80\x00a".as_slice();
+            let long = [b'x'; 130];
             info!(log.logger(), "split"; "key" => key(short), "to" => %key(&long));
         });
         text.split_once("split, ").expect("the message").1.to_owned()
@@ -145,7 +146,8 @@ impl Write for Slow {
 #[test]
 fn a_slow_stream_delays_nobody_and_the_lost_lines_are_counted() {
     let paper = Paper::default();
-    let ((came, coming), (let_go, go)) = (bounded(100), bounded(100));
+    let (came, coming) = bounded(100);
+    let (let_go, go) = bounded(100);
     let config = Config { format: Format::Json, queue: 4, ..Config::default() };
     let stream = Slow { paper: paper.clone(), came, go };
     let log = Log::open_on(&config, Arc::new(ManualClock::new()), stream);

@@ -66,7 +66,8 @@ fn cost(who: &str, group: &mut impl Group, batch: usize) -> String {
     const ENTRIES: usize = 1 << 13;
     // Once to warm up.
     group.run(ENTRIES, batch);
-    let (before, allocations) = (group.traffic(), allocations::count());
+    let before = group.traffic();
+    let allocations = allocations::count();
     let bytes = group.run(ENTRIES, batch);
     let allocations = allocations::count() - allocations;
     let traffic = group.traffic();

@@ -72,7 +72,8 @@ impl Table {
         ours: impl FnMut() -> A,
         theirs: impl FnMut() -> B,
     ) -> &Row {
-        let (clock, start) = (SystemClock, SystemClock.now());
+        let clock = SystemClock;
+        let start = SystemClock.now();
         self.compare_by(&|| clock.now().since(start), what, operations, ours, theirs)
     }
 
@@ -134,11 +135,13 @@ fn row(what: String, operations: u64, rounds: &[(Duration, Duration)]) -> Row {
 
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (ours, theirs) = (self.ours, self.theirs);
+        let ours = self.ours;
+        let theirs = self.theirs;
         writeln!(f, "| | {ours}, ns | {theirs}, ns | {ours} / {theirs} | min to max |")?;
         writeln!(f, "|---|---:|---:|---:|---:|")?;
         for row in &self.rows {
-            let (least, most) = (row.ratios[0], row.ratios[row.ratios.len() - 1]);
+            let least = row.ratios[0];
+            let most = row.ratios[row.ratios.len() - 1];
             writeln!(
                 f,
                 "| {} | {:.0} | {:.0} | **{:.2}** | {least:.2} to {most:.2} |",
@@ -175,14 +178,16 @@ mod tests {
         let used = Cell::new(0);
         let meter = || Duration::from_millis(used.get());
         let mut table = Table::new("ours", "theirs");
-        let (ours, theirs) = (|| used.set(used.get() + 30), || used.set(used.get() + 20));
+        let ours = || used.set(used.get() + 30);
+        let theirs = || used.set(used.get() + 20);
         let row = table.compare_by(&meter, "work", 10, ours, theirs);
         assert!(row.ratios.iter().all(|ratio| (ratio - 1.5).abs() < 1e-9), "{row:?}");
     }
 
     #[test]
     fn both_ways_are_run_in_every_round() {
-        let (mut ours, mut theirs) = (0, 0);
+        let mut ours = 0;
+        let mut theirs = 0;
         let mut table = Table::new("ours", "theirs").in_rounds(3);
         table.compare("counting", 1, || ours += 1, || theirs += 1);
         assert_eq!((ours, theirs), (4, 4), "and once to warm up");

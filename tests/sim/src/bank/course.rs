@@ -64,14 +64,16 @@ impl CourseClient {
 
     /// Reads the accounts, and returns the writes.
     async fn decide(&self, transfer: &Transfer) -> Option<Vec<Mutation>> {
-        let (history, start_ts) = (&self.environment.history, self.start_ts);
+        let history = &self.environment.history;
+        let start_ts = self.start_ts;
         let mut reads = Vec::new();
         for account in &transfer.accounts {
             let value = self.read(account).await?;
             reads.push(history.borrow_mut().read(account, value, start_ts..=start_ts));
         }
         self.environment.think().await;
-        let (writes, asked_at) = (transfer.writes(start_ts, &reads), self.environment.last_ts());
+        let writes = transfer.writes(start_ts, &reads);
+        let asked_at = self.environment.last_ts();
         let transaction = Transaction { asked_at, reads, writes: writes.clone(), reported: None };
         history.borrow_mut().transactions.insert(start_ts, transaction);
         Some(writes)
@@ -79,7 +81,8 @@ impl CourseClient {
 
     /// Reads an account with a get or a reverse scan. Returns `None` if no store answers.
     async fn read(&self, key: &Bytes) -> Option<Option<Bytes>> {
-        let (version, scans) = (self.start_ts, self.environment.chance(1, 2));
+        let version = self.start_ts;
+        let scans = self.environment.chance(1, 2);
         for _ in 0..ATTEMPTS {
             let keys = [key.clone()];
             let call = self.environment.request(
@@ -160,7 +163,8 @@ impl CourseClient {
             }
             None => self.environment.update_counts(|counts| counts.unknown += 1),
         }
-        let (lock_ts, primary) = (self.start_ts, primary.clone());
+        let lock_ts = self.start_ts;
+        let primary = primary.clone();
         for _ in 0..ATTEMPTS {
             match self.status(lock_ts, &primary).await {
                 Some(TxnStatus::Committed { commit_ts: found }) => {

@@ -240,7 +240,8 @@ impl Environment {
     async fn tick_waits(self: Rc<Self>, store: u64, kv: Arc<Kv>) {
         loop {
             self.time.sleep(WAIT_TICK).await;
-            let (own, now) = (kv.tick_waits(), Instant::from_start(self.time.now()));
+            let own = kv.tick_waits();
+            let now = Instant::from_start(self.time.now());
             let is_reached = !self.is_scheduler_away.get();
             let others = is_reached.then(|| self.waits.borrow_mut().exchange(store, own, now));
             kv.break_deadlocks(&others.unwrap_or_default());

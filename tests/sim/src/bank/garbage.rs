@@ -56,7 +56,8 @@ impl Environment {
     /// Holds the safe point for a short time, and returns it.
     pub(super) fn hold(&self, name: String, timestamp: u64, period: Duration) -> u64 {
         let hold = Hold { name, timestamp, ..Hold::default() };
-        let (seconds, now) = (period.as_secs().min(HOLD_SECONDS), self.time.now().as_secs());
+        let seconds = period.as_secs().min(HOLD_SECONDS);
+        let now = self.time.now().as_secs();
         let mut garbage = self.garbage.borrow_mut();
         garbage.holds = garbage.holds.with(hold, seconds, now).expect("clients are few");
         garbage.safe_point

@@ -208,7 +208,8 @@ impl Bank {
 
     /// Reads all accounts, and checks the records on the disks.
     fn audit(&mut self) -> Verdict {
-        let (auditor, now) = (self.program(Config::default()), self.environment.next_ts());
+        let auditor = self.program(Config::default());
+        let now = self.environment.next_ts();
         self.environment.begin_request(async move { while !auditor.audit(now).await {} });
         self.wait_for("the final audit has not ended")?;
         self.records()?.verify(&self.archive, &self.environment.garbage.borrow())
@@ -267,7 +268,8 @@ impl Bank {
         self.processes += 1;
         let environment = Rc::clone(&self.environment);
         let link = environment.link(Owner::Process(self.processes));
-        let (clock, rng) = (Arc::clone(&environment.time), Rng::new(self.rng.next_u64()));
+        let clock = Arc::clone(&environment.time);
+        let rng = Rng::new(self.rng.next_u64());
         let client = Client::with_environment(link, config, clock, rng);
         Program { environment, client, accounts: self.accounts.clone() }
     }

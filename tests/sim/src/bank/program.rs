@@ -86,7 +86,8 @@ impl Program {
     /// Runs a transfer, and returns whether the client has reported a commit.
     pub(super) async fn transfer(&self, transfer: &Transfer, mode: Mode) -> bool {
         let environment = &*self.environment;
-        let (before, start_ts) = (environment.last_ts(), Cell::new(0));
+        let before = environment.last_ts();
+        let start_ts = Cell::new(0);
         let work = async |txn: &mut Transaction<Link>| {
             // The client may run a function again only if the run before is not committed.
             environment.report_rollback(start_ts.replace(txn.start().get()), transfer);
@@ -130,7 +131,8 @@ impl Program {
             // The first locked key becomes the primary key.
             txn.lock_keys(transfer.receipt(start_ts)).await?;
         }
-        let (mut reads, mut is_guarded) = (Vec::new(), false);
+        let mut reads = Vec::new();
+        let mut is_guarded = false;
         for (place, key) in transfer.accounts.iter().enumerate() {
             let access = mode.access[place.min(1)];
             let read = self.read(txn, key, access).await?;
@@ -198,7 +200,8 @@ impl Program {
         let Ok(pairs) = pairs.inspect_err(|error| self.check_error(version, error)) else {
             return false;
         };
-        let (mut history, mut sum) = (self.environment.history.borrow_mut(), 0);
+        let mut history = self.environment.history.borrow_mut();
+        let mut sum = 0;
         for account in &self.accounts {
             let value = pairs.iter().find(|(key, _)| key == account).map(|(_, value)| value);
             sum += balance(value);

@@ -53,7 +53,8 @@ impl Environment {
         life: u64,
         work: impl Future<Output = T>,
     ) -> impl Future<Output = Option<T>> {
-        let (mut work, mut pause) = (Box::pin(work), None);
+        let mut work = Box::pin(work);
+        let mut pause = None;
         poll_fn(move |context| {
             let (current, paused_until) = self.state_of(store);
             if current != life {
@@ -111,12 +112,15 @@ impl Environment {
         T: 'static,
         F: Future<Output = Result<T>> + 'static,
     {
-        let (mut left, mut responses, mut attempts) = (items.to_vec(), Vec::new(), 0);
+        let mut left = items.to_vec();
+        let mut responses = Vec::new();
+        let mut attempts = 0;
         while let Some(first) = left.first() {
             if let Some(target) = self.target(key_of(first)) {
                 let is_here = |item: &I| target.region.contains(&encode_user_key(key_of(item)));
                 let (batch, others): (Vec<I>, Vec<I>) = left.iter().cloned().partition(is_here);
-                let (id, store) = (target.region.id, target.store);
+                let id = target.region.id;
+                let store = target.store;
                 let (kv, life) = self.kv_of(store);
                 let call = kv.map(|kv| request(kv, target.context, batch.clone()));
                 let response = match call {
@@ -161,7 +165,8 @@ impl Environment {
         let left = self.responses_until_loss.get();
         self.responses_until_loss.set(left.and_then(|left| left.checked_sub(1)));
         let is_lost = self.fault(LOST, 100) || left == Some(0);
-        let (environment, call) = (Rc::clone(self), Rc::clone(self).on_store(store, life, call));
+        let environment = Rc::clone(self);
+        let call = Rc::clone(self).on_store(store, life, call);
         self.begin_request(async move {
             environment.time.sleep(there).await;
             let outcome = environment.time.within(deadline, call).await.flatten();

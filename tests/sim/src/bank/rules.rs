@@ -185,7 +185,8 @@ impl Archive {
 
     /// Checks all rules. Returns the number of committed and of uncommitted transactions.
     pub(super) fn verify(mut self, history: &History) -> Verdict<(u64, u64)> {
-        let (mut committed, mut versions) = (Vec::new(), Versions::default());
+        let mut committed = Vec::new();
+        let mut versions = Versions::default();
         for (start_ts, transaction) in &history.transactions {
             if let Some(commit_ts) = self.commit_ts_of(*start_ts, transaction)? {
                 versions.add(commit_ts, &transaction.writes);
@@ -255,7 +256,8 @@ impl Versions {
     }
 
     fn check_read(&self, read: &Read) -> Verdict {
-        let (key, first) = (&read.key, *read.at.start());
+        let key = &read.key;
+        let first = *read.at.start();
         let later = self.up_to(key, *read.at.end()).map(|(ts, _)| ts).take_while(|ts| *ts > first);
         let is_seen = later.chain([first]).any(|ts| self.value(key, ts) == read.value.as_ref());
         SEEN.require(is_seen, || format!("{read:?}, but the value is {:?}", self.value(key, first)))

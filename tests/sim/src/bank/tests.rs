@@ -25,7 +25,9 @@ impl Bank {
     fn calm() -> Bank {
         let simulation = Simulation::adjusted(Kind::default(), 1, 0, |params| {
             params.settings = Settings::calm(raftstore::Config::default());
-            (params.stores, params.members, params.merges) = (3, 3, 1);
+            params.stores = 3;
+            params.members = 3;
+            params.merges = 1;
         });
         let mut bank = Bank::on(simulation.unwrap(), Rng::new(1), 1);
         bank.simulation.is_healed = true;
@@ -75,7 +77,8 @@ impl Bank {
     }
 
     fn change(&mut self, key: &str, admin: Admin) {
-        let (region, store) = (self.region(key).unwrap(), self.leader(key).unwrap());
+        let region = self.region(key).unwrap();
+        let store = self.leader(key).unwrap();
         let peer = self.environment.scheduler.leader(region.region_id());
         let header = Header { region: region.region_id(), peer, epoch: region.epoch(), term: 0 };
         let (reply, response) = Reply::new();
@@ -134,7 +137,8 @@ fn a_thousand_locks_last_while_their_client_lives_and_end_soon_after_it() {
     let mut bank = Bank::calm();
     let keys: Vec<String> = (0..1000).map(|key| format!("k{key:03}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    let (_holder, process) = (bank.lock(&keys), bank.processes);
+    let _holder = bank.lock(&keys);
+    let process = bank.processes;
     let waiter = bank.lock(&[]);
     let waiter = bank.start(increment(waiter, "k500"));
     bank.pass(10 * SECOND);
@@ -178,7 +182,8 @@ fn a_waiter_commits_and_no_update_is_lost_if_the_region_splits_merges_or_changes
     for change in changes {
         let mut bank = Bank::calm();
         bank.split("b");
-        let (holder, waiter) = (bank.lock(&["k"]), bank.lock(&[]));
+        let holder = bank.lock(&["k"]);
+        let waiter = bank.lock(&[]);
         let waiter = bank.start(increment(waiter, "k"));
         bank.until(|bank| bank.waiters() == 1);
         change(&mut bank);
@@ -229,7 +234,8 @@ fn a_transfer_commits_once_whichever_response_is_lost() {
             let mode = Mode { options, access: [access; 2], retries: false };
             for position in 0.. {
                 bank.environment.responses_until_loss.set(Some(position));
-                let (program, accounts) = (Rc::clone(&program), bank.accounts[..2].to_vec());
+                let program = Rc::clone(&program);
+                let accounts = bank.accounts[..2].to_vec();
                 let transfer =
                     Transfer { accounts, amount: 1, guards_last: false, has_receipt: false };
                 let is_committed =

@@ -20,7 +20,8 @@ impl History {
     /// and `is_new` means that it has just become leader.
     pub(crate) fn after(&self, node: &RawNode<Disk>, before: Index, is_new: bool) -> Verdict<Self> {
         let mut history = self.clone();
-        let (raft, log) = (node.raft(), node.raft().log());
+        let raft = node.raft();
+        let log = node.raft().log();
         history.committed.moved(log, raft.term(), before, log.committed())?;
         if is_new {
             history.elections.elected(raft.id(), raft.term())?;

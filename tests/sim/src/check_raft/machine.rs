@@ -141,7 +141,8 @@ impl Machine {
             machine.node.check_invariants();
             let mut ready = expect_normal(machine.node.ready())?.unwrap_or_default();
             machine.lease = machine.node.lease();
-            (ready.soft_state, ready.read_states) = (None, Vec::new());
+            ready.soft_state = None;
+            ready.read_states = Vec::new();
             for message in ready.messages.iter().chain(&ready.messages_after_persist) {
                 vote_requests.leaves(message)?;
             }
@@ -206,7 +207,8 @@ impl Machine {
     /// Completes the oldest write, if it must be synced.
     fn write(&mut self, sent: &mut Vec<Message>, scope: &Scope) -> Verdict {
         let Some(mut ready) = self.writing.pop_front() else { return Ok(()) };
-        let (id, disk) = (self.id(), self.node.storage_mut());
+        let id = self.id();
+        let disk = self.node.storage_mut();
         if scope.writes_old_commit_index
             && let Some(hard_state) = &mut ready.hard_state
         {

@@ -101,7 +101,8 @@ pub fn search(
     // The first state has no origin, so the state with number n has the origin n - 1.
     let mut origins: Vec<Origin> = Vec::new();
     let mut level = vec![(0, first)];
-    let (mut steps, mut responses) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut responses = Vec::new();
     let mut depth = 0;
     while !level.is_empty() {
         let mut next_level = Vec::new();

@@ -8,7 +8,8 @@ impl Worlds {
     /// Returns the steps of `path` from `world` on, each with the new status of its machine and
     /// with the responses of other nodes.
     pub(crate) fn describe(&mut self, mut world: World, path: &[Step]) -> Vec<String> {
-        let (mut trace, mut responses) = (Vec::new(), Vec::new());
+        let mut trace = Vec::new();
+        let mut responses = Vec::new();
         for step in path {
             trace.push(self.describe_step(*step));
             // The last step has violated a property, so it leads to no state.

@@ -197,7 +197,8 @@ impl Worlds {
         let effect = catch_panic(&CORE, || before.after(step, &self.scope, &self.messages))?;
         let outcome = if let Some(Effect { machine, sent, seen }) = effect {
             let node = seen.as_deref().unwrap_or(&machine.node);
-            let (was, is) = (before.node.raft(), node.raft());
+            let was = before.node.raft();
+            let is = node.raft();
             // After a crash, the node learns the commit index again.
             let has_crashed = step.event == Event::Crash;
             let commit_before =

@@ -29,7 +29,8 @@ impl World {
     /// Proposes a command at a machine, and returns whether the node has accepted it.
     pub(crate) fn propose_at(&mut self, place: usize) -> Verdict<bool> {
         self.finish_if_busy(place)?;
-        let (name, weight) = (self.new_id(), self.below(64));
+        let name = self.new_id();
+        let weight = self.below(64);
         let position = self.call(place, |node| node.propose(command(name, weight)))?;
         self.trace.event(name, || format!("node {}: propose {name} at {position:?}", place + 1));
         self.machines[place].proposals.extend(position);

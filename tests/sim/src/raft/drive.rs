@@ -228,7 +228,8 @@ pub(crate) fn without_entries(ready: &Ready) -> Option<Ready> {
 
 /// Performs step 2 of a `Ready`.
 pub(crate) fn write(node: &mut RawNode<Disk>, ready: &Ready, entries: &mut Entries) -> Verdict {
-    let (id, disk) = (node.raft().id(), node.storage_mut());
+    let id = node.raft().id();
+    let disk = node.storage_mut();
     expect_normal(disk.write(ready).map_err(Into::into))?;
     if let Some(first) = ready.entries.first()
         && let Ok(term_before) = disk.term(first.index - 1)

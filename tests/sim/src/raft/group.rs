@@ -117,7 +117,8 @@ impl World {
     fn crash(&mut self, place: usize) -> Verdict {
         self.counts.crashes += 1;
         let kept = self.below(self.machines[place].writing.len() + 1);
-        let (loses_commit, loses_state) = (self.rng.chance(1, 2), self.rng.chance(1, 2));
+        let loses_commit = self.rng.chance(1, 2);
+        let loses_state = self.rng.chance(1, 2);
         let is_lazy = self.params.is_lazy;
         let is_divided = is_lazy && self.rng.chance(1, 2);
         let machine = &mut self.machines[place];

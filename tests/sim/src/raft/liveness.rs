@@ -139,7 +139,8 @@ impl World {
     fn propose_some(&mut self, wanted: &mut Vec<Position>) -> bool {
         let Some(place) = self.common_leader() else { return false };
         while wanted.len() < PROPOSALS {
-            let (name, node) = (self.new_id(), self.machines[place].node.as_mut());
+            let name = self.new_id();
+            let node = self.machines[place].node.as_mut();
             let position = node.and_then(|node| node.propose(name.to_be_bytes().to_vec()).ok());
             match position {
                 Some(position) => wanted.push(position),

@@ -74,7 +74,8 @@ impl Network {
         let message = link.queue.remove(place).expect("a ready link has messages");
         // One random number decides about loss and repetition, in hundredths of a percent.
         let dice = rng.below(10_000);
-        let (loss, repeat) = (dice / 100, dice % 100);
+        let loss = dice / 100;
+        let repeat = dice % 100;
         let is_lost = link.is_cut || loss < params.loss_percent;
         if !is_lost && repeat < params.duplicate_percent {
             link.queue.push_back(message.clone());
@@ -174,7 +175,9 @@ mod tests {
 
     fn quiet() -> Params {
         let mut params = Params::draw(&mut Rng::new(1), 0);
-        (params.loss_percent, params.duplicate_percent, params.reorder_window) = (0, 0, 1);
+        params.loss_percent = 0;
+        params.duplicate_percent = 0;
+        params.reorder_window = 1;
         params
     }
 

@@ -198,7 +198,8 @@ impl World {
         let machine = &mut self.machines[place];
         let Some(node) = &machine.node else { return Ok(()) };
         node.check_invariants();
-        let (raft, before) = (node.raft(), machine.observed);
+        let raft = node.raft();
+        let before = machine.observed;
         let log = raft.log();
         // If the driver writes before its next call, no other part can observe a term or a commit
         // index that is not on disk. A group of one that crashes in between has done nothing.

@@ -163,7 +163,9 @@ impl World {
     /// Begins the next write of a store's log, if there is one. The store continues meanwhile.
     fn plan_sync(&mut self, store: u64) {
         let machine = self.machine(store);
-        let (life, slowness, halts) = (machine.life, machine.slowness[3], machine.halts[0]);
+        let life = machine.life;
+        let slowness = machine.slowness[3];
+        let halts = machine.halts[0];
         let Some(running) = &mut machine.running else { return };
         let WorkerSlot::Idle(raft) = &mut running.raft else { return };
         let Some(write) = raft.take_write() else { return };
@@ -186,8 +188,8 @@ impl World {
     /// Returns the faults for the next step of a worker.
     fn faults_for(&mut self, store: u64, worker: Worker) -> StepFaults {
         let machine = &self.machines[&store];
-        let (halts, is_halted) =
-            (machine.halts[worker as usize], machine.is_halted()[worker as usize]);
+        let halts = machine.halts[worker as usize];
+        let is_halted = machine.is_halted()[worker as usize];
         let halts = if is_halted { halts.max(500) } else { halts };
         let halts_after = (halts > 0 && self.rng.chance(halts, 1000)).then(|| {
             let most = *self.rng.pick(&[2, 8, 64]).expect("not empty");
@@ -256,7 +258,8 @@ impl World {
         let now = self.now;
         let late = draw(&mut self.rng, &self.settings.tick_delay);
         let machine = self.machine(store);
-        let (local, life) = (machine.local_time(now), machine.life);
+        let local = machine.local_time(now);
+        let life = machine.life;
         let Some(running) = &mut machine.running else { return };
         // Missed ticks are skipped.
         while running.next_tick <= local {
@@ -275,7 +278,8 @@ impl World {
         self.send_commands();
         self.plan_sync(store);
         let machine = &self.machines[&store];
-        let (life, slowness) = (machine.life, machine.slowness);
+        let life = machine.life;
+        let slowness = machine.slowness;
         let Some(running) = &machine.running else { return };
         let owes_tick = running.owes_tick;
         let has_arrivals = owes_tick || running.raft.idle().is_none_or(RaftWorker::has_arrivals);
@@ -285,7 +289,8 @@ impl World {
             running.region.has_work(),
             running.scheduler.has_work(),
         ];
-        let (is_due, is_halted) = (running.is_due, machine.is_halted());
+        let is_due = running.is_due;
+        let is_halted = machine.is_halted();
         for worker in Worker::ALL {
             let place = worker as usize;
             if !has_work[place] || is_due[place] {
@@ -405,7 +410,8 @@ impl World {
         self.trace.record(|recording| record_message(recording, &message, !has_arrived));
         self.counts.snapshots_sent += 1;
         self.counts.snapshots_damaged += u64::from(damage != Damage::None);
-        let (region, peer) = (RegionId::new(message.region_id), message.to_peer);
+        let region = RegionId::new(message.region_id);
+        let peer = message.to_peer;
         let sender = self.running(from).filter(|_| self.is_same_life(from, life));
         let sender = sender.map(|running| running.router.clone());
         // The sender receives the result when the receiver has verified the files, or when the

@@ -94,8 +94,8 @@ impl Hard {
         config.entry_size_max = ByteSize::new(pick(rng, &[2 << 10, 8 << 10]));
         if self.is_space_scarce {
             // Regions are small, so that any snapshot fits into little space.
-            (config.region_size_max, config.region_size_split) =
-                (ByteSize::new(300), ByteSize::new(200));
+            config.region_size_max = ByteSize::new(300);
+            config.region_size_split = ByteSize::new(200);
             own.snapshots.space_bytes = 24 << 10;
             own.snapshots.age = config.tick.get() * config.election_ticks * AGE_IN_ELECTIONS;
         }
@@ -157,7 +157,8 @@ impl Simulation {
     /// Adds or removes one more peer, if the leader has applied the last change.
     fn repair(&mut self, hard: &mut Hard, id: RegionId) {
         let Some(leader) = self.leading(id) else { return };
-        let (region, peers) = (&leader.region, &leader.region.peers);
+        let region = &leader.region;
+        let peers = &leader.region.peers;
         let free: Vec<u64> = self
             .stores()
             .into_iter()
@@ -199,7 +200,8 @@ impl Simulation {
 
     fn disturb_a_repair(&mut self, hard: &mut Hard, leader: &RegionView) {
         let Some(peer) = hard.rng.pick(&leader.region.peers) else { return };
-        let (from, to) = (leader.peer.store_id, peer.store_id);
+        let from = leader.peer.store_id;
+        let to = peer.store_id;
         let kind = hard.rng.below(6);
         self.world
             .trace

@@ -99,8 +99,8 @@ impl Simulation {
             let of_newest = newest
                 .values()
                 .filter(|region| region.peer_on_store(StoreId::new(store)).is_some());
-            let (wanted, found) =
-                (of_newest.count(), self.world.peers(store).map_or(0, RaftWorker::peers));
+            let wanted = of_newest.count();
+            let found = self.world.peers(store).map_or(0, RaftWorker::peers);
             if wanted != found {
                 return Ok(Some(format!("store {store} has {found} peers, not {wanted}")));
             }

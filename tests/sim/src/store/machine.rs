@@ -117,7 +117,8 @@ impl Machine {
     }
 
     pub(crate) fn engines(&self) -> Engines {
-        let (kv, raft) = (Arc::clone(&self.kv), Arc::clone(&self.raft));
+        let kv = Arc::clone(&self.kv);
+        let raft = Arc::clone(&self.raft);
         Engines::new(kv, raft)
     }
 

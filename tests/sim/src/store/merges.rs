@@ -84,7 +84,8 @@ impl Simulation {
             return self.reconnect();
         }
         let Some(leader) = self.leading(region) else { return };
-        let (store, epoch) = (leader.peer.store_id, leader.region.epoch());
+        let store = leader.peer.store_id;
+        let epoch = leader.region.epoch();
         let applied = state::apply_state(&*self.world.engines(store).kv, region);
         match (self.rng.below(40), applied) {
             (0, _) => self.split(&leader.region),
@@ -114,7 +115,8 @@ impl Simulation {
         match kind {
             0 | 1 => self.crash_one(victim),
             2 if self.world.is_up(victim) => {
-                let (is_kv, is_sync) = (self.rng.chance(2, 3), self.rng.chance(1, 2));
+                let is_kv = self.rng.chance(2, 3);
+                let is_sync = self.rng.chance(1, 2);
                 self.world.fail_disk(victim, is_kv, is_sync, self.rng.below(3));
             }
             3..7 => {

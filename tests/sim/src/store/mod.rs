@@ -119,7 +119,8 @@ pub fn play(kind: Kind, seed: u64, lines: usize) -> Result<(Run, SchedulerCounts
         .map(|real_scheduler| real_scheduler.counts)
         .unwrap_or_default();
     let world = simulation.world;
-    let (at, mut counts) = (world.now(), world.counts);
+    let at = world.now();
+    let mut counts = world.counts;
     counts.millis = settings::whole_micros(at) / 1000;
     let after = format!("{} events, at {at:?}", counts.events);
     Ok((plan.finish(judged.map(|()| counts), after, &world.trace)?, scheduler_counts))

@@ -86,12 +86,14 @@ impl Simulation {
                 self.world.pause(store, length);
             }
             Fault::Slow => {
-                let (store, which) = (self.some_store(), self.rng.below(4));
+                let store = self.some_store();
+                let which = self.rng.below(4);
                 let factor = *self.rng.pick(&[1, 1, 10, 100]).expect("not empty");
                 self.world.slow_down(store, which, factor);
             }
             Fault::Offline => {
-                let (store, is_offline) = (self.some_store(), self.rng.chance(2, 3));
+                let store = self.some_store();
+                let is_offline = self.rng.chance(2, 3);
                 self.world.set_offline(store, is_offline);
             }
             Fault::DamageBuiltFile => self.damage_a_file(),
@@ -181,7 +183,8 @@ impl Simulation {
     fn fail_a_disk(&mut self) {
         let store = self.some_store();
         if self.world.is_up(store) {
-            let (disk, is_sync) = (self.rng.below(2), self.rng.chance(1, 2));
+            let disk = self.rng.below(2);
+            let is_sync = self.rng.chance(1, 2);
             let most = *self.rng.pick(&[2, 10, 100]).expect("not empty");
             let after = self.rng.below(most);
             self.world.fail_disk(store, disk == 0, is_sync, after);
@@ -230,7 +233,8 @@ impl Simulation {
             }
         }
         let Some(to) = self.rng.pick(&region.peers).copied() else { return };
-        let (id, epoch) = (region.region_id(), region.epoch());
+        let id = region.region_id();
+        let epoch = region.epoch();
         let header = Header { region: id, peer: Some(leader), epoch, term: 0 };
         let admin = Admin::TransferLeader { to };
         self.workload.change(&mut self.world, leader.store_id, header, admin);
@@ -244,7 +248,8 @@ impl Simulation {
 
     fn damage_a_file(&mut self) {
         let store = self.some_store();
-        let (which, place) = (self.rng.next_u64(), self.rng.next_u64());
+        let which = self.rng.next_u64();
+        let place = self.rng.next_u64();
         if self.world.damage_built_file(store, which, place) {
             self.world.counts.snapshots_damaged += 1;
         }

@@ -110,7 +110,8 @@ mod tests {
             ..RaftMessage::default()
         };
         let settings = Settings::calm(raftstore::Config::default());
-        let (mut network, mut rng) = (Network::default(), Rng::new(1));
+        let mut network = Network::default();
+        let mut rng = Rng::new(1);
         let mut arrives = |network: &mut Network, from, to| {
             let now = Duration::ZERO;
             !network.arrivals(&message(from, to), &settings, now, &mut rng).is_empty()

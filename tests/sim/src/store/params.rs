@@ -49,7 +49,8 @@ fn size(value: u64) -> usize {
 /// Returns random weights. A third of the types almost never occur.
 fn weights<const N: usize>(rng: &mut Rng, most: [u64; N]) -> [u64; N] {
     most.map(|most| {
-        let (drawn, is_rare) = (rng.range(1..most + 2), rng.chance(1, 3));
+        let drawn = rng.range(1..most + 2);
+        let is_rare = rng.chance(1, 3);
         if is_rare { u64::from(most > 0) } else { drawn }
     })
 }
@@ -87,7 +88,8 @@ fn settings(rng: &mut Rng) -> Settings {
     let millis = pick(rng, &[10, 20, 50]);
     let StoreSettings { config, snapshots, queues } = store_settings(rng, millis);
     let tick = config.tick.get();
-    let (max, split) = (tick.as_micros(), tick.as_micros() / 2);
+    let max = tick.as_micros();
+    let split = tick.as_micros() / 2;
     let [tick, half] = [max, split].map(|time| u64::try_from(time).expect("a tick is short"));
     let slow = [tick / 50, tick / 10, tick / 2, 2 * tick];
     Settings {

@@ -186,8 +186,8 @@ impl RealScheduler {
             }
             Report::Region(heartbeat) => {
                 let RegionHeartbeat { region, leader, pending_peers, .. } = *heartbeat;
-                let (mut down_peers, approximate_size) =
-                    (heartbeat.down_peers, heartbeat.approximate_size);
+                let mut down_peers = heartbeat.down_peers;
+                let approximate_size = heartbeat.approximate_size;
                 for peer in &mut down_peers {
                     let silence = self.clock(Duration::from_secs(peer.down_seconds));
                     peer.down_seconds = silence.since(Instant::default()).as_secs();
@@ -237,8 +237,8 @@ fn admin(command: &RegionHeartbeatResponse) -> Option<(Header, Admin)> {
     } else {
         Admin::TransferLeader { to: command.transfer_leader.as_ref()?.peer? }
     };
-    let (region, epoch) =
-        (RegionId::new(command.region_id), command.region_epoch.unwrap_or_default());
+    let region = RegionId::new(command.region_id);
+    let epoch = command.region_epoch.unwrap_or_default();
     Some((Header { region, peer: command.target_peer, epoch, term: 0 }, admin))
 }
 
@@ -360,7 +360,8 @@ impl Simulation {
         {
             self.split(&region);
         }
-        let (place, stores) = (real_scheduler.rng.below(60), self.params.stores);
+        let place = real_scheduler.rng.below(60);
+        let stores = self.params.stores;
         let store = 1 + real_scheduler.rng.below(stores);
         let staying = real_scheduler.staying(stores);
         let may_go = staying.len() > REPLICAS && staying.contains(&store);

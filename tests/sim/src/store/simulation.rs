@@ -292,7 +292,8 @@ impl Simulation {
     /// Returns the newest record of each region on any disk, without regions that were merged away.
     pub(crate) fn newest(&self) -> Verdict<BTreeMap<u64, proto::metapb::Region>> {
         let failed = |error: raftstore::Error| STORES.violated(error.to_string());
-        let (mut all, mut merged) = (Vec::new(), BTreeSet::new());
+        let mut all = Vec::new();
+        let mut merged = BTreeSet::new();
         for store in self.stores() {
             if self.world.has_failed_disk(store) {
                 continue;

@@ -19,7 +19,8 @@ const TIMEOUTS: u32 = 5;
 impl Simulation {
     /// Checks that regions sleep and wake, if the settings of all stores allow sleep.
     pub(super) fn check_sleep(&mut self) -> Verdict {
-        let (stores, settings) = (self.living_stores(), self.world.settings());
+        let stores = self.living_stores();
+        let settings = self.world.settings();
         let is_off = |store: &u64| settings.of(*store).config.ticks().sleep_after.is_none();
         if self.real_scheduler.is_some() || stores.iter().any(is_off) {
             return Ok(());

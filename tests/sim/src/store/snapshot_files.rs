@@ -29,7 +29,9 @@ pub(crate) enum Damage {
 impl Damage {
     /// Returns a random damage with this probability.
     pub(crate) fn draw(rng: &mut Rng, percent: u64) -> Self {
-        let (is_damaged, kind, number) = (rng.chance(percent, 100), rng.below(3), rng.next_u64());
+        let is_damaged = rng.chance(percent, 100);
+        let kind = rng.below(3);
+        let number = rng.next_u64();
         match (is_damaged, kind) {
             (false, _) => Damage::None,
             (true, 0) => Damage::Flipped(number),

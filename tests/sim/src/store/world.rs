@@ -448,7 +448,8 @@ mod tests {
     fn header(world: &World) -> Option<(u64, Header)> {
         let region = world.scheduler().region_by_key(b"k")?;
         let leader = world.scheduler().leader(region.region_id())?;
-        let (id, epoch) = (region.region_id(), region.epoch());
+        let id = region.region_id();
+        let epoch = region.epoch();
         Some((leader.store_id, Header { region: id, peer: Some(leader), epoch, term: 0 }))
     }
 
@@ -475,7 +476,9 @@ mod tests {
         let mut world = World::new(1, Settings::calm(raftstore::Config::default()), 0);
         world.bootstrap(3, 3).unwrap();
         (1..=3).for_each(|store| world.start(store).unwrap());
-        let (cf, key, value) = (Cf::Default, Bytes::from("k"), Bytes::from("v"));
+        let cf = Cf::Default;
+        let key = Bytes::from("k");
+        let value = Bytes::from("v");
         let mut batch = WriteBatch::new();
         batch.put(cf, key.clone(), value.clone());
         assert!(matches!(ask(&mut world, &Command::Write(batch)), CommandResponse::Written));

@@ -61,7 +61,8 @@ fn split(world: &mut World, user_key: &[u8]) {
     let (region, _, context) = region_of(world, user_key);
     let leader = context.peer.unwrap();
     let (new_region, new_peers) = world.scheduler().ask_split(&region).unwrap();
-    let (id, epoch) = (region.region_id(), region.epoch());
+    let id = region.region_id();
+    let epoch = region.epoch();
     let header = Header { region: id, peer: Some(leader), epoch, term: 0 };
     let key = Bytes::from(encode_user_key(user_key));
     let (reply, response) = Reply::new();

@@ -90,13 +90,15 @@ impl Etcd {
         // The tests do not need a durable etcd. In memory, its syncs cost nothing.
         let memory = Path::new("/dev/shm");
         let home = if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() };
-        let (program, home) = (program("etcd"), home.unwrap());
+        let program = program("etcd");
+        let home = home.unwrap();
         let url = |_| format!("http://127.0.0.1:{}", free_port());
         let (urls, peers): (Vec<_>, Vec<_>) = (0..count).map(|n| (url(n), url(n))).unzip();
         let cluster: Vec<String> =
             peers.iter().enumerate().map(|(number, peer)| format!("m{number}={peer}")).collect();
         let start = |number: usize| {
-            let (url, peer) = (&urls[number], &peers[number]);
+            let url = &urls[number];
+            let peer = &peers[number];
             let mut command = Command::new(&program);
             command
                 .arg(format!("--name=m{number}"))

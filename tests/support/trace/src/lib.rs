@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn the_long_line_with_the_parameters_of_a_run_is_not_cut() {
-        let (mut recording, line) = (Recording::default(), "x".repeat(2 * TEXT_BYTES_MAX));
+        let mut recording = Recording::default();
+        let line = "x".repeat(2 * TEXT_BYTES_MAX);
         recording.text(Kind::Note, line.clone());
         assert_eq!(recording.last_lines(1), [line]);
     }

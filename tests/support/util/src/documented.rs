@@ -13,7 +13,8 @@ pub fn complaints(program: &str, rows: &[Vec<String>]) -> Vec<String> {
 
 /// Returns the rows of all settings. `described` is the program's own description of its defaults.
 pub fn settings(described: &str, prefix: &str) -> Vec<Vec<String>> {
-    let (mut section, mut rows) = (String::new(), Vec::new());
+    let mut section = String::new();
+    let mut rows = Vec::new();
     for line in described.lines() {
         if let Some(name) = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
             section = format!("{name}.");

@@ -84,7 +84,8 @@ fn request(method: &str, host: &str, key: &[u8], body: &[u8]) -> BytesMut {
 /// Reads one response: a value, or nothing.
 async fn response(stream: &mut (impl AsyncBufRead + Unpin)) -> Result<Option<Bytes>, Error> {
     let invalid = |what: &str| Error::new(ErrorKind::InvalidData, what.to_owned());
-    let (mut status, mut length) = (None, 0);
+    let mut status = None;
+    let mut length = 0;
     let mut head = (&mut *stream).take(HEAD_MAX);
     loop {
         let mut line = String::new();

@@ -74,7 +74,8 @@ impl TinyKv {
                 self.write(&pairs).await
             }
             Operation::Transfer { from, to, amount } => {
-                let (from, to) = (account(from), account(to));
+                let from = account(from);
+                let to = account(to);
                 self.transact(&Change::Transfer { from, to, wanted: amount }).await
             }
             Operation::Timestamp => {

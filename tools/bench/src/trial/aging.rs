@@ -99,7 +99,8 @@ impl Aging<'_> {
     /// The first garbage goes after two periods. The measurement then covers whole periods.
     async fn top_rate(&mut self, settings: Settings<'_>, load: Load, state: &str) -> Result<f64> {
         let cluster = self.context.start_cluster(settings).await?;
-        let (mut writers, period) = (load.writers(&cluster.client), self.context.trials.period);
+        let mut writers = load.writers(&cluster.client);
+        let period = self.context.trials.period;
         drive(&self.context.clock, &mut writers, None, period * 2).await?;
         let name = format!("{}, top rate, collection {state}", load.name());
         let length = period * self.context.trials.rounds;
@@ -108,13 +109,15 @@ impl Aging<'_> {
 
     async fn steady(&mut self, settings: Settings<'_>, load: Load, rate: f64) -> Result<()> {
         let cluster = self.context.start_cluster(settings).await?;
-        let (mut writers, length) = (load.writers(&cluster.client), self.context.trials.steady / 4);
+        let mut writers = load.writers(&cluster.client);
+        let length = self.context.trials.steady / 4;
         let mut rows = Vec::new();
         for quarter in 1..=4 {
             let name = format!("{}, half rate, until {:?}", load.name(), length * quarter);
             rows.push(self.busy(&cluster, &name, &mut writers, Some(rate), length).await?);
         }
-        let (second, last) = (rows[1], rows[3]);
+        let second = rows[1];
+        let last = rows[3];
         for (name, growth) in [
             ("disk", last.disk / second.disk),
             ("memory", last.memory / second.memory),
@@ -130,7 +133,8 @@ impl Aging<'_> {
     /// Measures a cluster without load.
     async fn idle(&mut self, cluster: &Cluster<'_>, name: &str) -> Result<Row> {
         let clock = &self.context.clock;
-        let (begin, mut latencies) = (clock.now(), Latencies::new());
+        let begin = clock.now();
+        let mut latencies = Latencies::new();
         while clock.now().since(begin) < READING {
             let start = clock.now();
             let first = cluster.client.begin().await?.scan("", "", 1).await?;
@@ -172,7 +176,8 @@ impl Aging<'_> {
 
 /// Returns the means of disk and memory over some time.
 async fn sample(cluster: &Cluster<'_>, length: Duration, samples: u32) -> Result<Row> {
-    let (mut row, begin) = (Row::default(), tokio::time::Instant::now());
+    let mut row = Row::default();
+    let begin = tokio::time::Instant::now();
     let share = |bytes: u64| float(bytes) / MIB / f64::from(samples);
     for number in 1..=samples {
         tokio::time::sleep_until(begin + length * number / samples).await;

@@ -43,7 +43,8 @@ impl Load {
     pub(super) fn writers(self, client: &Client) -> Vec<Writer> {
         let values = Arc::new(Values::new(VALUE_BYTES));
         let writer = |id| {
-            let (client, values) = (client.clone(), Arc::clone(&values));
+            let client = client.clone();
+            let values = Arc::clone(&values);
             Writer { client, values, load: self, id, round: 0, rng: Rng::new(id) }
         };
         (0..if self == Load::Queue { 1 } else { WRITERS }).map(writer).collect()
@@ -89,10 +90,13 @@ pub(super) async fn drive(
     rate: Option<f64>,
     length: Duration,
 ) -> Result<(f64, f64)> {
-    let (begin, count) = (clock.now(), writers.len() as u64);
-    let (latencies, mut tasks) = (Arc::new(Mutex::new(Latencies::new())), JoinSet::new());
+    let begin = clock.now();
+    let count = writers.len() as u64;
+    let latencies = Arc::new(Mutex::new(Latencies::new()));
+    let mut tasks = JoinSet::new();
     for mut writer in writers.drain(..) {
-        let (clock, latencies) = (Arc::clone(clock), Arc::clone(&latencies));
+        let clock = Arc::clone(clock);
+        let latencies = Arc::clone(&latencies);
         tasks.spawn(async move {
             let mut turn = writer.id;
             loop {

@@ -35,7 +35,8 @@ enum Counters {
 
 impl Counters {
     async fn connect(address: &str) -> Result<Self> {
-        let (values, plain) = (Arc::new(Values::new(VALUE_BYTES)), Security::default());
+        let values = Arc::new(Values::new(VALUE_BYTES));
+        let plain = Security::default();
         Ok(match address.strip_prefix("etcd://") {
             Some(hosts) => Counters::Etcd(Etcd::connect(hosts, &values).await?),
             None => Counters::TinyKv(TinyKv::connect(address, &plain, &values, true, true).await?),
@@ -61,10 +62,12 @@ struct Counted {
 /// Does the work of one process, and logs the result as its last line.
 pub(crate) async fn count(count: &Count) -> Result<()> {
     let mut client = Counters::connect(&count.address).await?;
-    let (clock, mut rng) = (SystemClock, Rng::new(count.seed));
+    let clock = SystemClock;
+    let mut rng = Rng::new(count.seed);
     let begin = clock.now() + count.begin.saturating_sub(clock.wall());
     let end = begin + count.length;
-    let (mut recorder, mut result) = (Recorder::new(begin, end), Counted::default());
+    let mut recorder = Recorder::new(begin, end);
+    let mut result = Counted::default();
     while clock.now() < end {
         let due = clock.now();
         let ended = match &mut client {
@@ -92,7 +95,8 @@ pub(super) async fn contend(
 ) -> Result<Vec<Measurement>> {
     let mut client = Counters::connect(address).await?;
     let before = client.sum().await?;
-    let (warm_up, length) = (START * processes + context.trials.warm_up, context.trials.seconds);
+    let warm_up = START * processes + context.trials.warm_up;
+    let length = context.trials.seconds;
     let times = [context.clock.wall() + warm_up, length].map(|time| time.as_secs_f64().to_string());
     let start_one = |seed: u32| {
         let mut command = Command::new(std::env::current_exe()?);

@@ -32,7 +32,8 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         Ok(memory)
     };
     let (measured, memory): (_, Result<Vec<Vec<f64>>>) = tokio::join!(load, watch_memory);
-    let (rates, memory) = (per_part(&measured?.slices, PARTS as usize), memory?);
+    let rates = per_part(&measured?.slices, PARTS as usize);
+    let memory = memory?;
     let mut head = vec!["part".to_owned(), "puts/s".to_owned(), "highest p99, ms".to_owned()];
     head.extend(cluster.stores.iter().map(|store| format!("store {}, MiB", store.id)));
     let head: Vec<&str> = head.iter().map(String::as_str).collect();

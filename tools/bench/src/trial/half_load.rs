@@ -21,7 +21,8 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     };
     let settings = Settings { stores: &REPORTS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
-    let (ours, theirs) = (("tinykv", cluster.address.as_str()), ("etcd", etcd.address.as_str()));
+    let ours = ("tinykv", cluster.address.as_str());
+    let theirs = ("etcd", etcd.address.as_str());
     let full = contest(context, &[ours, theirs], Workload::Put, None).await?;
     let half = |name| half(median(&full, name, |run| run.per_second));
     let slower = half("tinykv").min(half("etcd"));

@@ -18,7 +18,8 @@ const DATA: &str = "tinykv_engine_kv_write_seconds_count{durability=\"synced\"}"
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let settings = Settings { stores: &REPORTS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
-    let (trials, keys) = (context.trials, context.trials.keys);
+    let trials = context.trials;
+    let keys = context.trials.keys;
     context.put(context.clients(&cluster).await?, keys, trials.warm_up, "puts to warm up").await?;
     let clients = context.clients(&cluster).await?;
     let (leader, _) = cluster.leader(&key(0)).await?;

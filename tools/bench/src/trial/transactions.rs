@@ -44,7 +44,8 @@ enum Load {
 
 impl Load {
     fn title(self, context: &Context<'_>) -> String {
-        let (clients, processes) = (context.trials.clients, context.trials.processes);
+        let clients = context.trials.clients;
+        let processes = context.trials.processes;
         match self {
             Load::LonePuts => "raw puts, 1 client".to_owned(),
             Load::LonePairs => "two-key transactions, 1 client".to_owned(),
@@ -122,7 +123,8 @@ async fn measure_cluster(context: &Context<'_>) -> Result<Round> {
         let measured = contend(context, &cluster.address, processes).await?;
         round.insert(load, Figures::of(&measured, trials.seconds));
     }
-    let (values, plain) = (Arc::new(Values::new(VALUE_BYTES)), Security::default());
+    let values = Arc::new(Values::new(VALUE_BYTES));
+    let plain = Security::default();
     let raw = TinyKv::connect(&cluster.address, &plain, &values, false, true).await?;
     let transactional = TinyKv::connect(&cluster.address, &plain, &values, true, true).await?;
     let shape = Shape { rate: None, warm_up: trials.warm_up, length: trials.seconds, seed: 1 };
@@ -139,7 +141,8 @@ async fn measure_cluster(context: &Context<'_>) -> Result<Round> {
         }
         let sessions = (0..clients).map(|_| AcrossBoundary(system.clone())).collect();
         let generator = Arc::new(Generator::new(workload, None, trials.keys, 1));
-        let (clock, title) = (Arc::clone(&context.clock), load.title(context));
+        let clock = Arc::clone(&context.clock);
+        let title = load.title(context);
         let measured = drive::run(sessions, generator, &shape, clock, &title).await?;
         round.insert(load, Figures::of(&[measured], trials.seconds));
     }

@@ -108,7 +108,9 @@ pub(crate) struct Page {
 ///
 /// Regions that split later do no harm, because the ranges are only a division of the work.
 pub(crate) async fn ranges(client: &Client) -> Result<Vec<(Bytes, Bytes)>> {
-    let (mut ranges, mut start, mut location) = (Vec::new(), Bytes::new(), Bytes::new());
+    let mut ranges = Vec::new();
+    let mut start = Bytes::new();
+    let mut location = Bytes::new();
     loop {
         let regions = client.scheduler().scan_regions(&location, b"", REGIONS_PAGE).await?;
         let ends = regions.iter().map(|found| &found.region.end_key);

@@ -50,7 +50,8 @@ impl Writer {
         let file = directory.create(&DataFile::name_of(number))?;
         let mut block = Vec::with_capacity(BLOCK_BYTES + BLOCK_BYTES / 4);
         block.resize(HEAD_BYTES, 0);
-        let (first, last) = (None, Bytes::new());
+        let first = None;
+        let last = Bytes::new();
         Ok(Writer { file, number, block, first, last, pairs: 0, bytes: 0, checksum: Hasher::new() })
     }
 
@@ -134,7 +135,9 @@ pub(crate) fn parse(content: Bytes, expected: &DataFile) -> Result<Vec<Vec<Pair>
     if content.len() as u64 != expected.bytes {
         return Err(Corruption::Length { found: content.len() as u64, expected: expected.bytes });
     }
-    let (mut rest, mut blocks, mut total) = (content, Vec::new(), Hasher::new());
+    let mut rest = content;
+    let mut blocks = Vec::new();
+    let mut total = Hasher::new();
     while !rest.is_empty() {
         let at = expected.bytes - rest.len() as u64;
         let damaged = || Corruption::Block { at };
@@ -142,7 +145,8 @@ pub(crate) fn parse(content: Bytes, expected: &DataFile) -> Result<Vec<Vec<Pair>
             return Err(damaged());
         }
         total.update(&rest[..HEAD_BYTES]);
-        let (length, stored) = (rest.get_u32_le() as usize, rest.get_u32_le());
+        let length = rest.get_u32_le() as usize;
+        let stored = rest.get_u32_le();
         if length > rest.len() {
             return Err(damaged());
         }

@@ -206,7 +206,9 @@ pub(crate) enum State {
 
 /// Returns what an existing directory contains.
 pub(crate) fn state(location: &Location) -> io::Result<State> {
-    let (mut is_empty, mut is_complete, mut is_incomplete) = (true, false, false);
+    let mut is_empty = true;
+    let mut is_complete = false;
+    let mut is_incomplete = false;
     for entry in location.list()? {
         is_empty = false;
         match entry.name.to_str() {

@@ -62,7 +62,9 @@ async fn write_lines(
     out: &mut (dyn Write + Send),
     progress: Progress<'_>,
 ) -> Result<u64> {
-    let (mut keys, mut count, mut lines) = (0, 0, Vec::new());
+    let mut keys = 0;
+    let mut count = 0;
+    let mut lines = Vec::new();
     while let Some(page) = pages.next().await? {
         lines.clear();
         for pair in &page.pairs {
@@ -73,7 +75,8 @@ async fn write_lines(
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(keys),
             written => written.map_err(|error| rejected(&error))?,
         }
-        (keys, count) = (keys + page.pairs.len() as u64, count + 1);
+        keys = keys + page.pairs.len() as u64;
+        count = count + 1;
         if count % PROGRESS_EVERY == 0 {
             progress(Report::Status(format!("{keys} keys")));
         }

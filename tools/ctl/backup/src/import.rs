@@ -36,7 +36,9 @@ pub async fn import(
 ) -> Result<u64> {
     mark::check_absent(client).await?;
     let target = Target { client: client.clone(), mark: None };
-    let (mut lines, mut written, mut batches) = (Lines { input, is_raw, number: 0 }, 0, 0);
+    let mut lines = Lines { input, is_raw, number: 0 };
+    let mut written = 0;
+    let mut batches = 0;
     loop {
         let first = lines.number + 1;
         let (batch, end) = lines.next_batch();
@@ -98,7 +100,8 @@ struct Lines<'a> {
 
 impl Lines<'_> {
     fn next_batch(&mut self) -> (Batch, End) {
-        let (mut batch, mut bytes) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES {
             let pair = match self.next_line() {
                 Ok(None) => return (batch, End::Input),

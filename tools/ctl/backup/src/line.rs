@@ -43,7 +43,8 @@ fn forms(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
 
 /// Adds a line with a key and its value.
 pub(crate) fn write(out: &mut Vec<u8>, (key, value): &Pair, is_raw: bool) {
-    let ((key, key_base64), (value, value_base64)) = (forms(key), forms(value));
+    let (key, key_base64) = forms(key);
+    let (value, value_base64) = forms(value);
     let fields = Fields { key, key_base64, value, value_base64, raw: is_raw };
     serde_json::to_writer(&mut *out, &fields).expect("text has a JSON form, and memory takes it");
     out.push(b'\n');

@@ -62,7 +62,8 @@ impl Pages {
 
     /// Reads a page, and tries for a while if it is unavailable.
     async fn read(&self, start: Bytes) -> Result<Page> {
-        let (begin, mut limit) = (Instant::now(), self.limit);
+        let begin = Instant::now();
+        let mut limit = self.limit;
         loop {
             match self.source.page(start.clone(), self.end.clone(), limit).await {
                 Err(Error::Cluster(error))

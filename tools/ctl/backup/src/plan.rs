@@ -56,7 +56,8 @@ impl Plan {
         check_version(client).await?;
         let losses = client.admin().losses().await?;
         let timestamp = client.scheduler().timestamp().await?;
-        let (client, run) = (client.clone(), timestamp.get());
+        let client = client.clone();
+        let run = timestamp.get();
         Ok(Plan {
             client,
             timestamp,
@@ -106,7 +107,8 @@ impl Plan {
         old: Checkpoint,
         progress: Progress<'_>,
     ) -> Result<(Self, Checkpoint)> {
-        let (manifest, cluster) = (&old.manifest, client.scheduler().cluster_id());
+        let manifest = &old.manifest;
+        let cluster = client.scheduler().cluster_id();
         if manifest.cluster != cluster {
             let what = format!("the backup is of the cluster {}, not {cluster}", manifest.cluster);
             return Err(Error::rejected(what, "name the scheduler of that cluster"));
@@ -132,7 +134,8 @@ impl Plan {
         let (checkpoint, notice) = if let Some(reason) = obstacle {
             (plan.checkpoint(), format!("this backup begins anew, and is full: {reason}"))
         } else {
-            let (files, mib) = (manifest.files.len(), manifest.bytes() >> 20);
+            let files = manifest.files.len();
+            let mib = manifest.bytes() >> 20;
             (
                 Checkpoint { owner: plan.run, ..old },
                 format!("continuing after {files} files, {mib} MiB"),
@@ -169,8 +172,10 @@ impl Plan {
 
     /// Returns the state of the backup before its first file.
     pub(crate) fn checkpoint(&self) -> Checkpoint {
-        let (cluster, since) = (self.client.scheduler().cluster_id(), self.since.clone());
-        let (timestamp, recovery) = (self.timestamp.get(), Some(self.losses.recovery));
+        let cluster = self.client.scheduler().cluster_id();
+        let since = self.since.clone();
+        let timestamp = self.timestamp.get();
+        let recovery = Some(self.losses.recovery);
         let range_deletes = Some(self.losses.range_deletes);
         let manifest =
             Manifest { recovery, range_deletes, cluster, timestamp, since, ..Manifest::default() };
@@ -256,7 +261,8 @@ fn find_base(location: &Location, cluster: u64, now: Timestamp) -> Result<Base> 
     const FULL: &str = "make a full backup: run the command without --since";
     let links = chain::open(location)?;
     let base = links.last().expect("a chain has a full backup");
-    let (directory, manifest) = (base.location.name(), &base.manifest);
+    let directory = base.location.name();
+    let manifest = &base.manifest;
     if manifest.cluster != cluster {
         let what = format!(
             "the backup {directory} is of the cluster {}, and this is the cluster {cluster}",

@@ -60,7 +60,8 @@ pub async fn restore(
     let (mark, restored) = Mark::take(client, manifest, options.into_existing).await?;
     let target = Target { client: client.clone(), mark: Some(mark.clone()) };
     let total = links.iter().map(|link| link.files_for(newest).len()).sum();
-    let (ahead, missing) = (BTreeSet::new(), Vec::new());
+    let ahead = BTreeSet::new();
+    let missing = Vec::new();
     let mut files = Files { target, options, total, restored, ahead, missing };
     // From here on, the cluster may contain keys of the restore.
     mark.advance(restored).await?;
@@ -99,12 +100,14 @@ impl Files {
         let files = link.files_for(newest).into_iter().enumerate();
         let mut files = files.skip(self.restored.saturating_sub(first)).peekable();
         let is_empty = first == 0 && !self.options.into_existing;
-        let (mut running, mut missing) = (JoinSet::new(), Vec::new());
+        let mut running = JoinSet::new();
+        let mut missing = Vec::new();
         loop {
             while running.len() < WRITERS
                 && let Some((index, file)) = files.next()
             {
-                let (target, location) = (self.target.clone(), link.location.clone());
+                let target = self.target.clone();
+                let location = link.location.clone();
                 let region = match files.peek() {
                     Some((_, next)) if is_empty => split(&target.client, &file, next).await,
                     Some(_) | None => None,
@@ -156,7 +159,8 @@ async fn restore_file(target: Target, location: Location, file: DataFile) -> Res
     let kind = if file.is_raw { Kind::Raw } else { Kind::Transactional };
     let read = spawn_blocking(move || directory::read(&location, &file));
     let pairs: Vec<_> = finished(read.await)?.into_iter().flatten().collect();
-    let (mut pairs, mut running) = (pairs.into_iter(), JoinSet::new());
+    let mut pairs = pairs.into_iter();
+    let mut running = JoinSet::new();
     loop {
         while running.len() < BATCHES
             && let count @ 1.. = batch_len(pairs.as_slice())

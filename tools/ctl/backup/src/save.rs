@@ -130,7 +130,8 @@ async fn fill(
     is_resumable: bool,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
-    let (client, directory) = (&plan.client, Arc::new(directory));
+    let client = &plan.client;
+    let directory = Arc::new(directory);
     let record =
         |checkpoint: &Checkpoint| if is_resumable { directory.record(checkpoint) } else { Ok(()) };
     let read = async {
@@ -154,7 +155,8 @@ async fn fill(
         return Err(explain(client, plan.oldest(), error, "backup").await);
     }
     recorded?;
-    let (location, mut manifest) = (location.clone(), checkpoint.manifest);
+    let location = location.clone();
+    let mut manifest = checkpoint.manifest;
     manifest.files.sort_by(|left, right| left.first.cmp(&right.first));
     let complete = move || -> Result<Manifest> {
         if let Some(base) = &manifest.since {
@@ -180,15 +182,19 @@ async fn read_all(
     progress: Progress<'_>,
 ) -> Result<()> {
     let ranges = checkpoint.left(ranges(&plan.client).await?);
-    let (total, mut done, mut recorded) = (ranges.len(), 0_usize, None::<Instant>);
+    let total = ranges.len();
+    let mut done = 0_usize;
+    let mut recorded = None::<Instant>;
     record(checkpoint)?;
-    let (mut ranges, mut running) = (ranges.into_iter(), JoinSet::new());
+    let mut ranges = ranges.into_iter();
+    let mut running = JoinSet::new();
     loop {
         while running.len() < throttle.readers()
             && let Some(range) = ranges.next()
         {
             let sources = [plan.source(), Source::Raw(plan.client.raw())];
-            let (directory, throttle) = (Arc::clone(directory), Arc::clone(throttle));
+            let directory = Arc::clone(directory);
+            let throttle = Arc::clone(throttle);
             running.spawn(async move {
                 let files = read_region(sources, &range, &directory, &throttle).await;
                 (range, files)
@@ -204,7 +210,8 @@ async fn read_all(
             recorded = Some(Instant::now());
         }
         if done == total || done.is_multiple_of(PROGRESS_EVERY) {
-            let (pairs, mib) = (checkpoint.manifest.pairs(), checkpoint.manifest.bytes() >> 20);
+            let pairs = checkpoint.manifest.pairs();
+            let mib = checkpoint.manifest.bytes() >> 20;
             progress(Report::Status(format!("{done} of {total} regions: {pairs} keys, {mib} MiB")));
         }
     }

@@ -278,7 +278,8 @@ impl Series {
         keep: NonZeroUsize,
         progress: Progress<'_>,
     ) -> Result<Vec<String>> {
-        let (mut verifier, mut kept) = (Verifier::default(), 1);
+        let mut verifier = Verifier::default();
+        let mut kept = 1;
         verifier.check(&self.location.join(new), true).map_err(|error| {
             let what = format!("the new backup {new} cannot be restored: {error}");
             Error::rejected(what, "no older backup was deleted; run the backup again")

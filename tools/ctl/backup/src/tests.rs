@@ -102,7 +102,8 @@ fn an_interrupted_backup_is_incomplete() {
 fn only_the_last_process_completes_a_backup() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
-    let (manifest, checkpoint) = (Manifest::default(), Checkpoint::default());
+    let manifest = Manifest::default();
+    let checkpoint = Checkpoint::default();
     let first = begin(&at(&path)).unwrap();
     first.record(&checkpoint).unwrap();
     // It was killed while it wrote the manifest.
@@ -217,7 +218,8 @@ fn every_damaged_byte_is_found() {
 
 /// Writes a full backup and two incremental ones, and returns their manifests.
 fn write_chain(home: &Path, names: [&str; 3]) -> Vec<Manifest> {
-    let (mut since, mut manifests) = (None, Vec::new());
+    let mut since = None;
+    let mut manifests = Vec::new();
     for (name, timestamp) in names.into_iter().zip(7..) {
         let path = home.join(name);
         let directory = begin(&at(&path)).unwrap();

@@ -61,7 +61,8 @@ mod tests {
 
     #[tokio::test]
     async fn all_readers_together_keep_the_rate() {
-        let (throttle, start) = (Throttle::new(Some(1000)), Instant::now());
+        let throttle = Throttle::new(Some(1000));
+        let start = Instant::now();
         tokio::join!(throttle.consume(50), throttle.consume(100), throttle.consume(50));
         assert!(start.elapsed() >= Duration::from_millis(200), "{:?}", start.elapsed());
         for unlimited in [None, Some(0)] {

@@ -65,7 +65,8 @@ async fn serve(
     let tunnels = Tunnels::new(address.ip(), security.connector(), log.clone());
     let endpoints = Arc::new(Endpoints { scheduler: address, tunnels });
     let serve = tower::service_fn(move |call| {
-        let (scheduler, endpoints) = (scheduler.clone(), Arc::clone(&endpoints));
+        let scheduler = scheduler.clone();
+        let endpoints = Arc::clone(&endpoints);
         async move { Ok::<_, Infallible>(forward(call, &scheduler, &endpoints).await) }
     });
     let incoming = Incoming::new(

@@ -178,7 +178,8 @@ mod tests {
     }
 
     fn endpoints() -> Endpoints {
-        let (ip, log) = (IpAddr::V4(Ipv4Addr::LOCALHOST), Logger::root(Discard, o!()));
+        let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let log = Logger::root(Discard, o!());
         let tunnels = Tunnels::new(ip, Security::default().connector(), log);
         Endpoints { scheduler: SocketAddr::new(ip, 2379), tunnels }
     }

@@ -42,7 +42,8 @@ fn answer(path: &str, address: &str, leader: &str) -> Response<Body> {
 async fn calls_follow_the_leader_of_the_schedulers() {
     let log = Logger::root(Discard, o!());
     let (leader, watching) = watch::channel(String::new());
-    let (mut addresses, mut servers) = (Vec::new(), JoinSet::new());
+    let mut addresses = Vec::new();
+    let mut servers = JoinSet::new();
     for _ in 0..2 {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

@@ -75,7 +75,9 @@ async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Log
     while let Some(accepted) = incoming.next().await {
         while connections.try_join_next().is_some() {}
         let Ok(program) = accepted else { continue };
-        let (store, connector, log) = (store.clone(), connector.clone(), log.clone());
+        let store = store.clone();
+        let connector = connector.clone();
+        let log = log.clone();
         connections.spawn(async move {
             if let Err(error) = relay(program, &store, &connector).await {
                 let address = store.authority().map(Authority::as_str);

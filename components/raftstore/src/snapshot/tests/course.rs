@@ -42,8 +42,10 @@ fn snap_file_without_data() {
 }
 
 fn snap_file(pairs: &Pairs) {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (sender, receiver) = (manager(from.path()), manager(to.path()));
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let sender = manager(from.path());
+    let receiver = manager(to.path());
     let counter = || sender.bytes() + receiver.bytes();
     let key = SnapKey { region: 1, term: 1, index: 1 };
     let mut range = region(b"ta", b"tz");

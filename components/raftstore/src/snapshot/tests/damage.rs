@@ -181,7 +181,8 @@ fn a_received_snapshot_is_checked_before_it_stands_for_another_reception() {
 
 #[test]
 fn another_snapshot_of_the_same_name_is_not_mistaken_for_this_one() {
-    let (first, second) = (Pair::new(), Pair::with(Pairs::new()));
+    let first = Pair::new();
+    let second = Pair::with(Pairs::new());
     transfer(&first.sender, &first.receiver, KEY, &first.data).unwrap();
     let missing = |outcome: Result<(), Error>| {
         let error = outcome.unwrap_err();

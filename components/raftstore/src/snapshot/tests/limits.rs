@@ -182,7 +182,8 @@ fn small_snapshots_are_counted_too() {
 fn what_nobody_uses_goes_when_it_is_old() {
     let pair = Pair::new();
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
-    let (clock, manager) = (ManualClock::new(), &pair.receiver);
+    let clock = ManualClock::new();
+    let manager = &pair.receiver;
     assert_eq!(manager.gc(clock.now()).unwrap(), 0, "the age counts from here");
     clock.advance(ROOMY.age / 2);
     let hold = manager.accept(KEY, &pair.data).unwrap();
@@ -205,7 +206,8 @@ fn what_nobody_uses_goes_when_it_is_old() {
 #[test]
 fn what_nobody_needs_any_more_goes_with_its_last_user() {
     let pair = Pair::new();
-    let (receiver, side) = (&pair.receiver, Side::Received);
+    let receiver = &pair.receiver;
+    let side = Side::Received;
     receiver.retire(KEY, side).unwrap();
     let incoming = Incoming::open(receiver, KEY, &pair.data).unwrap();
     assert!(receiver.retire(KEY, side).unwrap_err().is_busy(), "it may yet be needed");
@@ -271,7 +273,8 @@ fn threads_get_whole_snapshots_or_rejections() {
     let installed = std::sync::atomic::AtomicUsize::new(0);
     std::thread::scope(|threads| {
         for worker in 0..4 {
-            let (pair, installed) = (&pair, &installed);
+            let pair = &pair;
+            let installed = &installed;
             threads.spawn(move || {
                 for round in 0..100 {
                     let done = match (worker + round) % 4 {

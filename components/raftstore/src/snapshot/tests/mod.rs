@@ -40,7 +40,8 @@ fn manager(dir: &Path) -> SnapManager {
 }
 
 fn region(start: &[u8], end: &[u8]) -> Region {
-    let (start_key, end_key) = (start.to_vec().into(), end.to_vec().into());
+    let start_key = start.to_vec().into();
+    let end_key = end.to_vec().into();
     Region { id: KEY.region, start_key, end_key, ..Region::default() }
 }
 

@@ -34,8 +34,8 @@ proptest! {
         regroup in 1_usize..50,
     ) {
         let dir = tempfile::tempdir().unwrap();
-        let (sender, receiver) =
-            (manager(&dir.path().join("sender")), manager(&dir.path().join("receiver")));
+        let sender = manager(&dir.path().join("sender"));
+        let receiver = manager(&dir.path().join("receiver"));
         let engine = engine_with(&all);
         let snapshot = engine.snapshot().unwrap();
         fill(&engine, &later);
@@ -102,7 +102,8 @@ fn what_is_built_or_received_already_is_not_done_again() {
 fn snapshots_outlive_a_restart() {
     let pair = Pair::new();
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
-    let (sender, receiver) = (manager(pair.sender.dir()), manager(pair.receiver.dir()));
+    let sender = manager(pair.sender.dir());
+    let receiver = manager(pair.receiver.dir());
     assert_eq!(sender.bytes() + receiver.bytes(), 2 * pair.data.file_size);
     assert!(Outgoing::open(&sender, KEY, &pair.data, 64).unwrap().all(|chunk| chunk.is_ok()));
     let target = Memory::new(Layout::Kv);
@@ -122,11 +123,12 @@ fn the_real_engine_installs_twice_from_the_same_files() {
         let mode = OpenMode::CreateIfMissing;
         Rocks::open(&path, Layout::Kv, &Config::default(), mode, Recovery::PointInTime).unwrap()
     };
-    let (source, target) = (open("source"), open("target"));
+    let source = open("source");
+    let target = open("target");
     let pairs = Pair::new().pairs;
     fill(&source, &pairs);
-    let (sender, receiver) =
-        (manager(&dir.path().join("sender")), manager(&dir.path().join("receiver")));
+    let sender = manager(&dir.path().join("sender"));
+    let receiver = manager(&dir.path().join("receiver"));
     let data = build_all(&source, &sender);
     transfer(&sender, &receiver, KEY, &data).unwrap();
     let before = super::files(receiver.dir());

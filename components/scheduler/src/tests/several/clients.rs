@@ -135,7 +135,8 @@ impl Clients {
             Some(Received::Known(known)) => {
                 let before = call.before;
                 assert!(known.is_founded || !before.is_founded, "the cluster is forgotten");
-                let (is, was) = (known.safe_point, before.safe_point);
+                let is = known.safe_point;
+                let was = before.safe_point;
                 assert!(is >= was, "the safe point fell from {was} to {is}");
                 assert!(known.stores.is_superset(&before.stores), "{before:?}, and then {known:?}");
                 if known.is_founded {

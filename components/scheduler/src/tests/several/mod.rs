@@ -40,10 +40,12 @@ fn run(seed: u64) -> (u64, u64) {
 
 #[test]
 fn timestamps_ids_and_records_survive_leader_changes() {
-    let (mut given, mut changes) = (0, 0);
+    let mut given = 0;
+    let mut changes = 0;
     for seed in (1..=SEEDS).chain(KEPT) {
         let (more, others) = run(seed);
-        (given, changes) = (given + more, changes + others);
+        given = given + more;
+        changes = changes + others;
     }
     let is_enough = given > 50 * SEEDS && changes > 3 * SEEDS;
     assert!(is_enough, "that proves too little: {given} answers, {changes} changes");

@@ -409,10 +409,12 @@ impl World {
         };
         let parts = (Core::new(Config::default(), rng, now), Tso::new(Duration::from_secs(3)));
         let me = Member { name: format!("s{who}"), member_id: who as u64 + 1, ..Member::default() };
-        let (membership, meters) = (Membership::new(me), Meters::new(&Metrics::new("test")));
+        let membership = Membership::new(me);
+        let meters = Meters::new(&Metrics::new("test"));
         let state =
             Arc::new(State::new(CLUSTER, clock, membership, parts, meters, Security::default()));
-        let (stop, logger) = (Stop::new(), Logger::root(Discard, o!()));
+        let stop = Stop::new();
+        let logger = Logger::root(Discard, o!());
         let failure = Arc::new(Failure::new(stop.trigger()));
         let client = EtcdClient::new(etcd, CLUSTER);
         let records = EtcdRecords::new(client.clone());
@@ -420,10 +422,12 @@ impl World {
         let records = (Arc::new(records) as Arc<_>, None);
         let recorder = Recorder::new(Arc::clone(&state), records, failure, 3, logger.clone());
         let (tasks, recorder) = Inline::new(64, recorder);
-        let (own, recording) = (Arc::clone(&state), tasks.clone());
+        let own = Arc::clone(&state);
+        let recording = tasks.clone();
         let candidate = Candidate { client, state: own, recorder: recording, guard, ttl, logger };
         let candidacy: Candidacy = Box::pin(candidate.run(stop.stopping()));
-        let (recorder, candidacy) = (Some(recorder), Some(candidacy));
+        let recorder = Some(recorder);
+        let candidacy = Some(candidacy);
         let running = Running { state, tasks, recorder, candidacy, _stop: stop };
         self.lock().processes[who].running = Some(running);
     }

@@ -24,7 +24,8 @@ const CALLS: usize = 4096;
 const BYTES: usize = 64 << 20;
 
 fn put(key: &str, bytes: usize) -> AnyRequest {
-    let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::from(vec![b'v'; bytes]));
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    let value = Bytes::from(vec![b'v'; bytes]);
     AnyRequest::RawPut(Box::new(RawPutRequest { key, value, ..RawPutRequest::default() }))
 }
 
@@ -36,7 +37,8 @@ fn get(key: &str) -> AnyRequest {
 fn prewrite() -> AnyRequest {
     let key = Bytes::from_static(b"k");
     let lock = Mutation { op: Op::Lock.into(), key: key.clone(), ..Mutation::default() };
-    let (mutations, primary_lock) = (vec![lock], key);
+    let mutations = vec![lock];
+    let primary_lock = key;
     let times = PrewriteRequest { start_version: 5, lock_ttl: 1000, ..PrewriteRequest::default() };
     AnyRequest::Prewrite(Box::new(PrewriteRequest { mutations, primary_lock, ..times }))
 }
@@ -284,7 +286,8 @@ async fn a_stopping_node_answers_the_requests_in_progress() {
 #[tokio::test]
 async fn the_number_of_streams_is_limited_and_shared() {
     let mut node = Node::start(Limiter::new(CALLS, BYTES)).await;
-    let (mut streams, mut taken) = (Vec::new(), Vec::new());
+    let mut streams = Vec::new();
+    let mut taken = Vec::new();
     for _ in 0..3 {
         node.reconnect().await;
         let before = streams.len();

@@ -64,7 +64,8 @@ impl Node {
         let storage: Arc<dyn Storage> = Arc::new(Gated { inner, gate: watching });
         let kv = Arc::new(Kv::new(storage, Limits::default()));
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
-        let (metrics, log) = (Metrics::new("tinykv"), Logger::root(Discard, o!()));
+        let metrics = Metrics::new("tinykv");
+        let log = Logger::root(Discard, o!());
         let service = Service::new(kv, failure, None, Arc::clone(&limiter), &metrics, log.clone());
         let server = transport()
             .add_service(service.clone().into_server())

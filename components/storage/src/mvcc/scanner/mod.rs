@@ -216,7 +216,8 @@ impl<'a> Scanner<'a> {
         Ok(match self.advance()? {
             Found::Row(RowBounds { key, value }) => {
                 let bytes = self.window.as_ref().expect("a row is in a window").bytes();
-                let (key, value) = (bytes.slice(key), bytes.slice(value));
+                let key = bytes.slice(key);
+                let value = bytes.slice(value);
                 Step::Row(Row::Value { key, value })
             }
             Found::Locked(locked) => Step::Row(Row::Locked(locked)),

@@ -64,7 +64,8 @@ impl Pace {
 
     /// Returns the work since the last call in records, and whether the keys had many records.
     pub(super) fn take(&mut self) -> (u64, bool) {
-        let (records, keys) = (std::mem::take(&mut self.records), std::mem::take(&mut self.keys));
+        let records = std::mem::take(&mut self.records);
+        let keys = std::mem::take(&mut self.keys);
         (records + keys, records > keys.saturating_mul(FAR_APART))
     }
 }

@@ -89,7 +89,8 @@ impl<'a> Window<'a> {
                 break;
             }
             let (key, record) = self.locks.entry();
-            let (key, lock) = (Bytes::copy_from_slice(key), Lock::parse(record)?);
+            let key = Bytes::copy_from_slice(key);
+            let lock = Lock::parse(record)?;
             match direction {
                 Direction::Forward => self.locks.next()?,
                 Direction::Reverse => self.locks.prev()?,

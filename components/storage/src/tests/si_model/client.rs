@@ -70,7 +70,8 @@ impl Client {
 
     /// Reads one key or several. Returns whether there was a response.
     pub(super) async fn read(&mut self) -> bool {
-        let (version, world) = (self.start_ts, Rc::clone(&self.world));
+        let version = self.start_ts;
+        let world = Rc::clone(&self.world);
         let key = Bytes::from_static(self.rng.pick(&KEYS).unwrap());
         let is_scan = self.rng.chance(1, 3);
         let limit = u32::try_from(self.rng.range(1..6)).unwrap();
@@ -143,7 +144,8 @@ impl Client {
     }
 
     pub(super) async fn prewrite(&mut self, mutations: Vec<Mutation>, primary: &Bytes) -> bool {
-        let (start_ts, ttl) = (self.start_ts, self.rng.range(1..40));
+        let start_ts = self.start_ts;
+        let ttl = self.rng.range(1..40);
         let world = Rc::clone(&self.world);
         let prewrite = Prewrite { mutations, primary: primary.clone(), start_ts, ttl };
         for _ in 0..ATTEMPTS_MAX {

@@ -26,7 +26,8 @@ pub(super) enum Late {
 
 impl Late {
     pub(super) async fn deliver(self, world: Rc<World>) {
-        let (kv, context) = (Rc::clone(&world.kv.borrow()), Context::default());
+        let kv = Rc::clone(&world.kv.borrow());
+        let context = Context::default();
         let is_executed = match self {
             Late::Prewrite(prewrite, options) => {
                 kv.prewrite(&context, prewrite, options).await.is_ok()
@@ -65,7 +66,8 @@ impl Client {
         let requests =
             if options.try_one_pc { vec![mutations.to_vec()] } else { self.divide(mutations) };
         for request in requests {
-            let (start_ts, ttl) = (self.start_ts, self.rng.range(1..40));
+            let start_ts = self.start_ts;
+            let ttl = self.rng.range(1..40);
             let prewrite = Prewrite { mutations: request, primary: primary.clone(), start_ts, ttl };
             match self.prewrite_with(&prewrite, &options).await {
                 Some(Prewritten::Locked) => {}
@@ -82,7 +84,8 @@ impl Client {
 
     /// Locks and reads a key. Returns the timestamp as of which the value was read.
     async fn lock(&mut self, key: &Bytes, primary: &Bytes) -> Option<u64> {
-        let (world, force) = (Rc::clone(&self.world), self.rng.chance(2, 3));
+        let world = Rc::clone(&self.world);
+        let force = self.rng.chance(2, 3);
         for _ in 0..ATTEMPTS_MAX {
             let acquire = AcquireLocks {
                 keys: vec![key.clone()],
@@ -116,7 +119,8 @@ impl Client {
         prewrite: &Prewrite,
         options: &PrewriteOptions,
     ) -> Option<Prewritten> {
-        let (world, context) = (Rc::clone(&self.world), Context::default());
+        let world = Rc::clone(&self.world);
+        let context = Context::default();
         if self.rng.chance(1, 4) {
             world.late.borrow_mut().push(Late::Prewrite(prewrite.clone(), options.clone()));
         }
@@ -181,7 +185,8 @@ impl World {
             return Some(());
         }
         let KeyError::Held(Held { lock, .. }) = error else { return None };
-        let (primary, lock_ts) = (lock.primary.clone(), lock.start_ts);
+        let primary = lock.primary.clone();
+        let lock_ts = lock.start_ts;
         let check = CheckStatus { primary, lock_ts, current_ts: self.next_ts() };
         if !matches!(self.status(check, true).await?, FullStatus::Locked(_) | FullStatus::Held(_)) {
             self.release(lock_ts).await;

@@ -105,7 +105,8 @@ impl World {
 
     /// Resolves a lock like a real client. Returns whether the client can try again at once.
     pub(super) async fn settle(&self, locked: &Locked, now: u64) -> bool {
-        let (lock_ts, primary) = (locked.lock.ts, locked.lock.primary.clone());
+        let lock_ts = locked.lock.ts;
+        let primary = locked.lock.primary.clone();
         let check = CheckStatus { primary, lock_ts, current_ts: now };
         let status = self.ask(async |kv| kv.run(&Context::default(), check.clone()).await).await;
         let Some(Ok(status)) = status else { return false };

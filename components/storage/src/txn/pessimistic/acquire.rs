@@ -83,7 +83,8 @@ impl Command for AcquireLocks {
             self.check_locks(view, &reader, key)?;
         }
         let mut size = ResponseSize::new(&view.limits, view.budget);
-        let (mut response, mut granted) = (Vec::new(), Vec::new());
+        let mut response = Vec::new();
+        let mut granted = Vec::new();
         for (count, key) in (1..).zip(&self.keys) {
             if count % KEYS_PER_TURN == 0 || size.is_turn_over() {
                 YieldNow::default().await;
@@ -97,8 +98,8 @@ impl Command for AcquireLocks {
             response.push(acquired);
         }
         for (key, commit_ts) in granted {
-            let (primary, for_update_ts) =
-                (self.primary.clone(), self.for_update_ts.max(commit_ts));
+            let primary = self.primary.clone();
+            let for_update_ts = self.for_update_ts.max(commit_ts);
             let lock = PessimisticLock { primary, start_ts, ttl, for_update_ts };
             // Memory is not ahead of the disk here: these locks are never written.
             view.locks.put(view.reader, key, lock, if self.may_be_relock { 0 } else { commit_ts });
@@ -125,7 +126,8 @@ impl AcquireLocks {
 
     /// Returns the timestamp of the newest commit since the start, or zero. Fails if the transaction has ended.
     fn newest_commit(&self, reader: &mut MvccReader<'_>, key: &[u8]) -> Result<u64> {
-        let (start_ts, mut newest) = (self.start_ts, 0_u64);
+        let start_ts = self.start_ts;
+        let mut newest = 0_u64;
         let ended = reader.walk(key, TS_MAX, |write, ts| {
             if ts < start_ts {
                 return ControlFlow::Break(None);
@@ -154,12 +156,15 @@ impl AcquireLocks {
         key: &Bytes,
         commit_ts: u64,
     ) -> Result<Acquired> {
-        let (has_conflict, is_insert) = (commit_ts > self.for_update_ts, self.absent.contains(key));
+        let has_conflict = commit_ts > self.for_update_ts;
+        let is_insert = self.absent.contains(key);
         let is_read = self.read || self.only_if_exists || is_insert || (has_conflict && self.force);
         let value = if is_read { reader.value(key, TS_MAX)? } else { None };
         let is_wanted = if value.is_some() { !is_insert } else { !self.only_if_exists };
         if has_conflict && !(self.force && is_wanted) {
-            let (start_ts, key, primary) = (self.start_ts, key.clone(), self.primary.clone());
+            let start_ts = self.start_ts;
+            let key = key.clone();
+            let primary = self.primary.clone();
             let conflict = Conflict { start_ts, conflict_ts: commit_ts, key, primary };
             return Err(KeyError::Conflict(conflict).into());
         }

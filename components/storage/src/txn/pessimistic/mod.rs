@@ -69,7 +69,8 @@ impl Locking {
         let Prewrite { start_ts, ttl, .. } = *prewrite;
         let unlocked = Admitted { checked_ts: 0, ttl };
         let Some(entry) = view.locks.entry(view.reader, key) else { return Ok(unlocked) };
-        let (lock, key) = (entry.lock, key.clone());
+        let lock = entry.lock;
+        let key = key.clone();
         let known_ts = match self {
             Locking::Course | Locking::Optimistic => None,
             Locking::Pessimistic(keys) => keys.get(&key).copied(),

@@ -94,7 +94,8 @@ impl LockTable {
         mut lock: PessimisticLock,
         mut checked_ts: u64,
     ) {
-        let (mut entries, term) = (self.entries(), reader.stamp().term);
+        let mut entries = self.entries();
+        let term = reader.stamp().term;
         if let Some(old) = entries.remove(key)
             && (old.term, old.lock.start_ts) == (term, lock.start_ts)
         {
@@ -102,9 +103,11 @@ impl LockTable {
             if old.lock.for_update_ts > lock.for_update_ts {
                 lock = old.lock;
             }
-            (lock.ttl, checked_ts) = (ttl, old.checked_ts);
+            lock.ttl = ttl;
+            checked_ts = old.checked_ts;
         }
-        let (bytes, position) = (size(key, &lock), entries.added);
+        let bytes = size(key, &lock);
+        let position = entries.added;
         // A slice of the request would keep the whole message in memory.
         lock.primary = Bytes::copy_from_slice(&lock.primary);
         let entry = Entry { lock, checked_ts, term, position };

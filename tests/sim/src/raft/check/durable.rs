@@ -24,7 +24,8 @@ pub(crate) fn check_applied(id: NodeId, disk: &Disk, index: Index) -> Verdict {
 
 /// Checks the disk of node `id` after a write.
 pub(crate) fn check_written(id: NodeId, disk: &Disk) -> Verdict {
-    let (commit, last) = (disk.hard_state().commit, disk.last_index());
+    let commit = disk.hard_state().commit;
+    let last = disk.last_index();
     PROPERTY.require(commit <= last, || {
         format!("node {id} has saved the commit index {commit}, but its log on disk ends at {last}")
     })

@@ -54,9 +54,11 @@ impl Leaders {
 pub(crate) fn check_leases(of: (u64, &[RegionView]), others: (u64, &[RegionView])) -> Verdict {
     for one in of.1 {
         for other in others.1 {
-            let (left, right) = (&one.region, &other.region);
+            let left = &one.region;
+            let right = &other.region;
             LEASES.require(!left.overlaps(&right.start_key, &right.end_key), || {
-                let (a, b) = (of.0, others.0);
+                let a = of.0;
+                let b = others.0;
                 format!("store {a} has a lease in {one:?}, and store {b} one in {other:?}")
             })?;
         }

@@ -57,7 +57,8 @@ pub(crate) fn merged(kv: &dyn Engine) -> raftstore::Result<Vec<u64>> {
 
 /// Returns a key of a disk that belongs to none of its regions.
 pub(crate) fn orphan(kv: &dyn Engine) -> raftstore::Result<Option<String>> {
-    let (regions, view) = (living(kv)?, kv.snapshot()?);
+    let regions = living(kv)?;
+    let view = kv.snapshot()?;
     for cf in Cf::DATA {
         let mut cursor = view.cursor(cf, KeyRange::new(b"", b""))?;
         let mut is_valid = cursor.seek_to_first()?;
@@ -86,7 +87,8 @@ impl Records {
                 continue;
             }
             check_succession(store, before, now)?;
-            let (old, new) = (region_of(before), region_of(now));
+            let old = region_of(before);
+            let new = region_of(now);
             self.merges.observe(&old, &new)?;
             if !is_tombstone(now) {
                 counts.sources_thawed += u64::from(old.is_frozen() && !new.is_frozen());
@@ -133,7 +135,8 @@ fn check_overlap(store: u64, states: &[(RegionId, RegionLocalState)]) -> Verdict
 }
 
 fn check_succession(store: u64, before: &RegionLocalState, now: &RegionLocalState) -> Verdict {
-    let (old, new) = (region_of(before), region_of(now));
+    let old = region_of(before);
+    let new = region_of(now);
     let own = |region: &Region| region.peer_on_store(StoreId::new(store)).map_or(0, |own| own.id);
     // A tombstone without members has the epoch of a message. The next peer may get its snapshot from a new leader
     // that has not applied so far.

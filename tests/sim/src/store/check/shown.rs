@@ -16,7 +16,8 @@ pub(crate) static PROPERTY: Property = Property {
 
 /// Checks a message with a snapshot.
 pub(crate) fn check(message: &RaftMessage, data: &RaftSnapshotData) -> Verdict {
-    let (sent, shown) = (message.region_epoch, data.region.as_ref().map(Region::epoch));
+    let sent = message.region_epoch;
+    let shown = data.region.as_ref().map(Region::epoch);
     PROPERTY.require(sent == shown, || {
         format!("region {} is in {sent:?}, but its snapshot contains {shown:?}", message.region_id)
     })
@@ -37,7 +38,8 @@ mod tests {
             region_epoch: Some(epoch),
             ..RaftMessage::default()
         };
-        let (now, later) = (sent_in(region.epoch()), sent_in(region.epoch().after_split()));
+        let now = sent_in(region.epoch());
+        let later = sent_in(region.epoch().after_split());
         let data = RaftSnapshotData { region: Some(region), ..RaftSnapshotData::default() };
         assert!(check(&now, &data).is_ok());
         assert!(check(&later, &data).is_err());

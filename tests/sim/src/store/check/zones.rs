@@ -60,7 +60,8 @@ impl Registers {
     /// Records the beginning of a write.
     pub fn begin(&mut self, key: usize, value: u64, now: Moment) {
         let cluster = self.cluster(key, value);
-        (cluster.begun, cluster.last_begin) = (now, now);
+        cluster.begun = now;
+        cluster.last_begin = now;
     }
 
     /// Records the acknowledgement of a write.
@@ -100,7 +101,8 @@ impl Registers {
 type Zone = (Moment, Moment, u64);
 
 fn verify(key: usize, values: &BTreeMap<u64, Cluster>) -> Verdict {
-    let (mut forward, mut backward) = (Vec::<Zone>::new(), Vec::<Zone>::new());
+    let mut forward = Vec::<Zone>::new();
+    let mut backward = Vec::<Zone>::new();
     for (value, cluster) in values {
         PROPERTY.require(!(cluster.is_rejected && cluster.is_read), || {
             format!("{value} was read from key {key}, but its write was rejected")

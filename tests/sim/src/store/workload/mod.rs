@@ -175,9 +175,12 @@ impl Workload {
         operation: Operation,
         command: Command,
     ) {
-        let (begun, number, since) = (self.now(), self.id(), world.now());
+        let begun = self.now();
+        let number = self.id();
+        let since = world.now();
         world.trace.event(number << 8 | store, || {
-            let (region, epoch) = (header.region, header.epoch);
+            let region = header.region;
+            let epoch = header.epoch;
             format!("client to store {store}, region {region} {epoch:?}: {number} {command:?}")
         });
         let pending =

@@ -50,7 +50,8 @@ struct Target {
 
 impl Target {
     fn new(region: Region, store: u64, peer: Option<Peer>) -> Self {
-        let (id, epoch) = (region.region_id(), region.epoch());
+        let id = region.region_id();
+        let epoch = region.epoch();
         Target { store, region, header: Header { region: id, peer, epoch, term: 0 } }
     }
 }

@@ -66,7 +66,8 @@ impl Regions {
     fn check_range(&self, region: &Region) -> Result<(), InvalidReport> {
         for other in self.overlapping(region) {
             let is_same = other.start_key == region.start_key && other.end_key == region.end_key;
-            let (new, old) = (region.epoch(), other.epoch());
+            let new = region.epoch();
+            let old = other.epoch();
             let is_stale = if is_same && other.id == region.id {
                 new.is_older_than(&old)
             } else {

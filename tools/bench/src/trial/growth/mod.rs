@@ -91,12 +91,15 @@ struct Growth<'a> {
 
 impl Growth<'_> {
     async fn idle_regions(&mut self) -> Result<()> {
-        let (context, trials, count) = (self.context, self.trials, self.trials.idle_regions);
+        let context = self.context;
+        let trials = self.trials;
+        let count = self.trials.idle_regions;
         let mut cluster = self.start(USUAL, vec![Vec::new(); 3]).await?;
         let mut active = starts(trials.keys, ACTIVE);
         active[0] = idle_start(count);
         divide(context, &cluster, &active).await?;
-        let (mut puts, mut downtime) = (None, None);
+        let mut puts = None;
+        let mut downtime = None;
         if trials.rows.contains(&Row::Beside) {
             place_leaders(context, &cluster, &active).await?;
             puts = Some(self.puts(&cluster, "into 8 regions, alone").await?);
@@ -104,7 +107,8 @@ impl Growth<'_> {
         if trials.rows.contains(&Row::Crash) {
             downtime = Some(self.crashes(&mut cluster, "alone").await?);
         }
-        let (begin, idle) = (context.clock.now(), (0..count).map(idle_start).collect::<Vec<_>>());
+        let begin = context.clock.now();
+        let idle = (0..count).map(idle_start).collect::<Vec<_>>();
         divide(context, &cluster, &idle).await?;
         // The region whose leader crashes gets the highest id, so that the order of ids does not favour it.
         split(&cluster.client, &key(0)).await?;
@@ -135,8 +139,10 @@ impl Growth<'_> {
 
     /// Returns the median downtime of one region: the longest time in which no client gets a response to a put.
     async fn crashes(&mut self, cluster: &mut Cluster<'_>, name: &str) -> Result<f64> {
-        let (context, trials) = (self.context, self.trials);
-        let (length, mut gaps) = (SECOND + trials.seconds.max(AFTER_CRASH), Vec::new());
+        let context = self.context;
+        let trials = self.trials;
+        let length = SECOND + trials.seconds.max(AFTER_CRASH);
+        let mut gaps = Vec::new();
         for _ in 0..trials.kills {
             self.rest(cluster).await?;
             let clients = context.clients(cluster).await?;
@@ -174,7 +180,9 @@ impl Growth<'_> {
     }
 
     async fn slow_disk(&mut self) -> Result<()> {
-        let (context, trials, disk) = (self.context, self.trials, Disk::new()?);
+        let context = self.context;
+        let trials = self.trials;
+        let disk = Disk::new()?;
         let cluster = self.start(USUAL, vec![disk.wrapper(), Vec::new(), Vec::new()]).await?;
         let active = starts(trials.keys, ACTIVE);
         divide(context, &cluster, &active).await?;
@@ -211,7 +219,8 @@ impl Growth<'_> {
     }
 
     async fn ceiling(&mut self) -> Result<()> {
-        let (context, trials) = (self.context, self.trials);
+        let context = self.context;
+        let trials = self.trials;
         let ceilings = (0..3).map(|number| Ceiling::new(number, trials.ceiling_mib));
         let ceilings = match ceilings.collect::<std::io::Result<Vec<_>>>() {
             Ok(ceilings) => ceilings,
@@ -256,10 +265,12 @@ impl Growth<'_> {
     }
 
     async fn restore(&mut self) -> Result<()> {
-        let (clock, mib) = (&self.context.clock, self.trials.backup_mib);
+        let clock = &self.context.clock;
+        let mib = self.trials.backup_mib;
         let mut cluster = self.start(QUICK, vec![Vec::new(); 3]).await?;
         // A key and its value have 1 KiB.
-        let (values, mut rng) = (Values::new(1008), Rng::new(1));
+        let values = Values::new(1008);
+        let mut rng = Rng::new(1);
         for part in 0..mib {
             let mut txn = cluster.client.begin().await?;
             for number in part * 1024..(part + 1) * 1024 {
@@ -267,7 +278,8 @@ impl Growth<'_> {
             }
             txn.commit().await?;
         }
-        let (mut backups, mut restores) = (Vec::new(), Vec::new());
+        let mut backups = Vec::new();
+        let mut restores = Vec::new();
         for _ in 0..self.trials.rounds {
             let home = tempfile::TempDir::new()?;
             let directory = home.path().join("backup").display().to_string();
@@ -303,7 +315,8 @@ impl Growth<'_> {
         for store in [cluster.stores[0].id, cluster.stores[1].id] {
             cluster.kill(store);
         }
-        let (begin, mut probes) = (self.context.clock.now(), JoinSet::new());
+        let begin = self.context.clock.now();
+        let mut probes = JoinSet::new();
         let name = format!("of {} regions, those that stop when a zone dies", starts.len());
         for start in starts {
             let client = cluster.client.clone();

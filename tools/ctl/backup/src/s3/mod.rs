@@ -157,7 +157,8 @@ impl Files for Bucket {
 
     /// Reads and writes the object: the response to a copy may say "done", and contain an error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (self.key(from)?, self.key(to)?);
+        let from = self.key(from)?;
+        let to = self.key(to)?;
         self.wait(async {
             let content = self.store.get(&from).await?.bytes().await?;
             self.store.put(&to, content.into()).await?;
@@ -258,9 +259,11 @@ pub fn explain(error: &object_store::Error) -> io::Error {
 
 /// Returns the text of the error that has caused all others.
 fn innermost(error: &object_store::Error) -> String {
-    let (mut text, mut source) = (error.to_string(), error.source());
+    let mut text = error.to_string();
+    let mut source = error.source();
     while let Some(error) = source {
-        (text, source) = (error.to_string(), error.source());
+        text = error.to_string();
+        source = error.source();
     }
     text
 }
