@@ -219,7 +219,7 @@ impl Cluster {
             let Some(region) = self.find_region(key).await else { break };
             let leader = self.leader(region.id).await;
             if way == 2
-                && let LocalRead::Answered(Ok(view)) =
+                && let LocalRead::Served(Ok(view)) =
                     self.backend().read(leader.store_id.into(), &header(&region, leader))
             {
                 return view;

@@ -12,7 +12,7 @@ use proto::StoreId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::{Command, CommandResult, Header, LocalRead, Node};
 use util::clock::{Clock, Instant, SystemClock};
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::reply::Reply;
 use util::units::ByteSize;
 use util::worker::{Alarm, Runner, Worker};
@@ -107,7 +107,7 @@ impl Backend for Real {
             *self.starts.borrow_mut().entry(store).and_modify(|turn| *turn += 1).or_default();
         let (setup, snapshots) = self.env.setup(store, turn, Arc::new(SystemClock));
         let node =
-            Node::start(setup, &self.alarm, &Metrics::new("unread")).expect("the store starts");
+            Node::start(setup, &self.alarm, &Registry::new("unread")).expect("the store starts");
         self.env.connect(node.router(), snapshots);
         self.nodes.borrow_mut().insert(store, node);
     }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use security::Role;
-use security::authority::{Authority, CertificateFiles};
+use security::ca::{CertificateAuthority, CertificateFiles};
 use test_cluster::{Cluster, Settings};
 use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
@@ -14,19 +14,19 @@ use crate::world::{World, quick};
 /// An authority, a certificate that all servers share, and one of a client.
 pub(crate) struct Certificates {
     pub(crate) directory: PathBuf,
-    pub(crate) authority: Authority,
+    pub(crate) authority: CertificateAuthority,
     server: CertificateFiles,
     pub(crate) client: CertificateFiles,
 }
 
 impl Certificates {
     pub(crate) fn new(directory: &Path, role: Role) -> Self {
-        let authority = Authority::create(directory, "e2e", SystemClock.wall()).unwrap();
+        let authority = CertificateAuthority::create(directory, "e2e", SystemClock.wall()).unwrap();
         Self::of(directory, authority, role)
     }
 
     /// Makes the certificates, which replaces the files of an earlier authority.
-    pub(crate) fn of(directory: &Path, authority: Authority, role: Role) -> Self {
+    pub(crate) fn of(directory: &Path, authority: CertificateAuthority, role: Role) -> Self {
         let now = SystemClock.wall();
         let server = authority.store(&[], now).unwrap();
         let client = authority.client("writer", role, now).unwrap();

@@ -75,7 +75,7 @@ fn paths(ours: &str) -> Vec<String> {
     let mut modules: Vec<&str> = ours.split("::").collect();
     modules.pop();
     let directory = match modules.remove(0) {
-        name @ ("course" | "programs") => format!("tests/{name}"),
+        name @ ("course" | "binaries") => format!("tests/{name}"),
         "served" => "components/scheduler/tests/served".to_owned(),
         name => format!("components/{name}/src"),
     };

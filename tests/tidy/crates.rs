@@ -226,7 +226,7 @@ fn manifests_take_what_is_common_from_the_workspace() {
 fn no_other_package_starts_the_programs_in_its_tests() {
     let mut all = manifests();
     all.retain(|manifest| manifest.dependencies("dev-dependencies").contains(&"test-cluster"));
-    assert_none(all.iter().map(|m| format!("{}: move these tests to tests/programs", m.name())));
+    assert_none(all.iter().map(|m| format!("{}: move these tests to tests/binaries", m.name())));
 }
 
 /// Returns each crate that Cargo compiles with these options, with its version and its features.

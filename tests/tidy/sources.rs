@@ -31,7 +31,7 @@ fn check_words(file: &File) -> Vec<String> {
 fn check_effects(file: &File) -> Vec<String> {
     let is_in = |names: &[&str]| names.iter().any(|name| file.path.split('/').nth(1) == Some(name));
     let mut banned = Vec::new();
-    if !is_in(&["client", "gateway", "scheduler", "server", "programs", "benches"]) {
+    if !is_in(&["client", "gateway", "scheduler", "server", "binaries", "benches"]) {
         // Only these, and their tests, have tasks that nobody waits for.
         banned.extend(["tokio::spawn", "task::spawn("]);
     }

@@ -64,7 +64,7 @@ pub struct Response {
 }
 
 /// Executes a request on a snapshot of its region. The response takes its memory from `budget`.
-pub fn answer(
+pub fn respond(
     reader: &dyn Reader,
     request: &Request,
     options: &Options,
@@ -194,7 +194,7 @@ fn rejected(error: Error, data: Bytes) -> storage::Result<Response> {
             | KeyError::Abort(_)
             | KeyError::AlreadyExists { .. }
             | KeyError::Deadlock { .. }
-            | KeyError::Held(_)
+            | KeyError::PessimisticallyLocked(_)
             | KeyError::PrimaryMismatch(_)
             | KeyError::TxnNotFound { .. } => {
                 Response { data, other_error: text, ..Response::default() }

@@ -68,7 +68,7 @@ pub mod row;
 pub mod table;
 mod types;
 
-pub use endpoint::{ANALYZE, DAG, Options, Response, response};
+pub use endpoint::{ANALYZE, DAG, Options, Response, respond};
 pub use error::{Error, Interrupt, Result};
 pub use exec::Cancellation;
 

@@ -50,8 +50,8 @@ mod engine;
 mod engines;
 mod error;
 mod faulty;
+mod instrumented;
 mod memory;
-mod metered;
 mod poison;
 mod range;
 #[cfg(feature = "rocksdb")]
@@ -66,8 +66,8 @@ pub use engine::{Cursor, Durability, Engine, Snapshot, SstInfo, SstWriter, Stati
 pub use engines::Engines;
 pub use error::{Error, Result};
 pub use faulty::{Faults, Faulty, Observer};
+pub use instrumented::Instrumented;
 pub use memory::Memory;
-pub use metered::Metered;
 pub use range::KeyRange;
 #[cfg(feature = "rocksdb")]
 pub use rocks::{OpenMode, Recovery, Rocks};

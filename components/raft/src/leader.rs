@@ -294,7 +294,7 @@ impl Leader {
         let last_index = core.log.last_index();
         let sent_round = self.reads.round;
         let Some(progress) = self.follower(core.id, from) else { return };
-        progress.heartbeat_answered(last_index, &core.config);
+        progress.on_heartbeat_response(last_index, &core.config);
         // A response from before the follower restarted with other settings may arrive late. Its
         // lease ends earlier.
         if round >= progress.round && round <= sent_round {
@@ -303,7 +303,7 @@ impl Leader {
         }
         let was_installing = std::mem::replace(&mut progress.is_installing, is_installing);
         self.is_dirty = true;
-        self.answer_reads(core);
+        self.serve_reads(core);
         if was_installing && !is_installing {
             self.send_timeout_now(core);
         }
@@ -335,7 +335,7 @@ impl Leader {
         }
         if is_numbered {
             // The only member of a group is a majority by itself.
-            self.answer_reads(core);
+            self.serve_reads(core);
         }
         // The leader does not need cached entries that all members have and that its own state
         // machine has applied.
@@ -365,7 +365,7 @@ impl Leader {
         Ok(())
     }
 
-    fn answer_reads(&mut self, core: &mut Core<impl Storage>) {
+    fn serve_reads(&mut self, core: &mut Core<impl Storage>) {
         let round = self.confirmed_round(core);
         for read in self.reads.take_confirmed(round) {
             let index = read.index;
@@ -495,7 +495,7 @@ impl Leader {
         }
         // The remaining members may already be a majority for more entries and reads.
         self.advance_commit(core);
-        self.answer_reads(core);
+        self.serve_reads(core);
         self.is_dirty = true;
     }
 

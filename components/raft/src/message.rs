@@ -260,7 +260,7 @@ impl fmt::Display for Message {
 
 impl fmt::Display for Body {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let response = |granted: &bool| if *granted { "yes" } else { "no" };
+        let verdict = |granted: &bool| if *granted { "yes" } else { "no" };
         match self {
             Body::Campaign => f.write_str("campaign"),
             Body::Beat => f.write_str("beat"),
@@ -268,10 +268,10 @@ impl fmt::Display for Body {
             Body::TransferLeader => f.write_str("transfer-leader"),
             Body::ReadIndex { context } => write!(f, "read-index {context:?}"),
             Body::RequestPreVote { last } => write!(f, "pre-vote? last={last}"),
-            Body::PreVoteResponse { granted } => write!(f, "pre-vote {}", answer(granted)),
+            Body::PreVoteResponse { granted } => write!(f, "pre-vote {}", verdict(granted)),
             Body::RequestVote { last, force: false } => write!(f, "vote? last={last}"),
             Body::RequestVote { last, force: true } => write!(f, "vote? last={last} force"),
-            Body::VoteResponse { granted } => write!(f, "vote {}", answer(granted)),
+            Body::VoteResponse { granted } => write!(f, "vote {}", verdict(granted)),
             Body::Append { base, entries, commit } => {
                 write!(f, "append base={base} {} commit={commit}", Entries(entries))
             }

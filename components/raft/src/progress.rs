@@ -222,7 +222,7 @@ impl Progress {
     }
 
     /// Handles a heartbeat response. The member is active, even if earlier appends were lost.
-    pub(crate) fn heartbeat_answered(&mut self, last_index: Index, config: &Config) {
+    pub(crate) fn on_heartbeat_response(&mut self, last_index: Index, config: &Config) {
         self.mark_active();
         match &mut self.state {
             ProgressState::Probe { is_waiting } => *is_waiting = false,
@@ -399,7 +399,7 @@ mod tests {
         assert!(progress.wants_append(5, 0, &config()));
         progress.sent_append(&[], 0);
         assert!(!progress.wants_append(9, 3, &config()));
-        progress.heartbeat_answered(5, &config());
+        progress.on_heartbeat_response(5, &config());
         assert!(progress.wants_append(5, 0, &config()));
     }
 
@@ -446,14 +446,14 @@ mod tests {
         let responses: [fn(&mut Progress); 3] = [
             |progress| _ = progress.accepted(5),
             |progress| progress.rejected(5, Position::default()),
-            |progress| progress.heartbeat_answered(5, &config()),
+            |progress| progress.on_heartbeat_response(5, &config()),
         ];
-        for response in responses {
+        for respond in responses {
             let mut progress = Progress::new(2, 6);
             progress.tick(&config());
             progress.tick(&config());
             assert_eq!(progress.silent_ticks, 2);
-            answer(&mut progress);
+            respond(&mut progress);
             assert_eq!(progress.silent_ticks, 0);
         }
     }
@@ -469,7 +469,7 @@ mod tests {
         assert!(!progress.wants_append(9, 9, &config()), "it is on its way");
         progress.tick(&config());
         assert_eq!((progress.next_index, mark::hits("snapshot considered lost")), (1, 1));
-        progress.heartbeat_answered(9, &config());
+        progress.on_heartbeat_response(9, &config());
         assert!(progress.wants_append(9, 9, &config()));
         assert_eq!(mark::hits("rejection while a snapshot is in flight"), 1);
     }

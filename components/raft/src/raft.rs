@@ -88,7 +88,7 @@ impl<S: Storage> Raft<S> {
     fn check_term(&mut self, message: &Message) -> Result<bool> {
         let Message { from, term, body, .. } = message;
         if *term < self.core.term {
-            self.answer_old_term(message)?;
+            self.reject_old_term(message)?;
             return Ok(false);
         }
         if *term > self.core.term && !body.has_hypothetical_term() {
@@ -103,7 +103,7 @@ impl<S: Storage> Raft<S> {
     /// Answers a message of an earlier term, which has no other effect. The response tells the sender
     /// the current term. Otherwise a leader that was disconnected would never learn that it was
     /// replaced.
-    fn answer_old_term(&mut self, message: &Message) -> Result<()> {
+    fn reject_old_term(&mut self, message: &Message) -> Result<()> {
         let Message { from, term, body, .. } = message;
         if body.is_from_leader() {
             let body = Body::AppendReject { base_index: 0, hint: Position::default() };

@@ -79,7 +79,7 @@ pub struct FollowerStatus {
     /// follower added.
     pub silent_ticks: u32,
     /// Whether the follower has answered a heartbeat of this term.
-    pub has_answered: bool,
+    pub has_responded: bool,
     /// The latest round of heartbeats that the follower has answered.
     pub round: u64,
     /// Whether the follower is a learner.
@@ -113,7 +113,7 @@ impl Status {
                     next_index: progress.next_index,
                     state: progress.state.clone(),
                     silent_ticks: progress.silent_ticks,
-                    has_answered: progress.round > 0,
+                    has_responded: progress.round > 0,
                     round: progress.round,
                     is_learner: raft.core.learners.contains(&progress.id),
                     is_installing: progress.is_installing,

@@ -23,7 +23,7 @@ pub struct Config {
     pub election_ticks: u32,
     /// Time without a command after which a region sleeps: it sends no heartbeats until it is needed again. The first
     /// read after that waits for a majority. Zero means that regions never sleep.
-    pub sleep_after: Period,
+    pub hibernate_after: Period,
 
     /// How often a leader checks whether its Raft log can be truncated.
     pub log_gc_period: Period,
@@ -99,7 +99,7 @@ impl Default for Config {
             tick: Period::millis(100),
             heartbeat_ticks: 2,
             election_ticks: 10,
-            sleep_after: Period::secs(2),
+            hibernate_after: Period::secs(2),
             log_gc_period: Period::secs(10),
             log_gc_count: 128_000,
             log_gc_size: ByteSize::mib(72),
@@ -132,8 +132,8 @@ impl Default for Config {
 /// The periods of [`Config`] in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticks {
-    /// See [`Config::sleep_after`]; `None` if regions never sleep.
-    pub sleep_after: Option<u64>,
+    /// See [`Config::hibernate_after`]; `None` if regions never sleep.
+    pub hibernate_after: Option<u64>,
     /// See [`Config::log_gc_period`].
     pub log_gc: u64,
     /// See [`Config::split_check_period`].
@@ -159,7 +159,8 @@ impl Config {
             u64::try_from(whole).unwrap_or(u64::MAX).max(1)
         };
         Ticks {
-            sleep_after: (!self.sleep_after.get().is_zero()).then(|| ticks(self.sleep_after)),
+            hibernate_after: (!self.hibernate_after.get().is_zero())
+                .then(|| ticks(self.hibernate_after)),
             log_gc: ticks(self.log_gc_period),
             split_check: ticks(self.split_check_period),
             region_heartbeat: ticks(self.region_heartbeat_period),

@@ -12,7 +12,7 @@
 //! | raft | `01 02 region 04` | [`Region`](proto::metapb::Region): the peer for which a message created this log |
 //! | raft | `01 02 region 06` | [`RaftTruncatedState`](proto::raft_serverpb::RaftTruncatedState): the snapshot before the first entry of the log |
 //! | kv | `01 02 region 03` | [`RaftApplyState`](proto::raft_serverpb::RaftApplyState): the applied index, and the start of the log |
-//! | kv | `01 02 region 05` | [`InstallMarker`](crate::state::InstallMarker): the snapshot that is being installed |
+//! | kv | `01 02 region 05` | [`ApplyingState`](crate::state::ApplyingState): the snapshot that is being installed |
 //! | kv | `01 03 region 01` | [`RegionLocalState`](proto::raft_serverpb::RegionLocalState): the region, or its tombstone |
 //!
 //! Numbers have eight bytes, big-endian, so the keys are in the order of region and index. The keys that end
@@ -93,7 +93,7 @@ pub fn apply_state(region: RegionId) -> Bytes {
 }
 
 /// Returns the key of the install marker.
-pub fn install_marker(region: RegionId) -> Bytes {
+pub fn applying_state(region: RegionId) -> Bytes {
     region_key(REGION_RAFT, region, INSTALL).into()
 }
 

@@ -61,7 +61,7 @@
 //!   or removes a region, changes its peers, or replaces its data by a snapshot.
 //! - Log entries are deleted only after the data that they have produced is synced.
 //!
-//! Three operations change both engines: [`bootstrap`], the install of a snapshot ([`state::InstallMarker`]), and the
+//! Three operations change both engines: [`bootstrap`], the install of a snapshot ([`state::ApplyingState`]), and the
 //! removal of a peer. A crash may interrupt them at any point, and the next start repeats the rest.
 //!
 //! # Reading order
@@ -90,7 +90,7 @@ mod error;
 mod hash;
 mod liveness;
 mod message;
-mod meters;
+mod metrics;
 mod node;
 mod peer;
 mod ports;
@@ -107,7 +107,7 @@ pub use crate::error::{Error, RegionError, Result};
 pub use crate::message::*;
 pub use crate::node::{Node, RaftWorkerBuilder, Setup, StoreParts, bootstrap_store};
 pub use crate::ports::*;
-pub use crate::router::{Inbound, LocalRead, RegionView, Router};
+pub use crate::router::{Inbound, LocalRead, ReadDelegate, Router};
 pub use crate::storage::PeerStorage;
 pub use crate::task::*;
 pub use crate::traffic::RegionTraffic;

@@ -17,7 +17,7 @@ use util::reply::{Abandoned, Reply};
 
 use crate::error::RegionError;
 use crate::snapshot::{Offer, SnapKey};
-use crate::state::InstallMarker;
+use crate::state::ApplyingState;
 
 /// The region that a command is for, as its client knows it. The leader checks all fields before it proposes the
 /// command. Every replica checks the epoch again when it applies the command.
@@ -152,13 +152,13 @@ impl std::fmt::Debug for RegionSnapshot {
 pub struct CommandResult(pub Result<CommandResponse, RegionError>);
 
 /// Gives all clients the same response.
-pub(crate) fn answer_all(replies: Vec<Reply<CommandResult>>, response: CommandResult) {
+pub(crate) fn respond_to_all(replies: Vec<Reply<CommandResult>>, response: CommandResult) {
     let mut replies = replies.into_iter();
     let Some(first) = replies.next() else { return };
     for reply in replies {
-        reply.answer(response.clone());
+        reply.respond(response.clone());
     }
-    first.answer(response);
+    first.respond(response);
 }
 
 /// The clients that wait for a log entry: one client, or several whose writes share the entry.
@@ -325,7 +325,7 @@ pub enum Completion {
         /// The region.
         region: RegionId,
         /// The marker.
-        marker: Box<InstallMarker>,
+        applying: Box<ApplyingState>,
     },
     /// The tombstone of a peer is on disk, and its data is deleted.
     Destroyed {

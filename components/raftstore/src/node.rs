@@ -23,7 +23,7 @@ use proto::metapb::Store;
 use slog::{Logger, info, o};
 use util::Rng;
 use util::clock::Clock;
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::progress::Steps;
 use util::worker::{self, Alarm, Queue, Tasks, Thread, Worker};
 
@@ -33,7 +33,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::liveness::Liveness;
 use crate::message::{Completion, StoreMsg};
-use crate::meters::{self, RaftMeters};
+use crate::metrics::{self, RaftMetrics};
 use crate::ports::{SchedulerClient, Transport};
 use crate::raft_loop;
 use crate::router::{Inbound, Router};
@@ -96,32 +96,32 @@ pub struct RaftWorkerBuilder {
     context: Context,
     inbox: Queue<Inbound>,
     completions: Queue<Completion>,
-    meters: RaftMeters,
+    metrics: RaftMetrics,
 }
 
 impl RaftWorkerBuilder {
     /// Creates the worker, with a peer for each region on disk.
     pub fn build(self, workers: Workers) -> Result<RaftWorker> {
         self.context.router.raise_safe_point(state::safe_point(&*self.context.engines.kv)?);
-        RaftWorker::new(self.context, self.inbox, self.completions, workers, self.meters)
+        RaftWorker::new(self.context, self.inbox, self.completions, workers, self.metrics)
     }
 }
 
 impl Setup {
     /// Creates the parts of the store. `is_stepped` means that no threads run them.
     pub fn into_parts(self, is_stepped: bool) -> StoreParts {
-        self.parts_with_metrics(is_stepped, &Metrics::new("unread"))
+        self.parts_with_metrics(is_stepped, &Registry::new("unread"))
     }
 
     /// The same, with metrics.
-    fn parts_with_metrics(self, is_stepped: bool, metrics: &Metrics) -> StoreParts {
+    fn parts_with_metrics(self, is_stepped: bool, registry: &Registry) -> StoreParts {
         let Setup { config, engines, store, transport, scheduler, snapshots, clock, rng, log } =
             self;
         let log = log.new(o!("store" => store.get()));
         let (inbox_tasks, inbox) = worker::queue(config.inbox_size as usize, is_stepped);
         let (reports, completions) = worker::queue(COMPLETIONS_MAX, is_stepped);
         let kv = Arc::clone(&engines.kv);
-        let (meters, apply_meters) = meters::declare(metrics, &clock);
+        let (metrics, apply_metrics) = metrics::declare(registry, &clock);
         let router = Router::new(store, Arc::clone(&kv), Arc::clone(&clock), inbox_tasks);
         let region = RegionWorker::new(
             engines.clone(),
@@ -131,8 +131,13 @@ impl Setup {
             Tasks::clone(&reports),
             log.clone(),
         );
-        let apply =
-            ApplyWorker::new(kv, router.clone(), Tasks::clone(&reports), apply_meters, log.clone());
+        let apply = ApplyWorker::new(
+            kv,
+            router.clone(),
+            Tasks::clone(&reports),
+            apply_metrics,
+            log.clone(),
+        );
         let scheduler = SchedulerWorker::new(scheduler, Tasks::clone(&reports), log.clone());
         let ticks = config.ticks();
         let context = Context {
@@ -149,7 +154,7 @@ impl Setup {
             rng,
             log,
         };
-        let raft = RaftWorkerBuilder { context, inbox, completions, meters };
+        let raft = RaftWorkerBuilder { context, inbox, completions, metrics };
         StoreParts { router, apply, region, scheduler, raft }
     }
 }
@@ -226,13 +231,13 @@ pub struct Node {
 
 impl Node {
     /// Starts the threads of a store, and declares its metrics in `metrics`.
-    pub fn start(setup: Setup, alarm: &Alarm, metrics: &Metrics) -> Result<Node> {
+    pub fn start(setup: Setup, alarm: &Alarm, registry: &Registry) -> Result<Node> {
         let engines = setup.engines.clone();
         let log = setup.log.clone();
         let clock = Arc::clone(&setup.clock);
         let tick = setup.config.tick.get();
         let StoreParts { router, apply, region, scheduler, raft } =
-            setup.parts_with_metrics(false, metrics);
+            setup.parts_with_metrics(false, registry);
         let (apply, apply_worker) = Worker::spawn("apply", APPLY_QUEUE, alarm, apply)?;
         let (scans, scan_worker) =
             Worker::spawn("region-scans", SLOW_QUEUE, alarm, region.clone())?;
@@ -249,8 +254,8 @@ impl Node {
         // A stalled loop does not end the step of the log, so the loop comes first.
         let steps = vec![
             ("the Raft loop", loop_steps.clone()),
-            ("the Raft log", worker.meters.log_steps.clone()),
-            ("the apply thread", worker.meters.apply_steps.clone()),
+            ("the Raft log", worker.metrics.log_steps.clone()),
+            ("the apply thread", worker.metrics.apply_steps.clone()),
         ];
         let (raft, standby) = raft_loop::spawn(worker, clock, tick, loop_steps, alarm)?;
         let workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];

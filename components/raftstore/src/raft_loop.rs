@@ -48,10 +48,10 @@ impl RaftLoop {
             now = self.clock.now();
         }
         let activity = if self.worker.is_writing() { Activity::Syncing } else { Activity::Waiting };
-        self.worker.meters.begin(activity, now);
+        self.worker.metrics.begin(activity, now);
         wait(&self.worker, self.ticker.until_due(now));
         let now = self.clock.now();
-        self.worker.meters.begin(Activity::Working, now);
+        self.worker.metrics.begin(Activity::Working, now);
         self.steps.during(|| self.worker.turn(now))
     }
 }

@@ -62,7 +62,7 @@ use crate::error::{Error, Result};
 use crate::keys;
 use crate::message::Effect;
 use crate::peer::stale;
-use crate::state::{self, InstallMarker};
+use crate::state::{self, ApplyingState};
 use crate::storage::PeerStorage;
 
 /// The increase of the term of a recovered region. The lost stores may have been ahead of the surviving ones, but not by
@@ -160,10 +160,10 @@ pub fn recover(
     let changed = || restarts.iter().flat_map(|(replicas, _)| replicas.iter());
     let kept = || restarts.iter().flat_map(|(_, kept)| kept);
     let mut damaged = Vec::new();
-    for Install { store, own, region, marker } in &survivors.installs {
+    for Install { store, own, region, applying } in &survivors.installs {
         let mut ranges = changed().map(|it| &it.region).chain(&gaps);
-        let is_affected = ranges.any(|it| it.overlaps(&marker.clear_start, &marker.clear_end));
-        if marker.is_damaged {
+        let is_affected = ranges.any(|it| it.overlaps(&applying.clear_start, &applying.clear_end));
+        if applying.is_damaged {
             damaged.extend(is_affected.then_some((*own, region)));
         } else if is_affected || !survivors.has_majority(region) {
             found.installing.push((region.region_id(), *store));
@@ -223,7 +223,7 @@ struct Install {
     store: StoreId,
     own: Peer,
     region: Region,
-    marker: InstallMarker,
+    applying: ApplyingState,
 }
 
 /// The keys for which a replica is chosen.
@@ -310,9 +310,9 @@ impl<'a> Survivors<'a> {
         let mut tombstones = BTreeMap::new();
         let mut sources = BTreeSet::new();
         for (&store, engines) in stores {
-            let markers = state::install_markers(&*engines.kv)?;
+            let applying_states = state::applying_states(&*engines.kv)?;
             let states = state::region_states(&*engines.kv)?.into_iter();
-            for (id, state) in states.filter(|(id, _)| !markers.contains_key(id)) {
+            for (id, state) in states.filter(|(id, _)| !applying_states.contains_key(id)) {
                 let region = state::region_of(&state);
                 if state::is_tombstone(&state) {
                     sources.extend(region.epoch().has_ended().then_some(id));
@@ -331,12 +331,12 @@ impl<'a> Survivors<'a> {
                     replicas.entry(id).or_default().push(replica);
                 }
             }
-            for (id, marker) in markers {
-                let region = marker.region.clone().unwrap_or_default();
-                if marker.is_damaged {
+            for (id, applying) in applying_states {
+                let region = applying.region.clone().unwrap_or_default();
+                if applying.is_damaged {
                     tombstones.insert((id, store), region.clone());
                 }
-                installs.push(Install { store, own: own_peer(&region, store)?, region, marker });
+                installs.push(Install { store, own: own_peer(&region, store)?, region, applying });
             }
         }
         Ok(Survivors { stores, replicas, installs, tombstones, sources })
@@ -448,7 +448,7 @@ impl<'a> Survivors<'a> {
             let key = (region.region_id(), peer.on_store());
             let tombstone = self.tombstones.get(&key);
             let is_broken =
-                |it: &Install| it.marker.is_damaged && (it.region.region_id(), it.store) == key;
+                |it: &Install| it.applying.is_damaged && (it.region.region_id(), it.store) == key;
             self.stores.contains_key(&key.1)
                 && !self.installs.iter().any(is_broken)
                 && tombstone.is_none_or(|gone| stale::is_newer_peer(*peer, region.epoch(), gone))

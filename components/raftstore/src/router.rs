@@ -6,7 +6,7 @@
 //!
 //! # Reads under a lease
 //!
-//! For each region, the raft thread publishes a [`RegionView`]: the region, its leader and the leader's term. If this
+//! For each region, the raft thread publishes a [`ReadDelegate`]: the region, its leader and the leader's term. If this
 //! store's peer is the leader, the view also has the end of its *lease*, until which no other peer can become leader.
 //! A reader checks the view, takes a snapshot of the engine, and checks the view again:
 //!
@@ -43,7 +43,7 @@ use crate::traffic::{RegionTraffic, Traffic};
 
 /// The state of a region that any thread may read.
 #[derive(Clone, Debug)]
-pub struct RegionView {
+pub struct ReadDelegate {
     /// The region.
     pub region: Arc<Region>,
     /// This store's peer.
@@ -58,7 +58,7 @@ pub struct RegionView {
     pub settled_at: Option<u64>,
 }
 
-impl RegionView {
+impl ReadDelegate {
     fn has_lease(&self, now: Instant) -> bool {
         self.lease_until.is_some_and(|until| now < until)
     }
@@ -77,7 +77,7 @@ pub enum Inbound {
 #[derive(Debug)]
 pub enum LocalRead {
     /// The response.
-    Answered(Result<RegionSnapshot, RegionError>),
+    Served(Result<RegionSnapshot, RegionError>),
     /// There is no lease. The caller must send a [`Command::Read`].
     Ask,
 }
@@ -101,13 +101,13 @@ struct Shared {
 
 /// What the threads share of a region.
 struct Slot {
-    view: RwLock<RegionView>,
+    view: RwLock<ReadDelegate>,
     traffic: Traffic,
     records_written: AtomicU64,
 }
 
 impl Slot {
-    fn view(&self) -> RegionView {
+    fn view(&self) -> ReadDelegate {
         self.view.read().expect(UNPOISONED).clone()
     }
 }
@@ -148,11 +148,11 @@ impl Router {
     /// Sends a command to its region. The reply is always answered.
     pub fn command(&self, header: Header, command: Command, reply: Reply<CommandResult>) {
         if let Err(error) = self.check_store(&header) {
-            return reply.answer(CommandResult(Err(error)));
+            return reply.respond(CommandResult(Err(error)));
         }
         let Some(slot) = self.slot(header.region) else {
             let region = header.region.get();
-            return reply.answer(CommandResult(Err(RegionError::NotFound { region })));
+            return reply.respond(CommandResult(Err(RegionError::NotFound { region })));
         };
         slot.traffic.count(&header, &command);
         let region = header.region;
@@ -164,7 +164,7 @@ impl Router {
                 "the store is stopping"
             };
             if let Inbound::Peer(_, PeerMsg::Command { reply, .. }) = rejected.into_task() {
-                reply.answer(CommandResult(Err(RegionError::Busy(why))));
+                reply.respond(CommandResult(Err(RegionError::Busy(why))));
             }
         }
     }
@@ -177,11 +177,11 @@ impl Router {
     /// The same; tests call a function between the two checks.
     pub(crate) fn read_between(&self, header: &Header, meanwhile: impl FnOnce()) -> LocalRead {
         if let Err(error) = self.check_store(header) {
-            return LocalRead::Answered(Err(error));
+            return LocalRead::Served(Err(error));
         }
         let Some(slot) = self.slot(header.region) else {
             let region = header.region.get();
-            return LocalRead::Answered(Err(RegionError::NotFound { region }));
+            return LocalRead::Served(Err(RegionError::NotFound { region }));
         };
         let before = slot.view();
         if !before.has_lease(self.0.clock.now()) {
@@ -201,7 +201,7 @@ impl Router {
             return LocalRead::Ask;
         }
         slot.traffic.count_read();
-        LocalRead::Answered(Ok(RegionSnapshot { region: after.region, term: after.term, snapshot }))
+        LocalRead::Served(Ok(RegionSnapshot { region: after.region, term: after.term, snapshot }))
     }
 
     /// Receives a Raft message. If the queue is full, the message is dropped, and Raft sends it again.
@@ -276,18 +276,18 @@ impl Router {
     }
 
     /// Returns the published state of a region, if this store has the region.
-    pub fn view(&self, region: RegionId) -> Option<RegionView> {
+    pub fn view(&self, region: RegionId) -> Option<ReadDelegate> {
         Some(self.slot(region)?.view())
     }
 
     /// Returns the published states of all regions of this store.
-    pub fn views(&self) -> Vec<RegionView> {
+    pub fn views(&self) -> Vec<ReadDelegate> {
         let slots = self.0.slots.read().expect(UNPOISONED);
         slots.values().map(|slot| slot.view()).collect()
     }
 
     /// Returns the published states of at most `limit` regions, from the id `start` on.
-    pub fn views_from(&self, start: RegionId, limit: usize) -> Vec<RegionView> {
+    pub fn delegates_from(&self, start: RegionId, limit: usize) -> Vec<ReadDelegate> {
         let slots = self.0.slots.read().expect(UNPOISONED);
         slots.range(start..).take(limit).map(|(_, slot)| slot.view()).collect()
     }
@@ -343,7 +343,7 @@ impl Router {
     }
 
     /// Publishes the state of a region.
-    pub(crate) fn publish(&self, region: RegionId, view: RegionView) {
+    pub(crate) fn publish(&self, region: RegionId, view: ReadDelegate) {
         if let Some(slot) = self.slot(region) {
             *slot.view.write().expect(UNPOISONED) = view;
             return;
@@ -391,14 +391,14 @@ impl Router {
     }
 
     /// Returns what this store has applied of a region, without proof that this is the newest state.
-    pub fn read_stale(&self, view: &RegionView) -> engine::Result<RegionSnapshot> {
+    pub fn read_stale(&self, view: &ReadDelegate) -> engine::Result<RegionSnapshot> {
         let region = Arc::clone(&view.region);
         Ok(RegionSnapshot { region, term: view.term, snapshot: self.0.kv.snapshot()? })
     }
 
     /// Returns data that contains every entry that the peer had acknowledged at the time of `view`. Returns `None` if
     /// that is not certain.
-    pub fn read_settled(&self, view: &RegionView) -> Option<RegionSnapshot> {
+    pub fn read_settled(&self, view: &ReadDelegate) -> Option<RegionSnapshot> {
         let index = view.settled_at?;
         let snapshot = self.read_stale(view).ok()?;
         // A removal or a Raft snapshot may have cleared the range meanwhile.
@@ -424,7 +424,7 @@ impl Router {
 
 /// Whether a read is for this peer and this range. If not, the peer answers it, because the peer knows the
 /// right error.
-fn is_meant_for(header: &Header, view: &RegionView) -> bool {
+fn is_meant_for(header: &Header, view: &ReadDelegate) -> bool {
     let is_peer = header.peer.is_none_or(|peer| peer.id == 0 || peer.id == view.peer.id);
     is_peer && header.epoch.is_same_range_as(&view.region.epoch())
 }

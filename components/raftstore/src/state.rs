@@ -31,7 +31,7 @@ pub const INITIAL_TERM: u64 = 5;
 /// The snapshot is accepted as soon as the marker is on disk, whatever the raft engine contains. The last
 /// step of the install removes the marker. A start that finds the marker continues the install.
 #[derive(Clone, PartialEq, Message)]
-pub struct InstallMarker {
+pub struct ApplyingState {
     /// The state that the raft engine must have before the data is replaced.
     #[prost(message, optional, tag = "1")]
     pub raft_state: Option<RaftLocalState>,
@@ -180,9 +180,9 @@ pub(crate) fn removal(kv: &dyn Engine, id: RegionId, tombstone: &Region) -> Resu
         }
     }
     // A damaged snapshot may be installed in part.
-    if let Some(marker) = install_marker(kv, id)? {
-        clear_data(&mut batch, &marker.clear_start, &marker.clear_end);
-        batch.delete(Cf::Local, keys::install_marker(id));
+    if let Some(applying) = applying_state(kv, id)? {
+        clear_data(&mut batch, &applying.clear_start, &applying.clear_end);
+        batch.delete(Cf::Local, keys::applying_state(id));
     }
     put_tombstone(&mut batch, &tombstone);
     batch.delete(Cf::Local, keys::apply_state(id));
@@ -273,25 +273,25 @@ pub(crate) fn knows_members(tombstone: &Region) -> bool {
 }
 
 /// Returns the snapshot that is being installed for a region.
-pub fn install_marker(kv: &dyn Engine, region: RegionId) -> Result<Option<InstallMarker>> {
-    load(kv, &keys::install_marker(region), "install marker", region)
+pub fn applying_state(kv: &dyn Engine, region: RegionId) -> Result<Option<ApplyingState>> {
+    load(kv, &keys::applying_state(region), "install marker", region)
 }
 
 /// Returns all snapshots that are being installed.
-pub fn install_markers(kv: &dyn Engine) -> Result<BTreeMap<RegionId, InstallMarker>> {
+pub fn applying_states(kv: &dyn Engine) -> Result<BTreeMap<RegionId, ApplyingState>> {
     let (start, end) = keys::region_records();
     let snapshot = kv.snapshot()?;
     let mut cursor = snapshot.cursor(Cf::Local, engine::KeyRange::new(&start, &end))?;
-    let mut markers = BTreeMap::new();
+    let mut applying_states = BTreeMap::new();
     let mut is_valid = cursor.seek_to_first()?;
     while is_valid {
         if let Some(region) = keys::region_of_install(cursor.key()) {
-            let marker = InstallMarker::decode(cursor.value()).map_err(|error| {
+            let applying = ApplyingState::decode(cursor.value()).map_err(|error| {
                 Error::corrupt("install marker", region.get(), error.to_string())
             })?;
-            markers.insert(region, marker);
+            applying_states.insert(region, applying);
         }
         is_valid = cursor.next()?;
     }
-    Ok(markers)
+    Ok(applying_states)
 }

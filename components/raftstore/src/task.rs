@@ -10,7 +10,7 @@ use util::reply::Reply;
 
 use crate::message::{Proposal, RegionSnapshot, SnapshotAccepted};
 use crate::ports::RegionHeartbeat;
-use crate::state::InstallMarker;
+use crate::state::ApplyingState;
 
 /// A task of the apply worker. The worker executes its tasks in order.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub enum ApplyTask {
         /// Whether the region has data, and so was registered.
         has_data: bool,
         /// The marker, without the range that the store will clear.
-        marker: Box<InstallMarker>,
+        applying: Box<ApplyingState>,
     },
     /// Destroys a peer for which no log entry does so.
     Destroy {
@@ -71,7 +71,7 @@ pub enum RegionTask {
         taken: Reply<SnapshotAccepted>,
     },
     /// Replaces the data of a region by a snapshot.
-    Install(Box<InstallMarker>),
+    Install(Box<ApplyingState>),
     /// Deletes log entries, after the data that they have produced is synced.
     DeleteLog {
         /// The region.

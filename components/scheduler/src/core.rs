@@ -203,7 +203,7 @@ impl Core {
                 "store {to} shares its zone or host with another replica of region {id}; choose another store"
             )));
         }
-        let peer = self.ids.take().ok_or_else(|| Error::Records("no ids are left".into()))?;
+        let peer = self.ids.take().ok_or_else(|| Error::MetadataStore("no ids are left".into()))?;
         let view = ClusterView { cluster: &self.cluster, now };
         let operator = view.move_peer("move-peer", &region, from, (to, peer), Kind::ADMIN);
         let leaderless = || Error::invalid(format!("region {id} has no other peer that can lead"));
@@ -218,7 +218,7 @@ impl Core {
         let rejected = |why: &str| Error::invalid(format!("region {id} cannot be merged: {why}"));
         let operator = self.context(now).merge(&source, Kind::ADMIN).map_err(rejected)?;
         let view = ClusterView { cluster: &self.cluster, now };
-        self.controller.add(view, operator).map_err(|rejected| rejected(&rejected.to_string()))
+        self.controller.add(view, operator).map_err(|reason| rejected(&reason.to_string()))
     }
 
     /// Returns the ids for a split: one for the new region, and one for each of its peers.

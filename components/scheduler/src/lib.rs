@@ -23,7 +23,7 @@
 //! - An older heartbeat of a region never replaces a newer one ([`cluster::heartbeat`]).
 //! - An operator changes a region only if no other membership change has happened since the operator was
 //!   created. It never removes a peer that the majority needs ([`schedule::controller`]).
-//! - A change is on disk before the client gets a response ([`recorder`], [`meta`]).
+//! - A change is on disk before the client gets a response ([`writer`], [`meta`]).
 //!
 //! # Durable state
 //!
@@ -53,11 +53,11 @@ pub mod gc;
 pub mod id;
 pub mod member;
 pub mod meta;
+pub mod metadata;
+pub mod metadata_writer;
 pub mod metrics;
 pub mod node;
 pub mod rebuild;
-pub mod recorder;
-pub mod records;
 pub mod schedule;
 pub mod service;
 pub mod state;

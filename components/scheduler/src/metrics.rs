@@ -1,10 +1,10 @@
 //! The metrics of the scheduler.
 
-use util::metrics::{Counter, Gauge, Metrics, Unit};
+use util::metrics::{Counter, Gauge, Registry, Unit};
 
 /// All metrics.
 #[derive(Clone, Debug)]
-pub struct Meters {
+pub struct SchedulerMetrics {
     /// Issued timestamps.
     pub timestamps: Counter,
     /// Accepted region heartbeats.
@@ -39,12 +39,12 @@ pub struct Meters {
     pub watchers: Gauge,
 }
 
-impl Meters {
+impl SchedulerMetrics {
     /// Registers the metrics.
-    pub fn new(metrics: &Metrics) -> Self {
-        let count = |name: &str, help: &str| metrics.counter(name, Unit::Count, help);
-        let gauge = |name: &str, help: &str| metrics.gauge(name, Unit::Count, help);
-        Meters {
+    pub fn new(registry: &Registry) -> Self {
+        let count = |name: &str, help: &str| registry.counter(name, Unit::Count, help);
+        let gauge = |name: &str, help: &str| registry.gauge(name, Unit::Count, help);
+        SchedulerMetrics {
             timestamps: count("timestamps", "Timestamps assigned"),
             reports: count("region_reports", "Region heartbeats accepted"),
             reports_rejected: count("region_reports_rejected", "Region heartbeats rejected"),

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use engine::Engine;
 use proto::schedulerpb::Member;
-use security::{ExpiryMeter, Guard, Security};
+use security::{ExpiryGauge, Guard, Security};
 use server_common::incoming::Incoming;
-use server_common::limiter::{LimitMeters, peer_layer};
+use server_common::limiter::{LimitMetrics, peer_layer};
 use server_common::pages::Pages;
 use server_common::{About, Failure, LiveSettings, listen};
 use slog::{Logger, info, warn};
@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Server;
 use util::Rng;
 use util::clock::Clock;
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::shutdown::Stopping;
 use util::worker::{Alarm, Tasks, Worker};
 
@@ -26,14 +26,14 @@ use crate::config::Config;
 use crate::core::Core;
 use crate::endpoints::Endpoints;
 use crate::error::NodeError;
-use crate::external_etcd::{Candidate, EtcdClient, EtcdRecords, GrpcEtcd, access};
+use crate::external_etcd::{Candidate, EtcdClient, EtcdMetadataStore, GrpcEtcd, access};
 use crate::gc::driver::Driver;
 use crate::member::{Lease, Membership, own_member};
 use crate::meta::worker::KeySpaceWorker;
 use crate::meta::{self, Identity, KeySpace, Limits};
-use crate::metrics::Meters;
-use crate::recorder::{self, Recorder};
-use crate::records::{EngineRecords, Record, Records};
+use crate::metadata::{EngineMetadataStore, MetadataStore, Record};
+use crate::metadata_writer::{self, MetadataWriter};
+use crate::metrics::SchedulerMetrics;
 use crate::service::etcd::{Backend, Etcd};
 use crate::service::extension::Extension;
 use crate::service::forward::Forwarder;
@@ -68,11 +68,11 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of waiting tasks. Further requests are rejected as busy.
-const RECORDER_QUEUE: usize = 4096;
+const WRITER_QUEUE: usize = 4096;
 const SPACE_QUEUE: usize = 8192;
 
 /// Intervals between two ticks of the workers.
-const RECORDER_TICK: Duration = Duration::from_millis(50);
+const WRITER_TICK: Duration = Duration::from_millis(50);
 const SPACE_TICK: Duration = Duration::from_millis(100);
 const CORE_TICK: Duration = Duration::from_millis(10);
 
@@ -157,7 +157,7 @@ pub struct Running {
     /// The state that all parts share.
     pub state: Arc<State>,
     /// The queue of the recorder.
-    pub recorder: Tasks<recorder::Task>,
+    pub writer: Tasks<metadata_writer::Task>,
     parts: Parts,
 }
 
@@ -177,8 +177,8 @@ struct Parts {
 /// The backend of the metadata: the scheduler's own engine, or an external etcd.
 struct Metadata {
     cluster_id: u64,
-    records: Arc<dyn Records>,
-    region_storage: Option<EngineRecords>,
+    records: Arc<dyn MetadataStore>,
+    region_storage: Option<EngineMetadataStore>,
     external: Option<ExternalEtcd>,
     /// The certificates for the external etcd.
     to_etcd: Security,
@@ -200,7 +200,7 @@ impl Metadata {
         security: &Security,
         rng: &mut Rng,
     ) -> Result<Self, NodeError> {
-        let region_storage = EngineRecords::new(Arc::clone(&environment.engine));
+        let region_storage = EngineMetadataStore::new(Arc::clone(&environment.engine));
         let endpoints = &config.etcd_endpoints;
         let chosen = if config.cluster_id == 0 { rng.next_u64() >> 1 } else { config.cluster_id };
         if endpoints.is_empty() {
@@ -238,7 +238,7 @@ impl Metadata {
         if !config.etcd.history.get().is_zero() {
             tokio::spawn(ours.compact(config.etcd.history.get(), environment.logger.clone()));
         }
-        let records = EtcdRecords::new(etcd.clone());
+        let records = EtcdMetadataStore::new(etcd.clone());
         let guard = records.guard();
         let external = Some(ExternalEtcd { etcd, clients, guard });
         Ok(Metadata {
@@ -291,7 +291,7 @@ fn own_space(
     let engine = Arc::clone(&environment.engine);
     let clock = Arc::clone(&environment.clock);
     let runner = KeySpaceWorker::new(space, engine, clock, rng, Arc::clone(&environment.failure))
-        .measured_by(state.meters.clone());
+        .measured_by(state.metrics.clone());
     Ok(Worker::spawn_ticking("space", SPACE_QUEUE, SPACE_TICK, alarm, runner)?)
 }
 
@@ -326,18 +326,18 @@ impl Running {
         };
         let mut rng = Rng::new(environment.clock.seed());
         let metadata = Metadata::find(config, &environment, &security, &mut rng).await?;
-        let metrics = Metrics::new("tinyscheduler");
+        let registry = Registry::new("tinyscheduler");
         let me = own_member(config, &security, addr, metadata.cluster_id);
         let core = rng.fork("core");
         let state =
-            new_state(config, &environment, &security, (metadata.cluster_id, me), core, &metrics);
+            new_state(config, &environment, &security, (metadata.cluster_id, me), core, &registry);
 
         let settings = environment.about.settings.clone();
         follow_settings(&state, config, &settings);
 
         let failure = Arc::clone(&environment.failure);
         let alarm = Alarm::new(move |panicked| failure.report(&panicked.to_string()));
-        let mut recorder = Recorder::new(
+        let mut writer = MetadataWriter::new(
             Arc::clone(&state),
             (metadata.records, metadata.region_storage),
             Arc::clone(&environment.failure),
@@ -348,15 +348,15 @@ impl Running {
         let backend = if let Some(external) = &metadata.external {
             Backend::External(external.clients.clone())
         } else {
-            recorder.become_leader()?;
+            writer.become_leader()?;
             state.membership.become_leader(Lease::Unlimited);
             let (space, worker) =
                 own_space(config, &environment, &state, &alarm, rng.fork("leases"))?;
             workers.push(worker);
             Backend::Own(space)
         };
-        let (recorder, worker) =
-            Worker::spawn_ticking("recorder", RECORDER_QUEUE, RECORDER_TICK, &alarm, recorder)?;
+        let (writer, worker) =
+            Worker::spawn_ticking("recorder", WRITER_QUEUE, WRITER_TICK, &alarm, writer)?;
         workers.insert(0, worker);
         let ticker = TickWorker::new(Arc::clone(&state), environment.logger.clone());
         let (ticker, worker) = Worker::spawn_ticking("ticker", 1, CORE_TICK, &alarm, ticker)?;
@@ -364,7 +364,7 @@ impl Running {
         let candidate = metadata.external.map(|external| Candidate {
             client: external.etcd,
             state: Arc::clone(&state),
-            recorder: recorder.clone(),
+            writer: writer.clone(),
             guard: external.guard,
             ttl: config.lease.get(),
             logger: environment.logger.clone(),
@@ -375,15 +375,15 @@ impl Running {
         let pages = status.map(|(listener, _)| {
             let about = environment.about.clone();
             let logger = environment.logger.clone();
-            let certificate = ExpiryMeter::new(security.clone(), &metrics).and(metadata.to_etcd);
-            let meters = LimitMeters::new(&metrics);
+            let certificate = ExpiryGauge::new(security.clone(), &registry).and(metadata.to_etcd);
+            let metrics = LimitMetrics::new(&registry);
             let status =
-                SchedulerStatus::new(Arc::clone(&state), limits.clone(), certificate, meters);
-            (listener, Pages::new(Arc::new(status), metrics, about, security.clone(), logger))
+                SchedulerStatus::new(Arc::clone(&state), limits.clone(), certificate, metrics);
+            (listener, Pages::new(Arc::new(status), registry, about, security.clone(), logger))
         });
         let parts =
             Parts { listener, pages, etcd, settings, security, limits, candidate, ticker, workers };
-        Ok(Running { addr, status_addr, state, recorder, parts })
+        Ok(Running { addr, status_addr, state, writer, parts })
     }
 
     /// Serves until the process is asked to stop. Returns the result, and the threads that end when their
@@ -393,7 +393,7 @@ impl Running {
         stopping: &Stopping,
         logger: &Logger,
     ) -> (Result<(), NodeError>, Vec<Worker>) {
-        let Running { state, recorder, parts, .. } = self;
+        let Running { state, writer, parts, .. } = self;
         let Parts { listener, pages, etcd, settings, security, limits, candidate, ticker, workers } =
             parts;
         // These tasks end when this function returns.
@@ -407,22 +407,22 @@ impl Running {
         }
         let gc = Driver {
             state: Arc::clone(&state),
-            recorder: recorder.clone(),
+            writer: writer.clone(),
             etcd: etcd.clone(),
             logger: logger.clone(),
         };
         background.spawn(gc.run(stopping.clone()));
         let (health, health_service) = tonic_health::server::health_reporter();
         health.set_service_status("", tonic_health::ServingStatus::Serving).await;
-        let pd = PdService::new(Arc::clone(&state), recorder.clone());
+        let pd = PdService::new(Arc::clone(&state), writer.clone());
         let routes = transport()
             .layer(peer_layer())
             .layer(Guard::new(&security, logger.clone()))
             .add_service(
-                limits.wrap(Extension::new(Arc::clone(&state), recorder.clone()).into_server()),
+                limits.wrap(Extension::new(Arc::clone(&state), writer.clone()).into_server()),
             )
             .add_service(limits.wrap(settings.into_server(logger.clone())))
-            .add_service(limits.wrap(Service::new(Arc::clone(&state), recorder).into_server()))
+            .add_service(limits.wrap(Service::new(Arc::clone(&state), writer).into_server()))
             .add_service(limits.wrap(pd.into_server()))
             .add_service(limits.wrap(etcd.kv()))
             .add_service(limits.wrap(etcd.watches()))
@@ -470,14 +470,14 @@ fn new_state(
     security: &Security,
     (cluster_id, me): (u64, Member),
     rng: Rng,
-    metrics: &Metrics,
+    registry: &Registry,
 ) -> Arc<State> {
     let clock = Arc::clone(&environment.clock);
     let core = Core::new(config.schedule.clone(), rng, clock.now());
     let tso = Tso::new(config.tso_save_interval.get());
     let membership = Membership::new(me);
-    let meters = Meters::new(metrics);
-    Arc::new(State::new(cluster_id, clock, membership, (core, tso), meters, security.clone()))
+    let metrics = SchedulerMetrics::new(registry);
+    Arc::new(State::new(cluster_id, clock, membership, (core, tso), metrics, security.clone()))
 }
 
 /// Returns the transport without services.
@@ -498,7 +498,7 @@ const EXTERNAL: &str = "a real etcd";
 /// Returns the cluster that owns the data directory. An empty directory gets the owner `wanted`. A directory of
 /// another cluster is an error, unless `any` allows it.
 fn check_owner(
-    storage: &EngineRecords,
+    storage: &EngineMetadataStore,
     wanted: u64,
     backend: &str,
     any: bool,

@@ -25,13 +25,13 @@ use slog::info;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cluster::holds::Holds;
 use crate::cluster::region::RegionInfo;
 use crate::cluster::regions::Regions;
+use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::config::{Config, without_scheme};
 use crate::error::{Error, NodeError, Result};
+use crate::metadata::Record;
 use crate::node::{Environment, create_records};
-use crate::records::Record;
 use crate::tso::{LOGICAL_BITS, ms};
 
 /// How far timestamps and ids leap.
@@ -131,7 +131,11 @@ pub(crate) fn plan(
         // The clock covers the ids of an earlier rebuild that no replica has applied.
         Record::Ids(last_id.max(ms(wall)).saturating_add(ID_LEAP)),
         Record::SafePoint(safe_point),
-        Record::Holds(Holds::default().with(hold, HOLD_TIME.as_secs(), wall.as_secs())?),
+        Record::ServiceSafePoints(ServiceSafePoints::default().with(
+            hold,
+            HOLD_TIME.as_secs(),
+            wall.as_secs(),
+        )?),
         Record::Cluster(cluster),
     ];
     Ok((cluster.id, stores.into_values().map(Record::Store).chain(others).collect()))

@@ -3,7 +3,7 @@
 //! | part | thread | access |
 //! |---|---|---|
 //! | calls and streams | gRPC | read the core, take timestamps and ids, handle heartbeats |
-//! | [`recorder`](crate::recorder) | its own | writes records, and then changes the core |
+//! | [`writer`](crate::writer) | its own | writes records, and then changes the core |
 //! | [`tick_worker`](crate::tick_worker) | its own | ticks the core, sends commands |
 //!
 //! A thread never waits for the disk or the network while it holds a lock.
@@ -23,7 +23,7 @@ use crate::core::Core;
 use crate::error::{Error, Result};
 use crate::gc;
 use crate::member::Membership;
-use crate::metrics::Meters;
+use crate::metrics::SchedulerMetrics;
 use crate::schedule::controller::Command;
 use crate::tso::{Time, Tso, TsoError};
 use proto::metapb::Region;
@@ -44,7 +44,7 @@ pub struct State {
     /// The members and the leader.
     pub membership: Membership,
     /// The metrics.
-    pub meters: Meters,
+    pub metrics: SchedulerMetrics,
     /// The certificates, and the tokens that clients may show.
     pub security: Security,
     core: Mutex<Core>,
@@ -77,14 +77,14 @@ impl State {
         clock: Arc<dyn Clock>,
         membership: Membership,
         (core, tso): (Core, Tso),
-        meters: Meters,
+        metrics: SchedulerMetrics,
         security: Security,
     ) -> Self {
         State {
             cluster_id,
             clock,
             membership,
-            meters,
+            metrics,
             security,
             core: Mutex::new(core),
             tso: Mutex::new(tso),
@@ -193,7 +193,7 @@ impl State {
             let stream = streams.of_store.get(&store);
             let sent = stream.is_some_and(|(_, sender)| sender.try_send(Ok(message)).is_ok());
             let counter =
-                if sent { &self.meters.commands_sent } else { &self.meters.commands_dropped };
+                if sent { &self.metrics.commands_sent } else { &self.metrics.commands_dropped };
             counter.inc();
         }
     }

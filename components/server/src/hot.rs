@@ -19,7 +19,7 @@ use engine::{Cf, Engine, KeyRange};
 use proto::RegionId;
 use proto::metapb::Region;
 use proto::schedulerpb::HotRegion;
-use raftstore::{Admin, Command, CommandResult, Header, RegionView, Router, split_check};
+use raftstore::{Admin, Command, CommandResult, Header, ReadDelegate, Router, split_check};
 use slog::{Logger, info};
 use storage::{Replicated, Sample, Sampler};
 use util::clock::{Clock, SystemClock};
@@ -82,7 +82,7 @@ impl Watcher {
     }
 
     /// If the split fails, the next period tries again.
-    async fn split(&self, view: &RegionView, key: Vec<u8>, scheduler: &SchedulerAdapter) {
+    async fn split(&self, view: &ReadDelegate, key: Vec<u8>, scheduler: &SchedulerAdapter) {
         let Ok((id, new_peers)) = scheduler.client.ask_split(&view.region).await else { return };
         info!(self.log, "splitting a hot region"; "region" => view.region.id);
         let region = view.region.region_id();

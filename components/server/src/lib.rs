@@ -22,18 +22,18 @@
 //! once. This loses no acknowledged write.
 
 mod address;
-mod collector;
 pub mod config;
 mod disk;
 pub mod error;
+mod gc_worker;
 mod hot;
 mod identity;
 mod labels;
 mod machine;
 mod member;
-pub mod meters;
+mod metadata_copy;
+pub mod metrics;
 pub mod node;
-mod records;
 mod reserve;
 pub mod respond;
 mod scheduler_adapter;

@@ -7,21 +7,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{Engine, Engines, Metered, OpenMode};
+use engine::{Engine, Engines, Instrumented, OpenMode};
 use proto::metapb::{Peer, Store};
 use proto::{RegionId, StoreId};
 use raftstore::snapshot::{Limits, SnapManager};
 use raftstore::{
-    Admin, Command, CommandResult, Header, Node, RegionView, Router, SchedulerClient, Setup,
+    Admin, Command, CommandResult, Header, Node, ReadDelegate, Router, SchedulerClient, Setup,
 };
 use security::Security;
 use slog::{Logger, info, warn};
-use storage::{Collector, Replicated};
+use storage::{GcWorker, Replicated};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use util::Rng;
 use util::clock::{Clock, SystemClock};
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::reply::Reply;
 use util::worker::{Alarm, Thread};
 
@@ -29,8 +29,8 @@ use crate::config::Config;
 use crate::error::NodeError;
 use crate::hot::Watcher;
 use crate::identity::{self, Renewer};
-use crate::meters::StreamMeters;
-use crate::records::Copier;
+use crate::metadata_copy::Copier;
+use crate::metrics::StreamMetrics;
 use crate::scheduler_adapter::SchedulerAdapter;
 use crate::service::StoreHandle;
 use crate::status;
@@ -59,14 +59,14 @@ pub(crate) struct ClusterContext<'a> {
 /// A running store of a cluster.
 pub(crate) struct Member {
     node: Node,
-    collector: Thread,
+    gc_worker: Thread,
     engines: Engines,
     transport: Arc<GrpcTransport>,
     snapshots: Arc<SnapManager>,
     cluster: u64,
     closing: watch::Sender<bool>,
     scheduler: Arc<SchedulerAdapter>,
-    meters: StreamMeters,
+    metrics: StreamMetrics,
     log: Logger,
 }
 
@@ -76,12 +76,12 @@ impl Member {
         config: &Config,
         alarm: &Alarm,
         context: ClusterContext<'_>,
-        metrics: &Metrics,
+        registry: &Registry,
         log: &Logger,
     ) -> Result<(Member, Replicated), NodeError> {
         let ClusterContext { address, security, scheduler, runtime } = context;
         reject_incompatible_stores(address, &scheduler)?;
-        let engines = open_engines(config, metrics)?;
+        let engines = open_engines(config, registry)?;
         let cluster = scheduler.cluster();
         identity::reject_clone(&*engines.kv, address, &scheduler)?;
         let store = raftstore::bootstrap_store(&engines, &*scheduler, cluster, address)?;
@@ -91,7 +91,7 @@ impl Member {
 
         let snapshots = open_snapshots(config, log)?;
         let resolver = Arc::clone(&scheduler) as Arc<dyn Resolver>;
-        let meters = StreamMeters::new(metrics);
+        let metrics = StreamMetrics::new(registry);
         let transport = Arc::new(GrpcTransport::new(transport::Setup {
             cluster,
             security: security.clone(),
@@ -99,7 +99,7 @@ impl Member {
             snapshots: Arc::clone(&snapshots),
             snapshot_rate: config.limits.snapshot_bytes,
             runtime: runtime.clone(),
-            meters: meters.clone(),
+            metrics: metrics.clone(),
             cut_off: scheduler.cut_off(),
             disk: Arc::clone(&scheduler.disk),
             log: log.clone(),
@@ -117,28 +117,28 @@ impl Member {
             rng: Rng::new(clock.seed()),
             log: log.clone(),
         };
-        let node = Node::start(setup, alarm, metrics)?;
+        let node = Node::start(setup, alarm, registry)?;
         transport.set_router(node.router().clone());
         scheduler.disk.report_to(node.router().almost_full());
         scheduler.set_router(node.router().clone());
         let (storage, responses) = Replicated::new(node.router().clone()).for_runtime();
         runtime.spawn(responses);
         let watcher = Watcher::new(config, &storage, Arc::clone(&engines.kv), log.clone());
-        let collector = Collector::new(node.router().clone());
-        let tasks = PeriodicTasks { collector, watcher, copier, renewer };
-        let collector = tasks.spawn(config, Arc::clone(&scheduler), alarm, log.clone())?;
+        let gc_worker = GcWorker::new(node.router().clone());
+        let tasks = PeriodicTasks { gc_worker, watcher, copier, renewer };
+        let gc_worker = tasks.spawn(config, Arc::clone(&scheduler), alarm, log.clone())?;
         let (closing, _) = watch::channel(false);
         let log = log.clone();
         let member = Member {
             node,
-            collector,
+            gc_worker,
             engines,
             transport,
             snapshots,
             cluster,
             closing,
             scheduler,
-            meters,
+            metrics,
             log,
         };
         Ok((member, storage))
@@ -186,7 +186,7 @@ impl Member {
             scheduler: Arc::clone(&self.scheduler) as Arc<dyn SchedulerClient>,
             client: self.scheduler.stores.clone(),
             is_closing: self.closing.subscribe(),
-            meters: self.meters.clone(),
+            metrics: self.metrics.clone(),
             record: self.transport.record(),
             cut_off: self.cut_off(),
         }
@@ -202,7 +202,7 @@ impl Member {
 
     async fn transfer_leaders(&self) {
         let router = self.node.router();
-        let led: Vec<RegionView> = led_regions(router).collect();
+        let led: Vec<ReadDelegate> = led_regions(router).collect();
         if led.is_empty() {
             return;
         }
@@ -226,21 +226,21 @@ impl Member {
     pub(crate) fn stop(self) -> Result<(), NodeError> {
         self.transport.close();
         self.scheduler.close();
-        let collected = self.collector.join();
+        let collected = self.gc_worker.join();
         self.node.stop()?;
         Ok(collected?)
     }
 }
 
 /// Returns the regions that this store leads and that have other peers.
-fn led_regions(router: &Router) -> impl Iterator<Item = RegionView> {
+fn led_regions(router: &Router) -> impl Iterator<Item = ReadDelegate> {
     let is_led =
-        |view: &RegionView| view.leader == Some(view.peer) && view.region.voters().count() > 1;
+        |view: &ReadDelegate| view.leader == Some(view.peer) && view.region.voters().count() > 1;
     router.views().into_iter().filter(is_led)
 }
 
 /// Asks the last of the peers to become leader, and the one before it if the command fails.
-fn transfer_leader(router: &Router, view: RegionView, mut others: Vec<Peer>) {
+fn transfer_leader(router: &Router, view: ReadDelegate, mut others: Vec<Peer>) {
     let Some(to) = others.pop() else { return };
     let header = Header {
         region: RegionId::new(view.region.id),
@@ -261,7 +261,7 @@ fn transfer_leader(router: &Router, view: RegionView, mut others: Vec<Peer>) {
 
 /// The periodic tasks of a store that need the scheduler. They share a thread, which they may block.
 struct PeriodicTasks {
-    collector: Collector,
+    gc_worker: GcWorker,
     watcher: Watcher,
     copier: Copier,
     renewer: Renewer,
@@ -280,7 +280,7 @@ impl PeriodicTasks {
         Thread::spawn("collector", alarm, move || {
             scheduler.run_until_closed(async {
                 tokio::join!(
-                    crate::collector::run(self.collector, &scheduler, &log),
+                    crate::gc_worker::run(self.gc_worker, &scheduler, &log),
                     self.watcher.run(&scheduler),
                     repeat(period, &scheduler, async || self.copier.copy(&scheduler).await),
                     repeat(period, &scheduler, async || self.renewer.renew(&scheduler).await),
@@ -330,10 +330,10 @@ fn reject_incompatible_stores(
     scheduler.run_until_closed(find_running).flatten().map_or(Ok(()), Err)
 }
 
-fn open_engines(config: &Config, metrics: &Metrics) -> Result<Engines, NodeError> {
+fn open_engines(config: &Config, registry: &Registry) -> Result<Engines, NodeError> {
     let engines = Engines::open(&config.path, &config.engine, OpenMode::CreateIfMissing)?;
     let measured = |engine, name: &str| -> Arc<dyn Engine> {
-        Arc::new(Metered::new(engine, Arc::new(SystemClock), metrics, name))
+        Arc::new(Instrumented::new(engine, Arc::new(SystemClock), registry, name))
     };
     Ok(Engines::new(measured(engines.kv, "kv"), measured(engines.raft, "raft")))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::StoreId;
-use security::{ExpiryMeter, Guard, Security};
+use security::{ExpiryGauge, Guard, Security};
 use server_common::incoming::Incoming;
 use server_common::limiter::{Limiter, peer_layer};
 use server_common::pages::{self, OpenError, Pages};
@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Server;
 use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
 use util::clock::SystemClock;
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::shutdown::{Stop, Stopping};
 use util::worker::{Alarm, Worker};
 
@@ -103,20 +103,20 @@ fn run_until(
     // wait until the node serves.
     let (listener, bound) = runtime.block_on(listen(addr, "-addr"))?;
     let address = address::registered(config, bound, logger)?;
-    let metrics = Metrics::new("tinykv");
+    let registry = Registry::new("tinykv");
     let limiter = Limiter::new(config.limits.calls as usize, config.limits.bytes.as_usize());
-    let certificate = ExpiryMeter::new(security.clone(), &metrics);
+    let certificate = ExpiryGauge::new(security.clone(), &registry);
     let status = Arc::new(NodeStatus::new(
         address.clone(),
         stopping.clone(),
         Arc::clone(failure),
         Arc::clone(&limiter),
         certificate,
-        &metrics,
+        &registry,
     ));
     let source = Arc::clone(&status) as _;
     let log = logger.clone();
-    let pages = Pages::new(source, metrics.clone(), about.clone(), security.clone(), log);
+    let pages = Pages::new(source, registry.clone(), about.clone(), security.clone(), log);
     let port = open_port(config, pages, logger)?;
     let disk = Disk::new(config);
     let environment = Environment {
@@ -124,7 +124,7 @@ fn run_until(
         security,
         runtime: runtime.handle(),
         stopping,
-        metrics: &metrics,
+        registry: &registry,
         disk: &disk,
     };
     let reserve = Reserve::open(config, logger);
@@ -146,7 +146,8 @@ fn run_until(
     runtime.spawn(waits::run(Arc::clone(&kv), backend.in_cluster()));
     let reporter = Arc::clone(failure);
     let store = backend.store();
-    let service = Service::new(kv, reporter, store, Arc::clone(&limiter), &metrics, logger.clone());
+    let service =
+        Service::new(kv, reporter, store, Arc::clone(&limiter), &registry, logger.clone());
     let service = service.with_disk(disk);
     let reflection = config.reflection;
     let security = security.clone();
@@ -227,7 +228,7 @@ struct Environment<'a> {
     runtime: &'a Handle,
     /// Whether a signal has arrived during the startup.
     stopping: &'a Stopping,
-    metrics: &'a Metrics,
+    registry: &'a Registry,
     disk: &'a Arc<Disk>,
 }
 
@@ -248,7 +249,7 @@ impl Backend {
         let alarmed = Arc::clone(failure);
         let alarm = Alarm::new(move |panicked| alarmed.report(&panicked.to_string()));
         if !config.raft {
-            let (storage, writer, status) = standalone::open(config, &alarm, environment.metrics)?;
+            let (storage, writer, status) = standalone::open(config, &alarm, environment.registry)?;
             return Ok(Some((Backend::Standalone { storage: Arc::new(storage), writer }, status)));
         }
         let is_stopping = || environment.stopping.is_asked();
@@ -265,7 +266,8 @@ impl Backend {
             scheduler,
             runtime: environment.runtime,
         };
-        let (member, storage) = Member::open(config, &alarm, context, environment.metrics, logger)?;
+        let (member, storage) =
+            Member::open(config, &alarm, context, environment.registry, logger)?;
         let status = member.status();
         let backend = Backend::Member { storage: Arc::new(storage), member: Box::new(member) };
         Ok(Some((backend, status)))

@@ -20,7 +20,7 @@ use proto::kvrpcpb::{
     WriteConflict,
 };
 use proto::{coprocessor as wire, errorpb, kvrpcpb, tikvpb};
-use storage::{Held, Locked, RegionError};
+use storage::{Locked, PessimisticallyLocked, RegionError};
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -88,7 +88,7 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
         Ours::Retryable(reason) => out.retryable = reason.to_string(),
         Ours::Abort(reason) => out.abort = reason.to_string(),
         // The commands of the course have none of the following errors.
-        Ours::Held(held) => out.locked = Some(pessimistic_lock_info(held)),
+        Ours::PessimisticallyLocked(held) => out.locked = Some(pessimistic_lock_info(held)),
         Ours::AlreadyExists { key } => out.already_exist = Some(AlreadyExist { key: key.clone() }),
         Ours::Deadlock { holder_ts, key, .. } => {
             let lock_ts = *holder_ts;
@@ -130,7 +130,7 @@ pub fn lock_info(locked: &Locked) -> LockInfo {
 }
 
 /// Returns what a client needs to resolve a pessimistic lock.
-pub fn pessimistic_lock_info(held: &Held) -> LockInfo {
+pub fn pessimistic_lock_info(held: &PessimisticallyLocked) -> LockInfo {
     LockInfo {
         primary_lock: held.lock.primary.clone(),
         lock_version: held.lock.start_ts,

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use engine::{Engine, Layout, Metered, OpenMode, Recovery, Rocks};
+use engine::{Engine, Instrumented, Layout, OpenMode, Recovery, Rocks};
 use storage::{GroupWriter, Standalone};
 use util::clock::SystemClock;
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::progress::Steps;
 use util::worker::{Alarm, Worker};
 
@@ -22,13 +22,13 @@ const WRITES_WAITING_MAX: usize = 8192;
 pub(crate) fn open(
     config: &Config,
     alarm: &Alarm,
-    metrics: &Metrics,
+    registry: &Registry,
 ) -> Result<(Standalone, Option<Worker>, status::BackendStatus), NodeError> {
     let path = config.path.join("kv");
     let mode = OpenMode::CreateIfMissing;
     let recovery = Recovery::Strict;
     let rocks = Rocks::open(&path, Layout::Kv, &config.engine, mode, recovery)?;
-    let measured = Metered::new(Arc::new(rocks), Arc::new(SystemClock), metrics, "kv");
+    let measured = Instrumented::new(Arc::new(rocks), Arc::new(SystemClock), registry, "kv");
     let engine: Arc<dyn Engine> = Arc::new(measured);
     let steps = Steps::default();
     let status = status::BackendStatus {

@@ -6,18 +6,18 @@ use std::time::Duration;
 use engine::Engine;
 use proto::tinykvpb::tiny_kv_server::SERVICE_NAME;
 use raftstore::Router;
-use security::ExpiryMeter;
+use security::ExpiryGauge;
 use serde_json::json;
 use server_common::Failure;
-use server_common::limiter::{LimitMeters, Limiter};
+use server_common::limiter::{LimitMetrics, Limiter};
 use server_common::pages::{NotReady, StatusSource};
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use util::metrics::{Gauge, Metrics, Unit};
+use util::metrics::{Gauge, Registry, Unit};
 use util::progress::Steps;
 use util::shutdown::Stopping;
 
-use crate::meters::EngineGauges;
+use crate::metrics::EngineGauges;
 
 /// How often the health status is updated.
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
@@ -43,12 +43,12 @@ pub(crate) struct NodeStatus {
     address: String,
     stopping: Stopping,
     failure: Arc<Failure>,
-    metrics: Metrics,
+    registry: Registry,
     limiter: Arc<Limiter>,
-    certificate: ExpiryMeter,
+    certificate: ExpiryGauge,
     calls: Gauge,
     bytes: Gauge,
-    limits: LimitMeters,
+    limits: LimitMetrics,
     backend: OnceLock<(BackendStatus, Vec<EngineGauges>)>,
 }
 
@@ -59,19 +59,19 @@ impl NodeStatus {
         stopping: Stopping,
         failure: Arc<Failure>,
         limiter: Arc<Limiter>,
-        certificate: ExpiryMeter,
-        metrics: &Metrics,
+        certificate: ExpiryGauge,
+        registry: &Registry,
     ) -> Self {
-        let calls = metrics.gauge("calls_under_way", Unit::Count, "Calls in progress");
-        let bytes = metrics.gauge("calls_held", Unit::Bytes, "Bytes of calls in progress");
-        let limits = LimitMeters::new(metrics);
-        let metrics = metrics.clone();
+        let calls = registry.gauge("calls_under_way", Unit::Count, "Calls in progress");
+        let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of calls in progress");
+        let limits = LimitMetrics::new(registry);
+        let registry = registry.clone();
         let backend = OnceLock::new();
         NodeStatus {
             address,
             stopping,
             failure,
-            metrics,
+            registry,
             limiter,
             certificate,
             calls,
@@ -83,7 +83,8 @@ impl NodeStatus {
 
     /// Adds the backend.
     pub(crate) fn set_backend(&self, backend: BackendStatus) {
-        let gauges = backend.engines.iter().map(|(name, _)| EngineGauges::new(&self.metrics, name));
+        let gauges =
+            backend.engines.iter().map(|(name, _)| EngineGauges::new(&self.registry, name));
         let gauges = gauges.collect();
         assert!(self.backend.set((backend, gauges)).is_ok(), "a node opens once what it keeps");
     }

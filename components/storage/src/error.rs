@@ -123,7 +123,7 @@ pub enum KeyError {
 
     /// Another transaction has a pessimistic lock on the key.
     #[error(transparent)]
-    Held(Held),
+    PessimisticallyLocked(PessimisticallyLocked),
 
     /// The transaction is the victim of a deadlock. The client releases its locks, and starts a new one.
     #[error(
@@ -154,7 +154,7 @@ pub enum KeyError {
         primary: Bytes,
     },
 
-    /// A status check has found this lock ([`KeyError::Locked`] or [`KeyError::Held`]), which names another primary key.
+    /// A status check has found this lock ([`KeyError::Locked`] or [`KeyError::PessimisticallyLocked`]), which names another primary key.
     #[error("the key is not the primary key of the transaction")]
     PrimaryMismatch(Box<KeyError>),
 }
@@ -166,7 +166,9 @@ impl KeyError {
             KeyError::Locked(Locked { key, lock }) => (key, &lock.primary),
             KeyError::Conflict(Conflict { key, primary, .. }) => (key, primary),
             KeyError::Retryable(_) | KeyError::Abort(_) => (b"", b""),
-            KeyError::Held(Held { key, lock }) => (key, &lock.primary),
+            KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock }) => {
+                (key, &lock.primary)
+            }
             KeyError::Deadlock { key, .. } | KeyError::AlreadyExists { key } => (key, b""),
             KeyError::TxnNotFound { primary, .. } => (b"", primary),
             KeyError::PrimaryMismatch(lock) => lock.keys(),
@@ -187,7 +189,7 @@ pub struct Locked {
 /// A key with a pessimistic lock.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the key is locked by the transaction that started at {}", lock.start_ts)]
-pub struct Held {
+pub struct PessimisticallyLocked {
     /// The user key.
     pub key: Bytes,
     /// The lock.

@@ -109,7 +109,7 @@ impl Kv {
         &self,
         context: impl Into<RequestContext<'a>>,
         query: Q,
-    ) -> Result<Q::Answer> {
+    ) -> Result<Q::Output> {
         let context = context.into();
         query.check(&self.limits)?;
         self.await_commits(context.region, query.reads()).await?;
@@ -122,7 +122,7 @@ impl Kv {
         &self,
         context: impl Into<RequestContext<'a>>,
         command: C,
-    ) -> Result<C::Answer> {
+    ) -> Result<C::Output> {
         command.check(&self.limits)?;
         self.perform(context.into(), &command).await
     }
@@ -164,7 +164,7 @@ impl Kv {
         &self,
         context: RequestContext<'_>,
         command: &C,
-    ) -> Result<C::Answer> {
+    ) -> Result<C::Output> {
         let latches = self.latches.acquire(command.keys())?.await;
         let reader = self.storage.snapshot(context.region).await?;
         let outcome = command.execute(&self.view(&*reader, context.budget)).await?;
@@ -244,7 +244,7 @@ impl Kv {
 
     /// Deletes the versions that only snapshots before `safe_point` see, and returns the number of
     /// deleted records. The safe point must already be raised to this value. This is a whole pass at
-    /// once, for tests; a store has a [`Collector`](crate::Collector).
+    /// once, for tests; a store has a [`GcWorker`](crate::GcWorker).
     pub async fn collect_garbage(&self, context: &Context, safe_point: u64) -> Result<u64> {
         if safe_point > self.storage.safe_point() {
             return Err(Error::invalid("the safe point must be raised before it is collected to"));

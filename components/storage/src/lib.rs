@@ -61,8 +61,8 @@
 
 mod boundary;
 mod budget;
-mod collector;
 mod error;
+mod gc_worker;
 mod kv;
 mod limits;
 mod lock_free;
@@ -80,10 +80,10 @@ mod wrapper;
 mod yield_now;
 
 pub use crate::budget::{Budget, RequestContext, Reservation, Unlimited};
-pub use crate::collector::Collector;
 pub use crate::error::{
-    Abort, Conflict, Error, Held, KeyError, Locked, RegionError, Result, Retryable,
+    Abort, Conflict, Error, KeyError, Locked, PessimisticallyLocked, RegionError, Result, Retryable,
 };
+pub use crate::gc_worker::GcWorker;
 pub use crate::kv::Kv;
 pub use crate::limits::Limits;
 pub use crate::lock_free::list_lock_free;

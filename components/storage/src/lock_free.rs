@@ -3,7 +3,7 @@
 use engine::{Cf, KeyRange};
 use proto::RegionId;
 use proto::tinykvext::{ListLockFreeResponse, LockFreeReplica};
-use raftstore::{RegionView, Router};
+use raftstore::{ReadDelegate, Router};
 
 /// The number of regions that one call looks at.
 const PAGE_REGIONS: usize = 1024;
@@ -11,13 +11,13 @@ const PAGE_REGIONS: usize = 1024;
 /// Returns a page of the replicas that have applied their whole log, and have no lock. A replica that cannot be read is
 /// left out; the round then asks its leader.
 pub fn list_lock_free(router: &Router, start_id: u64) -> ListLockFreeResponse {
-    let views = router.views_from(RegionId::new(start_id), PAGE_REGIONS + 1);
+    let views = router.delegates_from(RegionId::new(start_id), PAGE_REGIONS + 1);
     let replicas = views.iter().take(PAGE_REGIONS).filter_map(|view| lock_free(router, view));
     let next_id = views.get(PAGE_REGIONS).map_or(0, |view| view.region.id);
     ListLockFreeResponse { replicas: replicas.collect(), next_id }
 }
 
-fn lock_free(router: &Router, view: &RegionView) -> Option<LockFreeReplica> {
+fn lock_free(router: &Router, view: &ReadDelegate) -> Option<LockFreeReplica> {
     let data = router.read_settled(view)?;
     let region = &view.region;
     let range = KeyRange::new(&region.start_key, &region.end_key);

@@ -12,7 +12,7 @@ use engine::{Cf, Op};
 use proto::RegionId;
 use proto::kvrpcpb::Context;
 use raftstore::{Command, CommandResult, Header, LocalRead, RegionSnapshot, Router};
-use util::reply::{self, Handover, Reply};
+use util::reply::{self, Delivery, Reply};
 
 use crate::error::{Error, RegionError};
 use crate::region_reader::{RegionReader, lock_key};
@@ -21,26 +21,26 @@ use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 
 /// Maximum number of responses that wait for tasks of the runtime. A connection may have the same number of calls in
 /// progress.
-const ANSWERS_WAITING_MAX: usize = 1024;
+const RESPONSES_WAITING_MAX: usize = 1024;
 
 /// The storage of the regions of one store.
 pub struct Replicated {
     router: Router,
     sampler: Arc<Sampler>,
-    handover: Option<Handover<CommandResult>>,
+    delivery: Option<Delivery<CommandResult>>,
 }
 
 impl Replicated {
     /// Creates a storage of the regions behind `router`.
     pub fn new(router: Router) -> Self {
-        Replicated { router, sampler: Arc::default(), handover: None }
+        Replicated { router, sampler: Arc::default(), delivery: None }
     }
 
     /// Makes the storage deliver its responses to tasks of a runtime in batches. The runtime must run the returned
     /// future, which does so.
     pub fn for_runtime(mut self) -> (Self, impl Future<Output = ()> + Send) {
-        let (handover, giving) = Handover::new(ANSWERS_WAITING_MAX);
-        self.handover = Some(handover);
+        let (delivery, giving) = Delivery::new(RESPONSES_WAITING_MAX);
+        self.delivery = Some(delivery);
         (self, giving)
     }
 
@@ -58,8 +58,8 @@ impl Replicated {
         Arc::new(RegionReader::new(snapshot).with_probe(self.sampler.count()))
     }
 
-    fn reply(&self) -> (Reply<CommandResult>, reply::Answer<CommandResult>) {
-        self.handover.as_ref().map_or_else(Reply::new, Handover::reply)
+    fn reply(&self) -> (Reply<CommandResult>, reply::ResponseFuture<CommandResult>) {
+        self.delivery.as_ref().map_or_else(Reply::new, Delivery::reply)
     }
 }
 
@@ -92,7 +92,7 @@ impl Storage for Replicated {
     fn snapshot<'a>(&'a self, context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
         let header = header(context);
         match self.router.read(&header) {
-            LocalRead::Answered(response) => {
+            LocalRead::Served(response) => {
                 let reader = response.map(|view| self.reader(view));
                 Box::pin(std::future::ready(reader.map_err(rejection)))
             }
@@ -133,7 +133,7 @@ impl Storage for Replicated {
         // The latches are released when the outcome of the write is known, even if the client has disconnected.
         let reply = Reply::from_fn(move |response| {
             drop(latches);
-            decided.answer(response);
+            decided.respond(response);
         });
         self.router.command(header, Command::Write(batch), reply);
         Box::pin(async {

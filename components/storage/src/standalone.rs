@@ -220,7 +220,7 @@ impl Runner for GroupWriter {
         let failure = written.err().map(|error| error.to_string());
         for (reply, latches, queued_bytes) in self.waiting.drain(..) {
             drop((latches, queued_bytes));
-            reply.answer(Written(
+            reply.respond(Written(
                 failure.as_deref().map_or(Ok(()), |text| Err(Error::stopped(text))),
             ));
         }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     /// Returns the outcome of a write, if it is known already.
-    fn answer<T>(mut write: Pending<'_, T>) -> Option<Result<T>> {
+    fn respond<T>(mut write: Pending<'_, T>) -> Option<Result<T>> {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         match write.as_mut().poll(&mut context) {
             std::task::Poll::Ready(response) => Some(response),
@@ -255,14 +255,14 @@ mod tests {
         let storage = Standalone::synced(engine, tasks).unwrap();
         let context = Context::default();
         let half = || put(WAITING_BYTES_MAX / 2 - 100);
-        assert!(answer(storage.write(&context, half())).is_none(), "it waits");
-        assert!(answer(storage.write(&context, half())).is_none(), "it waits");
-        let rejected = answer(storage.write(&context, put(1000))).unwrap().unwrap_err();
+        assert!(respond(storage.write(&context, half())).is_none(), "it waits");
+        assert!(respond(storage.write(&context, half())).is_none(), "it waits");
+        let rejected = respond(storage.write(&context, put(1000))).unwrap().unwrap_err();
         assert!(rejected.to_string().contains("busy"), "{rejected}");
         assert_eq!(util::mark::hits("too many bytes wait for the disk"), 1);
         writer.run_all();
-        assert!(answer(storage.write(&context, half())).is_none(), "there is room again");
-        let never = answer(storage.write(&context, put(WAITING_BYTES_MAX))).unwrap().unwrap_err();
+        assert!(respond(storage.write(&context, half())).is_none(), "there is room again");
+        let never = respond(storage.write(&context, put(WAITING_BYTES_MAX))).unwrap().unwrap_err();
         assert!(matches!(never, Error::Invalid(_)), "{never}");
     }
 
@@ -272,7 +272,7 @@ mod tests {
         let engine = Arc::new(engine::Faulty::new(Layout::Kv, Arc::clone(&faults)));
         let storage = Standalone::unsynced(engine).unwrap();
         faults.fail_sync_after(0);
-        let error = answer(storage.raise_safe_point(7)).unwrap().unwrap_err();
+        let error = respond(storage.raise_safe_point(7)).unwrap().unwrap_err();
         assert!(matches!(&error, Error::Engine(error) if error.is_poisoned()), "{error}");
         assert_eq!(storage.safe_point(), 0);
     }

@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::scheduler::SchedulerClient;
 
 /// Maximum size of a response. The stores have a lower limit.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
 /// The stubs of the gRPC services of a store, on one connection.
 #[derive(Clone)]
@@ -71,8 +71,8 @@ impl Stores {
     async fn connect(&self, id: u64) -> Result<Arc<Stub>, Failure> {
         let url = url(&self.addresses.get(id).await?)?;
         let channel = dial(&url, &self.config).await?;
-        let tikv = TikvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let ext = TinyKvExtClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let tikv = TikvClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let ext = TinyKvExtClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let batches = self.config.batched.then(OnceLock::new);
         Ok(Arc::new(Stub { tikv, ext, batches }))
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use util::metrics::{Gauge, Metrics, Unit};
+use util::metrics::{Gauge, Registry, Unit};
 
 use crate::Security;
 use crate::explain::rounded;
@@ -55,17 +55,20 @@ impl Expiry {
 }
 
 /// Shows the end of the certificate among the metrics of a process.
-pub struct ExpiryMeter {
+pub struct ExpiryGauge {
     certificates: Vec<Security>,
     ends: Gauge,
 }
 
-impl ExpiryMeter {
+impl ExpiryGauge {
     /// Declares the metric.
-    pub fn new(security: Security, metrics: &Metrics) -> Self {
+    pub fn new(security: Security, registry: &Registry) -> Self {
         const NAME: &str = "certificate_expiry_timestamp";
         let help = "When the certificate of this process ends, since 1970; 0 without encryption";
-        ExpiryMeter { certificates: vec![security], ends: metrics.gauge(NAME, Unit::Seconds, help) }
+        ExpiryGauge {
+            certificates: vec![security],
+            ends: registry.gauge(NAME, Unit::Seconds, help),
+        }
     }
 
     /// Adds another certificate of the process. The meter shows the certificate that ends first.
@@ -97,9 +100,9 @@ mod tests {
 
     #[test]
     fn without_encryption_the_metric_is_zero() {
-        let metrics = Metrics::new("tinykv");
-        ExpiryMeter::new(Security::default(), &metrics).measure();
-        assert!(metrics.text().contains("tinykv_certificate_expiry_timestamp_seconds 0\n"));
+        let registry = Registry::new("tinykv");
+        ExpiryGauge::new(Security::default(), &registry).measure();
+        assert!(registry.text().contains("tinykv_certificate_expiry_timestamp_seconds 0\n"));
     }
 
     #[test]

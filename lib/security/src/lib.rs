@@ -21,8 +21,8 @@
 //! connection always verifies the certificate.
 
 mod acceptor;
-pub mod authority;
 mod bearer;
+pub mod ca;
 pub mod calls;
 mod certificate;
 mod config;
@@ -55,7 +55,7 @@ pub use bearer::{Bearer, Calling, Watched};
 pub use config::{Config, ExposureError, MinTls};
 pub use connector::Connector;
 pub use credentials::CredentialsError;
-pub use expiry::{Expiry, ExpiryMeter};
+pub use expiry::{Expiry, ExpiryGauge};
 pub use guard::{Guard, Guarded};
 pub use identity::{Class, Identity, Role};
 pub use rules::{Roles, Rule, RuleError};

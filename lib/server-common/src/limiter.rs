@@ -26,7 +26,7 @@
 mod arriving;
 mod connection;
 mod message;
-mod meters;
+mod metrics;
 mod pool;
 mod sending;
 mod service;
@@ -45,7 +45,7 @@ use connection::ConnectionPool;
 pub(crate) use connection::{ConnectionPermit, Watchdog};
 pub use connection::{Origin, Share, peer_layer};
 pub use message::PART_BYTES;
-pub use meters::LimitMeters;
+pub use metrics::LimitMetrics;
 use pool::Pool;
 pub use service::{Admission, Bounded, CallPolicy};
 
@@ -383,16 +383,16 @@ impl Permit {
 
     /// Returns the same bytes. The permit is released when the last copy of them is dropped.
     pub fn attach_to(self, bytes: Bytes) -> Bytes {
-        struct Held {
+        struct Charged {
             bytes: Bytes,
             _permit: Permit,
         }
-        impl AsRef<[u8]> for Held {
+        impl AsRef<[u8]> for Charged {
             fn as_ref(&self) -> &[u8] {
                 &self.bytes
             }
         }
-        Bytes::from_owner(Held { bytes, _permit: self })
+        Bytes::from_owner(Charged { bytes, _permit: self })
     }
 
     fn is_stream(&self) -> bool {

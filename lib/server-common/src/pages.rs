@@ -29,7 +29,7 @@ use axum::routing::get;
 use security::{Acceptor, Class, Identity, Peer, Security};
 use slog::{Logger, info, warn};
 use tokio::net::TcpListener;
-use util::metrics::{CONTENT_TYPE, Metrics};
+use util::metrics::{CONTENT_TYPE, Registry};
 use util::shutdown::Stop;
 use util::worker::{Alarm, Thread};
 
@@ -69,7 +69,7 @@ pub struct NotReady(pub &'static str);
 /// The content of all pages.
 pub struct Pages {
     source: Arc<dyn StatusSource>,
-    metrics: Metrics,
+    registry: Registry,
     process: Process,
     about: About,
     security: Security,
@@ -81,13 +81,13 @@ impl Pages {
     /// Returns the pages of a server.
     pub fn new(
         source: Arc<dyn StatusSource>,
-        metrics: Metrics,
+        registry: Registry,
         about: About,
         security: Security,
         logger: Logger,
     ) -> Self {
-        let process = Process::new(&metrics);
-        Pages { source, metrics, process, about, security, logger }
+        let process = Process::new(&registry);
+        Pages { source, registry, process, about, security, logger }
     }
 
     /// Serves the pages until the future is dropped.
@@ -180,7 +180,7 @@ async fn guard(
 async fn metrics(State(pages): Shared) -> Response {
     pages.source.measure();
     pages.process.measure();
-    ([(header::CONTENT_TYPE, CONTENT_TYPE)], pages.metrics.text()).into_response()
+    ([(header::CONTENT_TYPE, CONTENT_TYPE)], pages.registry.text()).into_response()
 }
 
 async fn status(State(pages): Shared) -> Response {

@@ -1,6 +1,6 @@
 //! Metrics of the process: memory, file descriptors, threads, CPU time.
 
-use util::metrics::{FloatGauge, Gauge, Metrics, Unit};
+use util::metrics::{FloatGauge, Gauge, Registry, Unit};
 
 /// The metrics. They are updated when a client reads them.
 #[derive(Clone, Debug)]
@@ -13,13 +13,13 @@ pub(crate) struct Process {
 
 impl Process {
     /// Registers the metrics.
-    pub(crate) fn new(metrics: &Metrics) -> Self {
-        let metrics = metrics.within("process");
+    pub(crate) fn new(registry: &Registry) -> Self {
+        let registry = registry.within("process");
         Process {
-            resident: metrics.gauge("resident", Unit::Bytes, "Memory that is in use"),
-            descriptors: metrics.gauge("descriptors", Unit::Count, "Files and connections open"),
-            threads: metrics.gauge("threads", Unit::Count, "Threads"),
-            seconds: metrics.float_gauge("cpu", Unit::Seconds, "Processor time since the start"),
+            resident: registry.gauge("resident", Unit::Bytes, "Memory that is in use"),
+            descriptors: registry.gauge("descriptors", Unit::Count, "Files and connections open"),
+            threads: registry.gauge("threads", Unit::Count, "Threads"),
+            seconds: registry.float_gauge("cpu", Unit::Seconds, "Processor time since the start"),
         }
     }
 
@@ -62,9 +62,9 @@ mod tests {
 
     #[test]
     fn the_metrics_have_the_values_of_the_system() {
-        let metrics = Metrics::new("tinykv");
-        let process = Process::new(&metrics);
-        assert!(metrics.text().contains("tinykv_process_threads 0\n"));
+        let registry = Registry::new("tinykv");
+        let process = Process::new(&registry);
+        assert!(registry.text().contains("tinykv_process_threads 0\n"));
         process.measure();
         assert!(process.threads.get() >= 1 && process.descriptors.get() >= 3);
         assert!(process.resident.get() > 1 << 20);

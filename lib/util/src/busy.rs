@@ -18,7 +18,7 @@
 use std::time::Duration;
 
 use crate::clock::Instant;
-use crate::metrics::{FloatCounter, FloatGauge, Metrics, Unit};
+use crate::metrics::{FloatCounter, FloatGauge, Registry, Unit};
 
 /// What a loop does at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,12 +52,12 @@ pub struct Busy {
     activity: Activity,
     since: Instant,
     window_start: Instant,
-    meters: [Meter; 3],
+    metrics: [ActivityMetrics; 3],
 }
 
 /// The metrics of one activity.
 #[derive(Debug)]
-struct Meter {
+struct ActivityMetrics {
     total: FloatCounter,
     share: FloatGauge,
     in_window: Duration,
@@ -65,35 +65,35 @@ struct Meter {
 
 impl Busy {
     /// Creates the metrics of a loop that starts to wait at `now`. Their names start with `name`.
-    pub fn new(metrics: &Metrics, name: &str, now: Instant) -> Self {
-        let metrics = metrics.within(name);
+    pub fn new(registry: &Registry, name: &str, now: Instant) -> Self {
+        let registry = registry.within(name);
         let help = "Time that the loop spent on each activity";
-        let totals = metrics.float_counter_by("time", Unit::Seconds, help, "activity");
+        let totals = registry.float_counter_by("time", Unit::Seconds, help, "activity");
         let help = "Share of each activity in the last second";
-        let shares = metrics.ratio_by("share", help, "activity");
-        let meters = Activity::ALL.map(|activity| Meter {
+        let shares = registry.ratio_by("share", help, "activity");
+        let metrics = Activity::ALL.map(|activity| ActivityMetrics {
             total: totals.of(activity.as_str()),
             share: shares.of(activity.as_str()),
             in_window: Duration::ZERO,
         });
-        Busy { activity: Activity::Waiting, since: now, window_start: now, meters }
+        Busy { activity: Activity::Waiting, since: now, window_start: now, metrics }
     }
 
     /// Reports that the loop starts `activity` at `now`. If the activity is the same as before,
     /// this only updates the metrics.
     pub fn begin(&mut self, activity: Activity, now: Instant) {
         let spent = now.since(self.since);
-        let meter = &mut self.meters[self.activity as usize];
-        meter.total.inc_by(spent.as_secs_f64());
-        meter.in_window += spent;
+        let metrics = &mut self.metrics[self.activity as usize];
+        metrics.total.inc_by(spent.as_secs_f64());
+        metrics.in_window += spent;
         self.activity = activity;
         self.since = now;
 
         let window = now.since(self.window_start);
         if window >= WINDOW {
-            for meter in &mut self.meters {
-                meter.share.set(meter.in_window.as_secs_f64() / window.as_secs_f64());
-                meter.in_window = Duration::ZERO;
+            for metrics in &mut self.metrics {
+                metrics.share.set(metrics.in_window.as_secs_f64() / window.as_secs_f64());
+                metrics.in_window = Duration::ZERO;
             }
             self.window_start = now;
         }
@@ -107,10 +107,10 @@ mod tests {
     #[test]
     fn time_goes_to_what_was_done_and_shares_to_the_last_second() {
         let at = |ms| Instant::from_start(Duration::from_millis(ms));
-        let metrics = Metrics::new("tinykv");
-        let mut busy = Busy::new(&metrics, "raft_loop", at(1000));
+        let registry = Registry::new("tinykv");
+        let mut busy = Busy::new(&registry, "raft_loop", at(1000));
         let shows = |line: &str| {
-            let text = metrics.text();
+            let text = registry.text();
             assert!(text.contains(&format!("tinykv_raft_loop_{line}\n")), "{line}\n{text}");
         };
         busy.begin(Activity::Working, at(1250));

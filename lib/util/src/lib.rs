@@ -11,8 +11,8 @@
 //! | time | [`SystemClock`](clock::SystemClock) | [`ManualClock`](clock::ManualClock), which the test advances |
 //! | random numbers | [`Rng`] with a random seed | [`Rng`] with a known seed |
 //! | threads | [`Worker`](worker::Worker) | [`Inline`](worker::Inline), which runs when the test asks for a step |
-//! | responses | [`Answer`](reply::Answer), awaited | the same, polled with [`try_take`](reply::Answer::try_take) |
-//! | periodic work | [`Ticker`](ticker::Ticker) derives ticks from the clock | the test passes ticks to [`Duties`](ticker::Duties) |
+//! | responses | [`ResponseFuture`](reply::ResponseFuture), awaited | the same, polled with [`try_take`](reply::ResponseFuture::try_take) |
+//! | periodic work | [`Ticker`](ticker::Ticker) derives ticks from the clock | the test passes ticks to [`Schedule`](ticker::Schedule) |
 //! | log | [`Log`](log::Log) writes lines | [`Capture`](log::Capture) keeps messages |
 //!
 //! The following need no replacement, because no decision depends on them: [`metrics`],

@@ -1,17 +1,17 @@
 //! The metrics of a process.
 //!
-//! There is no global registry. A process creates one [`Metrics`] and passes it to its
+//! There is no global registry. A process creates one [`Registry`] and passes it to its
 //! constructors. Each owner declares its metrics with name, unit and help text in one place, and
-//! keeps the handles. [`Metrics::text`] returns what `/metrics` serves.
+//! keeps the handles. [`Registry::text`] returns what `/metrics` serves.
 //!
 //! ```
-//! use util::metrics::{Metrics, Unit};
+//! use util::metrics::{Registry, Unit};
 //!
-//! let metrics = Metrics::new("tinykv").within("raftstore");
-//! let proposals = metrics.counter_by("proposals", Unit::Count, "Commands proposed", "type");
+//! let registry = Registry::new("tinykv").within("raftstore");
+//! let proposals = registry.counter_by("proposals", Unit::Count, "Commands proposed", "type");
 //! let puts = proposals.of("put");
 //! puts.inc();
-//! assert!(metrics.text().contains("tinykv_raftstore_proposals_total{type=\"put\"} 1"));
+//! assert!(registry.text().contains("tinykv_raftstore_proposals_total{type=\"put\"} 1"));
 //! ```
 //!
 //! Metrics describe what an administrator cares about, and not single functions: how long a
@@ -31,7 +31,7 @@ use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, text}
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::{MetricType, TypedMetric};
-use prometheus_client::registry::{self, Registry};
+use prometheus_client::registry::{self, Registry as Exporter};
 
 pub use self::counts::Counts;
 use self::counts::{BOUNDED, BUCKETS, FIRST_NANOS};
@@ -45,7 +45,7 @@ pub type Gauge = prometheus_client::metrics::gauge::Gauge;
 /// A gauge for fractions. Clones share it.
 pub type FloatGauge = prometheus_client::metrics::gauge::Gauge<f64, AtomicU64>;
 
-/// The format of [`Metrics::text`], for the header of an HTTP response.
+/// The format of [`Registry::text`], for the header of an HTTP response.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The unit of a metric, which is part of the metric's name in Prometheus.
@@ -75,28 +75,28 @@ impl Unit {
 
 /// Declares and returns metrics. Clones share them.
 #[derive(Clone)]
-pub struct Metrics {
+pub struct Registry {
     prefix: String,
     declared: Arc<Mutex<Declared>>,
 }
 
 #[derive(Default)]
 struct Declared {
-    registry: Registry,
+    exporter: Exporter,
     names: BTreeSet<String>,
 }
 
-impl Metrics {
+impl Registry {
     /// Creates an empty registry. All names start with `prefix`.
     pub fn new(prefix: &str) -> Self {
-        Metrics { prefix: prefix.to_owned(), declared: Arc::default() }
+        Registry { prefix: prefix.to_owned(), declared: Arc::default() }
     }
 
     /// Returns the same registry, but the names of metrics that are declared through it contain
     /// `word` as well.
     #[must_use]
     pub fn within(&self, word: &str) -> Self {
-        Metrics { prefix: self.name(word), declared: Arc::clone(&self.declared) }
+        Registry { prefix: self.name(word), declared: Arc::clone(&self.declared) }
     }
 
     /// Declares a counter. Its name gets the suffix `_total`.
@@ -170,7 +170,7 @@ impl Metrics {
     /// Returns all declared metrics in the format of [`CONTENT_TYPE`].
     pub fn text(&self) -> String {
         let mut out = String::new();
-        text::encode(&mut out, &self.lock().registry).expect("a string takes everything");
+        text::encode(&mut out, &self.lock().exporter).expect("a string takes everything");
         out
     }
 
@@ -181,7 +181,7 @@ impl Metrics {
         let name = self.name(name);
         let mut declared = self.lock();
         assert!(declared.names.insert(name.clone()), "the metric {name} is declared twice");
-        let registry = &mut declared.registry;
+        let registry = &mut declared.exporter;
         let handle = metric.clone();
         match unit.suffix() {
             Some(unit) => registry.register_with_unit(name, help, unit, metric),
@@ -217,7 +217,7 @@ impl Metrics {
     }
 }
 
-impl fmt::Debug for Metrics {
+impl fmt::Debug for Registry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Metrics({}, {} declared)", self.prefix, self.lock().names.len())
     }
@@ -330,9 +330,9 @@ mod tests {
 
     #[test]
     fn what_is_declared_is_served_with_name_unit_and_help() {
-        let root = Metrics::new("tinykv");
-        let metrics = root.within("raft");
-        let synced = metrics.counter("synced", Unit::Bytes, "Bytes made durable");
+        let root = Registry::new("tinykv");
+        let registry = root.within("raft");
+        let synced = registry.counter("synced", Unit::Bytes, "Bytes made durable");
         let regions = root.gauge("regions", Unit::Count, "Regions on this store");
         synced.inc_by(10);
         synced.clone().inc_by(5);
@@ -348,19 +348,19 @@ tinykv_regions -3
 # EOF
 ";
         assert_eq!(root.text(), expected);
-        assert_eq!(metrics.text(), expected, "every handle serves everything");
+        assert_eq!(registry.text(), expected, "every handle serves everything");
     }
 
     #[test]
     fn each_value_of_a_label_is_a_series_of_its_own() {
-        let metrics = Metrics::new("tinykv");
-        let messages = metrics.counter_by("messages", Unit::Count, "Messages sent", "type");
+        let registry = Registry::new("tinykv");
+        let messages = registry.counter_by("messages", Unit::Count, "Messages sent", "type");
         messages.of("append").inc();
         messages.of("append").inc();
         messages.of("vote").inc();
-        let queued = metrics.gauge_by("queued", Unit::Count, "Tasks that wait", "worker");
+        let queued = registry.gauge_by("queued", Unit::Count, "Tasks that wait", "worker");
         queued.of("apply").set(2);
-        let text = metrics.text();
+        let text = registry.text();
         for line in [
             "tinykv_messages_total{type=\"append\"} 2\n",
             "tinykv_messages_total{type=\"vote\"} 1\n",
@@ -372,15 +372,15 @@ tinykv_regions -3
 
     #[test]
     fn latencies_and_amounts_fall_into_our_buckets() {
-        let metrics = Metrics::new("tinykv");
-        let sync = metrics.latency_by("sync", "How long a sync takes", "engine").of("raft");
+        let registry = Registry::new("tinykv");
+        let sync = registry.latency_by("sync", "How long a sync takes", "engine").of("raft");
         sync.observe(Duration::from_micros(15));
         sync.observe(Duration::from_mins(1));
         sync.observe(Duration::ZERO);
         sync.observe(Duration::from_micros(20));
-        let batch = metrics.amount("batch", Unit::Count, "Entries per sync");
+        let batch = registry.amount("batch", Unit::Count, "Entries per sync");
         batch.observe(5);
-        let text = metrics.text();
+        let text = registry.text();
         for line in [
             "tinykv_sync_seconds_bucket{le=\"0.00001\",engine=\"raft\"} 1\n",
             "tinykv_sync_seconds_bucket{le=\"0.00002\",engine=\"raft\"} 3\n",
@@ -399,8 +399,8 @@ tinykv_regions -3
     #[test]
     #[should_panic(expected = "the metric tinykv_regions is declared twice")]
     fn a_name_is_declared_once() {
-        let metrics = Metrics::new("tinykv");
-        metrics.gauge("regions", Unit::Count, "Regions on this store");
-        metrics.clone().gauge("regions", Unit::Count, "Regions on another");
+        let registry = Registry::new("tinykv");
+        registry.gauge("regions", Unit::Count, "Regions on this store");
+        registry.clone().gauge("regions", Unit::Count, "Regions on another");
     }
 }

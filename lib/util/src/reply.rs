@@ -2,19 +2,19 @@
 //!
 //! A [`Reply`] moves with the work: from the client's call into a queue, into the list of
 //! proposals, to the apply thread. The code that answers consumes it. So it cannot answer twice,
-//! because [`answer`](Reply::answer) takes the reply by value. And it cannot forget to answer,
+//! because [`respond`](Reply::respond) takes the reply by value. And it cannot forget to answer,
 //! because dropping the reply sends [`Abandoned::abandoned`]. So a client always gets a response,
 //! even if a queue is full, a peer is destroyed or a thread panics.
 //!
 //! For a command, *abandoned* must mean that the outcome is unknown: the command may have been
 //! executed before its reply was lost.
 //!
-//! There are three ways to receive the response. [`Reply::new`] returns an [`Answer`], for waiting
-//! or polling. [`Handover::reply`] returns one for a task of an async runtime, if a thread answers
+//! There are three ways to receive the response. [`Reply::new`] returns an [`ResponseFuture`], for waiting
+//! or polling. [`Delivery::reply`] returns one for a task of an async runtime, if a thread answers
 //! many tasks. [`Reply::from_fn`] calls a function on the thread that answers. The receiver
 //! implements deadlines: it may stop waiting at any time.
 
-mod handover;
+mod delivery;
 
 use std::fmt;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::sync::oneshot;
 
-pub use handover::Handover;
+pub use delivery::Delivery;
 
 /// Responses that have a value for a dropped reply.
 pub trait Abandoned {
@@ -36,15 +36,15 @@ pub struct Reply<T: Abandoned>(Option<Receiver<T>>);
 
 enum Receiver<T: Abandoned> {
     Waiter(oneshot::Sender<T>),
-    Through(Handover<T>, oneshot::Sender<T>),
+    Through(Delivery<T>, oneshot::Sender<T>),
     Function(Box<dyn FnOnce(T) + Send>),
 }
 
 impl<T: Abandoned> Reply<T> {
     /// Creates a reply, and the response that the receiver waits for.
-    pub fn new() -> (Reply<T>, Answer<T>) {
+    pub fn new() -> (Reply<T>, ResponseFuture<T>) {
         let (sender, receiver) = oneshot::channel();
-        (Reply(Some(Receiver::Waiter(sender))), Answer(receiver))
+        (Reply(Some(Receiver::Waiter(sender))), ResponseFuture(receiver))
     }
 
     /// Creates a reply that calls `receive` on the thread that answers.
@@ -56,7 +56,7 @@ impl<T: Abandoned> Reply<T> {
     }
 
     /// Sends the response. If the receiver has gone, this does nothing.
-    pub fn answer(mut self, response: T) {
+    pub fn respond(mut self, response: T) {
         self.deliver(response);
     }
 
@@ -73,8 +73,8 @@ impl<T: Abandoned> Reply<T> {
         match self.0.take() {
             // An error means that the receiver has gone, which it may do.
             Some(Receiver::Waiter(sender)) => drop(sender.send(response)),
-            Some(Receiver::Through(handover, sender)) => {
-                handover.pass(Reply(Some(Receiver::Waiter(sender))), response);
+            Some(Receiver::Through(delivery, sender)) => {
+                delivery.pass(Reply(Some(Receiver::Waiter(sender))), response);
             }
             Some(Receiver::Function(receive)) => receive(response),
             None => {}
@@ -96,12 +96,12 @@ impl<T: Abandoned> fmt::Debug for Reply<T> {
     }
 }
 
-/// The receiving side of a reply: `.await` it, [`wait`](Answer::wait) for it, or
-/// [`try_take`](Answer::try_take) it.
+/// The receiving side of a reply: `.await` it, [`wait`](ResponseFuture::wait) for it, or
+/// [`try_take`](ResponseFuture::try_take) it.
 #[derive(Debug)]
-pub struct Answer<T>(oneshot::Receiver<T>);
+pub struct ResponseFuture<T>(oneshot::Receiver<T>);
 
-impl<T> Answer<T> {
+impl<T> ResponseFuture<T> {
     /// Returns the response if it has arrived and was not taken yet. Never blocks.
     pub fn try_take(&mut self) -> Option<T> {
         self.0.try_recv().ok()
@@ -113,7 +113,7 @@ impl<T> Answer<T> {
     }
 }
 
-impl<T> Future for Answer<T> {
+impl<T> Future for ResponseFuture<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
@@ -147,12 +147,12 @@ mod tests {
     #[test]
     fn an_answer_is_given_once_to_whoever_waits() {
         let (reply, response) = Reply::new();
-        reply.answer(Outcome::Done(1));
+        reply.respond(Outcome::Done(1));
         assert_eq!(response.wait(), Outcome::Done(1));
 
         let (reply, mut response) = Reply::new();
         assert_eq!(response.try_take(), None, "not yet given");
-        reply.answer(Outcome::Done(2));
+        reply.respond(Outcome::Done(2));
         assert_eq!(response.try_take(), Some(Outcome::Done(2)));
         assert_eq!(response.try_take(), None, "already taken");
     }
@@ -177,7 +177,7 @@ mod tests {
         let (reply, mut response) = Reply::new();
         let mut context = Context::from_waker(Waker::noop());
         assert_eq!(Pin::new(&mut response).poll(&mut context), Poll::Pending);
-        reply.answer(Outcome::Done(3));
+        reply.respond(Outcome::Done(3));
         assert_eq!(Pin::new(&mut response).poll(&mut context), Poll::Ready(Outcome::Done(3)));
     }
 
@@ -188,7 +188,7 @@ mod tests {
             let sender = sender.clone();
             Reply::from_fn(move |response| sender.send(response).expect("room for four"))
         };
-        collect(&sender).answer(Outcome::Done(4));
+        collect(&sender).respond(Outcome::Done(4));
         drop(collect(&sender));
         drop(sender);
         assert_eq!(receiver.iter().collect::<Vec<_>>(), [Outcome::Done(4), Outcome::Unknown]);
@@ -200,6 +200,6 @@ mod tests {
         assert!(reply.is_awaited());
         drop(response);
         assert!(!reply.is_awaited());
-        reply.answer(Outcome::Done(5));
+        reply.respond(Outcome::Done(5));
     }
 }

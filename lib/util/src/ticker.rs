@@ -1,7 +1,7 @@
 //! Periodic work, counted in ticks.
 //!
 //! A core does not know the time. Its driver tells it when a tick has passed. A [`Ticker`] belongs
-//! to the driver and derives ticks from the clock. [`Duties`] belong to the core, and return the
+//! to the driver and derives ticks from the clock. [`Schedule`] belong to the core, and return the
 //! work that is due at a tick.
 //!
 //! Both *drop* missed ticks. After a pause, because of a slow disk or a suspended machine, a
@@ -58,14 +58,14 @@ impl Ticker {
 
 /// Periodic work with its intervals. `D` names the kinds of work.
 #[derive(Clone, Debug)]
-pub struct Duties<D> {
+pub struct Schedule<D> {
     /// The number of ticks since the start.
     now: u64,
-    duties: Vec<Duty<D>>,
+    tasks: Vec<Task<D>>,
 }
 
 #[derive(Clone, Debug)]
-struct Duty<D> {
+struct Task<D> {
     name: D,
     interval: u64,
     phase: u64,
@@ -73,10 +73,10 @@ struct Duty<D> {
     next: u64,
 }
 
-impl<D: Copy + PartialEq> Duties<D> {
+impl<D: Copy + PartialEq> Schedule<D> {
     /// Creates an empty list.
     pub const fn new() -> Self {
-        Duties { now: 0, duties: Vec::new() }
+        Schedule { now: 0, tasks: Vec::new() }
     }
 
     /// Adds work that is due every `interval` ticks. An interval of zero disables it.
@@ -91,7 +91,7 @@ impl<D: Copy + PartialEq> Duties<D> {
     pub fn every_with_phase(mut self, interval: u64, phase: u64, name: D) -> Self {
         if let Some(phase) = phase.checked_rem(interval) {
             let next = next_due(self.now, interval, phase);
-            self.duties.push(Duty { name, interval, phase, next });
+            self.tasks.push(Task { name, interval, phase, next });
         }
         self
     }
@@ -109,10 +109,10 @@ impl<D: Copy + PartialEq> Duties<D> {
         self.now += ticks;
         // Usually nothing is due, and an empty list allocates nothing.
         let mut due = Vec::new();
-        for duty in &mut self.duties {
-            if duty.next <= self.now {
-                duty.next = next_due(self.now, duty.interval, duty.phase);
-                due.push(duty.name);
+        for task in &mut self.tasks {
+            if task.next <= self.now {
+                task.next = next_due(self.now, task.interval, task.phase);
+                due.push(task.name);
             }
         }
         due
@@ -120,13 +120,13 @@ impl<D: Copy + PartialEq> Duties<D> {
 
     /// Makes work due at the next tick. Its later ticks do not change.
     pub fn run_early(&mut self, name: D) {
-        for duty in self.duties.iter_mut().filter(|duty| duty.name == name) {
-            duty.next = self.now + 1;
+        for task in self.tasks.iter_mut().filter(|task| task.name == name) {
+            task.next = self.now + 1;
         }
     }
 }
 
-impl<D: Copy + PartialEq> Default for Duties<D> {
+impl<D: Copy + PartialEq> Default for Schedule<D> {
     fn default() -> Self {
         Self::new()
     }
@@ -143,45 +143,45 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Copy, Debug, PartialEq)]
-    enum Duty {
+    enum Task {
         Heartbeat,
         LogGc,
         Never,
     }
 
-    fn duties() -> Duties<Duty> {
-        Duties::new()
-            .every(2, Duty::Heartbeat)
-            .every_with_phase(4, 1, Duty::LogGc)
-            .every(0, Duty::Never)
+    fn tasks() -> Schedule<Task> {
+        Schedule::new()
+            .every(2, Task::Heartbeat)
+            .every_with_phase(4, 1, Task::LogGc)
+            .every(0, Task::Never)
     }
 
     #[test]
     fn duties_are_due_at_their_interval_and_phase() {
-        let mut duties = duties();
-        let due: Vec<_> = (1..=9).map(|_| duties.tick()).collect();
-        let beat = [Duty::Heartbeat].as_slice();
-        let gc = [Duty::LogGc].as_slice();
+        let mut tasks = tasks();
+        let due: Vec<_> = (1..=9).map(|_| tasks.tick()).collect();
+        let beat = [Task::Heartbeat].as_slice();
+        let gc = [Task::LogGc].as_slice();
         assert_eq!(due, [gc, beat, &[], beat, gc, beat, &[], beat, gc]);
     }
 
     #[test]
     fn missed_ticks_are_dropped_and_the_interval_is_kept() {
-        let mut duties = duties();
-        assert_eq!(duties.pass(1001), [Duty::Heartbeat, Duty::LogGc]);
-        assert_eq!(duties.tick(), [Duty::Heartbeat], "tick 1002");
-        assert_eq!(duties.pass(3), [Duty::Heartbeat, Duty::LogGc], "tick 1005");
-        assert!(duties.pass(0).is_empty());
+        let mut tasks = tasks();
+        assert_eq!(tasks.pass(1001), [Task::Heartbeat, Task::LogGc]);
+        assert_eq!(tasks.tick(), [Task::Heartbeat], "tick 1002");
+        assert_eq!(tasks.pass(3), [Task::Heartbeat, Task::LogGc], "tick 1005");
+        assert!(tasks.pass(0).is_empty());
     }
 
     #[test]
     fn work_that_runs_early_keeps_its_interval() {
-        let mut duties = duties();
-        assert_eq!(duties.tick(), [Duty::LogGc]);
-        duties.run_early(Duty::LogGc);
-        duties.run_early(Duty::Never);
-        assert_eq!(duties.tick(), [Duty::Heartbeat, Duty::LogGc]);
-        let later: Vec<_> = (3..=5).map(|_| duties.tick().contains(&Duty::LogGc)).collect();
+        let mut tasks = tasks();
+        assert_eq!(tasks.tick(), [Task::LogGc]);
+        tasks.run_early(Task::LogGc);
+        tasks.run_early(Task::Never);
+        assert_eq!(tasks.tick(), [Task::Heartbeat, Task::LogGc]);
+        let later: Vec<_> = (3..=5).map(|_| tasks.tick().contains(&Task::LogGc)).collect();
         assert_eq!(later, [false, false, true]);
     }
 

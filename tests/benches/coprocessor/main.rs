@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker};
 
-use coprocessor::{Options, response, table};
+use coprocessor::{Options, respond, table};
 use engine::{Config, Durability, Engine, Layout, OpenMode, Recovery, Rocks};
 use proto::coprocessor::Request;
 use proto::kvrpcpb::Context;
@@ -115,7 +115,7 @@ impl Bench {
     }
 
     fn ask(&self, request: &Request) -> usize {
-        let response = answer(&*self.reader, request, &Options::default(), &Unlimited, &|| None);
+        let response = respond(&*self.reader, request, &Options::default(), &Unlimited, &|| None);
         let response = response.expect("the disk works");
         assert_eq!(response.other_error, "");
         response.data.len()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use criterion::Criterion;
-use security::authority::{Authority, CertificateFiles};
+use security::ca::{CertificateAuthority, CertificateFiles};
 use security::{Config, Role, Security};
 use slog::{Discard, Logger, o};
 use tokio::io::AsyncReadExt as _;
@@ -14,7 +14,8 @@ use util::clock::{Clock as _, SystemClock};
 pub(crate) fn handshake(criterion: &mut Criterion) {
     let directory = tempfile::tempdir().expect("a directory");
     let now = SystemClock.wall();
-    let authority = Authority::create(directory.path(), "bench", now).expect("an authority");
+    let authority =
+        CertificateAuthority::create(directory.path(), "bench", now).expect("an authority");
     let files = |CertificateFiles { certificate, key }| {
         let ca = directory.path().join("ca.pem");
         Config { ca, certificate, key, ..Config::default() }

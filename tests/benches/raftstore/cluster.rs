@@ -17,7 +17,7 @@ use raftstore::{
 };
 use util::Rng;
 use util::clock::SystemClock;
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::reply::Reply;
 use util::worker::Alarm;
 
@@ -141,7 +141,7 @@ impl Cluster {
                 rng: Rng::new(store.get()),
                 log: slog::Logger::root(slog::Discard, slog::o!()),
             };
-            let node = Node::start(setup, &Alarm::ignored(), &Metrics::new("unread"))
+            let node = Node::start(setup, &Alarm::ignored(), &Registry::new("unread"))
                 .expect("the store starts");
             let reach = (node.router().clone(), snapshots);
             network.0.write().expect("no thread panicked").insert(store.get(), reach);

@@ -76,7 +76,7 @@ fn leader_of(cluster: &Cluster, region: u64) -> Router {
     loop {
         for member in &cluster.members {
             let router = member.node.router();
-            if let LocalRead::Answered(Ok(_)) = router.read(&header(region)) {
+            if let LocalRead::Served(Ok(_)) = router.read(&header(region)) {
                 return router.clone();
             }
         }
@@ -279,7 +279,7 @@ fn reads(dir: &Path) {
         100_000,
         || {
             for _ in 0..100_000 {
-                let LocalRead::Answered(Ok(view)) = leader.read(&header(1)) else {
+                let LocalRead::Served(Ok(view)) = leader.read(&header(1)) else {
                     leader_of(&cluster, 1);
                     continue;
                 };

@@ -166,9 +166,9 @@ impl<'a> Bench<'a> {
         let start = SystemClock.now();
         let wall = || SystemClock.now().since(start);
         let cpu = || self.server_cpu();
-        let meters: [(&str, &dyn Fn() -> Duration); 2] =
+        let metrics: [(&str, &dyn Fn() -> Duration); 2] =
             [("by the clock", &wall), ("of the server's processor", &cpu)];
-        for (by, meter) in meters {
+        for (by, meter) in metrics {
             let mut table = Table::new("KvGet", "raw get").in_rounds(ROUNDS);
             for (which, version) in [("newest", u64::MAX - 1), ("oldest", 19)] {
                 table.compare_by(

@@ -43,7 +43,7 @@ pub(crate) enum Attack {
     /// Hundreds of clients read the whole region at the same time.
     Scans,
     /// Clients ask for the whole region, and do not read the responses.
-    UnreadAnswers,
+    UnreadResponses,
     /// Thousands of responses that are a little too large for the windows of their clients.
     SmallWindows,
     /// Clients send as many requests as possible on streams of batches, and do not read the responses.
@@ -70,7 +70,7 @@ impl Attack {
         Attack::HalfRequests,
         Attack::EmptyParts,
         Attack::Scans,
-        Attack::UnreadAnswers,
+        Attack::UnreadResponses,
         Attack::SmallWindows,
         Attack::UnreadBatches,
         Attack::RepeatedKeys,
@@ -86,7 +86,7 @@ impl Attack {
     /// processor, as any busy client does.
     pub(crate) fn slowdown(self) -> f64 {
         match self {
-            Attack::UnsentRequests | Attack::UnreadAnswers | Attack::Connections => 2.0,
+            Attack::UnsentRequests | Attack::UnreadResponses | Attack::Connections => 2.0,
             Attack::HalfRequests
             | Attack::SmallWindows
             | Attack::UnreadBatches
@@ -111,7 +111,7 @@ impl Attack {
             }
             Attack::EmptyParts => empty_parts(target).await,
             Attack::Scans => scans(target).await,
-            Attack::UnreadAnswers => unread(target).await,
+            Attack::UnreadResponses => unread(target).await,
             Attack::SmallWindows => small_windows(target).await,
             Attack::UnreadBatches => unread_batches(target).await,
             Attack::RepeatedKeys => repeated_keys(target).await,

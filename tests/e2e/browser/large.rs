@@ -62,7 +62,7 @@ impl FakeCluster {
             }
             client.put_store(&store).await.unwrap();
             stores.push(store.id);
-            tasks.spawn(answer(port, cluster.address().to_owned()));
+            tasks.spawn(respond(port, cluster.address().to_owned()));
         }
         let reports = client.region_heartbeats(drop);
         for number in 0..REGIONS {
@@ -74,7 +74,7 @@ impl FakeCluster {
 }
 
 /// Passes everything on to the scheduler. It rejects the calls of a store, so the console sees that somebody responds.
-async fn answer(port: TcpListener, scheduler: String) {
+async fn respond(port: TcpListener, scheduler: String) {
     let mut connections = JoinSet::new();
     while let Ok((mut caller, _)) = port.accept().await {
         let scheduler = scheduler.clone();

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use security::authority::{Authority, CertificateFiles};
+use security::ca::{CertificateAuthority, CertificateFiles};
 use security::{Config, CredentialsError, Role, Security};
 use slog::{Discard, Logger, o};
 use util::clock::{Clock as _, SystemClock};
@@ -20,7 +20,7 @@ impl Encryption {
     /// Makes certificates in a directory.
     pub(crate) fn new(directory: &Path) -> Result<Self, CredentialsError> {
         let now = SystemClock.wall();
-        let authority = Authority::create(directory, "bench", now)?;
+        let authority = CertificateAuthority::create(directory, "bench", now)?;
         let ca = directory.join("ca.pem");
         let CertificateFiles { certificate, key } = authority.store(&[], now)?;
         let files = [("ca", &ca), ("certificate", &certificate), ("key", &key)];

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use security::authority::{Authority, CertificateFiles, Revoked};
+use security::ca::{CertificateAuthority, CertificateFiles, Revoked};
 use security::{CredentialsError, Role};
 use util::clock::{Clock as _, SystemClock};
 
@@ -109,18 +109,20 @@ pub(crate) fn run(args: &Cert) -> Result<Output> {
     };
     let fields = match &args.command {
         CertCommand::Init { cluster } => {
-            Authority::create(directory, cluster, now)?;
+            CertificateAuthority::create(directory, cluster, now)?;
             vec![file("ca", &directory.join("ca.pem")), file("key", &directory.join("ca-key.pem"))]
         }
-        CertCommand::Store { hosts } => written(&Authority::open(directory)?.store(hosts, now)?),
+        CertCommand::Store { hosts } => {
+            written(&CertificateAuthority::open(directory)?.store(hosts, now)?)
+        }
         CertCommand::Gateway { hosts } => {
-            written(&Authority::open(directory)?.gateway(hosts, now)?)
+            written(&CertificateAuthority::open(directory)?.gateway(hosts, now)?)
         }
         CertCommand::Client { name, role } => {
-            written(&Authority::open(directory)?.client(name, (*role).into(), now)?)
+            written(&CertificateAuthority::open(directory)?.client(name, (*role).into(), now)?)
         }
         CertCommand::Rotate { finish } => {
-            let authority = Authority::open(directory)?;
+            let authority = CertificateAuthority::open(directory)?;
             if *finish {
                 authority.retire_previous()?;
             } else {
@@ -129,8 +131,13 @@ pub(crate) fn run(args: &Cert) -> Result<Output> {
             vec![file("ca", &directory.join("ca.pem"))]
         }
         CertCommand::Revoke { certificate, replaced } => {
-            let revoke = if *replaced { Authority::revoke_replaced } else { Authority::revoke };
-            let Revoked { list, count } = revoke(&Authority::open(directory)?, certificate, now)?;
+            let revoke = if *replaced {
+                CertificateAuthority::revoke_replaced
+            } else {
+                CertificateAuthority::revoke
+            };
+            let Revoked { list, count } =
+                revoke(&CertificateAuthority::open(directory)?, certificate, now)?;
             vec![file("revoked", &list), ("certificates", Cell::Number(count as u64))]
         }
     };

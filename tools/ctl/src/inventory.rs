@@ -23,7 +23,7 @@ pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
     let ident = ident_of(dir, &engines)?;
     let states = state::region_states(kv)?.into_iter().map(|(_, local)| local);
     let living = states.filter(|local| local.state() == PeerState::Normal).map(|it| it.region);
-    let installing = state::install_markers(kv)?.into_values().map(|marker| marker.region);
+    let installing = state::applying_states(kv)?.into_values().map(|marker| marker.region);
     let inventory = Inventory {
         records: state::records_copy(kv)?,
         regions: living.chain(installing).flatten().filter(|it| !it.is_uninitialized()).collect(),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use ctl::args::Files;
-use security::authority::{Authority, CertificateFiles};
+use security::ca::{CertificateAuthority, CertificateFiles};
 use security::{CredentialsError, Role};
 use util::clock::{Clock as _, SystemClock};
 
@@ -20,9 +20,9 @@ impl Certificates {
         let directory = dir.join("certificates");
         let now = SystemClock.wall();
         let authority = if directory.join("ca.pem").exists() {
-            Authority::open(&directory)?
+            CertificateAuthority::open(&directory)?
         } else {
-            Authority::create(&directory, "playground", now)?
+            CertificateAuthority::create(&directory, "playground", now)?
         };
         let files = |made: CertificateFiles| Files {
             ca: Some(directory.join("ca.pem")),

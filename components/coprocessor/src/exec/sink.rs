@@ -173,7 +173,7 @@ impl<'p> Sink<'p> {
                     })?;
                 }
             }
-            Kind::Groups(aggregation) => aggregation.answer(&mut self.chunks, memory)?,
+            Kind::Groups(aggregation) => aggregation.respond(&mut self.chunks, memory)?,
         }
         Ok(self.chunks)
     }
@@ -282,7 +282,7 @@ impl<'p> Aggregation<'p> {
         Ok(())
     }
 
-    fn answer(mut self, chunks: &mut Chunks, memory: &mut Memory<'_>) -> Result<()> {
+    fn respond(mut self, chunks: &mut Chunks, memory: &mut Memory<'_>) -> Result<()> {
         if self.is_never_empty && self.groups.len() == 0 {
             self.groups.number_of(&[], memory)?;
             self.states.iter_mut().for_each(State::add_group);

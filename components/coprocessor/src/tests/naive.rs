@@ -24,7 +24,7 @@ pub(super) struct Naive<'a> {
 }
 
 impl Naive<'_> {
-    pub(super) fn answer(&self, rows: &[Vec<Datum>]) -> Outcome {
+    pub(super) fn respond(&self, rows: &[Vec<Datum>]) -> Outcome {
         let mut session = Session::new(self.plan.flags);
         let outcome = self.run(rows, &mut session);
         let warnings = session.into_warnings().into_iter().map(|warning| warning.msg).collect();

@@ -32,8 +32,8 @@ fn any_plan_has_the_same_result_as_in_the_model() {
             ranges.iter().any(|(start, end)| (*start..*end).contains(&handle))
         };
         let read: Vec<_> = rows.iter().filter(|row| is_read(row)).cloned().collect();
-        let expected = Naive { plan: &plan, columns: columns() }.answer(&read);
-        let actual = answer(&plan, &rows, &ranges);
+        let expected = Naive { plan: &plan, columns: columns() }.respond(&read);
+        let actual = respond(&plan, &rows, &ranges);
         assert_eq!(actual, expected, "seed {seed}: {plan:?}");
         let kind = if expected.failure.is_some() {
             0
@@ -52,7 +52,7 @@ fn columns() -> Vec<ColumnInfo> {
 }
 
 /// Returns the response of the executor.
-fn answer(plan: &DagRequest, rows: &[Vec<Datum>], ranges: &[(i64, i64)]) -> Outcome {
+fn respond(plan: &DagRequest, rows: &[Vec<Datum>], ranges: &[(i64, i64)]) -> Outcome {
     let mut world = World::new();
     world.put(rows.iter().map(|row| stored(row)).collect());
     let key = |handle: &i64| table::record_key(TABLE, *handle);

@@ -13,7 +13,7 @@ use storage::txn::{Commit, Mutation, Prewrite};
 use storage::{Kv, Limits, Standalone, Unlimited};
 
 use crate::datum::{Datum, DatumRef};
-use crate::{ANALYZE, DAG, Interrupt, Options, Response, response, row, table};
+use crate::{ANALYZE, DAG, Interrupt, Options, Response, respond, row, table};
 
 /// The table of the golden cases.
 pub(super) const TABLE: i64 = 41;
@@ -114,7 +114,7 @@ impl World {
     /// Sends a request that is cancelled at once if `over` contains a reason.
     pub(super) fn ask_with(&self, request: &Request, over: Option<Interrupt>) -> Response {
         let reader = wait(self.kv.reader(&Context::default(), request.start_ts)).unwrap();
-        answer(&*reader, request, &self.options, &Unlimited, &|| over).unwrap()
+        respond(&*reader, request, &self.options, &Unlimited, &|| over).unwrap()
     }
 
     /// Executes a plan.

@@ -7,7 +7,7 @@ use slog::info;
 use super::{Peer, at};
 use crate::context::{Context, Outgoing};
 use crate::error::{RegionError, Result};
-use crate::message::{CommandResult, Effect, answer_all};
+use crate::message::{CommandResult, Effect, respond_to_all};
 use crate::task::RegionTask;
 
 /// An effect that concerns more than one peer, so the raft worker must handle it.
@@ -62,11 +62,11 @@ impl Peer {
                     self.node.storage_mut().set_region(left.clone());
                     self.node.storage_mut().forget_snapshot();
                     self.pending_split = None;
-                    self.duties.was_split();
+                    self.periodic.was_split();
                     store_effects.push(StoreEffect::RegionChanged(left));
                     if is_right_here {
                         let campaigns = is_leader;
-                        let written = self.duties.all_written();
+                        let written = self.periodic.all_written();
                         store_effects.push(StoreEffect::NewSplitRegion {
                             right,
                             campaigns,
@@ -95,18 +95,18 @@ impl Peer {
             self.log_gc.compacted(index);
             out.region.push(RegionTask::DeleteLog { region: self.region_id(), end: index + 1 });
         }
-        self.duties.written(applied.bytes_written);
-        self.duties.deleted(applied.bytes_deleted);
+        self.periodic.written(applied.bytes_written);
+        self.periodic.deleted(applied.bytes_deleted);
         if !store_effects.is_empty() {
             self.report(context, out);
         }
-        self.answer_reads(context)?;
+        self.serve_reads(context)?;
         Ok(store_effects)
     }
 
     /// Sets the number of bytes that were written into the region before this peer's part was split off.
     pub(crate) fn set_written_before_split(&mut self, written: u64) {
-        self.duties.set_written_before_split(written);
+        self.periodic.set_written_before_split(written);
     }
 
     /// Rejects all waiting commands, because the peer will be removed. The clients of proposed commands learn
@@ -114,7 +114,7 @@ impl Peer {
     pub(crate) fn reject_waiting(&mut self) {
         let gone = RegionError::NotFound { region: self.region().id };
         if let Some(batch) = self.proposal_batch.take() {
-            answer_all(batch.replies, CommandResult(Err(gone.clone())));
+            respond_to_all(batch.replies, CommandResult(Err(gone.clone())));
         }
         self.reject_reads(&gone);
     }

@@ -8,7 +8,7 @@ use super::Peer;
 use crate::context::{Context, Outgoing};
 use crate::error::Result;
 use crate::peer::stage::Stage;
-use crate::state::InstallMarker;
+use crate::state::ApplyingState;
 use crate::storage::PeerStorage;
 use crate::task::{ApplyTask, RegionTask};
 
@@ -16,12 +16,12 @@ impl Peer {
     /// Creates a peer that continues an install after a restart.
     pub(crate) fn resume_install(
         context: &Context,
-        marker: InstallMarker,
+        applying: ApplyingState,
         own: PeerRecord,
         out: &mut Outgoing,
     ) -> Result<Self> {
-        let storage = PeerStorage::recover(context.engines.clone(), &marker)?;
-        out.region.push(RegionTask::Install(Box::new(marker)));
+        let storage = PeerStorage::recover(context.engines.clone(), &applying)?;
+        out.region.push(RegionTask::Install(Box::new(applying)));
         Peer::new(context, own, storage, Stage::Installing, true)
     }
 
@@ -29,16 +29,16 @@ impl Peer {
     /// has written the marker, and applies no more entries of the region.
     pub(crate) fn on_applier_stopped(
         &mut self,
-        marker: Box<InstallMarker>,
+        applying: Box<ApplyingState>,
         out: &mut Outgoing,
     ) -> Result<()> {
         let Stage::Stopping(ready) = &mut self.stage else { return Ok(()) };
         let mut ready = std::mem::take(&mut **ready);
-        self.node.storage_mut().accept_snapshot(&ready, &marker, &mut out.batch);
+        self.node.storage_mut().accept_snapshot(&ready, &applying, &mut out.batch);
         self.stage = Stage::Installing;
         out.unpersisted.add(self.region_id());
         // The install removes the marker, without which a start could not replace the log.
-        out.unpersisted.next.tasks.push(RegionTask::Install(marker));
+        out.unpersisted.next.tasks.push(RegionTask::Install(applying));
         let messages = std::mem::take(&mut ready.messages);
         self.send_all(messages, &mut out.messages);
         self.confirm_when_persisted(&mut ready, out)
@@ -62,7 +62,7 @@ impl Peer {
         let index = self.storage().applied_index();
         info!(self.log, "snapshot installed"; "index" => index);
         self.node.on_applied(index);
-        self.duties.was_replaced();
+        self.periodic.was_replaced();
         self.log_gc.compacted(index);
         out.apply.push(self.registration());
         Some(self.region().clone())

@@ -43,7 +43,7 @@ pub(crate) fn is_from_last_member(message: &RaftMessage, tombstone: &Region) -> 
 }
 
 /// Returns the positive response to a message of the last member, if the message needs one.
-pub(crate) fn answer(message: &RaftMessage, tombstone: &Region) -> Option<RaftMessage> {
+pub(crate) fn respond(message: &RaftMessage, tombstone: &Region) -> Option<RaftMessage> {
     let asked = Message::try_from(message.message.clone()?).ok()?;
     let body = match asked.body {
         Body::RequestVote { .. } => Body::VoteResponse { granted: true },

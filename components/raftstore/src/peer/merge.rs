@@ -59,7 +59,7 @@ impl Peer {
         }
         if region.end_key != self.region().end_key {
             // As after a split, the size is unknown.
-            self.duties.was_split();
+            self.periodic.was_split();
         }
         self.node.storage_mut().set_region(region);
         self.node.storage_mut().forget_snapshot();
@@ -69,7 +69,7 @@ impl Peer {
     /// Takes over from the peer of the source.
     pub(crate) fn absorb(&mut self, source: &Peer) {
         info!(self.log, "regions merged"; "source" => source.region().id);
-        self.duties.absorb(&source.duties);
+        self.periodic.absorb(&source.periodic);
     }
 
     /// Records that this store is ready. Returns the message that tells the leader, if that is another peer.

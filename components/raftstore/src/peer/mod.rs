@@ -20,7 +20,7 @@
 //! | [`learners`] | promoting learners |
 //! | [`replacement`] | replacing a voter by joint consensus |
 //! | [`lag`] | followers that lag too far for a leader transfer |
-//! | [`duties`] | periodic work |
+//! | [`periodic`] | periodic work |
 //! | [`progress`] | whether the replicas keep up with the log |
 //! | [`log_gc`] | how much of the log is kept |
 //! | [`merge`] | the part of a peer in a merge |
@@ -34,7 +34,7 @@
 
 pub(crate) mod admit;
 pub(crate) mod applied;
-pub(crate) mod duties;
+pub(crate) mod hibernate;
 pub(crate) mod install;
 pub(crate) mod lag;
 pub(crate) mod last_member;
@@ -49,9 +49,9 @@ pub(crate) mod propose;
 pub(crate) mod read;
 pub(crate) mod ready;
 pub(crate) mod replacement;
-pub(crate) mod sleep;
 pub(crate) mod stage;
 pub(crate) mod stale;
+pub(crate) mod ticks;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,16 +66,16 @@ use slog::{Logger, o};
 use crate::context::{Context, Outgoing};
 use crate::error::{Error, Result};
 use crate::message::StateHash;
-use crate::peer::duties::PeerDuties;
+use crate::peer::hibernate::HibernationState;
 use crate::peer::lag::DelayedIndex;
 use crate::peer::log_gc::LogGc;
 use crate::peer::merge::MergeProgress;
 use crate::peer::proposal_batch::ProposalBatch;
 use crate::peer::proposals::Proposals;
 use crate::peer::read::{Leases, Reads};
-use crate::peer::sleep::Sleep;
 use crate::peer::stage::Stage;
-use crate::router::RegionView;
+use crate::peer::ticks::PeerTicks;
+use crate::router::ReadDelegate;
 use crate::storage::PeerStorage;
 
 /// Maximum number of unapplied entries of a peer that counts as caught up. Under load there are always some.
@@ -94,8 +94,8 @@ pub(crate) struct Peer {
     goals: Vec<learners::Goal>,
     transfer_attempt: replacement::TransferAttempt,
     earlier_commit: DelayedIndex,
-    duties: PeerDuties,
-    sleep: Sleep,
+    periodic: PeerTicks,
+    hibernation: HibernationState,
     earlier_last_index: DelayedIndex,
     pub(crate) log_gc: LogGc,
     pub(crate) merge: MergeProgress,
@@ -108,7 +108,7 @@ pub(crate) struct Peer {
     /// The last hash of the data, for comparing the replicas.
     pub(crate) hash: Option<StateHash>,
     /// The state that was published last.
-    published: Option<RegionView>,
+    published: Option<ReadDelegate>,
     log: Logger,
 }
 
@@ -144,8 +144,8 @@ impl Peer {
             goals: Vec::new(),
             transfer_attempt: replacement::TransferAttempt::default(),
             earlier_commit: DelayedIndex::new(0),
-            duties: PeerDuties::new(&context.ticks, region),
-            sleep: Sleep::new(context.liveness.now()),
+            periodic: PeerTicks::new(&context.ticks, region),
+            hibernation: HibernationState::new(context.liveness.now()),
             earlier_last_index,
             log_gc: LogGc::default(),
             merge: MergeProgress::default(),
@@ -238,7 +238,7 @@ impl Peer {
         let from = message.from;
         let outcome = self.node.step(message);
         if self.node.raft().leader() == Some(from) {
-            self.duties.heard_leader();
+            self.periodic.heard_leader();
         }
         match outcome {
             // Only an error of our own disk is fatal. All other errors concern the message.
@@ -258,7 +258,7 @@ impl Peer {
         self.earlier_commit.tick(committed, context.config.heartbeat_ticks);
         let last_index = self.node.raft().log().last_index();
         self.earlier_last_index.tick(last_index, context.config.election_ticks);
-        self.do_duties(context, out);
+        self.run_periodic_tasks(context, out);
         self.tick_learners(context);
         Ok(())
     }
@@ -268,7 +268,7 @@ impl Peer {
         let to = self.find(message.to)?;
         let region = self.region();
         let may_create = may_create(&message.body);
-        let sleep_index = self.sleep.index_for(&message.body);
+        let sleep_index = self.hibernation.index_for(&message.body);
         let message: proto::eraftpb::Message = message.into();
         let mut envelope = RaftMessage {
             region_id: region.id,
@@ -313,12 +313,12 @@ impl Peer {
             assert!(self.is_leader(), "E3: only a leader has a lease");
             assert_eq!(self.storage().applied_term(), term, "E3: earlier terms are applied");
         }
-        let view = RegionView { region, peer: self.own, term, leader, lease_until, settled_at };
+        let view = ReadDelegate { region, peer: self.own, term, leader, lease_until, settled_at };
         context.router.publish(self.region_id(), view.clone());
         self.published = Some(view);
     }
 
-    /// See [`RegionView::settled_at`]. A change is published before the peer acknowledges a new entry.
+    /// See [`ReadDelegate::settled_at`]. A change is published before the peer acknowledges a new entry.
     fn settled_at(&self) -> Option<u64> {
         let last = self.node.raft().log().last_index();
         let is_applied = self.storage().applied_index() == last;

@@ -18,7 +18,7 @@ use super::proposal_batch::ProposalBatch;
 use crate::context::Context;
 use crate::error::RegionError;
 use crate::message::{
-    Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, Proposal, answer_all,
+    Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, Proposal, respond_to_all,
 };
 use crate::{apply, state};
 
@@ -49,7 +49,7 @@ impl Peer {
                 let response = self
                     .transfer(context, to)
                     .map(|()| CommandResponse::Admin(AdminResponse::TransferLeader));
-                return reply.answer(CommandResult(response));
+                return reply.respond(CommandResult(response));
             }
             Command::Admin(admin) => {
                 self.propose_batch(context);
@@ -70,7 +70,7 @@ impl Peer {
             Ok(Position { index, term }) => {
                 self.proposals.push(Proposal { index, term, replies }, since);
             }
-            Err(error) => answer_all(replies, CommandResult(Err(error))),
+            Err(error) => respond_to_all(replies, CommandResult(Err(error))),
         }
     }
 
@@ -257,7 +257,7 @@ impl Peer {
 /// proposes nothing during a transfer, so a transferee that is down would stop the region for an election timeout,
 /// at each attempt.
 pub(super) fn is_responsive(context: &Context, follower: &FollowerStatus) -> bool {
-    follower.has_answered && follower.silent_ticks <= 2 * context.config.heartbeat_ticks
+    follower.has_responded && follower.silent_ticks <= 2 * context.config.heartbeat_ticks
 }
 
 /// Whether this store has, or had, or has heard of a region with this id. The scheduler never gives out an id twice,

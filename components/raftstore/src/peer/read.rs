@@ -49,7 +49,7 @@ impl Reads {
     fn reject_all(&mut self, error: &RegionError) {
         let waiting = self.waiting.drain(..).flat_map(|batch| batch.replies);
         for reply in waiting.chain(self.arrived.drain(..)) {
-            reply.answer(CommandResult(Err(error.clone())));
+            reply.respond(CommandResult(Err(error.clone())));
         }
     }
 }
@@ -95,7 +95,7 @@ impl Peer {
     pub(crate) fn read(&mut self, reply: Reply<CommandResult>) {
         if self.reads.len() >= READS_MAX {
             let why = "too many reads wait for a confirmation of the leadership";
-            return reply.answer(CommandResult(Err(RegionError::Busy(why))));
+            return reply.respond(CommandResult(Err(RegionError::Busy(why))));
         }
         self.reads.arrived.push(reply);
     }
@@ -111,7 +111,7 @@ impl Peer {
         if let Err(error) = self.node.read_index(context) {
             let rejection = self.rejection(&error);
             for reply in self.reads.arrived.drain(..) {
-                reply.answer(CommandResult(Err(rejection.clone())));
+                reply.respond(CommandResult(Err(rejection.clone())));
             }
             return;
         }
@@ -135,7 +135,7 @@ impl Peer {
     }
 
     /// Answers the confirmed reads whose earlier entries are applied.
-    pub(crate) fn answer_reads(&mut self, context: &Context) -> crate::Result<()> {
+    pub(crate) fn serve_reads(&mut self, context: &Context) -> crate::Result<()> {
         if self.reads.waiting.is_empty() {
             return Ok(());
         }
@@ -158,7 +158,7 @@ impl Peer {
             let region = Arc::new(self.region().clone());
             let view = RegionSnapshot { region, term, snapshot };
             for reply in batch.replies {
-                reply.answer(CommandResult(Ok(CommandResponse::Read(view.clone()))));
+                reply.respond(CommandResult(Ok(CommandResponse::Read(view.clone()))));
             }
         }
         Ok(())

@@ -56,7 +56,7 @@ impl Peer {
             !must_sync || out.unpersisted.contains(region),
             "T1: a region that has saved a Ready waits in `unpersisted` for the sync"
         );
-        self.answer_reads(context)?;
+        self.serve_reads(context)?;
         Ok(self.node.has_ready())
     }
 
@@ -115,7 +115,7 @@ impl Peer {
         out.apply.push(ApplyTask::Stop {
             region: self.region_id(),
             has_data: self.storage().is_initialized(),
-            marker: Box::new(self.storage().install_marker(&ready)),
+            applying: Box::new(self.storage().applying_state(&ready)),
         });
         self.stage = Stage::Stopping(Box::new(ready));
     }

@@ -28,7 +28,7 @@ use raft::{Ready, StorageError};
 use super::PeerStorage;
 use crate::error::{Error, Result};
 use crate::snapshot::Offer;
-use crate::state::{self, InstallMarker};
+use crate::state::{self, ApplyingState};
 use crate::{keys, region_index::Reservation};
 
 /// The snapshot for followers: requested, being built, or built.
@@ -119,7 +119,7 @@ impl PeerStorage {
 
     /// Returns the marker of step 2 for the snapshot of `ready`, without the range to clear. The range may
     /// still change while earlier entries are being applied.
-    pub(crate) fn install_marker(&self, ready: &Ready) -> InstallMarker {
+    pub(crate) fn applying_state(&self, ready: &Ready) -> ApplyingState {
         let snapshot = ready.snapshot.clone().unwrap_or_default();
         let hard_state = ready.hard_state.unwrap_or_else(|| self.hard_state());
         // Entries after the snapshot are written later, so they must not count as committed yet.
@@ -132,17 +132,17 @@ impl PeerStorage {
         let region = region_of(&snapshot);
         let raft_state = Some(raft_state);
         let snapshot = Some(snapshot);
-        InstallMarker { raft_state, snapshot, region, ..InstallMarker::default() }
+        ApplyingState { raft_state, snapshot, region, ..ApplyingState::default() }
     }
 
-    /// Step 3: replaces the log by the snapshot of `ready`. `marker` is on disk, so the data will follow.
+    /// Step 3: replaces the log by the snapshot of `ready`. `applying` is on disk, so the data will follow.
     pub(crate) fn accept_snapshot(
         &mut self,
         ready: &Ready,
-        marker: &InstallMarker,
+        applying: &ApplyingState,
         batch: &mut WriteBatch,
     ) {
-        self.replace_log(marker, batch);
+        self.replace_log(applying, batch);
         // Entries after the snapshot are written like all entries, together with the new hard state.
         let mut after = self.append(&ready.entries, batch);
         after.hard_state = ready.hard_state.or(after.hard_state);
@@ -155,31 +155,35 @@ impl PeerStorage {
     }
 
     /// Adds step 3 to `batch`, and updates the records in memory.
-    fn replace_log(&mut self, marker: &InstallMarker, batch: &mut WriteBatch) {
+    fn replace_log(&mut self, applying: &ApplyingState, batch: &mut WriteBatch) {
         let id = self.region_id();
-        let snapshot = marker.snapshot.clone().unwrap_or_default();
-        assert_eq!(marker.region.as_ref().map(Region::region_id), Some(id), "P3: the same region");
-        let raft_state = marker.raft_state.unwrap_or_default();
+        let snapshot = applying.snapshot.clone().unwrap_or_default();
+        assert_eq!(
+            applying.region.as_ref().map(Region::region_id),
+            Some(id),
+            "P3: the same region"
+        );
+        let raft_state = applying.raft_state.unwrap_or_default();
         state::clear_raft(batch, id);
         state::put_raft_state(batch, id, &raft_state);
         batch.put(Cf::Local, keys::raft_base(id), base_of(&snapshot).encode_to_vec());
-        self.set_snapshot_state(marker, raft_state);
+        self.set_snapshot_state(applying, raft_state);
     }
 
-    fn set_snapshot_state(&mut self, marker: &InstallMarker, raft_state: RaftLocalState) {
-        let snapshot = marker.snapshot.clone().unwrap_or_default();
+    fn set_snapshot_state(&mut self, applying: &ApplyingState, raft_state: RaftLocalState) {
+        let snapshot = applying.snapshot.clone().unwrap_or_default();
         self.raft_state = raft_state;
         self.apply_state = installed_apply_state(&snapshot);
         self.applied_term = snapshot.term();
-        self.region = marker.region.clone().unwrap_or_default();
+        self.region = applying.region.clone().unwrap_or_default();
         self.owner = None;
         self.snapshot = SnapshotRequest::default();
     }
 
     /// Creates the storage of a region whose marker was found at the start. Executes step 3 if that is not
     /// done yet. The caller continues with step 5.
-    pub(crate) fn recover(engines: engine::Engines, marker: &InstallMarker) -> Result<Self> {
-        let (Some(region), Some(snapshot)) = (&marker.region, &marker.snapshot) else {
+    pub(crate) fn recover(engines: engine::Engines, applying: &ApplyingState) -> Result<Self> {
+        let (Some(region), Some(snapshot)) = (&applying.region, &applying.snapshot) else {
             return Err(Error::corrupt("install marker", 0, "it has no region or no snapshot"));
         };
         let id = region.region_id();
@@ -191,14 +195,14 @@ impl PeerStorage {
         let mut storage = Self::with(engines, region.clone(), nothing, apply_state, 0);
         match (base, saved) {
             (Some(base), Some(saved)) if base == base_of(snapshot) => {
-                storage.set_snapshot_state(marker, saved);
+                storage.set_snapshot_state(applying, saved);
             }
             (_, saved) => {
                 // The peer may have voted since the snapshot was made.
-                let mut marker = marker.clone();
-                merge_hard_state(&mut marker, saved);
+                let mut applying = applying.clone();
+                merge_hard_state(&mut applying, saved);
                 let mut batch = WriteBatch::new();
-                storage.replace_log(&marker, &mut batch);
+                storage.replace_log(&applying, &mut batch);
                 storage.engines.raft.write(&batch, Durability::Synced)?;
             }
         }
@@ -218,9 +222,9 @@ pub(crate) fn cleared_by(old: Option<&Region>, region: &Region) -> Reservation {
 }
 
 /// Keeps a term and a vote that are newer than those of the marker.
-fn merge_hard_state(marker: &mut InstallMarker, saved: Option<RaftLocalState>) {
+fn merge_hard_state(applying: &mut ApplyingState, saved: Option<RaftLocalState>) {
     let saved = saved.and_then(|saved| saved.hard_state).unwrap_or_default();
-    if let Some(state) = &mut marker.raft_state {
+    if let Some(state) = &mut applying.raft_state {
         let mut hard_state = state.hard_state.unwrap_or_default();
         if saved.term > hard_state.term {
             hard_state.term = saved.term;
@@ -243,10 +247,10 @@ fn installed_apply_state(snapshot: &Snapshot) -> RaftApplyState {
 }
 
 /// Adds the records of step 6 to a batch that must be synced.
-pub(crate) fn finish_install(marker: &InstallMarker, batch: &mut WriteBatch) {
-    let region = marker.region.clone().unwrap_or_default();
-    let snapshot = marker.snapshot.clone().unwrap_or_default();
+pub(crate) fn finish_install(applying: &ApplyingState, batch: &mut WriteBatch) {
+    let region = applying.region.clone().unwrap_or_default();
+    let snapshot = applying.snapshot.clone().unwrap_or_default();
     state::put_region(batch, &region);
     state::put_apply_state(batch, region.region_id(), &installed_apply_state(&snapshot));
-    batch.delete(Cf::Local, keys::install_marker(region.region_id()));
+    batch.delete(Cf::Local, keys::applying_state(region.region_id()));
 }

@@ -12,7 +12,7 @@ use proto::{PeerId, RegionId, StoreId};
 use slog::{Discard, Logger, o};
 use test_util::fuzz::damage;
 use util::clock::{Clock, ManualClock};
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::reply::Reply;
 use util::worker::{Inline, Queue, Tasks, queue};
 use util::{Rng, mark};
@@ -23,7 +23,7 @@ use crate::error::RegionError;
 use crate::message::{
     Admin, AdminResponse, Applied, CommandResponse, Completion, Effect, Header, Proposal,
 };
-use crate::meters::{self, ApplyMeters};
+use crate::metrics::{self, ApplyMetrics};
 use crate::router::Router;
 use crate::state;
 use crate::task::ApplyTask;
@@ -32,9 +32,9 @@ use crate::worker::apply::ApplyWorker;
 const REGION: RegionId = RegionId::new(1);
 
 /// Returns metrics that are not exported.
-fn unread() -> ApplyMeters {
+fn unread() -> ApplyMetrics {
     let clock: Arc<dyn Clock> = Arc::new(ManualClock::new());
-    meters::declare(&Metrics::new("unread"), &clock).1
+    metrics::declare(&Registry::new("unread"), &clock).1
 }
 
 /// An apply worker with one region, whose peer is on store 1.

@@ -22,7 +22,7 @@ fn write(key: &str) -> Command {
     put(key, key)
 }
 
-fn answer(waiter: &mut Waiter) -> Result<CommandResponse, RegionError> {
+fn respond(waiter: &mut Waiter) -> Result<CommandResponse, RegionError> {
     waiter.try_take().expect("it is answered").0
 }
 
@@ -44,7 +44,7 @@ fn writes_of_one_turn_share_an_entry_and_each_is_answered() {
     });
     assert_eq!(entries, 1);
     for waiter in &mut waiters {
-        assert!(matches!(answer(waiter), Ok(CommandResponse::Written)));
+        assert!(matches!(respond(waiter), Ok(CommandResponse::Written)));
     }
     assert_eq!(cluster.get("c").as_deref(), Some("c"));
 }
@@ -58,12 +58,12 @@ fn what_a_split_comes_between_is_not_put_together() {
     let mut admin = cluster.send(1, header, Command::Admin(split));
     let mut after = [write("b"), write("c")].map(|command| cluster.send(1, header, command));
     cluster.settle();
-    assert!(answer(&mut admin).is_ok());
+    assert!(respond(&mut admin).is_ok());
     for waiter in &mut before {
-        assert!(answer(waiter).is_ok());
+        assert!(respond(waiter).is_ok());
     }
     for waiter in &mut after {
-        let error = answer(waiter).unwrap_err();
+        let error = respond(waiter).unwrap_err();
         assert!(matches!(error, RegionError::EpochNotMatch { .. }), "{error}");
     }
     assert_eq!(cluster.get("a").as_deref(), Some("a"));
@@ -92,9 +92,9 @@ fn a_command_that_reads_has_an_entry_and_an_answer_of_its_own() {
         waiters.extend(commands.map(|command| cluster.send(1, header, command)));
     });
     assert_eq!(entries, 3);
-    assert!(matches!(answer(&mut waiters[0]), Ok(CommandResponse::Written)));
-    assert!(found(answer(&mut waiters[1]), "a").is_some(), "the earlier write is in the data");
-    assert!(matches!(answer(&mut waiters[2]), Ok(CommandResponse::Written)));
+    assert!(matches!(respond(&mut waiters[0]), Ok(CommandResponse::Written)));
+    assert!(found(respond(&mut waiters[1]), "a").is_some(), "the earlier write is in the data");
+    assert!(matches!(respond(&mut waiters[2]), Ok(CommandResponse::Written)));
 }
 
 #[test]
@@ -112,9 +112,9 @@ fn an_entry_that_is_shared_is_not_larger_than_one_may_be() {
     });
     assert_eq!(entries, 3, "two, two, one; and none for what is too large by itself");
     for waiter in &mut waiters {
-        assert!(answer(waiter).is_ok());
+        assert!(respond(waiter).is_ok());
     }
-    let error = answer(&mut too_large.expect("it was sent")).unwrap_err();
+    let error = respond(&mut too_large.expect("it was sent")).unwrap_err();
     assert!(matches!(error, RegionError::Rejected(_)), "{error}");
 }
 
@@ -147,7 +147,7 @@ fn writes_that_were_gathered_when_another_leader_spoke_are_rejected() {
     router.raft_message(Box::new(heartbeat(term + 1, &header)));
     cluster.settle();
     for waiter in &mut waiters {
-        let error = answer(waiter).unwrap_err();
+        let error = respond(waiter).unwrap_err();
         assert!(!error.is_undetermined(), "certainly not done: {error}");
     }
     assert_eq!(mark::hits("a batch that was admitted in another term"), 1);

@@ -94,7 +94,7 @@ fn of_two_stores_that_found_at_once_one_joins() {
 fn a_lost_answer_of_the_scheduler_does_not_cost_the_first_region() {
     let mut machine = Machine::new(1);
     let scheduler = TestScheduler::new();
-    scheduler.lose_next_answer();
+    scheduler.lose_next_response();
     assert_eq!(found(&mut machine, &scheduler, 0), 1, "it asks again after a restart");
     assert_eq!(regions(&machine), 1);
     let region = scheduler.bootstrapped().unwrap();

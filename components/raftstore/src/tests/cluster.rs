@@ -30,12 +30,12 @@ use crate::snapshot::{self, SnapKey};
 pub(crate) const FIRST: RegionId = RegionId::new(1);
 
 /// The response to a command, as soon as it exists.
-pub(crate) type Waiter = reply::Answer<CommandResult>;
+pub(crate) type Waiter = reply::ResponseFuture<CommandResult>;
 
 /// Settings without periodic work, except the reports to the scheduler.
 pub(crate) fn quiet() -> Config {
     Config {
-        sleep_after: Period::secs(0),
+        hibernate_after: Period::secs(0),
         log_gc_period: Period::secs(100_000),
         split_check_period: Period::secs(100_000),
         snapshot_gc_period: Period::secs(100_000),

@@ -136,7 +136,7 @@ fn a_merge_survives_a_crash_at_every_point() {
 
 #[test]
 fn a_snapshot_of_merged_regions_survives_a_crash_at_every_point() {
-    let begin = || merges::slept_through(None);
+    let begin = || merges::hibernated_through(None);
     let crashes = crash_everywhere(3, begin, |cluster| {
         cluster.net.heal();
         cluster.converge(FIRST);

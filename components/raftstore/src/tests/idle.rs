@@ -47,10 +47,10 @@ fn a_peer_is_settled_only_if_it_has_applied_what_it_has_acknowledged() {
 
 #[test]
 fn sleeping_leaders_report_in_turn_and_all_at_once_after_a_loss() {
-    let sleep_after = Period::secs(1);
+    let hibernate_after = Period::secs(1);
     let region_heartbeat_period = Period::millis(100);
     let mut cluster =
-        Cluster::new(1, &[1], Config { sleep_after, region_heartbeat_period, ..quiet() });
+        Cluster::new(1, &[1], Config { hibernate_after, region_heartbeat_period, ..quiet() });
     cluster.put("a", "1");
     for id in (2..=40).rev() {
         cluster.split(FIRST, &format!("{id:02}"), id);
@@ -71,10 +71,10 @@ fn sleeping_leaders_report_in_turn_and_all_at_once_after_a_loss() {
 
 #[test]
 fn a_log_is_compacted_although_its_region_fell_asleep_first() {
-    let sleep_after = Period::secs(1);
+    let hibernate_after = Period::secs(1);
     let log_gc_period = Period::secs(10);
     let mut cluster =
-        Cluster::new(3, &[1, 2, 3], Config { sleep_after, log_gc_period, ..short_logs() });
+        Cluster::new(3, &[1, 2, 3], Config { hibernate_after, log_gc_period, ..short_logs() });
     cluster.lead(FIRST, 1);
     for key in ["a", "b", "c", "d"] {
         cluster.put(key, "1");

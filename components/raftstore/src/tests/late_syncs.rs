@@ -8,7 +8,7 @@ use proto::eraftpb::{Message, MessageType};
 use proto::metapb::{Peer, RegionEpoch};
 use proto::raft_serverpb::RaftMessage;
 use util::mark;
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::reply::Reply;
 use util::units::ByteSize;
 use util::worker::Alarm;
@@ -69,7 +69,7 @@ fn leaders_stay_if_all_disks_are_slow() {
         }
         cluster.settle();
     }
-    assert_eq!(cluster.process(1).unwrap().raft.meters.gauges.slow.get(), 1);
+    assert_eq!(cluster.process(1).unwrap().raft.metrics.gauges.slow.get(), 1);
     assert_eq!(cluster.status(1, FIRST).unwrap().term, term);
 }
 
@@ -182,7 +182,7 @@ fn messages_that_find_the_inbox_full_are_counted() {
         cluster.process(1).unwrap().router.raft_message(Box::default());
     }
     cluster.tick(1);
-    assert_eq!(cluster.process(1).unwrap().raft.meters.dropped.get(), 4);
+    assert_eq!(cluster.process(1).unwrap().raft.metrics.dropped.get(), 4);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn the_loop_continues_while_the_raft_thread_waits_for_the_disk() {
     let machine = &cluster.machines[&1];
     machine.raft_disk.faults.stall();
     let setup = machine.setup(&cluster.world).unwrap();
-    let node = Node::start(setup, &Alarm::ignored(), &Metrics::new("unread")).unwrap();
+    let node = Node::start(setup, &Alarm::ignored(), &Registry::new("unread")).unwrap();
     // The vote is written after the first turn, which cannot handle so many requests.
     let is_answered = (0..2000).all(|_| {
         let (sender, response) = crossbeam_channel::bounded(1);

@@ -14,12 +14,12 @@ use super::net::{kind, to_store};
 use crate::config::Config;
 use crate::error::RegionError;
 use crate::message::{Admin, Command, CommandResponse};
-use crate::router::{LocalRead, RegionView};
+use crate::router::{LocalRead, ReadDelegate};
 
 /// Whether a store can answer a read without its followers now.
 fn has_lease(cluster: &Cluster, store: u64) -> bool {
     let header = cluster.header(store, FIRST);
-    matches!(cluster.process(store).unwrap().router.read(&header), LocalRead::Answered(Ok(_)))
+    matches!(cluster.process(store).unwrap().router.read(&header), LocalRead::Served(Ok(_)))
 }
 
 fn lease(cluster: &Cluster, store: u64) -> Option<util::clock::Instant> {
@@ -33,7 +33,7 @@ fn a_lease_serves_reads_and_ends_by_itself() {
     cluster.put("a", "1");
     cluster.tick(2);
     let header = cluster.header(1, FIRST);
-    let LocalRead::Answered(Ok(view)) = cluster.process(1).unwrap().router.read(&header) else {
+    let LocalRead::Served(Ok(view)) = cluster.process(1).unwrap().router.read(&header) else {
         panic!("there is a lease")
     };
     assert_eq!(get_from(&view, "a").as_deref(), Some("1"));
@@ -210,10 +210,10 @@ fn a_reader_looks_twice() {
     let header = cluster.header(1, FIRST);
     let old = router.view(FIRST).unwrap();
     // The view changes between the two checks, while the engine takes its snapshot.
-    let with_epoch = |view: &mut RegionView, change: fn(&mut RegionEpoch)| {
+    let with_epoch = |view: &mut ReadDelegate, change: fn(&mut RegionEpoch)| {
         change(Arc::make_mut(&mut view.region).region_epoch.as_mut().unwrap());
     };
-    let changes: [&dyn Fn(&mut RegionView); 4] = [
+    let changes: [&dyn Fn(&mut ReadDelegate); 4] = [
         &|view| view.term += 1,
         &|view| view.lease_until = None,
         &|view| with_epoch(view, |epoch| epoch.version = 9),
@@ -247,10 +247,10 @@ fn a_lease_of_a_region_is_no_lease_of_what_it_was() {
     assert!(matches!(error, crate::RegionError::EpochNotMatch { .. }), "{error}");
     let other = crate::message::Header { peer: Some(peer(2)), ..cluster.header(1, FIRST) };
     let read = cluster.process(1).unwrap().router.read(&other);
-    assert!(matches!(read, LocalRead::Answered(Err(crate::RegionError::StoreNotMatch { .. }))));
+    assert!(matches!(read, LocalRead::Served(Err(crate::RegionError::StoreNotMatch { .. }))));
     let nowhere = crate::message::Header { region: RegionId::new(9), ..cluster.header(1, FIRST) };
     let read = cluster.process(1).unwrap().router.read(&nowhere);
-    assert!(matches!(read, LocalRead::Answered(Err(crate::RegionError::NotFound { region: 9 }))));
+    assert!(matches!(read, LocalRead::Served(Err(crate::RegionError::NotFound { region: 9 }))));
 }
 
 #[test]
@@ -270,9 +270,9 @@ fn a_removed_peer_has_no_lease_even_for_whoever_holds_its_view() {
     cluster.lead(FIRST, 1);
     let router = cluster.process(1).unwrap().router.clone();
     let header = cluster.header(1, FIRST);
-    assert!(matches!(router.read(&header), LocalRead::Answered(Ok(_))));
+    assert!(matches!(router.read(&header), LocalRead::Served(Ok(_))));
     cluster.at(1).process = None;
-    assert!(!matches!(router.read(&header), LocalRead::Answered(Ok(_))), "the store has stopped");
+    assert!(!matches!(router.read(&header), LocalRead::Served(Ok(_))), "the store has stopped");
 }
 
 #[test]

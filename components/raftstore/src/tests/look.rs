@@ -52,7 +52,7 @@ impl Cluster {
     pub(crate) fn applied(&self, store: u64, region: RegionId) -> Option<(u64, RegionEpoch)> {
         let kv = &*self.machines[&store].kv.engine;
         let record = state::region_state(kv, region).ok()??;
-        if state::is_tombstone(&record) || state::install_markers(kv).ok()?.contains_key(&region) {
+        if state::is_tombstone(&record) || state::applying_states(kv).ok()?.contains_key(&region) {
             return None;
         }
         let applied = state::apply_state(kv, region).ok()??.applied_index;

@@ -66,7 +66,7 @@ fn merge_without_store_3(cluster: &mut Cluster) {
 }
 
 /// Returns merged regions, of which store 3 can learn only by a snapshot.
-pub(super) fn slept_through(split_key: Option<&str>) -> Cluster {
+pub(super) fn hibernated_through(split_key: Option<&str>) -> Cluster {
     let mut cluster = pair(short_logs());
     merge_without_store_3(&mut cluster);
     if let Some(key) = split_key {
@@ -227,7 +227,7 @@ fn a_source_keeps_its_data_until_its_target_has_taken_it() {
 #[test]
 fn a_store_that_slept_through_a_merge_and_a_split_catches_up() {
     for (key, is_replaced) in [("g", false), ("m", false), ("t", true)] {
-        let mut cluster = slept_through(Some(key));
+        let mut cluster = hibernated_through(Some(key));
         cluster.net.heal();
         cluster.converge(FIRST);
         cluster.converge(RegionId::new(3));

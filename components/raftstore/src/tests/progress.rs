@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use proto::RegionId;
 use proto::eraftpb::MessageType;
 use proto::tinykvext::ReplicaProgress;
-use util::reply::{Answer, Reply};
+use util::reply::{Reply, ResponseFuture};
 use util::units::Period;
 
 use super::cluster::{Cluster, FIRST, quiet};
@@ -15,7 +15,7 @@ use crate::{Admin, Config, Probed, RegionError};
 
 /// Returns a cluster whose region is led by store 1, and hibernates.
 fn hibernated() -> Cluster {
-    let config = Config { sleep_after: Period::secs(1), ..quiet() };
+    let config = Config { hibernate_after: Period::secs(1), ..quiet() };
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -26,10 +26,10 @@ fn hibernated() -> Cluster {
 }
 
 fn is_hibernated(cluster: &mut Cluster) -> bool {
-    (1..=3).all(|store| cluster.process(store).unwrap().raft.sleeping() == [FIRST])
+    (1..=3).all(|store| cluster.process(store).unwrap().raft.hibernated() == [FIRST])
 }
 
-fn probe(cluster: &mut Cluster, store: u64) -> Answer<Probed> {
+fn probe(cluster: &mut Cluster, store: u64) -> ResponseFuture<Probed> {
     let (reply, probed) = Reply::new();
     cluster.process(store).unwrap().router.probe(reply);
     cluster.tick(3);

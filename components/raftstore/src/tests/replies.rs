@@ -18,11 +18,11 @@ use crate::message::{Admin, Command, CommandResponse, CommandResult, Header, Pee
 
 /// Counts the responses to numbered commands.
 #[derive(Clone, Default)]
-struct Answers(Arc<Mutex<BTreeMap<u32, Vec<Outcome>>>>);
+struct Responses(Arc<Mutex<BTreeMap<u32, Vec<Outcome>>>>);
 
 type Outcome = Result<CommandResponse, RegionError>;
 
-impl Answers {
+impl Responses {
     fn reply(&self, number: u32) -> Reply<CommandResult> {
         let responses = self.clone();
         responses.0.lock().unwrap().entry(number).or_default();
@@ -41,7 +41,7 @@ impl Answers {
     }
 }
 
-fn send(cluster: &Cluster, responses: &Answers, store: u64, number: u32, command: Command) {
+fn send(cluster: &Cluster, responses: &Responses, store: u64, number: u32, command: Command) {
     let header = cluster.header(store, FIRST);
     let process = cluster.process(store).unwrap();
     process.router.command(header, command, responses.reply(number));
@@ -51,18 +51,18 @@ fn write(number: u32) -> Command {
     put(&format!("k{number}"), "1")
 }
 
-fn send_writes(cluster: &Cluster, responses: &Answers, store: u64, numbers: Range<u32>) {
+fn send_writes(cluster: &Cluster, responses: &Responses, store: u64, numbers: Range<u32>) {
     for number in numbers {
         send(cluster, responses, store, number, write(number));
     }
 }
 
 /// Store 1 is leader, and then loses its connections to the others.
-fn lonely_leader(config: Config) -> (Cluster, Answers) {
+fn lonely_leader(config: Config) -> (Cluster, Responses) {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
     cluster.isolate(1);
-    (cluster, Answers::default())
+    (cluster, Responses::default())
 }
 
 fn wait_for_another(cluster: &mut Cluster) {
@@ -119,7 +119,7 @@ fn a_command_behind_the_log_of_the_next_leader_is_answered_without_waiting_for_i
 fn a_command_that_outlives_its_leader_is_done_once_and_told_so() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
-    let responses = Answers::default();
+    let responses = Responses::default();
     // The entry reaches the followers, but their responses do not reach the leader.
     cluster.net.lose(|message| {
         from_store(message) != 1 && kind(message) == Some(MessageType::MsgAppendResponse)
@@ -217,7 +217,7 @@ fn a_disk_that_fails_stops_the_store_which_says_why() {
         let mut cluster = Cluster::three();
         cluster.lead(FIRST, 1);
         cluster.put("before", "1");
-        let responses = Answers::default();
+        let responses = Responses::default();
         let machine = cluster.at(1);
         match arm {
             0 => machine.kv.faults.fail_write_after(0),

@@ -22,7 +22,7 @@ struct State {
     regions: BTreeMap<u64, Region>,
     heartbeats: Vec<RegionHeartbeat>,
     /// The response to the next bootstrap request is lost, although the scheduler executes it.
-    loses_answer: bool,
+    loses_response: bool,
 }
 
 impl TestScheduler {
@@ -46,8 +46,8 @@ impl TestScheduler {
         self.state().is_down = is_down;
     }
 
-    pub(crate) fn lose_next_answer(&self) {
-        self.state().loses_answer = true;
+    pub(crate) fn lose_next_response(&self) {
+        self.state().loses_response = true;
     }
 
     /// Adds a region to the ones that the scheduler knows.
@@ -88,7 +88,7 @@ impl SchedulerClient for TestScheduler {
         }
         state.bootstrapped = Some(region.clone());
         state.regions.insert(region.id, region.clone());
-        if std::mem::take(&mut state.loses_answer) {
+        if std::mem::take(&mut state.loses_response) {
             return Err(SchedulerError("the response was lost".into()));
         }
         Ok(true)

@@ -299,7 +299,7 @@ fn look(cluster: &Cluster, name: &str, args: &mut ArgumentConsumer<'_>) -> Outpu
             let store = number(args)?;
             let header = cluster.header(store, region(args)?);
             let read = cluster.process(store).ok_or("it does not run")?.router.read(&header);
-            let serves = matches!(read, LocalRead::Answered(Ok(_)));
+            let serves = matches!(read, LocalRead::Served(Ok(_)));
             output.push_str(if serves { "serves reads alone" } else { "has to ask" });
         }
         _ => {
@@ -362,7 +362,7 @@ fn show_disk(cluster: &Cluster, store: u64, output: &mut String) -> Result<(), B
         let log = if state::raft_state(&*engines.raft, id)?.is_some() { "a log" } else { "no log" };
         writeln!(output, "{what} {id}, {log}{}", shown_region(&state::region_of(&record)))?;
     }
-    for (id, _) in state::install_markers(&*engines.kv)? {
+    for (id, _) in state::applying_states(&*engines.kv)? {
         writeln!(output, "region {id} is being installed")?;
     }
     Ok(())

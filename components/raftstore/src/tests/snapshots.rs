@@ -20,7 +20,7 @@ use crate::error::RegionError;
 use crate::message::Admin;
 use crate::peer::stage::Stage;
 use crate::snapshot::{Side, SnapKey, Stage as FileStage};
-use crate::state::InstallMarker;
+use crate::state::ApplyingState;
 use crate::task::ApplyTask;
 use crate::{keys, state};
 
@@ -75,11 +75,11 @@ fn a_snapshot_leaves_its_marker_unless_the_peer_has_just_been_removed() {
             bench.apply_one(entry).unwrap();
         }
         let region = Region::new(FIRST, "b", "").with_peers([peer(1)]);
-        let marker = Box::new(InstallMarker { region: Some(region), ..InstallMarker::default() });
-        bench.give(vec![ApplyTask::Stop { region: FIRST, has_data: true, marker }]);
+        let applying = Box::new(ApplyingState { region: Some(region), ..ApplyingState::default() });
+        bench.give(vec![ApplyTask::Stop { region: FIRST, has_data: true, applying }]);
         bench.worker.run_all();
-        let found = state::install_marker(&*bench.kv, FIRST).unwrap();
-        let cleared = found.map(|marker| (marker.clear_start, marker.clear_end));
+        let found = state::applying_state(&*bench.kv, FIRST).unwrap();
+        let cleared = found.map(|applying| (applying.clear_start, applying.clear_end));
         assert_eq!(cleared, (!removes).then(Default::default), "all that the region has covered");
         assert_eq!(bench.kv.pending_batches(), 0, "the log may go now");
         let hits = mark::hits("a snapshot for a peer that has just been removed");
@@ -96,7 +96,7 @@ fn a_follower_that_missed_too_much_gets_a_snapshot_and_goes_on_from_there() {
     cluster.put("i", "2");
     cluster.converge(FIRST);
     let kv = &*cluster.machines[&3].kv.engine;
-    assert_eq!(state::install_markers(kv).unwrap().len(), 0);
+    assert_eq!(state::applying_states(kv).unwrap().len(), 0);
     let left: Vec<_> = cluster.process(3).unwrap().snapshots.list();
     assert_eq!(left, [], "its files are gone");
 }
@@ -186,7 +186,7 @@ fn a_peer_with_a_damaged_snapshot_is_replaced_for_good() {
     cluster.restart(3, 0);
     cluster.tick(2);
     assert_eq!(stage_of(&cluster, 3, FIRST), "no peer", "not even after a restart");
-    assert_eq!(state::install_markers(&*cluster.machines[&3].kv.engine).unwrap().len(), 0);
+    assert_eq!(state::applying_states(&*cluster.machines[&3].kv.engine).unwrap().len(), 0);
     cluster.change(FIRST, AddNode, Peer { id: 33, store_id: 3 });
     cluster.converge(FIRST);
     assert_eq!(stage_of(&cluster, 3, FIRST), "active");
@@ -424,8 +424,8 @@ fn what_is_applied_while_a_snapshot_waits_is_through_before_it_is_installed() {
     cluster.net.heal();
     cluster.tick(5);
     assert_eq!(stage_of(&cluster, 3, FIRST), "stopping");
-    let markers = state::install_markers(&*cluster.machines[&3].kv.engine).unwrap();
-    assert_eq!(markers.len(), 0, "nothing is decided yet");
+    let applying_states = state::applying_states(&*cluster.machines[&3].kv.engine).unwrap();
+    assert_eq!(applying_states.len(), 0, "nothing is decided yet");
     cluster.at(3).holds_apply = false;
     cluster.converge(FIRST);
     assert_eq!(stage_of(&cluster, 3, FIRST), "active");

@@ -34,7 +34,7 @@ fn calls_for_a_split_to_come_are_kept_and_answered() {
     cluster.at(3).holds_apply = false;
     cluster.settle();
     let votes = cluster.net.sent();
-    let is_answer = |message: &&RaftMessage| {
+    let is_response = |message: &&RaftMessage| {
         message.region_id == 2
             && from_store(message) == 3
             && matches!(
@@ -42,7 +42,7 @@ fn calls_for_a_split_to_come_are_kept_and_answered() {
                 Some(MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse)
             )
     };
-    assert!(votes.iter().find(is_answer).is_some(), "the calls are answered at once");
+    assert!(votes.iter().find(is_response).is_some(), "the calls are answered at once");
     cluster.wait_for_leader(RegionId::new(2));
 }
 

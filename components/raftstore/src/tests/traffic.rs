@@ -26,7 +26,7 @@ fn each_call_counts_once_for_its_region() {
     let [_, snapshots, computed, blind] = before[0];
     let header = cluster.header(1, FIRST);
     let router = cluster.process(1).unwrap().router.clone();
-    assert!(matches!(router.read(&header), LocalRead::Answered(Ok(_))));
+    assert!(matches!(router.read(&header), LocalRead::Served(Ok(_))));
     drop(cluster.ask(1, header, Command::Read));
     drop(cluster.ask(1, header, put("a", "2")));
     let term = cluster.status(1, FIRST).unwrap().term;

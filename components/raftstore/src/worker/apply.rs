@@ -27,12 +27,12 @@ use crate::error::{Error, Result};
 use crate::keys;
 use crate::message::{
     AdminResponse, Applied, CommandResponse, CommandResult, Completion, Effect, Proposal,
-    RegionSnapshot, answer_all,
+    RegionSnapshot, respond_to_all,
 };
-use crate::meters::ApplyMeters;
+use crate::metrics::ApplyMetrics;
 use crate::router::Router;
 use crate::safe_point;
-use crate::state::{self, InstallMarker};
+use crate::state::{self, ApplyingState};
 use crate::storage::cleared_by;
 use crate::task::ApplyTask;
 
@@ -44,14 +44,14 @@ pub struct ApplyWorker {
     kv: Arc<dyn Engine>,
     router: Router,
     completions: Tasks<Completion>,
-    meters: ApplyMeters,
+    metrics: ApplyMetrics,
     log: Logger,
     appliers: BTreeMap<RegionId, Applier>,
     context: ApplyContext,
     /// Regions with changes in the batch.
     touched: Vec<RegionId>,
     /// The clients that get their responses after the next write.
-    waiting: Vec<(Vec<Reply<CommandResult>>, Answer)>,
+    waiting: Vec<(Vec<Reply<CommandResult>>, PendingResponse)>,
     /// Some of these clients have read through the log.
     has_reads: bool,
     /// The disk has failed, or the worker has panicked. It does nothing more.
@@ -63,7 +63,7 @@ pub struct ApplyWorker {
 }
 
 /// The response that clients get after the next write.
-enum Answer {
+enum PendingResponse {
     Result(CommandResult),
     /// A snapshot of the region, taken after the write.
     Snapshot {
@@ -78,14 +78,14 @@ impl ApplyWorker {
         kv: Arc<dyn Engine>,
         router: Router,
         completions: Tasks<Completion>,
-        meters: ApplyMeters,
+        metrics: ApplyMetrics,
         log: Logger,
     ) -> Self {
         ApplyWorker {
             kv,
             router,
             completions,
-            meters,
+            metrics,
             log,
             appliers: BTreeMap::new(),
             context: ApplyContext::default(),
@@ -114,8 +114,8 @@ impl ApplyWorker {
             ApplyTask::Entries { region, entries, proposals } => {
                 self.apply(*region, entries, proposals)?;
             }
-            ApplyTask::Stop { region, has_data, marker } => {
-                self.stop(*region, *has_data, std::mem::take(marker))?;
+            ApplyTask::Stop { region, has_data, applying } => {
+                self.stop(*region, *has_data, std::mem::take(applying))?;
             }
             ApplyTask::Destroy { region, peer, tombstone } => {
                 self.destroy(*region, tombstone)?;
@@ -168,7 +168,7 @@ impl ApplyWorker {
             if let Some(proposal) = proposals.next_if(is_for) {
                 self.has_reads |= matches!(executed, Executed::Read);
                 let replies = std::mem::take(&mut proposal.replies);
-                self.waiting.push((replies, answer(executed, applier.region(), entry.term)));
+                self.waiting.push((replies, respond(executed, applier.region(), entry.term)));
             }
             if let Some(source) = absorbed {
                 // No later entry of the source may overwrite its tombstone.
@@ -202,7 +202,7 @@ impl ApplyWorker {
         &mut self,
         region: RegionId,
         has_data: bool,
-        mut marker: Box<InstallMarker>,
+        mut applying: Box<ApplyingState>,
     ) -> Result<()> {
         self.write()?;
         let applier = self.appliers.remove(&region);
@@ -211,7 +211,7 @@ impl ApplyWorker {
             util::mark!("a snapshot for a peer that has just been removed");
             return Ok(());
         }
-        let Some(new_region) = &marker.region else {
+        let Some(new_region) = &applying.region else {
             return Err(Error::corrupt("install marker", region.get(), "it has no region"));
         };
         assert_eq!(new_region.region_id(), region, "P3: a snapshot is of its own region");
@@ -219,22 +219,22 @@ impl ApplyWorker {
         // J4: the source of a merge ends in the batch after which its target can no longer apply Commit.
         let source = applier.and_then(|target| target.source_replaced_by(new_region));
         let source = source.and_then(|id| self.appliers.remove(&id)).map(Applier::into_tombstone);
-        marker.clear_start = cleared.start;
-        marker.clear_end = cleared.end;
+        applying.clear_start = cleared.start;
+        applying.clear_end = cleared.end;
         let mut batch = match &source {
             Some((_, tombstone)) => state::removal(&*self.kv, tombstone.region_id(), tombstone)?,
             None => WriteBatch::new(),
         };
-        let raised = marker.snapshot.as_ref().map_or(0, safe_point::of_snapshot);
+        let raised = applying.snapshot.as_ref().map_or(0, safe_point::of_snapshot);
         self.router.raise_safe_point(raised);
         safe_point::raise(&*self.kv, &mut batch, raised)?;
-        batch.put(Cf::Local, keys::install_marker(region), marker.encode_to_vec());
+        batch.put(Cf::Local, keys::applying_state(region), applying.encode_to_vec());
         self.kv.write(&batch, Durability::Synced)?;
         if let Some((peer, tombstone)) = source {
             util::mark!("a snapshot replaces the source of a merge");
             self.report(Completion::Destroyed { region: tombstone.region_id(), peer });
         }
-        self.report(Completion::ApplierStopped { region, marker });
+        self.report(Completion::ApplierStopped { region, applying });
         Ok(())
     }
 
@@ -277,7 +277,7 @@ impl ApplyWorker {
         }
         self.kv.write(batch, durability(self.context.must_sync))?;
         // A long backlog is not a stall, as long as batches are written.
-        self.meters.steps.next_step();
+        self.metrics.steps.next_step();
         batch.clear();
         self.context.must_sync = false;
         for Applied { region, .. } in &reports {
@@ -285,22 +285,22 @@ impl ApplyWorker {
                 self.router.count_records(*region, std::mem::take(&mut applier.records_written));
             }
         }
-        let written = self.meters.written();
+        let written = self.metrics.written();
         // The report comes before the responses: when a client has its response, the peer must know the result.
         self.report(Completion::Applied(reports));
-        self.answer_all()?;
-        self.meters.answered(written);
+        self.respond_to_all()?;
+        self.metrics.answered(written);
         Ok(())
     }
 
-    fn answer_all(&mut self) -> Result<()> {
+    fn respond_to_all(&mut self) -> Result<()> {
         assert!(self.context.batch.is_empty(), "A4: the write comes before the responses");
         let snapshot = self.has_reads.then(|| self.kv.snapshot()).transpose()?;
         self.has_reads = false;
         for (replies, response) in self.waiting.drain(..) {
             let result = match response {
-                Answer::Result(result) => result,
-                Answer::Snapshot { region, term } => {
+                PendingResponse::Result(result) => result,
+                PendingResponse::Snapshot { region, term } => {
                     let snapshot = snapshot.clone().expect("it is taken if a client reads");
                     let region = Arc::new(region);
                     CommandResult(Ok(CommandResponse::Read(RegionSnapshot {
@@ -310,7 +310,7 @@ impl ApplyWorker {
                     })))
                 }
             };
-            answer_all(replies, result);
+            respond_to_all(replies, result);
         }
         Ok(())
     }
@@ -323,9 +323,9 @@ impl ApplyWorker {
     /// Does some work, and never anything again if it fails.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) {
         assert!(!self.has_failed, "A5: a failed worker does nothing");
-        self.meters.steps.advance();
+        self.metrics.steps.advance();
         let done = catch_unwind(AssertUnwindSafe(|| work(self)));
-        self.meters.steps.advance();
+        self.metrics.steps.advance();
         let error = match done {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),
@@ -344,7 +344,7 @@ impl Runner for ApplyWorker {
     type Task = Vec<ApplyTask>;
 
     fn run(&mut self, mut tasks: Vec<ApplyTask>) {
-        self.meters.begin();
+        self.metrics.begin();
         if !self.has_failed {
             self.attempt(|worker| tasks.iter_mut().try_for_each(|task| worker.do_task(task)));
         }
@@ -371,12 +371,12 @@ fn durability(must_sync: bool) -> Durability {
     if must_sync { Durability::Synced } else { Durability::Unsynced }
 }
 
-fn answer(executed: Executed, region: &Region, term: u64) -> Answer {
+fn respond(executed: Executed, region: &Region, term: u64) -> PendingResponse {
     let result = match executed {
         Executed::Written => Ok(CommandResponse::Written),
         Executed::Admin(response) => Ok(CommandResponse::Admin(response)),
         Executed::Rejected(error) => Err(error),
-        Executed::Read => return Answer::Snapshot { region: region.clone(), term },
+        Executed::Read => return PendingResponse::Snapshot { region: region.clone(), term },
     };
-    Answer::Result(CommandResult(result))
+    PendingResponse::Result(CommandResult(result))
 }

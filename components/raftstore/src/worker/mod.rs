@@ -27,6 +27,7 @@
 
 pub mod apply;
 mod entry_memory;
+pub(crate) mod hibernate;
 mod merge;
 mod pending_votes;
 pub(crate) mod persist;
@@ -35,7 +36,6 @@ pub mod raft;
 pub mod region;
 mod reports;
 pub mod scheduler;
-pub(crate) mod sleep;
 mod slow_disk;
 mod status;
 mod store;

@@ -55,7 +55,7 @@ impl RaftWorker {
         }
         self.release_unused();
         if let Some(oldest) = self.out.oldest_committed.take() {
-            self.meters.ended(&self.meters.commit, oldest);
+            self.metrics.ended(&self.metrics.commit, oldest);
         }
         let messages = std::mem::take(&mut self.out.messages);
         self.send(messages);
@@ -79,13 +79,13 @@ impl RaftWorker {
         if !self.has_write() {
             return None;
         }
-        let now = self.meters.now();
+        let now = self.metrics.now();
         if let Some(admitted) = admitted {
-            self.meters.propose.observe(now.since(admitted));
+            self.metrics.propose.observe(now.since(admitted));
         }
-        self.meters.begin(Activity::Syncing, now);
-        self.meters.write_began = now;
-        self.meters.log_steps.advance();
+        self.metrics.begin(Activity::Syncing, now);
+        self.metrics.write_began = now;
+        self.metrics.log_steps.advance();
         self.out.unpersisted.running = Some(std::mem::take(&mut self.out.unpersisted.next));
         Some(LogWrite {
             engine: Arc::clone(&self.context.engines.raft),
@@ -107,8 +107,8 @@ impl RaftWorker {
     pub(super) fn on_persisted(&mut self) -> Result<()> {
         let done = self.out.unpersisted.running.take().expect("T1: a write was in progress");
         self.send(done.messages);
-        self.meters.ended(&self.meters.sync, self.meters.write_began);
-        self.meters.log_steps.advance();
+        self.metrics.ended(&self.metrics.sync, self.metrics.write_began);
+        self.metrics.log_steps.advance();
         self.out.region.extend(done.tasks);
         if done.has_probe {
             self.out.apply.push(ApplyTask::Probe);

@@ -44,7 +44,7 @@ impl Probes {
 
     pub(super) fn finish(&mut self) {
         for reply in self.running.drain(..) {
-            reply.answer(Probed(true));
+            reply.respond(Probed(true));
         }
     }
 }

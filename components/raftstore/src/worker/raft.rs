@@ -23,13 +23,13 @@ use proto::schedulerpb::StoreStats;
 use slog::{debug, info};
 use util::clock::Instant;
 use util::reply::Reply;
-use util::ticker::Duties;
+use util::ticker::Schedule;
 use util::worker::{Queue, Tasks};
 
+use super::hibernate::Hibernation;
 use super::pending_votes::PendingVotes;
 use super::probe::Probes;
 use super::reports::Reports;
-use super::sleep::Sleepers;
 use super::slow_disk::SlowDisk;
 use super::sweep::Sweeps;
 use crate::context::{Context, Outgoing};
@@ -38,7 +38,7 @@ use crate::message::{
     Applied, Command, CommandResult, Completion, Header, PeerMsg, PeerStatusResult, ReplicaPage,
     SnapshotAccepted, StoreMsg,
 };
-use crate::meters::{RaftMeters, number};
+use crate::metrics::{RaftMetrics, number};
 use crate::peer::applied::StoreEffect;
 use crate::peer::stage::Stage;
 use crate::peer::stale::{self, Verdict};
@@ -46,7 +46,7 @@ use crate::peer::{self, Peer};
 use crate::region_index::{RegionIndex, Reservation};
 use crate::router::Inbound;
 use crate::snapshot::{Side, SnapGuard, SnapKey};
-use crate::state::{self, InstallMarker};
+use crate::state::{self, ApplyingState};
 use crate::storage::PeerStorage;
 use crate::task::{ApplyTask, RegionTask, SchedulerTask};
 
@@ -65,7 +65,7 @@ pub struct Workers {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum StoreDuty {
+enum StoreTick {
     Report,
     CollectSnapshots,
     ShareLogSpace,
@@ -76,7 +76,7 @@ pub struct RaftWorker {
     pub(crate) context: Context,
     pub(crate) peers: BTreeMap<RegionId, Peer>,
     pub(super) index: RegionIndex,
-    pub(super) sleepers: Sleepers,
+    pub(super) hibernation: Hibernation,
     pub(super) pending_votes: PendingVotes,
     inbox: Queue<Inbound>,
     completions: Queue<Completion>,
@@ -91,8 +91,8 @@ pub struct RaftWorker {
     pub(super) out: Outgoing,
     reports: Reports,
     pub(super) sweeps: Sweeps,
-    duties: Duties<StoreDuty>,
-    pub(crate) meters: RaftMeters,
+    periodic: Schedule<StoreTick>,
+    pub(crate) metrics: RaftMetrics,
     /// The time when the commands of this turn were admitted, until the batch is written.
     pub(super) admitted: Option<Instant>,
     pub(super) slow_disk: SlowDisk,
@@ -113,19 +113,19 @@ impl RaftWorker {
         inbox: Queue<Inbound>,
         completions: Queue<Completion>,
         workers: Workers,
-        meters: RaftMeters,
+        metrics: RaftMetrics,
     ) -> Result<Self> {
-        let mut duties = Duties::new()
-            .every(context.ticks.store_heartbeat, StoreDuty::Report)
-            .every(context.ticks.log_gc, StoreDuty::ShareLogSpace)
-            .every(context.ticks.snapshot_gc, StoreDuty::CollectSnapshots);
+        let mut periodic = Schedule::new()
+            .every(context.ticks.store_heartbeat, StoreTick::Report)
+            .every(context.ticks.log_gc, StoreTick::ShareLogSpace)
+            .every(context.ticks.snapshot_gc, StoreTick::CollectSnapshots);
         // The scheduler gives no peers to a store that has not sent a heartbeat.
-        duties.run_early(StoreDuty::Report);
+        periodic.run_early(StoreTick::Report);
         let mut worker = RaftWorker {
             context,
             peers: BTreeMap::new(),
             index: RegionIndex::default(),
-            sleepers: Sleepers::default(),
+            hibernation: Hibernation::default(),
             pending_votes: PendingVotes::default(),
             inbox,
             completions,
@@ -136,8 +136,8 @@ impl RaftWorker {
             out: Outgoing::default(),
             reports: Reports::default(),
             sweeps: Sweeps::default(),
-            duties,
-            meters,
+            periodic,
+            metrics,
             admitted: None,
             slow_disk: SlowDisk::default(),
             probes: Probes::default(),
@@ -148,7 +148,7 @@ impl RaftWorker {
         };
         worker.load_restart_wait()?;
         worker.load()?;
-        worker.start_asleep();
+        worker.start_hibernated();
         worker.schedule_tasks();
         Ok(worker)
     }
@@ -199,7 +199,7 @@ impl RaftWorker {
                 Inbound::Store(StoreMsg::Raft(message)) => self.on_raft_message(*message)?,
                 Inbound::Store(StoreMsg::Probe(reply)) => self.probes.request(reply),
                 Inbound::Store(StoreMsg::ListReplicas(start, reply)) => {
-                    reply.answer(ReplicaPage(Some(self.list_replicas(start))));
+                    reply.respond(ReplicaPage(Some(self.list_replicas(start))));
                 }
                 Inbound::Store(StoreMsg::PrepareToStop) => {
                     self.is_busy = true;
@@ -209,8 +209,8 @@ impl RaftWorker {
             }
         }
         if arrived > 0 {
-            self.meters.arrived.observe(arrived as u64);
-            self.admitted = Some(self.meters.ended(&self.meters.admit, now));
+            self.metrics.arrived.observe(arrived as u64);
+            self.admitted = Some(self.metrics.ended(&self.metrics.admit, now));
         }
         self.handle_ready()
     }
@@ -225,11 +225,11 @@ impl RaftWorker {
         self.sweep();
         self.share_entry_memory();
         self.tick_restart_wait();
-        for duty in self.duties.tick() {
-            match duty {
-                StoreDuty::Report => self.report(),
-                StoreDuty::ShareLogSpace => self.share_log_space(),
-                StoreDuty::CollectSnapshots => self.out.region.push(RegionTask::CollectSnapshots),
+        for task in self.periodic.tick() {
+            match task {
+                StoreTick::Report => self.report(),
+                StoreTick::ShareLogSpace => self.share_log_space(),
+                StoreTick::CollectSnapshots => self.out.region.push(RegionTask::CollectSnapshots),
             }
         }
         self.measure();
@@ -240,14 +240,14 @@ impl RaftWorker {
     fn measure(&mut self) {
         let router = &self.context.router;
         let is_caught_up = router.is_caught_up()
-            || (self.sleepers.queue.is_empty() && self.awake_peers().all(Peer::is_caught_up));
+            || (self.hibernation.queue.is_empty() && self.awake_peers().all(Peer::is_caught_up));
         if is_caught_up {
             router.set_caught_up();
         }
-        let gauges = &self.meters.gauges;
+        let gauges = &self.metrics.gauges;
         gauges.regions.set(number(self.peers.len()));
-        gauges.leaders.set(number(self.sleepers.leaders.len()));
-        gauges.sleeping.set(number(self.peers.len() - self.awake_peers().count()));
+        gauges.leaders.set(number(self.hibernation.leaders.len()));
+        gauges.hibernated.set(number(self.peers.len() - self.awake_peers().count()));
         gauges.installing.set(number(self.installing()));
         gauges.snapshots.set(number(self.context.snapshots.list().len()));
         gauges.inbox.set(number(self.inbox.len()));
@@ -315,7 +315,7 @@ impl RaftWorker {
         self.release(id);
         self.context.router.withdraw(id);
         self.dirty.remove(&id);
-        self.sleepers.leaders.remove(&id);
+        self.hibernation.leaders.remove(&id);
         Some(peer)
     }
 
@@ -430,9 +430,9 @@ impl RaftWorker {
 
     /// Creates the peers of all regions on disk, and continues what a crash has interrupted.
     fn load(&mut self) -> Result<()> {
-        let markers = state::install_markers(&*self.context.engines.kv)?;
+        let applying_states = state::applying_states(&*self.context.engines.kv)?;
         for (id, state) in state::region_states(&*self.context.engines.kv)? {
-            if markers.contains_key(&id) {
+            if applying_states.contains_key(&id) {
                 continue;
             }
             if state::is_tombstone(&state) {
@@ -455,28 +455,28 @@ impl RaftWorker {
             self.index.put(&region);
             self.insert(peer);
         }
-        for (_, marker) in markers {
-            self.resume_install(marker)?;
+        for (_, applying) in applying_states {
+            self.resume_install(applying)?;
         }
         info!(self.context.log, "store opened"; "regions" => self.peers.len());
         Ok(())
     }
 
-    fn resume_install(&mut self, marker: InstallMarker) -> Result<()> {
-        let region = marker.region.clone().unwrap_or_default();
+    fn resume_install(&mut self, applying: ApplyingState) -> Result<()> {
+        let region = applying.region.clone().unwrap_or_default();
         let id = region.region_id();
         let Some(own) = region.peer_on_store(self.context.store).copied() else {
             return Err(Error::corrupt("install marker", id.get(), "it has no peer on this store"));
         };
-        let start = marker.clear_start.clone();
-        let end = marker.clear_end.clone();
-        let carried = marker.snapshot.clone().unwrap_or_default();
+        let start = applying.clear_start.clone();
+        let end = applying.clear_end.clone();
+        let carried = applying.snapshot.clone().unwrap_or_default();
         let data = RaftSnapshotData::decode(carried.data.clone()).unwrap_or_default();
         // If the files are missing, the install reports it.
         let key = SnapKey::of(&carried, id.get());
         let files = self.context.snapshots.accept(key, &data).ok().map(|hold| (key, hold));
         self.reserve(id, Reservation { start, end }, files);
-        let peer = Peer::resume_install(&self.context, marker, own, &mut self.out)?;
+        let peer = Peer::resume_install(&self.context, applying, own, &mut self.out)?;
         self.insert(peer);
         Ok(())
     }
@@ -536,7 +536,7 @@ impl RaftWorker {
             }
             PeerMsg::Status(reply) => {
                 let status = self.peers.get(&id).map(|peer| Box::new(peer.status()));
-                reply.answer(PeerStatusResult(status));
+                reply.respond(PeerStatusResult(status));
                 return Ok(());
             }
         }
@@ -552,13 +552,13 @@ impl RaftWorker {
         reply: Reply<CommandResult>,
     ) {
         let Some(peer) = self.peers.get_mut(&id) else {
-            return reply.answer(CommandResult(Err(RegionError::NotFound { region: id.get() })));
+            return reply.respond(CommandResult(Err(RegionError::NotFound { region: id.get() })));
         };
         peer.stay_awake(&self.context);
         match peer.admit(header, &command).and_then(|()| self.slow_disk.admit(&command, &self.out))
         {
             Ok(()) => peer.begin(&self.context, Some(self.out.now), header, command, reply),
-            Err(error) => reply.answer(CommandResult(Err(self.with_neighbours(error)))),
+            Err(error) => reply.respond(CommandResult(Err(self.with_neighbours(error)))),
         }
     }
 
@@ -621,12 +621,12 @@ impl RaftWorker {
             return Ok(());
         }
         peer.check_no_entries_lost(&envelope, &message)?;
-        peer.negotiate_sleep(&self.context, &message, envelope.sleep_index)?;
+        peer.negotiate_hibernation(&self.context, &message, envelope.sleep_index)?;
         if let Some(snapshot) = &message.snapshot {
             if !peer.could_use_snapshot(snapshot.index()) {
                 // The snapshot is a duplicate, or late. If the leader learned that it was not accepted, it
                 // would send it forever.
-                taken.answer(SnapshotAccepted(true));
+                taken.respond(SnapshotAccepted(true));
                 return Ok(());
             }
             // The region worker checks the files first. While it does so, further snapshots are dropped.
@@ -664,9 +664,9 @@ impl RaftWorker {
             Completion::Applied(reports) => {
                 reports.into_iter().try_for_each(|applied| self.on_applied(applied))?;
             }
-            Completion::ApplierStopped { region, marker } => {
+            Completion::ApplierStopped { region, applying } => {
                 if let Some(peer) = self.peers.get_mut(&region) {
-                    peer.on_applier_stopped(marker, &mut self.out)?;
+                    peer.on_applier_stopped(applying, &mut self.out)?;
                     self.dirty.insert(region);
                 }
             }
@@ -703,7 +703,7 @@ impl RaftWorker {
             }
             Completion::SnapshotChecked { message, is_intact, taken } => {
                 let is_taken = self.on_snapshot_checked(*message, is_intact)?;
-                taken.answer(SnapshotAccepted(is_taken));
+                taken.respond(SnapshotAccepted(is_taken));
             }
             Completion::SnapshotInstalled { region, installed } => {
                 self.on_installed(region, installed);

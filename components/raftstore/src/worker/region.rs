@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::message::{Completion, StateHash};
 use crate::snapshot::{self, Offer, Side, SnapKey, SnapManager};
 use crate::split_check::{self, Limits};
-use crate::state::{self, InstallMarker};
+use crate::state::{self, ApplyingState};
 use crate::storage::finish_install;
 use crate::task::RegionTask;
 use crate::{hash, keys};
@@ -96,7 +96,7 @@ impl RegionWorker {
                 let is_intact = self.is_intact(&message);
                 self.report(Completion::SnapshotChecked { message, is_intact, taken });
             }
-            RegionTask::Install(marker) => self.install(&marker)?,
+            RegionTask::Install(applying) => self.install(&applying)?,
             RegionTask::DeleteLog { region, end } => {
                 let known = self.log_gc_ends.entry(region).or_default();
                 *known = end.max(*known);
@@ -165,16 +165,16 @@ impl RegionWorker {
     }
 
     /// Executes the steps 5 to 7 of an install; see [`crate::storage`].
-    fn install(&mut self, marker: &InstallMarker) -> Result<()> {
-        let region = marker.region.as_ref().map(Region::region_id).unwrap_or_default();
-        let installed = match self.ingest(marker) {
+    fn install(&mut self, applying: &ApplyingState) -> Result<()> {
+        let region = applying.region.as_ref().map(Region::region_id).unwrap_or_default();
+        let installed = match self.ingest(applying) {
             Ok(()) => true,
             Err(Error::Snapshot(error)) if error.is_unusable() => {
                 error!(self.log, "a snapshot cannot be installed";
                     "region" => region.get(), "error" => %error);
-                let damaged = InstallMarker { is_damaged: true, ..marker.clone() };
+                let damaged = ApplyingState { is_damaged: true, ..applying.clone() };
                 let mut batch = WriteBatch::new();
-                batch.put(Cf::Local, keys::install_marker(region), damaged.encode_to_vec());
+                batch.put(Cf::Local, keys::applying_state(region), damaged.encode_to_vec());
                 self.engines.kv.write(&batch, Durability::Synced)?;
                 false
             }
@@ -184,20 +184,20 @@ impl RegionWorker {
         Ok(())
     }
 
-    fn ingest(&self, marker: &InstallMarker) -> Result<()> {
-        let snapshot = marker.snapshot.clone().unwrap_or_default();
-        let region = marker.region.clone().unwrap_or_default();
+    fn ingest(&self, applying: &ApplyingState) -> Result<()> {
+        let snapshot = applying.snapshot.clone().unwrap_or_default();
+        let region = applying.region.clone().unwrap_or_default();
         let key = SnapKey { region: region.id, term: snapshot.term(), index: snapshot.index() };
         let data = RaftSnapshotData::decode(snapshot.data)
             .map_err(|error| Error::corrupt("install marker", region.id, error.to_string()))?;
         snapshot::verify(&self.snapshots, key, &data)?;
         let mut batch = WriteBatch::new();
-        state::clear_data(&mut batch, &marker.clear_start, &marker.clear_end);
+        state::clear_data(&mut batch, &applying.clear_start, &applying.clear_end);
         self.engines.kv.write(&batch, Durability::Unsynced)?;
         snapshot::ingest(&*self.engines.kv, &self.snapshots, key, &data)?;
 
         let mut batch = WriteBatch::new();
-        finish_install(marker, &mut batch);
+        finish_install(applying, &mut batch);
         self.engines.kv.write(&batch, Durability::Synced)?;
         self.retire(key);
         Ok(())

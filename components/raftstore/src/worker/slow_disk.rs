@@ -104,10 +104,10 @@ impl RaftWorker {
     /// Counts a tick, after the peers have done so.
     pub(super) fn watch_disks(&mut self) {
         let dropped = self.context.router.take_dropped() + self.out.unpersisted.drop_excess();
-        self.meters.dropped.inc_by(dropped as u64);
+        self.metrics.dropped.inc_by(dropped as u64);
         let was_slow = self.slow_disk.is_slow;
-        let log = self.meters.log_steps.running();
-        let apply = self.meters.apply_steps.running();
+        let log = self.metrics.log_steps.running();
+        let apply = self.metrics.apply_steps.running();
         self.slow_disk.tick(log, apply, self.context.config.election_ticks);
         let is_slow = self.slow_disk.is_slow;
         if is_slow != was_slow {
@@ -116,7 +116,7 @@ impl RaftWorker {
             } else {
                 info!(self.context.log, "the disks are fast again");
             }
-            self.meters.gauges.slow.set(i64::from(is_slow));
+            self.metrics.gauges.slow.set(i64::from(is_slow));
             self.report();
         }
         let is_almost_full = self.context.router.almost_full().load(Ordering::Relaxed);
@@ -132,7 +132,7 @@ impl RaftWorker {
     /// would wake them.
     fn give_leaders_away(&mut self) {
         let leaders =
-            if self.slow_disk.is_almost_full { &self.sleepers.leaders } else { &self.dirty };
+            if self.slow_disk.is_almost_full { &self.hibernation.leaders } else { &self.dirty };
         let mut woken = Vec::new();
         let SlowDisk { log, slow_stores, transferred, .. } = &mut self.slow_disk;
         // A follower that responds is better than a log that hangs, even if it is slow.
@@ -159,7 +159,7 @@ impl RaftWorker {
         let drops = self.out.batch.size_bytes() > BACKLOG_BYTES_MAX
             && envelope.message.as_ref().is_some_and(|message| !message.entries.is_empty());
         if drops {
-            self.meters.dropped.inc();
+            self.metrics.dropped.inc();
         }
         drops
     }

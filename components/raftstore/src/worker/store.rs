@@ -54,7 +54,7 @@ impl RaftWorker {
                 }
                 Verdict::LastMember => {
                     util::mark!("a removed peer responds to the last member");
-                    self.out.messages.extend(last_member::answer(&envelope, &tombstone));
+                    self.out.messages.extend(last_member::respond(&envelope, &tombstone));
                     return Ok(());
                 }
                 Verdict::Ignore | Verdict::ForRemovedPeer | Verdict::OwnIsRemoved => return Ok(()),

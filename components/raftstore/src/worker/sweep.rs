@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use proto::RegionId;
 
 use super::raft::RaftWorker;
-use crate::peer::duties::Duty;
+use crate::peer::ticks::PeerTick;
 
 /// Maximum number of reports in a tick. They only repeat what the scheduler knows.
 const REPORTS_MAX: u64 = 16;
@@ -55,7 +55,7 @@ impl RaftWorker {
     /// Does the duties of the sleeping leaders whose turn it is.
     pub(super) fn sweep(&mut self) {
         let sweeps = &mut self.sweeps;
-        let leaders = &self.sleepers.leaders;
+        let leaders = &self.hibernation.leaders;
         let ticks = self.context.ticks;
         if self.context.router.take_lost_reports() {
             // During the first lap, other stores may still deliver the queued reports of former leaders.
@@ -66,16 +66,18 @@ impl RaftWorker {
         sweeps.urgent = sweeps.urgent.saturating_sub(reports.len());
         let logs = sweeps.logs.advance(leaders, ticks.log_gc, CHECKS_MAX);
         let sizes = sweeps.sizes.advance(leaders, ticks.split_check, CHECKS_MAX);
-        for (duty, due) in
-            [(Duty::Report, reports), (Duty::CompactLog, logs), (Duty::CheckSize, sizes)]
-        {
+        for (task, due) in [
+            (PeerTick::Report, reports),
+            (PeerTick::CompactLog, logs),
+            (PeerTick::CheckSize, sizes),
+        ] {
             for id in due {
                 let Some(peer) = self.peers.get_mut(&id) else { continue };
                 // A leader that waits to be woken may be deposed. Its report would replace that of its successor.
-                if !peer.is_asleep() || self.sleepers.queue.contains(&(true, id)) {
+                if !peer.is_hibernated() || self.hibernation.queue.contains(&(true, id)) {
                     continue;
                 }
-                peer.do_duty(duty, &self.context, &mut self.out);
+                peer.on_periodic_task(task, &self.context, &mut self.out);
                 if peer.node.has_ready() {
                     self.dirty.insert(id);
                 }

@@ -4,11 +4,11 @@
 //! The caller writes the record and then adds it to the cluster, so that memory is never ahead of the disk.
 
 pub mod heartbeat;
-pub mod holds;
 pub mod lifecycle;
 pub mod majority;
 pub mod region;
 pub mod regions;
+pub mod service_safe_points;
 pub mod shortage;
 pub mod stores;
 pub mod tokens;
@@ -20,8 +20,8 @@ use util::clock::Instant;
 
 use crate::error::{Error, Result};
 use crate::gc::Rounds;
-use holds::Holds;
 use regions::Regions;
+use service_safe_points::ServiceSafePoints;
 use stores::{Store, Stores};
 use tokens::Tokens;
 
@@ -44,7 +44,7 @@ pub struct Cluster {
     /// The GC safe point. No transaction reads versions below it.
     pub safe_point: u64,
     /// The timestamps that the safe point does not pass.
-    pub holds: Holds,
+    pub holds: ServiceSafePoints,
     /// The rounds that advance the safe point.
     pub gc: Rounds,
     /// The tokens of people and programs without certificates.
@@ -61,7 +61,7 @@ impl Cluster {
             stores: Stores::default(),
             regions: Regions::default(),
             safe_point: 0,
-            holds: Holds::default(),
+            holds: ServiceSafePoints::default(),
             gc: Rounds::default(),
             tokens: Tokens::default(),
             prepared: Prepared::new(now),

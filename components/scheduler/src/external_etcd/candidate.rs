@@ -16,9 +16,9 @@ use util::clock::Instant;
 use util::shutdown::Stopping;
 use util::worker::Tasks;
 
-use super::{Answer, Etcd, EtcdClient, created_at, first_range, get, put};
+use super::{Etcd, EtcdClient, RpcResult, created_at, first_range, get, put};
 use crate::member::Lease;
-use crate::recorder::{Done, Task};
+use crate::metadata_writer::{Done, Task};
 use crate::service::ask;
 use crate::state::State;
 
@@ -33,7 +33,7 @@ pub struct Candidate<E> {
     /// The state, which contains the membership.
     pub state: Arc<State>,
     /// The queue of the recorder, which starts and ends the work of a leader.
-    pub recorder: Tasks<Task>,
+    pub writer: Tasks<Task>,
     /// The create revision of the leader key. The records can be written while it is set.
     pub guard: Arc<AtomicI64>,
     /// The time to live of the lease.
@@ -84,7 +84,7 @@ impl<E: Etcd> Candidate<E> {
     }
 
     /// Runs a session: requests a lease, and keeps it until an error ends the session.
-    async fn run_session(&self, lease: &mut i64) -> Answer<()> {
+    async fn run_session(&self, lease: &mut i64) -> RpcResult<()> {
         let sent = self.now();
         let ttl = i64::try_from(self.ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let grant = self.client.etcd.grant(LeaseGrantRequest { ttl, id: 0 }).await?;
@@ -94,7 +94,7 @@ impl<E: Etcd> Candidate<E> {
             .await
     }
 
-    async fn keep_session(&self, session: &mut Session) -> Answer<()> {
+    async fn keep_session(&self, session: &mut Session) -> RpcResult<()> {
         let me = self.state.membership.me();
         let value = Bytes::from(me.encode_to_vec());
         let register = put(&self.client.member_key(&me.name), value.clone(), session.lease);
@@ -132,7 +132,7 @@ impl<E: Etcd> Candidate<E> {
         }
     }
 
-    async fn renew(&self, session: &mut Session) -> Answer<()> {
+    async fn renew(&self, session: &mut Session) -> RpcResult<()> {
         let sent = self.now();
         let request = LeaseKeepAliveRequest { id: session.lease };
         let response = self.client.etcd.renew(request).await?;
@@ -148,7 +148,7 @@ impl<E: Etcd> Candidate<E> {
     }
 
     /// Creates the leader key, unless it exists. If it exists, the scheduler that it names is the leader.
-    async fn campaign(&self, session: &mut Session, me: &Bytes) -> Answer<()> {
+    async fn campaign(&self, session: &mut Session, me: &Bytes) -> RpcResult<()> {
         let name = self.client.leader_key();
         let term = self.client.term_key();
         let compare = vec![created_at(&name, 0), created_at(&term, 0)];
@@ -163,7 +163,7 @@ impl<E: Etcd> Candidate<E> {
         }
         let created = response.header.map_or(0, |header| header.revision);
         self.guard.store(created, Ordering::SeqCst);
-        let started = ask(&self.recorder, Task::BecomeLeader).await.map(|Done(done)| done);
+        let started = ask(&self.writer, Task::BecomeLeader).await.map(|Done(done)| done);
         match started {
             Some(Ok(())) => {}
             Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
@@ -177,7 +177,7 @@ impl<E: Etcd> Candidate<E> {
 
     /// Checks that the leader key is still ours. If an administrator has deleted it, another scheduler can
     /// become the leader, although our lease is valid.
-    async fn check_key(&self) -> Answer<()> {
+    async fn check_key(&self) -> RpcResult<()> {
         let request = get(&self.client.leader_key());
         let request = TxnRequest { success: vec![request], ..TxnRequest::default() };
         // Without a response, the lease limits how long this scheduler remains the leader.
@@ -196,7 +196,7 @@ impl<E: Etcd> Candidate<E> {
             info!(self.logger, "stepping down");
         }
         // If the recorder does not take the task, the process is stopping.
-        let _ = ask(&self.recorder, Task::BecomeFollower).await;
+        let _ = ask(&self.writer, Task::BecomeFollower).await;
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tonic::codegen::tokio_stream::once;
 use tonic::{Code, Response};
 
-use super::{Answer, Etcd};
+use super::{Etcd, RpcResult};
 use crate::endpoints::Endpoints;
 
 /// An etcd that is reached over the network.
@@ -53,22 +53,22 @@ impl GrpcEtcd {
 }
 
 impl Etcd for GrpcEtcd {
-    async fn txn(&self, request: TxnRequest) -> Answer<TxnResponse> {
+    async fn txn(&self, request: TxnRequest) -> RpcResult<TxnResponse> {
         let kv = KvClient::new(self.endpoints.clone());
         kv.max_decoding_message_size(usize::MAX).txn(request).await.map(Response::into_inner)
     }
 
-    async fn grant(&self, request: LeaseGrantRequest) -> Answer<LeaseGrantResponse> {
+    async fn grant(&self, request: LeaseGrantRequest) -> RpcResult<LeaseGrantResponse> {
         self.leases().lease_grant(request).await.map(Response::into_inner)
     }
 
-    async fn renew(&self, request: LeaseKeepAliveRequest) -> Answer<LeaseKeepAliveResponse> {
+    async fn renew(&self, request: LeaseKeepAliveRequest) -> RpcResult<LeaseKeepAliveResponse> {
         let responses = self.leases().lease_keep_alive(once(request)).await?;
         // A stream that ends without a response counts as an expired lease.
         Ok(responses.into_inner().message().await?.unwrap_or_default())
     }
 
-    async fn revoke(&self, request: LeaseRevokeRequest) -> Answer<()> {
+    async fn revoke(&self, request: LeaseRevokeRequest) -> RpcResult<()> {
         self.leases().lease_revoke(request).await.map(drop)
     }
 

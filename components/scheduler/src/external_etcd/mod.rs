@@ -31,7 +31,7 @@
 pub mod access;
 pub mod candidate;
 pub mod grpc;
-pub mod records;
+pub mod metadata;
 
 use std::future::Future;
 use std::time::Duration;
@@ -52,37 +52,37 @@ use slog::{Logger, warn};
 use tonic::Status;
 
 use crate::error::NodeError;
-use crate::records::TOKENS;
+use crate::metadata::TOKENS;
 
 pub use candidate::Candidate;
 pub use grpc::GrpcEtcd;
-pub use records::EtcdRecords;
+pub use metadata::EtcdMetadataStore;
 
 /// Pause between two attempts to reach etcd at the start.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The response of etcd. After an error, the caller does not know whether etcd has executed the request.
-pub type Answer<T> = Result<T, Status>;
+pub type RpcResult<T> = Result<T, Status>;
 
 /// An external etcd, and a timer.
 pub trait Etcd: Clone + Send + Sync + 'static {
     /// Executes a transaction.
-    fn txn(&self, request: TxnRequest) -> impl Future<Output = Answer<TxnResponse>> + Send;
+    fn txn(&self, request: TxnRequest) -> impl Future<Output = RpcResult<TxnResponse>> + Send;
 
     /// Grants a lease.
     fn grant(
         &self,
         request: LeaseGrantRequest,
-    ) -> impl Future<Output = Answer<LeaseGrantResponse>> + Send;
+    ) -> impl Future<Output = RpcResult<LeaseGrantResponse>> + Send;
 
     /// Renews a lease. The response for an expired lease has the time to live 0.
     fn renew(
         &self,
         request: LeaseKeepAliveRequest,
-    ) -> impl Future<Output = Answer<LeaseKeepAliveResponse>> + Send;
+    ) -> impl Future<Output = RpcResult<LeaseKeepAliveResponse>> + Send;
 
     /// Revokes a lease, and deletes its keys.
-    fn revoke(&self, request: LeaseRevokeRequest) -> impl Future<Output = Answer<()>> + Send;
+    fn revoke(&self, request: LeaseRevokeRequest) -> impl Future<Output = RpcResult<()>> + Send;
 
     /// Waits for this time.
     fn pause(&self, time: Duration) -> impl Future<Output = ()> + Send;
@@ -200,16 +200,16 @@ impl<E: Etcd> EtcdClient<E> {
         RangeRequest { key, range_end, ..RangeRequest::default() }
     }
 
-    async fn members(&self) -> Answer<Vec<Member>> {
+    async fn members(&self) -> RpcResult<Vec<Member>> {
         self.read_all("members/").await
     }
 
-    async fn tokens(&self) -> Answer<Vec<Token>> {
+    async fn tokens(&self) -> RpcResult<Vec<Token>> {
         self.read_all(TOKENS).await
     }
 
     /// Reads all values whose key has this prefix, and skips malformed ones.
-    async fn read_all<T: Message + Default>(&self, prefix: &str) -> Answer<Vec<T>> {
+    async fn read_all<T: Message + Default>(&self, prefix: &str) -> RpcResult<Vec<T>> {
         let prefix = format!("{}{prefix}", self.root);
         let response = self.etcd.txn(read_txn(Self::prefix_range(&prefix))).await?;
         let kvs = first_range(&response).map_or(&[][..], |range| &range.kvs);

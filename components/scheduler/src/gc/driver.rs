@@ -15,7 +15,7 @@ use util::shutdown::Stopping;
 use util::worker::Tasks;
 
 use super::{LockFree, Round, Step};
-use crate::recorder::Task;
+use crate::metadata_writer::Task;
 use crate::service::etcd::Etcd;
 use crate::service::record;
 use crate::state::State;
@@ -36,7 +36,7 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// Carries out rounds while this scheduler is the leader.
 pub(crate) struct Driver {
     pub(crate) state: Arc<State>,
-    pub(crate) recorder: Tasks<Task>,
+    pub(crate) writer: Tasks<Task>,
     pub(crate) etcd: Etcd,
     pub(crate) logger: Logger,
 }
@@ -134,8 +134,7 @@ impl Driver {
             }
         };
         let before = self.state.core().cluster.safe_point;
-        let safe_point =
-            record(&self.recorder, |reply| Task::UpdateSafePoint(wanted, reply)).await?;
+        let safe_point = record(&self.writer, |reply| Task::UpdateSafePoint(wanted, reply)).await?;
         self.state.core().cluster.gc.finished(safe_point > before);
         debug!(self.logger, "round finished"; "safe-point" => safe_point);
         let key = TINYSQL_KEY.into();

@@ -392,7 +392,7 @@ fn lease_key(id: i64) -> Vec<u8> {
 }
 
 fn corrupt(what: &str) -> Error {
-    Error::Records(format!("{what} cannot be read from the disk"))
+    Error::MetadataStore(format!("{what} cannot be read from the disk"))
 }
 
 /// Calls `each` for every record with this prefix, with the rest of its key and its value.

@@ -28,7 +28,7 @@ use super::key_range::KeyRange;
 use super::space::KeySpace;
 use super::watch::{Sink, WatchOptions, Watchers};
 use super::{range, response_size};
-use crate::metrics::Meters;
+use crate::metrics::SchedulerMetrics;
 
 /// Maximum number of leases that expire in one tick. The next tick continues.
 const EXPIRED_PER_TICK: usize = 1000;
@@ -108,7 +108,7 @@ pub struct KeySpaceWorker {
     late_progress: Vec<(u64, WatchCallback)>,
     /// The permit of the present request.
     permit: Option<Arc<Permit>>,
-    meters: Option<Meters>,
+    metrics: Option<SchedulerMetrics>,
     ticks: u64,
 }
 
@@ -135,15 +135,15 @@ impl KeySpaceWorker {
             progress: Vec::new(),
             late_progress: Vec::new(),
             permit: None,
-            meters: None,
+            metrics: None,
             ticks: 0,
         }
     }
 
     /// Reports the numbers of leases and watchers in these metrics.
     #[must_use]
-    pub fn measured_by(self, meters: Meters) -> Self {
-        KeySpaceWorker { meters: Some(meters), ..self }
+    pub fn measured_by(self, metrics: SchedulerMetrics) -> Self {
+        KeySpaceWorker { metrics: Some(metrics), ..self }
     }
 
     /// Acquires the memory for the response to the present request, if the limit allows it.
@@ -158,13 +158,13 @@ impl KeySpaceWorker {
     }
 
     /// Queues a response until the batch is on disk. A rejection also waits, so that responses keep their order.
-    fn answer_after_write<T: Send + 'static>(
+    fn respond_after_write<T: Send + 'static>(
         &mut self,
         reply: Reply<Outcome<T>>,
         outcome: Result<T, MetaError>,
     ) {
         self.responses.push(Box::new(move |written| {
-            reply.answer(Outcome(written.and(outcome)));
+            reply.respond(Outcome(written.and(outcome)));
         }));
     }
 
@@ -313,51 +313,51 @@ impl Runner for KeySpaceWorker {
         match task {
             Task::Range(request, reply) => {
                 let outcome = self.range(request);
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::Put(request, reply) => {
                 let admitted = self.acquire(response_size::of_put(&self.space, &request));
                 let outcome = admitted.and_then(|()| self.space.execute_put(request));
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::DeleteRange(request, reply) => {
                 let admitted = self.acquire(response_size::of_delete(&self.space, &request));
                 let outcome = admitted.and_then(|()| self.space.execute_delete(&request));
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::Txn(request, reply) => {
                 let admitted = response_size::of_txn(&self.space, &request)
                     .and_then(|size| self.acquire(size));
                 let outcome = admitted.and_then(|()| self.space.execute_txn(request));
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::Compact(request, reply) => {
                 let outcome = self.space.compact(request);
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::LeaseGrant(request, reply) => {
                 let outcome = self.space.grant(request, &mut self.rng, now);
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::LeaseRevoke(request, reply) => {
                 let outcome = self.space.revoke(request);
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::LeaseKeepAlive(request, reply) => {
                 let outcome = self.keep_alive(request.id);
-                self.answer_after_write(reply, Ok(outcome));
+                self.respond_after_write(reply, Ok(outcome));
             }
             Task::LeaseTimeToLive(request, reply) => {
                 let outcome = self.time_to_live(&request);
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::LeaseLeases(reply) => {
                 let outcome = self.leases();
-                self.answer_after_write(reply, outcome);
+                self.respond_after_write(reply, outcome);
             }
             Task::Status(reply) => {
                 let outcome = self.status();
-                self.answer_after_write(reply, Ok(outcome));
+                self.respond_after_write(reply, Ok(outcome));
             }
             Task::Limited { permit, task } => {
                 self.permit = Some(permit);
@@ -384,7 +384,7 @@ impl Runner for KeySpaceWorker {
     fn flush(&mut self) {
         let written = self.write();
         for response in self.responses.drain(..) {
-            answer(written.clone());
+            response(written.clone());
         }
         if written.is_ok() {
             self.notify();
@@ -399,10 +399,10 @@ impl Runner for KeySpaceWorker {
         self.watchers.sync(&self.space);
         self.progress.append(&mut self.late_progress);
         self.flush();
-        if let Some(meters) = &self.meters {
+        if let Some(metrics) = &self.metrics {
             let number = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
-            meters.leases.set(number(self.space.leases.len()));
-            meters.watchers.set(number(self.watchers.len()));
+            metrics.leases.set(number(self.space.leases.len()));
+            metrics.watchers.set(number(self.watchers.len()));
         }
         if self.ticks.is_multiple_of(TICKS_PER_NOTICE) {
             self.watchers.notify_progress(&self.space);

@@ -28,8 +28,8 @@ use util::reply::Reply;
 use util::worker::Tasks;
 
 use super::forward::Forwarder;
-use super::respond::{Answer, meta_status};
-use super::{ANSWER_QUEUE, ResponseStream, ask, watches};
+use super::respond::{RpcResult, meta_status};
+use super::{RESPONSE_QUEUE, ResponseStream, ask, watches};
 use crate::meta::worker::Task;
 use crate::meta::{MetaError, Outcome};
 use crate::state::State;
@@ -107,7 +107,7 @@ async fn execute<T>(
     tasks: &Tasks<Task>,
     permit: Option<Arc<Permit>>,
     task: impl FnOnce(Reply<Outcome<T>>) -> Task,
-) -> Answer<T> {
+) -> RpcResult<T> {
     let limited = |reply| match permit {
         Some(permit) => Task::Limited { permit, task: Box::new(task(reply)) },
         None => task(reply),
@@ -125,7 +125,7 @@ macro_rules! arms {
         #[tonic::async_trait]
         impl $service for Etcd {
             $(
-                async fn $name(&self, mut request: Request<$request>) -> Answer<$response> {
+                async fn $name(&self, mut request: Request<$request>) -> RpcResult<$response> {
                     let permit = request.extensions_mut().remove::<Arc<Permit>>();
                     let request = request.into_inner();
                     $(if let Backend::External(forwarder) = &self.backend {
@@ -158,15 +158,15 @@ arms! { Lease {
     async fn lease_leases(
         &self,
         mut request: Request<LeaseLeasesRequest>,
-    ) -> Answer<LeaseLeasesResponse> {
+    ) -> RpcResult<LeaseLeasesResponse> {
         execute(self.own()?, request.extensions_mut().remove(), Task::LeaseLeases).await
     }
 
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
-    ) -> Answer<Self::LeaseKeepAliveStream> {
-        let (sender, receiver) = mpsc::channel(ANSWER_QUEUE);
+    ) -> RpcResult<Self::LeaseKeepAliveStream> {
+        let (sender, receiver) = mpsc::channel(RESPONSE_QUEUE);
         tokio::spawn(keep_alive(self.own()?.clone(), request.into_inner(), sender));
         Ok(Response::new(ResponseStream::new(receiver)))
     }
@@ -192,7 +192,7 @@ impl Watch for Etcd {
     async fn watch(
         &self,
         mut request: Request<Streaming<WatchRequest>>,
-    ) -> Answer<Self::WatchStream> {
+    ) -> RpcResult<Self::WatchStream> {
         let tasks = self.own()?.clone();
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let (responses, waiting) = watches::channel(permit.as_deref());
@@ -203,7 +203,7 @@ impl Watch for Etcd {
 
 #[tonic::async_trait]
 impl Maintenance for Etcd {
-    async fn status(&self, _: Request<StatusRequest>) -> Answer<StatusResponse> {
+    async fn status(&self, _: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         let mut response = match &self.backend {
             Backend::Own(tasks) => execute(tasks, None, Task::Status).await?,
             Backend::External(forwarder) => forwarder.status().await?,
@@ -217,13 +217,13 @@ impl Maintenance for Etcd {
     }
 }
 
-fn unchangeable<T>() -> Answer<T> {
+fn unchangeable<T>() -> RpcResult<T> {
     Err(meta_status(&MetaError::Unchangeable))
 }
 
 #[tonic::async_trait]
 impl Cluster for Etcd {
-    async fn member_list(&self, _: Request<MemberListRequest>) -> Answer<MemberListResponse> {
+    async fn member_list(&self, _: Request<MemberListRequest>) -> RpcResult<MemberListResponse> {
         let member = |member: proto::schedulerpb::Member| Member {
             id: member.member_id,
             name: member.name,
@@ -235,22 +235,28 @@ impl Cluster for Etcd {
         Ok(Response::new(MemberListResponse { header: self.header(), members }))
     }
 
-    async fn member_add(&self, _: Request<MemberAddRequest>) -> Answer<MemberAddResponse> {
+    async fn member_add(&self, _: Request<MemberAddRequest>) -> RpcResult<MemberAddResponse> {
         unchangeable()
     }
 
-    async fn member_remove(&self, _: Request<MemberRemoveRequest>) -> Answer<MemberRemoveResponse> {
+    async fn member_remove(
+        &self,
+        _: Request<MemberRemoveRequest>,
+    ) -> RpcResult<MemberRemoveResponse> {
         unchangeable()
     }
 
-    async fn member_update(&self, _: Request<MemberUpdateRequest>) -> Answer<MemberUpdateResponse> {
+    async fn member_update(
+        &self,
+        _: Request<MemberUpdateRequest>,
+    ) -> RpcResult<MemberUpdateResponse> {
         unchangeable()
     }
 
     async fn member_promote(
         &self,
         _: Request<MemberPromoteRequest>,
-    ) -> Answer<MemberPromoteResponse> {
+    ) -> RpcResult<MemberPromoteResponse> {
         unchangeable()
     }
 }

@@ -17,10 +17,10 @@ use util::clock::Instant;
 use util::worker::Tasks;
 
 use super::record;
-use super::respond::{self, Answer};
+use super::respond::{self, RpcResult};
 use crate::cluster::stores::Store;
 use crate::error::Error;
-use crate::recorder::Task;
+use crate::metadata_writer::Task;
 use crate::state::State;
 use crate::tso::Time;
 
@@ -28,13 +28,13 @@ use crate::tso::Time;
 #[derive(Clone)]
 pub struct Extension {
     state: Arc<State>,
-    recorder: Tasks<Task>,
+    writer: Tasks<Task>,
 }
 
 impl Extension {
-    /// Creates a service. It sends changes of the records to `recorder`.
-    pub fn new(state: Arc<State>, recorder: Tasks<Task>) -> Self {
-        Extension { state, recorder }
+    /// Creates a service. It sends changes of the records to `writer`.
+    pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
+        Extension { state, writer }
     }
 
     /// Returns the gRPC service.
@@ -45,7 +45,10 @@ impl Extension {
 
 #[tonic::async_trait]
 impl SchedulerExt for Extension {
-    async fn list_stores(&self, request: Request<ListStoresRequest>) -> Answer<ListStoresResponse> {
+    async fn list_stores(
+        &self,
+        request: Request<ListStoresRequest>,
+    ) -> RpcResult<ListStoresResponse> {
         let request = request.into_inner();
         respond::check(&self.state, request.header.as_ref())?;
         let now = self.state.clock.now();
@@ -67,17 +70,17 @@ impl SchedulerExt for Extension {
     async fn change_store(
         &self,
         request: Request<ChangeStoreRequest>,
-    ) -> Answer<ChangeStoreResponse> {
+    ) -> RpcResult<ChangeStoreResponse> {
         let request = request.into_inner();
         respond::check(&self.state, request.header.as_ref())?;
         let change = StoreChange::try_from(request.change)
             .map_err(|_| respond::invalid("the scheduler does not know this change of a store"))?;
         let task = |reply| Task::ChangeStore(request.store_id, change, reply);
-        record(&self.recorder, task).await.map_err(|error| respond::status(&error))?;
+        record(&self.writer, task).await.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ChangeStoreResponse { header: self.state.header() }))
     }
 
-    async fn move_peer(&self, request: Request<MovePeerRequest>) -> Answer<MovePeerResponse> {
+    async fn move_peer(&self, request: Request<MovePeerRequest>) -> RpcResult<MovePeerResponse> {
         let MovePeerRequest { header, region_id, from_store, to_store } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
         let now = self.state.clock.now();
@@ -92,7 +95,7 @@ impl SchedulerExt for Extension {
     async fn merge_region(
         &self,
         request: Request<MergeRegionRequest>,
-    ) -> Answer<MergeRegionResponse> {
+    ) -> RpcResult<MergeRegionResponse> {
         let MergeRegionRequest { header, region_id } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
         let now = self.state.clock.now();
@@ -101,7 +104,10 @@ impl SchedulerExt for Extension {
         Ok(Response::new(MergeRegionResponse { header: self.state.header() }))
     }
 
-    async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Answer<ListTokensResponse> {
+    async fn list_tokens(
+        &self,
+        request: Request<ListTokensRequest>,
+    ) -> RpcResult<ListTokensResponse> {
         let security = &self.state.security;
         // Stores and gateways check tokens with the hashes, and administrators revoke tokens with them.
         let needs_hashes = |who: &Identity| who.may(Class::Data) || who.may(Class::Registration);
@@ -118,11 +124,11 @@ impl SchedulerExt for Extension {
         Ok(Response::new(ListTokensResponse { header: self.state.header(), tokens }))
     }
 
-    async fn put_token(&self, request: Request<PutTokenRequest>) -> Answer<PutTokenResponse> {
+    async fn put_token(&self, request: Request<PutTokenRequest>) -> RpcResult<PutTokenResponse> {
         let request = request.into_inner();
         respond::check(&self.state, request.header.as_ref())?;
         let token = request.token.unwrap_or_default();
-        let added = record(&self.recorder, |reply| Task::PutToken(token, reply)).await;
+        let added = record(&self.writer, |reply| Task::PutToken(token, reply)).await;
         added.map_err(|error| respond::status(&error))?;
         Ok(Response::new(PutTokenResponse { header: self.state.header() }))
     }
@@ -130,7 +136,7 @@ impl SchedulerExt for Extension {
     async fn gc_heartbeat(
         &self,
         request: Request<GcHeartbeatRequest>,
-    ) -> Answer<GcHeartbeatResponse> {
+    ) -> RpcResult<GcHeartbeatResponse> {
         let GcHeartbeatRequest { header, stats } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
         let stats = stats.unwrap_or_default();
@@ -148,7 +154,7 @@ impl SchedulerExt for Extension {
     async fn exchange_waits(
         &self,
         request: Request<ExchangeWaitsRequest>,
-    ) -> Answer<ExchangeWaitsResponse> {
+    ) -> RpcResult<ExchangeWaitsResponse> {
         let ExchangeWaitsRequest { header, store_id, waits } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
         let now = self.state.clock.now();
@@ -160,7 +166,7 @@ impl SchedulerExt for Extension {
         Ok(Response::new(ExchangeWaitsResponse { header: self.state.header(), waits }))
     }
 
-    async fn gc_status(&self, request: Request<GcStatusRequest>) -> Answer<GcStatusResponse> {
+    async fn gc_status(&self, request: Request<GcStatusRequest>) -> RpcResult<GcStatusResponse> {
         respond::check(&self.state, request.into_inner().header.as_ref())?;
         let config = *self.state.gc_config();
         let time = Time::of(self.state.clock.as_ref());
@@ -171,7 +177,7 @@ impl SchedulerExt for Extension {
         Ok(Response::new(GcStatusResponse { header: self.state.header(), ..found }))
     }
 
-    async fn list_holds(&self, request: Request<ListHoldsRequest>) -> Answer<ListHoldsResponse> {
+    async fn list_holds(&self, request: Request<ListHoldsRequest>) -> RpcResult<ListHoldsResponse> {
         respond::check(&self.state, request.into_inner().header.as_ref())?;
         let now = self.state.clock.wall().as_secs();
         let holds =
@@ -183,10 +189,10 @@ impl SchedulerExt for Extension {
     async fn release_hold(
         &self,
         request: Request<ReleaseHoldRequest>,
-    ) -> Answer<ReleaseHoldResponse> {
+    ) -> RpcResult<ReleaseHoldResponse> {
         let ReleaseHoldRequest { header, name } = request.into_inner();
         respond::check(&self.state, header.as_ref())?;
-        let released = record(&self.recorder, |reply| Task::ReleaseHold(name, reply)).await;
+        let released = record(&self.writer, |reply| Task::ReleaseHold(name, reply)).await;
         released.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ReleaseHoldResponse { header: self.state.header() }))
     }

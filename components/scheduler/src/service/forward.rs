@@ -28,7 +28,7 @@ use server_common::limiter::Permit;
 use tokio::sync::Mutex;
 use tonic::Status;
 
-use super::respond::{Answer, meta_status};
+use super::respond::{RpcResult, meta_status};
 use crate::endpoints::Endpoints;
 use crate::meta::MetaError;
 
@@ -67,7 +67,7 @@ impl Forwarder {
         &self,
         request: RangeRequest,
         permit: Option<&Permit>,
-    ) -> Answer<RangeResponse> {
+    ) -> RpcResult<RangeResponse> {
         let is_health = request.key == HEALTH && request.range_end.is_empty();
         let keys = if is_health { 1 } else { check_range(&request.key, &request.range_end)? };
         self.admit(&request, keys, permit)?.range(request).await
@@ -77,7 +77,7 @@ impl Forwarder {
         &self,
         request: PutRequest,
         permit: Option<&Permit>,
-    ) -> Answer<PutResponse> {
+    ) -> RpcResult<PutResponse> {
         let keys = check_range(&request.key, b"")?;
         // All leases belong to the schedulers.
         require(request.lease == 0, &MetaError::NotForwarded)?;
@@ -95,7 +95,7 @@ impl Forwarder {
         &self,
         request: DeleteRangeRequest,
         permit: Option<&Permit>,
-    ) -> Answer<DeleteRangeResponse> {
+    ) -> RpcResult<DeleteRangeResponse> {
         let keys = check_range(&request.key, &request.range_end)?;
         self.admit(&request, keys, permit)?.delete_range(request).await
     }
@@ -105,11 +105,11 @@ impl Forwarder {
         &self,
         request: CompactionRequest,
         permit: Option<&Permit>,
-    ) -> Answer<CompactionResponse> {
+    ) -> RpcResult<CompactionResponse> {
         self.admit(&request, 1, permit)?.compact(request).await
     }
 
-    pub(super) async fn status(&self) -> Answer<StatusResponse> {
+    pub(super) async fn status(&self) -> RpcResult<StatusResponse> {
         MaintenanceClient::new(self.endpoints.clone()).status(StatusRequest {}).await
     }
 

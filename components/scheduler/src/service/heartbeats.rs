@@ -74,13 +74,13 @@ fn report(state: &State, request: RegionHeartbeatRequest) -> Option<RegionHeartb
     let reported = state.core().region_heartbeat(region, now);
     match reported {
         Ok((reported, command)) => {
-            state.meters.reports.inc();
+            state.metrics.reports.inc();
             state.add_unsaved(&reported);
             state.send(command);
             None
         }
         Err(error) => {
-            state.meters.reports_rejected.inc();
+            state.metrics.reports_rejected.inc();
             Some(RegionHeartbeatResponse {
                 header: respond::header(state, ErrorType::Unknown, error.to_string()),
                 region_id: id,

@@ -19,14 +19,14 @@ use util::reply::{Abandoned, Reply};
 use util::worker::Tasks;
 
 use crate::error::{Error, Result};
-use crate::recorder::{Done, Task};
+use crate::metadata_writer::{Done, Task};
 use crate::state::Message;
 
 /// Maximum number of messages of a stream that wait for the client.
 pub const STREAM_QUEUE: usize = 1024;
 
 /// The same for a stream that has one response for each request.
-pub const ANSWER_QUEUE: usize = 64;
+pub const RESPONSE_QUEUE: usize = 64;
 
 /// The responses on a stream. A task sends them through a channel.
 pub type ResponseStream<T> = ReceiverStream<Message<T>>;
@@ -41,9 +41,9 @@ pub async fn ask<T, A: Abandoned>(tasks: &Tasks<T>, task: impl FnOnce(Reply<A>) 
 
 /// Sends a task to the recorder and waits for the result.
 pub(crate) async fn record<T>(
-    recorder: &Tasks<Task>,
+    writer: &Tasks<Task>,
     task: impl FnOnce(Reply<Done<T>>) -> Task,
 ) -> Result<T> {
-    let busy = || Error::Records("too many records wait to be written".to_owned());
-    ask(recorder, task).await.map_or_else(|| Err(busy()), |Done(done)| done)
+    let busy = || Error::MetadataStore("too many records wait to be written".to_owned());
+    ask(writer, task).await.map_or_else(|| Err(busy()), |Done(done)| done)
 }

@@ -30,13 +30,13 @@ use tonic::{Request, Response, Status, Streaming};
 use util::worker::Tasks;
 
 use super::extension::caller;
-use super::respond::{self, Answer};
+use super::respond::{self, RpcResult};
 use super::scheduler::Service;
 use super::{ResponseStream, record};
 use crate::cluster::region::RegionInfo;
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::error::Error;
-use crate::recorder::Task;
+use crate::metadata_writer::Task;
 use crate::state::State;
 
 /// The version of TiKV that stores appear to have. Below 4.0.0, the Java client resolves locks without status checks.
@@ -50,13 +50,13 @@ const REGIONS_MAX: usize = 10_000;
 pub struct PdService {
     scheduler: Service,
     state: Arc<State>,
-    recorder: Tasks<Task>,
+    writer: Tasks<Task>,
 }
 
 impl PdService {
-    /// Creates a service. It sends changes of the records to `recorder`.
-    pub fn new(state: Arc<State>, recorder: Tasks<Task>) -> Self {
-        PdService { scheduler: Service::new(Arc::clone(&state), recorder.clone()), state, recorder }
+    /// Creates a service. It sends changes of the records to `writer`.
+    pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
+        PdService { scheduler: Service::new(Arc::clone(&state), writer.clone()), state, writer }
     }
 
     /// Returns the gRPC service.
@@ -138,7 +138,10 @@ impl Pd for PdService {
     type TsoStream = ResponseStream<TsoResponse>;
     type QueryRegionStream = BoxStream<QueryRegionResponse>;
 
-    async fn get_members(&self, request: Request<GetMembersRequest>) -> Answer<GetMembersResponse> {
+    async fn get_members(
+        &self,
+        request: Request<GetMembersRequest>,
+    ) -> RpcResult<GetMembersResponse> {
         let response = self.scheduler.get_members(request).await?;
         // The Rust client panics at a response without a leader.
         if response.get_ref().leader.is_none() {
@@ -147,11 +150,11 @@ impl Pd for PdService {
         Ok(response)
     }
 
-    async fn tso(&self, request: Request<Streaming<TsoRequest>>) -> Answer<Self::TsoStream> {
+    async fn tso(&self, request: Request<Streaming<TsoRequest>>) -> RpcResult<Self::TsoStream> {
         self.scheduler.tso(request).await
     }
 
-    async fn get_store(&self, request: Request<GetStoreRequest>) -> Answer<GetStoreResponse> {
+    async fn get_store(&self, request: Request<GetStoreRequest>) -> RpcResult<GetStoreResponse> {
         let mut response = self.scheduler.get_store(request).await?;
         set_versions(&mut response.get_mut().store);
         Ok(response)
@@ -160,27 +163,27 @@ impl Pd for PdService {
     async fn get_all_stores(
         &self,
         request: Request<GetAllStoresRequest>,
-    ) -> Answer<GetAllStoresResponse> {
+    ) -> RpcResult<GetAllStoresResponse> {
         let mut response = self.scheduler.get_all_stores(request).await?;
         set_versions(&mut response.get_mut().stores);
         Ok(response)
     }
 
-    async fn get_region(&self, request: Request<GetRegionRequest>) -> Answer<GetRegionResponse> {
+    async fn get_region(&self, request: Request<GetRegionRequest>) -> RpcResult<GetRegionResponse> {
         self.scheduler.get_region(request).await
     }
 
     async fn get_prev_region(
         &self,
         request: Request<GetRegionRequest>,
-    ) -> Answer<GetRegionResponse> {
+    ) -> RpcResult<GetRegionResponse> {
         self.scheduler.get_prev_region(request).await
     }
 
     async fn get_region_by_id(
         &self,
         request: Request<GetRegionByIdRequest>,
-    ) -> Answer<GetRegionResponse> {
+    ) -> RpcResult<GetRegionResponse> {
         self.scheduler.get_region_by_id(request).await
     }
 
@@ -188,7 +191,7 @@ impl Pd for PdService {
     async fn query_region(
         &self,
         mut request: Request<Streaming<QueryRegionRequest>>,
-    ) -> Answer<Self::QueryRegionStream> {
+    ) -> RpcResult<Self::QueryRegionStream> {
         let permit: Option<Arc<Permit>> = request.extensions_mut().remove();
         let state = Arc::clone(&self.state);
         let responses: Self::QueryRegionStream =
@@ -202,14 +205,14 @@ impl Pd for PdService {
     async fn scan_regions(
         &self,
         request: Request<ScanRegionsRequest>,
-    ) -> Answer<ScanRegionsResponse> {
+    ) -> RpcResult<ScanRegionsResponse> {
         self.scheduler.scan_regions(request).await
     }
 
     async fn scatter_region(
         &self,
         request: Request<ScatterRegionRequest>,
-    ) -> Answer<ScatterRegionResponse> {
+    ) -> RpcResult<ScatterRegionResponse> {
         let ScatterRegionRequest { header, region_id, region, leader, regions_id: ids } =
             request.into_inner();
         if ids.is_empty() {
@@ -229,28 +232,28 @@ impl Pd for PdService {
     async fn get_operator(
         &self,
         request: Request<GetOperatorRequest>,
-    ) -> Answer<GetOperatorResponse> {
+    ) -> RpcResult<GetOperatorResponse> {
         self.scheduler.get_operator(request).await
     }
 
     async fn get_gc_safe_point(
         &self,
         request: Request<GetGcSafePointRequest>,
-    ) -> Answer<GetGcSafePointResponse> {
+    ) -> RpcResult<GetGcSafePointResponse> {
         self.scheduler.get_gc_safe_point(request).await
     }
 
     async fn update_gc_safe_point(
         &self,
         request: Request<UpdateGcSafePointRequest>,
-    ) -> Answer<UpdateGcSafePointResponse> {
+    ) -> RpcResult<UpdateGcSafePointResponse> {
         self.scheduler.update_gc_safe_point(request).await
     }
 
     async fn advance_txn_safe_point(
         &self,
         request: Request<AdvanceTxnSafePointRequest>,
-    ) -> Answer<AdvanceTxnSafePointResponse> {
+    ) -> RpcResult<AdvanceTxnSafePointResponse> {
         let AdvanceTxnSafePointRequest { header, target } = request.into_inner();
         let old_txn_safe_point = self.safe_point()?;
         let update = Request::new(UpdateGcSafePointRequest { header, safe_point: target });
@@ -265,7 +268,7 @@ impl Pd for PdService {
     async fn get_gc_state(
         &self,
         request: Request<GetGcStateRequest>,
-    ) -> Answer<GetGcStateResponse> {
+    ) -> RpcResult<GetGcStateResponse> {
         respond::check(&self.state, request.get_ref().header.as_ref())?;
         let safe_point = self.safe_point()?;
         let gc_state = Some(GcState { txn_safe_point: safe_point, gc_safe_point: safe_point });
@@ -275,7 +278,7 @@ impl Pd for PdService {
     async fn update_service_gc_safe_point(
         &self,
         request: Request<UpdateServiceGcSafePointRequest>,
-    ) -> Answer<UpdateServiceGcSafePointResponse> {
+    ) -> RpcResult<UpdateServiceGcSafePointResponse> {
         let owner = caller(&self.state.security, &request, |who| who.may(Class::Data));
         let owner = owner.unwrap_or_else(|| "unknown".to_owned());
         let request = request.into_inner();
@@ -284,7 +287,7 @@ impl Pd for PdService {
             .map_err(|_| respond::invalid("the id of a service must be UTF-8"))?;
         let hold = Hold { name, owner, timestamp: request.safe_point, ends: 0 };
         let seconds = u64::try_from(request.ttl).unwrap_or(0);
-        let saved = record(&self.recorder, |reply| Task::HoldSafePoint(hold, seconds, reply)).await;
+        let saved = record(&self.writer, |reply| Task::HoldSafePoint(hold, seconds, reply)).await;
         let min_safe_point = saved.map_err(|error| respond::status(&error))?;
         let header = self.state.header();
         Ok(Response::new(UpdateServiceGcSafePointResponse { header, min_safe_point }))

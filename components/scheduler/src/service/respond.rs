@@ -17,7 +17,7 @@ use crate::state::State;
 use crate::tso::TsoError;
 
 /// The result of a call.
-pub type Answer<T> = Result<tonic::Response<T>, Status>;
+pub type RpcResult<T> = Result<tonic::Response<T>, Status>;
 
 /// Checks that the request is for this cluster, and that this scheduler is the leader.
 pub fn check(state: &State, header: Option<&RequestHeader>) -> Result<(), Status> {
@@ -47,7 +47,7 @@ pub fn rejected(state: &State, error: &Error) -> Result<Option<ResponseHeader>, 
         | Error::Stale { .. }
         | Error::Invalid(_)
         | Error::NotLeader
-        | Error::Records(_)
+        | Error::MetadataStore(_)
         | Error::Engine(_) => return Err(status(error)),
     };
     Ok(header(state, kind, error.to_string()))
@@ -86,7 +86,7 @@ pub fn stalled() -> Status {
 }
 
 /// Returns a response to a read that counts against the limit on memory, or an error beyond the limit.
-pub fn counted<T: Message>(permit: Option<Arc<Permit>>, response: T) -> Answer<T> {
+pub fn counted<T: Message>(permit: Option<Arc<Permit>>, response: T) -> RpcResult<T> {
     if permit.is_none_or(|permit| permit.acquire_bytes(response.encoded_len())) {
         return Ok(tonic::Response::new(response));
     }
@@ -105,7 +105,7 @@ pub fn status(error: &Error) -> Status {
         Error::Stale { .. } => Code::Aborted,
         Error::Invalid(_) => Code::InvalidArgument,
         // The client then searches for the leader.
-        Error::NotLeader | Error::Records(_) => Code::Unavailable,
+        Error::NotLeader | Error::MetadataStore(_) => Code::Unavailable,
         Error::Engine(_) => Code::Internal,
     };
     Status::new(code, error.to_string())

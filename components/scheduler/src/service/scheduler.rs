@@ -21,13 +21,13 @@ use tonic::{Request, Response, Status, Streaming};
 use util::reply::Reply;
 use util::worker::Tasks;
 
-use super::respond::{self, Answer};
-use super::{ANSWER_QUEUE, ResponseStream, STREAM_QUEUE, heartbeats};
+use super::respond::{self, RpcResult};
+use super::{RESPONSE_QUEUE, ResponseStream, STREAM_QUEUE, heartbeats};
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::error::{Error, Result};
-use crate::recorder::{Done, Task};
+use crate::metadata_writer::{Done, Task};
 use crate::state::State;
 
 /// Maximum number of regions in one response. The client continues at the end of the last region.
@@ -40,13 +40,13 @@ const PEERS_MAX: usize = 64;
 #[derive(Clone)]
 pub struct Service {
     state: Arc<State>,
-    recorder: Tasks<Task>,
+    writer: Tasks<Task>,
 }
 
 impl Service {
-    /// Creates a service. It sends changes of the records to `recorder`.
-    pub fn new(state: Arc<State>, recorder: Tasks<Task>) -> Self {
-        Service { state, recorder }
+    /// Creates a service. It sends changes of the records to `writer`.
+    pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
+        Service { state, writer }
     }
 
     /// Returns the gRPC service.
@@ -70,7 +70,7 @@ impl Service {
     }
 
     async fn record<T>(&self, task: impl FnOnce(Reply<Done<T>>) -> Task) -> Result<T> {
-        super::record(&self.recorder, task).await
+        super::record(&self.writer, task).await
     }
 
     /// Takes this number of ids. If too few are reserved, the recorder first reserves more.
@@ -86,7 +86,7 @@ impl Service {
             }
             self.record(|reply| Task::ReserveIds(count, reply)).await?;
         }
-        Err(Error::Records("no ids are left".to_owned()))
+        Err(Error::MetadataStore("no ids are left".to_owned()))
     }
 
     fn region_response(&self, region: Option<&Arc<RegionInfo>>) -> GetRegionResponse {
@@ -102,7 +102,7 @@ impl Service {
     fn find_region(
         &self,
         find: impl FnOnce(&crate::core::Core) -> GetRegionResponse,
-    ) -> Answer<GetRegionResponse> {
+    ) -> RpcResult<GetRegionResponse> {
         let found = self.state.run_as_leader(|core| core.cluster.meta().map(|_| find(core)));
         let (header, found) = self.header(found)?;
         Ok(Response::new(GetRegionResponse { header, ..found }))
@@ -125,7 +125,7 @@ impl Service {
     fn timestamps(&self, request: &TsoRequest) -> std::result::Result<TsoResponse, Status> {
         self.check(request.header.as_ref())?;
         let timestamp = self.state.take_timestamps(request.count).map_err(respond::tso_status)?;
-        self.state.meters.timestamps.inc_by(u64::from(request.count));
+        self.state.metrics.timestamps.inc_by(u64::from(request.count));
         let header = self.state.header();
         Ok(TsoResponse { header, count: request.count, timestamp: Some(timestamp) })
     }
@@ -142,7 +142,7 @@ impl Scheduler for Service {
 
     /// Answers requests with any cluster id, because clients learn the cluster id and the leader from this
     /// call.
-    async fn get_members(&self, _: Request<GetMembersRequest>) -> Answer<GetMembersResponse> {
+    async fn get_members(&self, _: Request<GetMembersRequest>) -> RpcResult<GetMembersResponse> {
         let membership = &self.state.membership;
         let leader = membership.leader();
         let etcd_leader = leader.clone();
@@ -151,13 +151,13 @@ impl Scheduler for Service {
         Ok(Response::new(GetMembersResponse { header, members, leader, etcd_leader }))
     }
 
-    async fn tso(&self, request: Request<Streaming<TsoRequest>>) -> Answer<Self::TsoStream> {
-        let (sender, receiver) = mpsc::channel(ANSWER_QUEUE);
+    async fn tso(&self, request: Request<Streaming<TsoRequest>>) -> RpcResult<Self::TsoStream> {
+        let (sender, receiver) = mpsc::channel(RESPONSE_QUEUE);
         tokio::spawn(self.clone().serve_timestamps(request.into_inner(), sender));
         Ok(Response::new(ResponseStream::new(receiver)))
     }
 
-    async fn bootstrap(&self, request: Request<BootstrapRequest>) -> Answer<BootstrapResponse> {
+    async fn bootstrap(&self, request: Request<BootstrapRequest>) -> RpcResult<BootstrapResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let store = missing(request.store, "store")?;
@@ -169,21 +169,21 @@ impl Scheduler for Service {
     async fn is_bootstrapped(
         &self,
         request: Request<IsBootstrappedRequest>,
-    ) -> Answer<IsBootstrappedResponse> {
+    ) -> RpcResult<IsBootstrappedResponse> {
         self.check(request.get_ref().header.as_ref())?;
         let bootstrapped = self.state.run_as_leader(|core| Ok(core.cluster.meta.is_some()));
         let (header, bootstrapped) = self.header(bootstrapped)?;
         Ok(Response::new(IsBootstrappedResponse { header, bootstrapped }))
     }
 
-    async fn alloc_id(&self, request: Request<AllocIdRequest>) -> Answer<AllocIdResponse> {
+    async fn alloc_id(&self, request: Request<AllocIdRequest>) -> RpcResult<AllocIdResponse> {
         self.check(request.get_ref().header.as_ref())?;
         let take = || self.state.run_as_leader(|core| Ok(core.ids.take_all(1)));
         let ids = self.ids(take, 1).await.map_err(|error| respond::status(&error))?;
         Ok(Response::new(AllocIdResponse { header: self.state.header(), id: ids[0] }))
     }
 
-    async fn get_store(&self, request: Request<GetStoreRequest>) -> Answer<GetStoreResponse> {
+    async fn get_store(&self, request: Request<GetStoreRequest>) -> RpcResult<GetStoreResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let found = self.state.run_as_leader(|core| {
@@ -197,7 +197,7 @@ impl Scheduler for Service {
         Ok(Response::new(GetStoreResponse { header, store, stats }))
     }
 
-    async fn put_store(&self, request: Request<PutStoreRequest>) -> Answer<PutStoreResponse> {
+    async fn put_store(&self, request: Request<PutStoreRequest>) -> RpcResult<PutStoreResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let store = missing(request.store, "store")?;
@@ -209,7 +209,7 @@ impl Scheduler for Service {
     async fn get_all_stores(
         &self,
         request: Request<GetAllStoresRequest>,
-    ) -> Answer<GetAllStoresResponse> {
+    ) -> RpcResult<GetAllStoresResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let is_wanted =
@@ -226,7 +226,7 @@ impl Scheduler for Service {
     async fn store_heartbeat(
         &self,
         request: Request<StoreHeartbeatRequest>,
-    ) -> Answer<StoreHeartbeatResponse> {
+    ) -> RpcResult<StoreHeartbeatResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let stats = missing(request.stats, "stats")?;
@@ -239,14 +239,14 @@ impl Scheduler for Service {
     async fn region_heartbeat(
         &self,
         request: Request<Streaming<RegionHeartbeatRequest>>,
-    ) -> Answer<Self::RegionHeartbeatStream> {
+    ) -> RpcResult<Self::RegionHeartbeatStream> {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE);
         let state = Arc::clone(&self.state);
         tokio::spawn(heartbeats::serve(state, request.into_inner(), sender));
         Ok(Response::new(ResponseStream::new(receiver)))
     }
 
-    async fn get_region(&self, request: Request<GetRegionRequest>) -> Answer<GetRegionResponse> {
+    async fn get_region(&self, request: Request<GetRegionRequest>) -> RpcResult<GetRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         self.find_region(|core| self.region_response(core.cluster.regions.at(&request.region_key)))
@@ -255,7 +255,7 @@ impl Scheduler for Service {
     async fn get_prev_region(
         &self,
         request: Request<GetRegionRequest>,
-    ) -> Answer<GetRegionResponse> {
+    ) -> RpcResult<GetRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         self.find_region(|core| {
@@ -266,7 +266,7 @@ impl Scheduler for Service {
     async fn get_region_by_id(
         &self,
         request: Request<GetRegionByIdRequest>,
-    ) -> Answer<GetRegionResponse> {
+    ) -> RpcResult<GetRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         self.find_region(|core| self.region_response(core.cluster.regions.get(request.region_id)))
@@ -275,7 +275,7 @@ impl Scheduler for Service {
     async fn scan_regions(
         &self,
         mut request: Request<ScanRegionsRequest>,
-    ) -> Answer<ScanRegionsResponse> {
+    ) -> RpcResult<ScanRegionsResponse> {
         let permit = request.extensions_mut().remove();
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
@@ -297,7 +297,7 @@ impl Scheduler for Service {
         respond::counted(permit, ScanRegionsResponse { header, regions, leaders })
     }
 
-    async fn ask_split(&self, request: Request<AskSplitRequest>) -> Answer<AskSplitResponse> {
+    async fn ask_split(&self, request: Request<AskSplitRequest>) -> RpcResult<AskSplitResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let region = missing(request.region, "region")?;
@@ -316,7 +316,7 @@ impl Scheduler for Service {
     async fn get_cluster_config(
         &self,
         request: Request<GetClusterConfigRequest>,
-    ) -> Answer<GetClusterConfigResponse> {
+    ) -> RpcResult<GetClusterConfigResponse> {
         self.check(request.get_ref().header.as_ref())?;
         let found = self.state.run_as_leader(|core| core.cluster.meta().map(|meta| Some(*meta)));
         let (header, cluster) = self.header(found)?;
@@ -326,7 +326,7 @@ impl Scheduler for Service {
     async fn put_cluster_config(
         &self,
         request: Request<PutClusterConfigRequest>,
-    ) -> Answer<PutClusterConfigResponse> {
+    ) -> RpcResult<PutClusterConfigResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let cluster = missing(request.cluster, "cluster")?;
@@ -338,7 +338,7 @@ impl Scheduler for Service {
     async fn scatter_region(
         &self,
         request: Request<ScatterRegionRequest>,
-    ) -> Answer<ScatterRegionResponse> {
+    ) -> RpcResult<ScatterRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let described = request.region.map(|region| (region, request.leader));
@@ -355,7 +355,7 @@ impl Scheduler for Service {
     async fn get_gc_safe_point(
         &self,
         request: Request<GetGcSafePointRequest>,
-    ) -> Answer<GetGcSafePointResponse> {
+    ) -> RpcResult<GetGcSafePointResponse> {
         self.check(request.get_ref().header.as_ref())?;
         let found = self
             .state
@@ -367,7 +367,7 @@ impl Scheduler for Service {
     async fn update_gc_safe_point(
         &self,
         request: Request<UpdateGcSafePointRequest>,
-    ) -> Answer<UpdateGcSafePointResponse> {
+    ) -> RpcResult<UpdateGcSafePointResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let done = self.record(|reply| Task::RequestSafePoint(request.safe_point, reply)).await;
@@ -378,7 +378,7 @@ impl Scheduler for Service {
     async fn get_operator(
         &self,
         request: Request<GetOperatorRequest>,
-    ) -> Answer<GetOperatorResponse> {
+    ) -> RpcResult<GetOperatorResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let now = self.state.clock.now();

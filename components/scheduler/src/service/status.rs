@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use security::ExpiryMeter;
+use security::ExpiryGauge;
 use serde_json::json;
-use server_common::limiter::LimitMeters;
+use server_common::limiter::LimitMetrics;
 use server_common::pages::{NotReady, StatusSource};
 
 use crate::service::limits::CallLimits;
@@ -14,8 +14,8 @@ use crate::state::State;
 pub struct SchedulerStatus {
     state: Arc<State>,
     limits: CallLimits,
-    certificate: ExpiryMeter,
-    meters: LimitMeters,
+    certificate: ExpiryGauge,
+    metrics: LimitMetrics,
 }
 
 impl SchedulerStatus {
@@ -23,18 +23,18 @@ impl SchedulerStatus {
     pub fn new(
         state: Arc<State>,
         limits: CallLimits,
-        certificate: ExpiryMeter,
-        meters: LimitMeters,
+        certificate: ExpiryGauge,
+        metrics: LimitMetrics,
     ) -> Self {
-        SchedulerStatus { state, limits, certificate, meters }
+        SchedulerStatus { state, limits, certificate, metrics }
     }
 }
 
 /// Updates the gauges of the cluster. They are zero on a follower, whose core is empty.
 fn measure_cluster(state: &State) {
-    let meters = &state.meters;
+    let metrics = &state.metrics;
     let now = state.clock.now();
-    meters.leader.set(i64::from(state.membership.is_leader(now)));
+    metrics.leader.set(i64::from(state.membership.is_leader(now)));
     let gc_config = *state.gc_config();
     let core = state.core();
     let cluster = &core.cluster;
@@ -42,14 +42,14 @@ fn measure_cluster(state: &State) {
     let fewest = cluster.regions.fewest_replicas().unwrap_or(usize::MAX);
     let is_incomplete = cluster.meta.is_some() && !cluster.regions.covers_all_keys();
     for (gauge, count) in [
-        (&meters.regions, cluster.regions.len()),
-        (&meters.regions_incomplete, usize::from(is_incomplete)),
-        (&meters.stores, cluster.stores.len()),
-        (&meters.stores_down, members().filter(|store| store.is_disconnected(now)).count()),
-        (&meters.stores_full, members().filter(|store| !store.has_space()).count()),
-        (&meters.gc_stuck, usize::from(cluster.gc_stall(&gc_config, now).is_some())),
-        (&meters.replicas_missing, cluster.replicas().saturating_sub(fewest)),
-        (&meters.operators, core.controller.iter().count()),
+        (&metrics.regions, cluster.regions.len()),
+        (&metrics.regions_incomplete, usize::from(is_incomplete)),
+        (&metrics.stores, cluster.stores.len()),
+        (&metrics.stores_down, members().filter(|store| store.is_disconnected(now)).count()),
+        (&metrics.stores_full, members().filter(|store| !store.has_space()).count()),
+        (&metrics.gc_stuck, usize::from(cluster.gc_stall(&gc_config, now).is_some())),
+        (&metrics.replicas_missing, cluster.replicas().saturating_sub(fewest)),
+        (&metrics.operators, core.controller.iter().count()),
     ] {
         gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
@@ -87,8 +87,8 @@ impl StatusSource for SchedulerStatus {
     fn measure(&self) {
         measure_cluster(&self.state);
         self.certificate.measure();
-        self.meters.measure(&self.limits.limiter);
-        let leases = usize::try_from(self.state.meters.leases.get()).unwrap_or(0);
-        self.meters.set_usage("leases", leases, self.limits.leases);
+        self.metrics.measure(&self.limits.limiter);
+        let leases = usize::try_from(self.state.metrics.leases.get()).unwrap_or(0);
+        self.metrics.set_usage("leases", leases, self.limits.leases);
     }
 }

@@ -7,8 +7,8 @@ use proto::metapb::{Cluster, Peer, Region, RegionEpoch, Store, StoreState};
 use proto::raft_serverpb::StoreIdent;
 use proto::tinykvext::{Inventory, RecordsCopy};
 
+use crate::metadata::Loaded;
 use crate::rebuild::plan;
-use crate::records::Loaded;
 use crate::tso::LOGICAL_BITS;
 
 fn region(id: u64, [start, end]: [&'static str; 2], version: u64, stores: [u64; 3]) -> Region {

@@ -8,7 +8,7 @@ use engine::{Faults, Faulty, Layout};
 use scheduler::config::Config;
 use scheduler::error::NodeError;
 use scheduler::node::{Environment, Running};
-use security::authority::Authority;
+use security::ca::CertificateAuthority;
 use server_common::{About, Failure};
 use slog::{Discard, Logger, o};
 use test_etcd::{Etcd, free_port};
@@ -22,7 +22,8 @@ use crate::fixture::config;
 fn authority(home: &Path, name: &str) -> security::Config {
     let directory = home.join(name);
     let now = SystemClock.wall();
-    let made = Authority::create(&directory, name, now).unwrap().store(&[], now).unwrap();
+    let made =
+        CertificateAuthority::create(&directory, name, now).unwrap().store(&[], now).unwrap();
     let ca = directory.join("ca.pem");
     let certificate = made.certificate;
     let key = made.key;

@@ -22,10 +22,10 @@ async fn limited(limits: Limits) -> Fixture {
     Fixture::with(Config { limits, ..config() }, Arc::new(SystemClock)).await
 }
 
-type Answers = JoinSet<Result<Response<PutResponse>, Status>>;
+type Responses = JoinSet<Result<Response<PutResponse>, Status>>;
 
 /// Sends puts at the same time.
-fn puts(fixture: &Fixture, count: usize, value: &str) -> Answers {
+fn puts(fixture: &Fixture, count: usize, value: &str) -> Responses {
     let mut responses = JoinSet::new();
     for number in 0..count {
         let mut kv = fixture.kv();
@@ -36,7 +36,7 @@ fn puts(fixture: &Fixture, count: usize, value: &str) -> Answers {
 }
 
 /// Returns the message of the next response, which must be a rejection.
-async fn rejected(responses: &mut Answers) -> String {
+async fn rejected(responses: &mut Responses) -> String {
     let next = tokio::time::timeout(Duration::from_secs(20), responses.join_next()).await;
     let response = next.expect("in time").expect("there is one").expect("no call panics");
     let status = response.expect_err("the disk stands still, so nothing else is answered");

@@ -99,13 +99,13 @@ impl Service {
         match self.command(request.context, Admin::ChangePeer { change, peer }).await {
             Ok(AdminResponse::ChangePeer(region)) => response.region = Some(region),
             Ok(_other) => unreachable!("a change of peers returns the region"),
-            Err(error) => return self.respond(Err(error)),
+            Err(error) => return self.finish(Err(error)),
         }
         Ok(Response::new(response))
     }
 
     /// Returns the response of a call, or the one that reports its error.
-    fn respond<R: ErrorResponse>(&self, result: Result<R, CallError>) -> CallResult<R> {
+    fn finish<R: ErrorResponse>(&self, result: Result<R, CallError>) -> CallResult<R> {
         result
             .or_else(|error| self.report(Protocol::Course, Effect::Idempotent, error))
             .map(Response::new)
@@ -178,7 +178,7 @@ impl TinyKvExt for Service {
         let mut response = CountRangeDeletesResponse::default();
         match reader.and_then(|reader| reader.range_deletes()) {
             Ok(count) => response.range_deletes = count,
-            Err(error) => return self.respond(Err(error.into())),
+            Err(error) => return self.finish(Err(error.into())),
         }
         Ok(Response::new(response))
     }
@@ -189,7 +189,7 @@ impl TinyKvExt for Service {
     ) -> CallResult<TransferLeaderResponse> {
         let request = request.into_inner();
         let admin = Admin::TransferLeader { to: request.peer.unwrap_or_default() };
-        self.respond(
+        self.finish(
             self.command(request.context, admin).await.map(|_| TransferLeaderResponse::default()),
         )
     }
@@ -216,7 +216,7 @@ impl TinyKvExt for Service {
         match self.command(request.into_inner().context, Admin::ComputeHash).await {
             Ok(AdminResponse::ComputeHash { index }) => response.index = index,
             Ok(_other) => unreachable!("a hash returns its index"),
-            Err(error) => return self.respond(Err(error)),
+            Err(error) => return self.finish(Err(error)),
         }
         Ok(Response::new(response))
     }
@@ -307,7 +307,7 @@ impl TinyKvExt for Service {
     async fn store_load(&self, _: Request<StoreLoadRequest>) -> CallResult<StoreLoadResponse> {
         let mut reads = Counts::default();
         let mut writes = Counts::default();
-        for (effect, latency) in self.meters.all() {
+        for (effect, latency) in self.metrics.all() {
             match effect {
                 Effect::Read => reads += latency.counts(),
                 Effect::Idempotent | Effect::Commit | Effect::NonIdempotent => {
@@ -359,7 +359,7 @@ impl TinyKvExt for Service {
                 response.changes = found.changes.into_iter().map(change).collect();
                 response.next_key = found.next.unwrap_or_default();
             }
-            Err(error) => return self.respond(Err(error.into())),
+            Err(error) => return self.finish(Err(error.into())),
         }
         Ok(Response::new(response))
     }

@@ -72,9 +72,9 @@ const RESPONSES_BYTES: usize = 256 << 10;
 const TURN_REQUESTS: usize = 128;
 
 /// The id of a request, and its response.
-type Answer = (u64, AnyResponse);
+type TaggedResponse = (u64, AnyResponse);
 
-type InProgress = Pin<Box<dyn Future<Output = (Answer, Permit)> + Send>>;
+type InProgress = Pin<Box<dyn Future<Output = (TaggedResponse, Permit)> + Send>>;
 
 /// A message to the client, and the permits of its responses.
 type Message = (BatchCommandsResponse, Vec<Permit>);
@@ -124,7 +124,7 @@ struct Exchange {
     reading: Arc<Permit>,
     in_progress: FuturesUnordered<InProgress>,
     /// The responses that wait for the next message. Rejected requests have no permit.
-    ready: VecDeque<(Answer, Option<Permit>)>,
+    ready: VecDeque<(TaggedResponse, Option<Permit>)>,
     /// Completes when the node stops; `None` afterwards.
     closing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Whether the next message says that the node stops.
@@ -225,7 +225,7 @@ impl Exchange {
     }
 
     /// Starts a request, or returns the response that rejects it.
-    fn start(&self, id: u64, request: BatchedRequest) -> Option<Answer> {
+    fn start(&self, id: u64, request: BatchedRequest) -> Option<TaggedResponse> {
         let lists = request.request.as_ref().map_or(0, |it| list_length(it) + known_locks(it));
         let bytes = request.encoded_len() + lists * PART_BYTES;
         let rejected = |response| Some((id, response));
@@ -310,7 +310,7 @@ impl BatchedCall {
         self,
         call: C,
         into_any: fn(C::Response) -> AnyResponse,
-    ) -> (Answer, Permit) {
+    ) -> (TaggedResponse, Permit) {
         let BatchedCall { service, permit, id } = self;
         let limit = call.context().map_or(0, |context| context.max_execution_duration_ms);
         let limit = Duration::from_millis(limit);
@@ -352,7 +352,7 @@ macro_rules! dispatch {
         impl Service {
             /// Executes one request of a batch, without a stream. Transactional calls need no runtime, and read no
             /// clock.
-            pub async fn answer(&self, request: AnyRequest) -> AnyResponse {
+            pub async fn respond(&self, request: AnyRequest) -> AnyResponse {
                 let Some(permit) = self.limiter.expect_call(None) else {
                     return busy(&request, TOO_MANY_CALLS);
                 };

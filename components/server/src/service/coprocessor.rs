@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use coprocessor::{Interrupt, Options, response};
+use coprocessor::{Interrupt, Options, respond};
 use proto::coprocessor::{Request, Response};
 use server_common::limiter::Permit;
 use storage::RegionError;
@@ -81,7 +81,7 @@ impl Service {
             // The plan keeps its slot until it ends, also if the client disconnects.
             let _running = running;
             let budget = |bytes| memory.acquire_bytes(bytes);
-            let answered = answer(&*reader, &request, &Options::default(), &budget, &interrupt);
+            let answered = respond(&*reader, &request, &Options::default(), &budget, &interrupt);
             (answered, memory)
         });
         let (answered, memory) = plan.await.map_err(|panicked| thread_panicked(&panicked))?;

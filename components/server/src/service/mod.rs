@@ -42,7 +42,7 @@ use slog::{Discard, Logger, error, o, warn};
 use storage::RegionError;
 use tonic::{Request, Response, Status, Streaming};
 use util::clock::{Clock, SystemClock};
-use util::metrics::{Labelled, Latency, Metrics};
+use util::metrics::{Labelled, Latency, Registry};
 use util::shutdown::Stop;
 
 use crate::config::MESSAGE_BYTES_MAX;
@@ -66,7 +66,7 @@ pub struct Service {
     /// The store of a cluster; `None` on a standalone node.
     store: Option<StoreHandle>,
     disk: Arc<Disk>,
-    meters: CallMeters,
+    metrics: RequestMetrics,
     limiter: Arc<Limiter>,
     log: Logger,
 }
@@ -81,15 +81,15 @@ impl Service {
         failure: Arc<Failure>,
         store: Option<StoreHandle>,
         limiter: Arc<Limiter>,
-        metrics: &Metrics,
+        registry: &Registry,
         log: Logger,
     ) -> Self {
         let help = "Latency of calls, without rejected ones";
-        let meters = CallMeters::new(&metrics.latency_by("call", help, "call"));
+        let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
         let plan_slots = Slots::new();
         let read_pool = ReadPool::new();
-        Service { kv, failure, plan_slots, read_pool, store, disk, meters, limiter, log }
+        Service { kv, failure, plan_slots, read_pool, store, disk, metrics, limiter, log }
     }
 
     /// Returns a service without a node, for simulations and tests. They call [`answer`](Self::answer).
@@ -97,7 +97,7 @@ impl Service {
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
         let limiter = Limiter::new(1 << 20, 1 << 30);
         let log = Logger::root(Discard, o!());
-        Service::new(kv, failure, None, limiter, &Metrics::new("tinykv"), log)
+        Service::new(kv, failure, None, limiter, &Registry::new("tinykv"), log)
     }
 
     /// Lets the service reject new data while a disk is almost full.
@@ -212,7 +212,7 @@ impl Service {
         }
         let start = SystemClock.now();
         let response = self.handle(protocol, call, permit).await?;
-        C::latency(&self.meters).observe(SystemClock.now().since(start));
+        C::latency(&self.metrics).observe(SystemClock.now().since(start));
         // A write is done already, so its response must not say that the region is busy.
         if C::EFFECT != Effect::Read || permit.acquire_bytes(response.encoded_len()) {
             return Ok(response);
@@ -243,7 +243,7 @@ trait Call: Features + Clone + Send + 'static {
     const EFFECT: Effect;
 
     /// Returns the metric for the latency of this call.
-    fn latency(meters: &CallMeters) -> &Latency;
+    fn latency(metrics: &RequestMetrics) -> &Latency;
 
     /// Returns a response with the region error *busy*.
     fn busy(reason: &'static str) -> Self::Response {
@@ -267,8 +267,8 @@ macro_rules! call {
             type Response = $response;
             const EFFECT: Effect = Effect::$effect;
 
-            fn latency(meters: &CallMeters) -> &Latency {
-                &meters.$meter
+            fn latency(metrics: &RequestMetrics) -> &Latency {
+                &metrics.$meter
             }
 
             fn context(&self) -> Option<&Context> {
@@ -290,15 +290,15 @@ macro_rules! calls {
     ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
         /// The latency of each call.
         #[derive(Clone)]
-        struct CallMeters {
+        struct RequestMetrics {
             $($method: Latency,)+
             split_region: Latency,
         }
 
-        impl CallMeters {
+        impl RequestMetrics {
             fn new(latencies: &Labelled<Latency>) -> Self {
                 let split_region = latencies.of("split_region");
-                CallMeters { $($method: latencies.of(stringify!($method)),)+ split_region }
+                RequestMetrics { $($method: latencies.of(stringify!($method)),)+ split_region }
             }
 
             /// Returns the effect and the latency of each call, except for the scans of locks: the garbage

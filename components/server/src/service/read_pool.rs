@@ -120,7 +120,7 @@ mod tests {
         engine.flush().unwrap();
         let service = Service::detached(Arc::new(kv));
         let request = RawGetRequest { key: "k".into(), ..RawGetRequest::default() };
-        let get = || service.answer(Request::RawGet(Box::new(request.clone())));
+        let get = || service.respond(Request::RawGet(Box::new(request.clone())));
 
         let threads = &service.read_pool.0;
         threads.forget_permits(THREADS_MAX);

@@ -20,7 +20,7 @@ use tonic::{Request, Status, Streaming};
 use util::reply::Reply;
 
 use crate::disk::Disk;
-use crate::meters::StreamMeters;
+use crate::metrics::StreamMetrics;
 use crate::respond::{snapshot_rejected, snapshot_timeout, wrong_cluster};
 use crate::transport::{CLUSTER_KEY, CutOff, Record};
 
@@ -52,7 +52,7 @@ pub struct StoreHandle {
     /// Whether the store is stopping. It closes all streams then.
     pub is_closing: watch::Receiver<bool>,
     /// The metrics.
-    pub meters: StreamMeters,
+    pub metrics: StreamMetrics,
     /// The latest messages to other stores.
     pub record: Arc<Record>,
     /// Whether the store is cut off from the others.
@@ -67,7 +67,7 @@ impl StoreHandle {
         if cluster == Some(self.cluster) {
             return Ok(());
         }
-        self.meters.foreign.inc();
+        self.metrics.foreign.inc();
         Err(wrong_cluster(self.cluster))
     }
 
@@ -99,10 +99,10 @@ impl StoreHandle {
                     || waiting.as_mut().is_some_and(|all| !all.add(bytes, self.router.waiting()))
                 {
                     // Raft sends the message again.
-                    self.meters.messages_dropped.inc();
+                    self.metrics.messages_dropped.inc();
                     continue;
                 }
-                self.meters.messages_received.inc();
+                self.metrics.messages_received.inc();
                 self.router.raft_message(Box::new(message));
             }
         }
@@ -129,9 +129,13 @@ impl StoreHandle {
         }
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let received = self.receive(request.into_inner(), permit.as_deref()).await;
-        let meters = &self.meters;
-        if received.is_ok() { &meters.snapshots_received } else { &meters.snapshots_not_received }
-            .inc();
+        let metrics = &self.metrics;
+        if received.is_ok() {
+            &metrics.snapshots_received
+        } else {
+            &metrics.snapshots_not_received
+        }
+        .inc();
         received
     }
 

@@ -91,7 +91,9 @@ impl Service {
         };
         match self.kv.run(&context, check).await? {
             FullStatus::Locked(locked) => response.lock_info = Some(lock_info(&locked)),
-            FullStatus::Held(held) => response.lock_info = Some(pessimistic_lock_info(&held)),
+            FullStatus::PessimisticallyLocked(held) => {
+                response.lock_info = Some(pessimistic_lock_info(&held))
+            }
             FullStatus::Released => response.set_action(Action::TtlExpirePessimisticRollback),
             FullStatus::Missing => response.set_action(Action::LockNotExistDoNothing),
             FullStatus::Decided(status) => match status {
@@ -203,7 +205,9 @@ impl Service {
         let check = CheckTxnStatus::cleanup(request.key, request.start_version, request.current_ts);
         let commit_version = match self.kv.run(&context(request.context), check).await? {
             FullStatus::Locked(locked) => return Err(Error::from(KeyError::Locked(locked)).into()),
-            FullStatus::Held(held) => return Err(Error::from(KeyError::Held(held)).into()),
+            FullStatus::PessimisticallyLocked(held) => {
+                return Err(Error::from(KeyError::PessimisticallyLocked(held)).into());
+            }
             FullStatus::Decided(TxnStatus::Committed { commit_ts }) => commit_ts,
             FullStatus::Decided(_) | FullStatus::Released | FullStatus::Missing => 0,
         };

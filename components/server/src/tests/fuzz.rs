@@ -29,7 +29,7 @@ use test_util::fuzz::{cases, damage};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use util::Rng;
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::shutdown::Stop;
 
 /// The default number of requests.
@@ -184,10 +184,11 @@ impl Node {
             }
         });
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
-        let metrics = Metrics::new("tinykv");
+        let registry = Registry::new("tinykv");
         let log = Logger::root(Discard, o!());
         let limiter = Limiter::new(64, 16 << 20);
-        let calls = Calls::new(kv, Arc::clone(&failure), None, Arc::clone(&limiter), &metrics, log);
+        let calls =
+            Calls::new(kv, Arc::clone(&failure), None, Arc::clone(&limiter), &registry, log);
         Node { calls, limiter, failure }
     }
 

@@ -22,7 +22,7 @@ async fn node() -> Service {
 }
 
 async fn ask<R: Rpc>(node: &Service, request: R) -> R::Response {
-    R::from_batch(node.answer(request.into_batch().unwrap()).await).unwrap()
+    R::from_batch(node.respond(request.into_batch().unwrap()).await).unwrap()
 }
 
 fn shown(pairs: &[KvPair]) -> String {

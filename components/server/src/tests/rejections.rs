@@ -60,18 +60,18 @@ async fn a_missing_feature_is_rejected_by_name_and_nothing_is_written() {
         ("sampling", Request::Scan(ScanRequest { sample_step: 2, ..Default::default() }.into())),
         ("TiDB", Request::Coprocessor(Box::default())),
     ] {
-        let response = format!("{:?}", service.answer(request).await);
+        let response = format!("{:?}", service.respond(request).await);
         assert!(response.contains(name) && response.contains("region_error: None"), "{response}");
     }
     let get = RawGetRequest { key: "k".into(), ..Default::default() };
-    let response = service.answer(Request::RawGet(get.into())).await;
+    let response = service.respond(Request::RawGet(get.into())).await;
     assert!(matches!(response, Response::RawGet(get) if get.not_found));
 }
 
 #[tokio::test]
 async fn the_unknown_outcome_of_a_raw_write_is_a_region_error_only_for_the_course() {
     let service = service();
-    let response = service.answer(Request::RawPut(raw_put(None).into())).await;
+    let response = service.respond(Request::RawPut(raw_put(None).into())).await;
     let Response::RawPut(kvrpcpb::RawPutResponse { region_error: None, error }) = &response else {
         panic!("{response:?}")
     };
@@ -86,13 +86,13 @@ async fn the_unknown_outcome_of_a_raw_write_is_a_region_error_only_for_the_cours
 #[tokio::test]
 async fn the_unknown_outcome_of_a_commit_is_a_status() {
     let service = service();
-    let response = service.answer(Request::Prewrite(put("a", 1).into())).await;
+    let response = service.respond(Request::Prewrite(put("a", 1).into())).await;
     assert!(matches!(response, Response::Prewrite(it) if it.region_error.is_some()));
     let keys = vec!["a".into()];
     let commit = CommitRequest { context: None, start_version: 1, keys, commit_version: 2 };
     let one_phase = PrewriteRequest { try_one_pc: true, ..put("b", 3) };
     for request in [Request::Commit(commit.into()), Request::Prewrite(one_phase.into())] {
-        let response = service.answer(request).await;
+        let response = service.respond(request).await;
         assert!(matches!(response, Response::Failure(it) if it.code == Code::Aborted as u32));
     }
 }

@@ -42,7 +42,7 @@ impl Node {
     }
 
     async fn ask<R: Rpc>(&self, request: R) -> R::Response {
-        R::from_batch(self.0.answer(request.into_batch().unwrap()).await).unwrap()
+        R::from_batch(self.0.respond(request.into_batch().unwrap()).await).unwrap()
     }
 
     /// Returns the value of a key, or `None` if the key is locked.

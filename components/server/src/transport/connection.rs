@@ -119,7 +119,7 @@ impl Task {
     /// Drops the messages for a store that cannot be reached, and tells their regions.
     fn drop_queued(&self) {
         for message in self.queue.take_all() {
-            self.shared.meters.messages_dropped.inc();
+            self.shared.metrics.messages_dropped.inc();
             let region = RegionId::new(message.region_id);
             if let Some(router) = self.shared.router() {
                 router.unreachable(region, message.to_peer.unwrap_or_default().id);
@@ -160,11 +160,11 @@ mod tests {
     use proto::eraftpb;
     use raftstore::snapshot::{Limits, SnapManager};
     use slog::{Discard, Logger, o};
-    use util::metrics::Metrics;
+    use util::metrics::Registry;
     use util::units;
 
     use super::*;
-    use crate::meters::StreamMeters;
+    use crate::metrics::StreamMetrics;
     use crate::transport::queue::{QUEUE_BYTES, QUEUE_MESSAGES};
     use crate::transport::rate_limiter::RateLimiter;
     use crate::transport::{AddressFuture, Resolver};
@@ -201,7 +201,7 @@ mod tests {
             resolver,
             snapshots: Arc::new(snapshots),
             rate_limiter: Arc::new(RateLimiter::new(units::ByteSize::mib(1))),
-            meters: StreamMeters::new(&Metrics::new("tinykv")),
+            metrics: StreamMetrics::new(&Registry::new("tinykv")),
             log,
             router: Mutex::default(),
         })

@@ -34,7 +34,7 @@ use tokio::runtime::Handle;
 use util::units::ByteSize;
 
 use crate::disk::Disk;
-use crate::meters::StreamMeters;
+use crate::metrics::StreamMetrics;
 
 use connection::Connection;
 pub(crate) use cut_off::CutOff;
@@ -88,7 +88,7 @@ pub(crate) struct Shared {
     pub(crate) resolver: Arc<dyn Resolver>,
     pub(crate) snapshots: Arc<SnapManager>,
     pub(crate) rate_limiter: Arc<RateLimiter>,
-    pub(crate) meters: StreamMeters,
+    pub(crate) metrics: StreamMetrics,
     pub(crate) log: Logger,
     /// Receives reports about failures. `None` before the store has started and after it has stopped.
     router: Mutex<Option<Router>>,
@@ -115,7 +115,7 @@ pub struct Setup {
     /// The runtime for the connections.
     pub runtime: Handle,
     /// The metrics.
-    pub meters: StreamMeters,
+    pub metrics: StreamMetrics,
     /// Whether the store is cut off from the others.
     pub(crate) cut_off: CutOff,
     /// The disk, whose state the messages report.
@@ -140,11 +140,11 @@ impl GrpcTransport {
     /// Returns a transport without connections.
     pub fn new(setup: Setup) -> Self {
         let Setup { cluster, security, resolver, snapshots, .. } = setup;
-        let Setup { snapshot_rate, runtime, meters, cut_off, disk, log, .. } = setup;
+        let Setup { snapshot_rate, runtime, metrics, cut_off, disk, log, .. } = setup;
         let rate_limiter = Arc::new(RateLimiter::new(snapshot_rate));
         let router = Mutex::default();
         let shared =
-            Shared { cluster, security, resolver, snapshots, rate_limiter, meters, log, router };
+            Shared { cluster, security, resolver, snapshots, rate_limiter, metrics, log, router };
         let shared = Arc::new(shared);
         let record = Arc::default();
         GrpcTransport { shared, runtime, connections: Mutex::default(), record, cut_off, disk }
@@ -192,8 +192,8 @@ impl Transport for GrpcTransport {
             .entry(store)
             .or_insert_with(|| Connection::start(&self.runtime, Arc::clone(&self.shared), store));
         let sent = connection.send(message);
-        let meters = &self.shared.meters;
-        if sent.is_ok() { &meters.messages_sent } else { &meters.messages_dropped }.inc();
+        let metrics = &self.shared.metrics;
+        if sent.is_ok() { &metrics.messages_sent } else { &metrics.messages_dropped }.inc();
         sent
     }
 

@@ -44,8 +44,8 @@ pub(super) async fn send(
     let sending = send_files(&shared, store, message, key, data, progress);
     let sent = tokio::time::timeout(SEND_TIMEOUT, sending).await;
     let sent = sent.unwrap_or(Err(TransportError::Timeout(SEND_TIMEOUT)));
-    let meters = &shared.meters;
-    if sent.is_ok() { &meters.snapshots_sent } else { &meters.snapshots_not_sent }.inc();
+    let metrics = &shared.metrics;
+    if sent.is_ok() { &metrics.snapshots_sent } else { &metrics.snapshots_not_sent }.inc();
     match &sent {
         Ok(()) => info!(shared.log, "snapshot sent";
             "region" => region.get(), "to" => store.get(), "index" => key.index),
@@ -76,7 +76,7 @@ async fn send_files(
         while let Some(chunk) = chunks.recv().await {
             let bytes = chunk.data.len();
             shared.rate_limiter.acquire(bytes).await;
-            shared.meters.snapshot_bytes.inc_by(bytes as u64);
+            shared.metrics.snapshot_bytes.inc_by(bytes as u64);
             if to_stream.send(chunk).await.is_err() {
                 break;
             }

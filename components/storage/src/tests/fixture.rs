@@ -199,13 +199,13 @@ impl Builder {
         CheckStatus { primary: Bytes::copy_from_slice(primary), lock_ts, current_ts }
     }
 
-    pub(super) fn run<C: Command>(&self, command: C) -> Result<C::Answer> {
+    pub(super) fn run<C: Command>(&self, command: C) -> Result<C::Output> {
         wait(self.kv.run(&Context::default(), command))
     }
 
     /// Runs a command without its check, which rejects a prewrite that contains a key twice. Two
     /// tests of the course contain such a prewrite.
-    pub(super) fn run_unchecked<C: Command>(&self, command: &C) -> Result<C::Answer> {
+    pub(super) fn run_unchecked<C: Command>(&self, command: &C) -> Result<C::Output> {
         wait(self.kv.perform((&Context::default()).into(), command))
     }
 
@@ -213,7 +213,7 @@ impl Builder {
     #[track_caller]
     pub(super) fn rejected<C: Command>(&self, command: C) -> KeyError
     where
-        C::Answer: std::fmt::Debug,
+        C::Output: std::fmt::Debug,
     {
         let error =
             self.run(command).expect_err("the command must be rejected, but its response is");

@@ -46,7 +46,7 @@ impl Store {
         Store { kv: kv.with_timestamps(Arc::clone(&timestamps) as _), timestamps }
     }
 
-    fn run<C: Command>(&self, command: C) -> Result<C::Answer> {
+    fn run<C: Command>(&self, command: C) -> Result<C::Output> {
         wait(self.kv.run(&Context::default(), command))
     }
 
@@ -109,7 +109,7 @@ fn assert_conflict(response: &Prewritten, key: &str) {
 }
 
 /// Starts a read while a commit of `b` has the timestamp 100 and has not written yet.
-fn read_during_commit<Q: Query>(query: Q) -> Q::Answer {
+fn read_during_commit<Q: Query>(query: Q) -> Q::Output {
     fn is_pending(future: Pin<&mut impl Future>) -> bool {
         future.poll(&mut TaskContext::from_waker(Waker::noop())).is_pending()
     }

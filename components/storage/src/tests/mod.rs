@@ -6,11 +6,11 @@
 //! course runs without a label are in `unlabelled`.
 
 mod budget;
-mod collector;
 mod contract;
 mod delete_range;
 mod directed;
 mod fixture;
+mod gc_worker;
 mod known_bugs;
 mod latches;
 mod mistakes;

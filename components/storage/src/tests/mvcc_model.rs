@@ -36,7 +36,7 @@ struct Step {
 
 /// A lock that remains at the end.
 #[derive(Clone, Debug)]
-struct Held {
+struct RemainingLock {
     key: usize,
     kind: WriteKind,
     /// The number of steps between its start and the end.
@@ -59,9 +59,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 0..60)
 }
 
-fn held() -> impl Strategy<Value = Vec<Held>> {
+fn held() -> impl Strategy<Value = Vec<RemainingLock>> {
     let held = (0..KEYS.len(), kind(false), 0_u64..30);
-    proptest::collection::vec(held.prop_map(|(key, kind, age)| Held { key, kind, age }), 0..3)
+    proptest::collection::vec(
+        held.prop_map(|(key, kind, age)| RemainingLock { key, kind, age }),
+        0..3,
+    )
 }
 
 /// The model.
@@ -75,7 +78,7 @@ struct Model {
 }
 
 impl Model {
-    fn new(steps: &[Step], held: &[Held]) -> Self {
+    fn new(steps: &[Step], held: &[RemainingLock]) -> Self {
         let mut model = Model::default();
         let mut ts = 1;
         for step in steps {

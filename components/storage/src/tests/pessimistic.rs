@@ -78,7 +78,7 @@ fn a_lock_writes_nothing_and_stops_only_writers() {
     let context = Context::default();
     assert_eq!(store.storage.writes(), 2);
     assert_eq!(wait(store.kv.read(&context, Get { key: K, version: 30 })).unwrap().unwrap(), "v");
-    assert!(matches!(store.rejected(acquire(30, 30)), KeyError::Held(_)));
+    assert!(matches!(store.rejected(acquire(30, 30)), KeyError::PessimisticallyLocked(_)));
     let options = PrewriteOptions { locking: Locking::Optimistic, ..PrewriteOptions::default() };
     let response = wait(store.kv.prewrite(&context, prewrite(30), options)).unwrap();
     assert_eq!(response, Prewritten::Rejected(vec![store.rejected(acquire(30, 30))]));
@@ -215,7 +215,7 @@ fn heartbeats_keep_a_transaction_alive_before_and_after_its_prewrite() {
     let beat = |ttl| Heartbeat { primary: K, start_ts: 10, ttl };
     let at = |now| store.run(status(now, true, false)).unwrap();
     assert_eq!([2 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [2 * TTL; 2]);
-    assert!(matches!(at(EXPIRY), FullStatus::Held(_)));
+    assert!(matches!(at(EXPIRY), FullStatus::PessimisticallyLocked(_)));
     assert_eq!(prewrite_locked(&store, 22), None);
     assert!(matches!(at(EXPIRY), FullStatus::Locked(_)));
     assert_eq!([3 * TTL, 1].map(|ttl| store.run(beat(ttl)).unwrap()), [3 * TTL; 2]);
@@ -270,7 +270,7 @@ fn a_cleanup_spares_a_living_transaction_only_with_a_timestamp() {
     let store = locked();
     let cleanup = |start_ts, now| store.run(CheckTxnStatus::cleanup(K, start_ts, now)).unwrap();
     assert_eq!(cleanup(20, 0), FullStatus::Decided(TxnStatus::Committed { commit_ts: 21 }));
-    assert!(matches!(cleanup(10, 30), FullStatus::Held(_)));
+    assert!(matches!(cleanup(10, 30), FullStatus::PessimisticallyLocked(_)));
     assert_eq!(cleanup(10, 0), FullStatus::Decided(TxnStatus::Expired));
     assert_eq!(cleanup(10, 30), FullStatus::Decided(TxnStatus::RolledBack));
 }

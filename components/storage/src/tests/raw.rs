@@ -55,7 +55,7 @@ impl Wrapper for Register {
         if [Stamp::NONE, *self.stamp.lock().unwrap()].contains(&changes.stamp) {
             self.in_flight.lock().unwrap().push((changes, reply));
         } else {
-            reply.answer(Fate(Err(RegionError::Busy("the region has changed").into())));
+            reply.respond(Fate(Err(RegionError::Busy("the region has changed").into())));
         }
         Box::pin(async { response.await.0 })
     }
@@ -83,7 +83,7 @@ impl Register {
             assert_eq!(self.value().unwrap_or_default(), expected, "a swap has missed a write");
         }
         wait(self.inner.write(&Context::default(), changes)).unwrap();
-        reply.answer(if rng.chance(1, 10) { Fate::abandoned() } else { Fate(Ok(())) });
+        reply.respond(if rng.chance(1, 10) { Fate::abandoned() } else { Fate(Ok(())) });
     }
 
     /// Another store writes the key, after an election or a split. Then the key comes back.

@@ -387,7 +387,7 @@ fn key_error(error: &KeyError) -> String {
         }
         KeyError::AlreadyExists { .. }
         | KeyError::Deadlock { .. }
-        | KeyError::Held(_)
+        | KeyError::PessimisticallyLocked(_)
         | KeyError::PrimaryMismatch(_)
         | KeyError::TxnNotFound { .. }
         | KeyError::Retryable(Retryable::LockNotFound { .. })

@@ -30,7 +30,7 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    fn answer(&mut self) -> Option<Result<Vec<Acquired>>> {
+    fn respond(&mut self) -> Option<Result<Vec<Acquired>>> {
         let waker = Waker::from(Arc::clone(&self.bell));
         let mut context = task::Context::from_waker(&waker);
         while self.bell.0.swap(false, Ordering::SeqCst) {
@@ -42,19 +42,19 @@ impl Request<'_> {
     }
 
     fn waits(&mut self) -> bool {
-        self.answer().is_none()
+        self.respond().is_none()
     }
 
     fn has_locked(&mut self) -> bool {
-        matches!(self.answer(), Some(Ok(_)))
+        matches!(self.respond(), Some(Ok(_)))
     }
 
     fn key_error(&mut self) -> KeyError {
-        self.answer().unwrap().unwrap_err().as_key_error().unwrap().clone()
+        self.respond().unwrap().unwrap_err().as_key_error().unwrap().clone()
     }
 
     fn is_busy(&mut self) -> bool {
-        let Some(Err(Error::Region(error))) = self.answer() else { return false };
+        let Some(Err(Error::Region(error))) = self.respond() else { return false };
         matches!(*error, RegionError::Busy(_))
     }
 }
@@ -137,7 +137,7 @@ fn a_commit_hands_the_lock_over_with_the_new_value() {
     let mut forced = waiter(&store.kv, "k", 120);
     store.run(commit).unwrap();
     assert!(matches!(plain.key_error(), KeyError::Conflict(_)));
-    let acquired = forced.answer().unwrap().unwrap().remove(0);
+    let acquired = forced.respond().unwrap().unwrap().remove(0);
     assert_eq!((acquired.value, acquired.conflict_ts), (Some("new".into()), Some(200)));
 }
 
@@ -169,7 +169,9 @@ fn a_wait_ends_with_the_lock_of_the_holder_when_its_time_is_over() {
             assert!(request.waits());
             kv.tick_waits();
         }
-        assert!(matches!(request.key_error(), KeyError::Held(held) if held.lock.start_ts == 10));
+        assert!(
+            matches!(request.key_error(), KeyError::PessimisticallyLocked(held) if held.lock.start_ts == 10)
+        );
     }
     assert_eq!(hits("a wait for a lock times out"), 3);
 }
@@ -221,7 +223,7 @@ fn all_waiters_learn_of_a_split_a_merge_or_a_new_leader_within_a_tick() {
         *region.1.lock().unwrap() = Some(change.clone());
         kv.tick_waits();
         for mut waiter in waiters {
-            assert_eq!(waiter.answer().unwrap().unwrap_err().to_string(), change.to_string());
+            assert_eq!(waiter.respond().unwrap().unwrap_err().to_string(), change.to_string());
         }
     }
 }

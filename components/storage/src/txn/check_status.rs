@@ -47,7 +47,7 @@ pub enum TxnStatus {
 }
 
 impl Command for CheckStatus {
-    type Answer = TxnStatus;
+    type Output = TxnStatus;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         check_write_ts(self.lock_ts)?;

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::{CheckStatus, Command, Outcome, TxnStatus, View};
-use crate::error::{Held, KeyError, Locked, Result};
+use crate::error::{KeyError, Locked, PessimisticallyLocked, Result};
 use crate::limits::Limits;
 use crate::mvcc::{MvccReader, TS_MAX, encode_user_key};
 
@@ -29,7 +29,7 @@ pub enum FullStatus {
     /// The transaction is alive, and has prewritten its primary key.
     Locked(Locked),
     /// The transaction is alive, and has a pessimistic lock on its primary key.
-    Held(Held),
+    PessimisticallyLocked(PessimisticallyLocked),
     /// The pessimistic lock had expired, and this request has released it.
     Released,
     /// The key has neither a lock nor a record of the transaction.
@@ -37,7 +37,7 @@ pub enum FullStatus {
 }
 
 impl Command for CheckTxnStatus {
-    type Answer = FullStatus;
+    type Output = FullStatus;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.check.check(limits)
@@ -56,7 +56,7 @@ impl Command for CheckTxnStatus {
     }
 
     fn unlocks(&self, status: &FullStatus) -> Option<u64> {
-        (!matches!(status, FullStatus::Held(_))).then_some(self.check.lock_ts)
+        (!matches!(status, FullStatus::PessimisticallyLocked(_))).then_some(self.check.lock_ts)
     }
 }
 
@@ -92,9 +92,11 @@ impl CheckTxnStatus {
                     return Ok(is_tentative.then_some(FullStatus::Released));
                 }
                 lock.ttl = lock.ttl.max(1);
-                Ok(Some(FullStatus::Held(Held { key, lock })))
+                Ok(Some(FullStatus::PessimisticallyLocked(PessimisticallyLocked { key, lock })))
             }
-            Some(lock) if is_tentative => mismatch(KeyError::Held(Held { key, lock })),
+            Some(lock) if is_tentative => {
+                mismatch(KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock }))
+            }
             _ if self.rollback_if_not_exist => Ok(is_tentative.then_some(FullStatus::Missing)),
             _ => Err(KeyError::TxnNotFound { start_ts, primary: key }.into()),
         }

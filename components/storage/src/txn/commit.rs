@@ -31,7 +31,7 @@ pub struct Commit {
 }
 
 impl Command for Commit {
-    type Answer = ();
+    type Output = ();
 
     fn check(&self, limits: &Limits) -> Result<()> {
         check_timestamps(self.start_ts, self.commit_ts)?;

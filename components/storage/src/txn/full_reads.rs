@@ -73,7 +73,7 @@ pub struct FullGet {
 }
 
 impl Query for FullGet {
-    type Answer = Option<Bytes>;
+    type Output = Option<Bytes>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.known.check(limits)?;
@@ -110,7 +110,7 @@ pub struct BatchGet {
 
 impl Query for BatchGet {
     /// The keys with a value or a lock, in the order of the request.
-    type Answer = Vec<Row>;
+    type Output = Vec<Row>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.known.check(limits)?;
@@ -157,7 +157,7 @@ pub struct FullScan {
 }
 
 impl Query for FullScan {
-    type Answer = Vec<Row>;
+    type Output = Vec<Row>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.known.check(limits)?;

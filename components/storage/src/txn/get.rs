@@ -18,7 +18,7 @@ pub struct Get {
 
 impl Query for Get {
     /// The value, which may be empty.
-    type Answer = Option<Bytes>;
+    type Output = Option<Bytes>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_key(&self.key)

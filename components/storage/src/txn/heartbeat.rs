@@ -20,7 +20,7 @@ pub struct Heartbeat {
 
 impl Command for Heartbeat {
     /// The new time to live, which is never less than the old one.
-    type Answer = u64;
+    type Output = u64;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_key(&self.primary)

@@ -126,7 +126,7 @@ pub(crate) const KEYS_PER_TURN: usize = 256;
 /// A request that reads.
 pub trait Query: Send + Sync {
     /// The result of the request.
-    type Answer: Send;
+    type Output: Send;
 
     /// Fails if the request is invalid. Nothing is executed before.
     fn check(&self, limits: &Limits) -> Result<()>;
@@ -139,13 +139,13 @@ pub trait Query: Send + Sync {
 
     /// Executes the request. It does not wait, but pauses regularly, so that other requests can
     /// run.
-    fn execute(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Answer>> + Send;
+    fn execute(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Output>> + Send;
 }
 
 /// A request that reads some keys, makes a decision, and writes them.
 pub trait Command: Send + Sync {
     /// The response after the changes are written.
-    type Answer: Send;
+    type Output: Send;
 
     /// Fails if the request is invalid. Nothing is executed before.
     fn check(&self, limits: &Limits) -> Result<()>;
@@ -154,7 +154,7 @@ pub trait Command: Send + Sync {
     fn keys(&self) -> Vec<Bytes>;
 
     /// Returns the start timestamp of the transaction whose pessimistic locks on these keys end with this response.
-    fn unlocks(&self, _response: &Self::Answer) -> Option<u64> {
+    fn unlocks(&self, _response: &Self::Output) -> Option<u64> {
         None
     }
 
@@ -163,7 +163,7 @@ pub trait Command: Send + Sync {
     fn execute(
         &self,
         view: &View<'_>,
-    ) -> impl Future<Output = Result<Outcome<Self::Answer>>> + Send;
+    ) -> impl Future<Output = Result<Outcome<Self::Output>>> + Send;
 }
 
 /// A request that is too large for one write. It consists of several commands. Each one is found
@@ -179,7 +179,7 @@ pub trait Paged: Send {
     fn find(&mut self, view: &View<'_>) -> Result<Self::Page>;
 
     /// Receives the result of the page.
-    fn done(&mut self, response: <Self::Page as Command>::Answer);
+    fn done(&mut self, response: <Self::Page as Command>::Output);
 
     /// Returns whether there are no more pages.
     fn is_finished(&self) -> bool;

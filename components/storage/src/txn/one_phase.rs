@@ -74,7 +74,7 @@ pub(crate) struct FullPrewrite<'a> {
 }
 
 impl Command for FullPrewrite<'_> {
-    type Answer = Prewritten;
+    type Output = Prewritten;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         let Prewrite { mutations, primary, .. } = &self.prewrite;

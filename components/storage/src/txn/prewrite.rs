@@ -89,7 +89,7 @@ impl Mutation {
 
 impl Command for Prewrite {
     /// The conflicts. If there are none, all keys are locked.
-    type Answer = Vec<KeyError>;
+    type Output = Vec<KeyError>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_key(&self.primary)?;

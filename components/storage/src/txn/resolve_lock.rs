@@ -102,7 +102,7 @@ pub struct ResolvePage {
 }
 
 impl Command for ResolvePage {
-    type Answer = ();
+    type Output = ();
 
     fn check(&self, _limits: &Limits) -> Result<()> {
         Ok(()) // `ResolveLock` has found or checked the keys

@@ -42,7 +42,7 @@ impl Rollback {
 }
 
 impl Command for Rollback {
-    type Answer = ();
+    type Output = ();
 
     fn check(&self, limits: &Limits) -> Result<()> {
         check_write_ts(self.start_ts)?;

@@ -25,7 +25,7 @@ pub struct Scan {
 
 impl Query for Scan {
     /// The keys with a value or a lock, in order. Both count for the limit.
-    type Answer = Vec<Row>;
+    type Output = Vec<Row>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         limits.check_start(&self.start)

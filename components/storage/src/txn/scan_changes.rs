@@ -63,7 +63,7 @@ pub struct ChangesFound {
 }
 
 impl Query for ScanChanges {
-    type Answer = ChangesFound;
+    type Output = ChangesFound;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         if self.since > self.until {

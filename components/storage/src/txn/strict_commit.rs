@@ -20,7 +20,7 @@ use crate::yield_now::YieldNow;
 pub struct StrictCommit(pub Commit);
 
 impl Command for StrictCommit {
-    type Answer = ();
+    type Output = ();
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.0.check(limits)

@@ -80,7 +80,7 @@ impl Attempt<'_> {
     fn waits_for<'e>(&self, error: &'e Error) -> Option<(&'e Bytes, u64)> {
         match error.as_key_error().filter(|_| self.may_wait) {
             Some(KeyError::Locked(locked)) => Some((&locked.key, locked.lock.ts)),
-            Some(KeyError::Held(held)) => Some((&held.key, held.lock.start_ts)),
+            Some(KeyError::PessimisticallyLocked(held)) => Some((&held.key, held.lock.start_ts)),
             Some(_) | None => None,
         }
     }
@@ -88,7 +88,7 @@ impl Attempt<'_> {
 
 impl Command for Attempt<'_> {
     /// `None` if it is the turn of an older waiter.
-    type Answer = Option<Vec<Acquired>>;
+    type Output = Option<Vec<Acquired>>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.command.check(limits)
@@ -98,7 +98,7 @@ impl Command for Attempt<'_> {
         self.command.keys()
     }
 
-    async fn execute(&self, view: &View<'_>) -> Result<Outcome<Self::Answer>> {
+    async fn execute(&self, view: &View<'_>) -> Result<Outcome<Self::Output>> {
         for key in &self.command.keys {
             // A key with a lock is left to the command, because the lock may be its own.
             if self.may_wait

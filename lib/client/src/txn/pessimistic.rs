@@ -39,7 +39,7 @@ const WAIT: Duration = Duration::from_secs(1);
 const NAME: &str = "lock a key";
 
 /// The value of a locked key at a timestamp. No commit follows this timestamp while the lock exists.
-pub(super) struct Held {
+pub(super) struct LockedValue {
     pub(super) at: Timestamp,
     pub(super) value: Option<Bytes>,
 }
@@ -50,7 +50,7 @@ pub(super) struct Locks<E: Environment> {
     pub(super) start: Start,
     /// The keys that may be locked, the primary key first.
     pub(super) requested: Vec<Bytes>,
-    pub(super) held: BTreeMap<Bytes, Held>,
+    pub(super) held: BTreeMap<Bytes, LockedValue>,
     /// A request for a lock has not succeeded.
     is_incomplete: bool,
     heartbeat: Option<Heartbeat>,
@@ -142,7 +142,7 @@ impl<E: Environment> Locks<E> {
         self.heartbeat.get_or_insert_with(|| Heartbeat::new(&self.requests, &self.start, primary));
     }
 
-    async fn request(&mut self, key: &Bytes, version: Timestamp) -> Result<Held> {
+    async fn request(&mut self, key: &Bytes, version: Timestamp) -> Result<LockedValue> {
         check_key(key).map_err(|cause| Error::unsent(NAME, cause))?;
         self.requested.push(key.clone());
         let total = self.requests.config.operation_total;
@@ -156,7 +156,7 @@ impl<E: Environment> Locks<E> {
         operation: &mut Operation,
         key: &Bytes,
         version: Timestamp,
-    ) -> Result<Held, Cause> {
+    ) -> Result<LockedValue, Cause> {
         let wait = WAIT.min(self.requests.config.store_attempt / 2);
         let op = Op::PessimisticLock.into();
         let mut request = PessimisticLockRequest {
@@ -185,7 +185,7 @@ impl<E: Environment> Locks<E> {
                 let missing = || Cause::Malformed("a lock without a result".to_owned());
                 let result = response.results.pop().ok_or_else(missing)?;
                 let at = version.max(Timestamp::new(result.locked_with_conflict_ts));
-                return Ok(Held { at, value: result.existence.then_some(result.value) });
+                return Ok(LockedValue { at, value: result.existence.then_some(result.value) });
             }
             let mut locks = locks_of(response.errors);
             if let Err(Cause::Deadlock { victim, .. }) = &mut locks {

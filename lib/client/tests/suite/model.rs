@@ -42,7 +42,7 @@ pub(crate) struct Model {
     /// The range of the region that serves the current request, encoded.
     pub(crate) region: (Bytes, Bytes),
     /// The limit on the size of a response, if there is one.
-    pub(crate) answer_bytes: Option<usize>,
+    pub(crate) response_bytes: Option<usize>,
 }
 
 /// The limit of real stores on the data of a prewrite.
@@ -459,7 +459,7 @@ impl Model {
         let pairs: Vec<_> = pairs.collect();
         let bytes: usize =
             pairs.iter().map(|pair| pair.key.len() + pair.value.len() + ROW_BYTES).sum();
-        if self.answer_bytes.is_none_or(|most| bytes <= most) {
+        if self.response_bytes.is_none_or(|most| bytes <= most) {
             return pairs;
         }
         let error = KeyError { abort: "too large".to_owned(), ..KeyError::default() };

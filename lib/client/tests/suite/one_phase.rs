@@ -17,8 +17,8 @@ async fn commit(client: Client) -> Result<Committed> {
 }
 
 /// Attempts without a response, and whether the store has executed them.
-const UNANSWERED: [(Fault, bool); 2] =
-    [(Fault::LoseAnswer, true), (Fault::Fail(Code::Unavailable), false)];
+const NO_RESPONSE: [(Fault, bool); 2] =
+    [(Fault::LoseResponse, true), (Fault::Fail(Code::Unavailable), false)];
 
 #[tokio::test]
 async fn a_transaction_in_one_region_is_one_request_unless_the_store_declines() {
@@ -37,7 +37,7 @@ async fn a_transaction_in_one_region_is_one_request_unless_the_store_declines() 
 
 #[tokio::test]
 async fn a_repetition_that_fails_does_not_hide_the_first_attempt() {
-    for (fault, is_done) in UNANSWERED {
+    for (fault, is_done) in NO_RESPONSE {
         let world = World::start(1).await;
         let client = world.client().await;
         world.fault("kv_prewrite", fault);
@@ -52,7 +52,7 @@ async fn a_repetition_that_fails_does_not_hide_the_first_attempt() {
 
 #[tokio::test]
 async fn a_split_between_two_attempts_does_not_commit_twice() {
-    for (fault, is_done) in UNANSWERED {
+    for (fault, is_done) in NO_RESPONSE {
         let world = World::start(1).await;
         let client = world.client().await;
         world.fault("kv_prewrite", fault);
@@ -76,7 +76,7 @@ async fn the_outcome_is_unknown_without_a_status_or_below_the_safe_point() {
         if is_collected {
             world.state().model.safe_point = u64::MAX;
         } else {
-            world.fault("kv_check_txn_status", Fault::LoseAnswer);
+            world.fault("kv_check_txn_status", Fault::LoseResponse);
         }
         assert_eq!(*commit(client).await.unwrap_err().cause(), Cause::Undetermined);
     }

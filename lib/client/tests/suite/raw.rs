@@ -66,12 +66,12 @@ async fn a_scan_of_large_values_reduces_its_page_size() {
     for number in 0..20 {
         client.raw().put(format!("k{number:02}"), vec![b'v'; 6000]).await.unwrap();
     }
-    world.state().model.answer_bytes = Some(20_000);
+    world.state().model.response_bytes = Some(20_000);
     assert_eq!(client.raw().scan_prefix("k", 100).await.unwrap().len(), 20);
     assert_eq!(client.raw().scan_prefix("k1", 100).await.unwrap().len(), 10);
 
     // A single pair always fits into a response, so the client stops here.
-    world.state().model.answer_bytes = Some(10);
+    world.state().model.response_bytes = Some(10);
     let error = client.raw().scan("", "", 100).await.unwrap_err();
     assert!(matches!(error.cause(), Cause::Rejected(_)), "{error}");
 }
@@ -105,7 +105,7 @@ async fn a_swap_reports_what_it_found_and_is_never_repeated() {
     assert_eq!(swap(Some(""), "1").await.unwrap(), Swap::Found(None));
     assert_eq!(swap(None, "").await.unwrap(), Swap::Done);
     assert_eq!(swap(None, "1").await.unwrap(), Swap::Found(Some(Bytes::new())));
-    world.fault("raw_compare_and_swap", Fault::LoseAnswer);
+    world.fault("raw_compare_and_swap", Fault::LoseResponse);
     assert!(swap(Some(""), "1").await.unwrap_err().is_undetermined());
     world.state().model.swap_error = format!("{}: the leader has changed", proto::OUTCOME_UNKNOWN);
     assert!(swap(Some("1"), "2").await.unwrap_err().is_undetermined());

@@ -47,7 +47,7 @@ async fn a_reverse_scan_returns_the_last_keys_of_any_range() {
     let raw = client.raw();
     let txn = client.begin().await.unwrap();
     // Two pairs fit into a response.
-    world.state().model.answer_bytes = Some(170);
+    world.state().model.response_bytes = Some(170);
     for (start, limit) in [("", 100), ("", 2), ("b", 100), ("m", 100)] {
         for end in ["", "n"].into_iter().chain(KEYS) {
             let is_inside = |key: &&str| *key >= start && (end.is_empty() || *key < end);
@@ -90,8 +90,8 @@ async fn a_batch_get_returns_what_single_gets_would() {
     let mut txn = client.begin_with(options).await.unwrap();
     let asked: Vec<_> = ["z", "missing"].into_iter().chain(KEYS).collect();
     let mut expected = BTreeMap::from(KEYS.map(|key| (Bytes::from(key), Bytes::from(key))));
-    for answer_bytes in [Some(100), None] {
-        world.state().model.answer_bytes = answer_bytes;
+    for response_bytes in [Some(100), None] {
+        world.state().model.response_bytes = response_bytes;
         assert_eq!(txn.batch_get(asked.clone()).await.unwrap(), expected);
         assert_eq!(raw.batch_get(asked.clone()).await.unwrap(), expected);
     }

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::streams::{self, Messages};
 use crate::world::{Arrival, World};
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
 pub(crate) struct StoreService {
@@ -58,12 +58,12 @@ macro_rules! arms {
             async fn batch_commands(
                 &self,
                 request: Request<Streaming<tikvpb::BatchCommandsRequest>>,
-            ) -> Answer<Messages> {
+            ) -> RpcResult<Messages> {
                 let opened = streams::open(self, request.into_inner());
                 opened.map(Response::new).ok_or_else(|| Status::unimplemented("not here"))
             }
 
-            $(async fn $name(&self, request: Request<$request>) -> Answer<$response> {
+            $(async fn $name(&self, request: Request<$request>) -> RpcResult<$response> {
                 let $it = request.into_inner();
                 let keys: Vec<Bytes> = $keys;
                 let arrived =
@@ -71,7 +71,7 @@ macro_rules! arms {
                 let mut response = <$response>::default();
                 match arrived.await? {
                     Arrival::Rejected(error) => response.region_error = Some(error),
-                    Arrival::Serve { region, loses_answer } => {
+                    Arrival::Serve { region, loses_response } => {
                         for _ in 0..100 {
                             response = {
                                 let mut state = self.world.state();
@@ -88,7 +88,7 @@ macro_rules! arms {
                         if response.raw_pairs().iter().any(|pair| pair.error.is_some()) {
                             return Err(Status::invalid_argument("too large"));
                         }
-                        if loses_answer {
+                        if loses_response {
                             return Err(Status::unavailable("the response was lost"));
                         }
                     }
@@ -96,7 +96,7 @@ macro_rules! arms {
                 Ok(Response::new(response))
             })+
 
-            $(async fn $absent(&self, _: Request<$input>) -> Answer<$output> {
+            $(async fn $absent(&self, _: Request<$input>) -> RpcResult<$output> {
                 Err(Status::unimplemented("not here"))
             })*
         }
@@ -204,7 +204,7 @@ macro_rules! absent {
             async fn get_members(
                 &self,
                 _: Request<pd::GetMembersRequest>,
-            ) -> Answer<pd::GetMembersResponse> {
+            ) -> RpcResult<pd::GetMembersResponse> {
                 let url = format!("http://{}", self.world.address());
                 let me = Member { client_urls: vec![url], ..Member::default() };
                 Ok(Response::new(pd::GetMembersResponse {
@@ -218,7 +218,7 @@ macro_rules! absent {
             async fn tso(
                 &self,
                 request: Request<Streaming<pd::TsoRequest>>,
-            ) -> Answer<Self::TsoStream> {
+            ) -> RpcResult<Self::TsoStream> {
                 let mut requests = request.into_inner();
                 let world = self.world.clone();
                 let (sender, receiver) = mpsc::channel(1);
@@ -238,7 +238,7 @@ macro_rules! absent {
             async fn get_region(
                 &self,
                 request: Request<pd::GetRegionRequest>,
-            ) -> Answer<pd::GetRegionResponse> {
+            ) -> RpcResult<pd::GetRegionResponse> {
                 let mut state = self.world.state();
                 state.calls.push(("get_region", 0));
                 let found = state.scheduler_region(&request.get_ref().region_key);
@@ -257,7 +257,7 @@ macro_rules! absent {
             async fn get_store(
                 &self,
                 request: Request<pd::GetStoreRequest>,
-            ) -> Answer<pd::GetStoreResponse> {
+            ) -> RpcResult<pd::GetStoreResponse> {
                 let id = request.get_ref().store_id;
                 let mut state = self.world.state();
                 state.calls.push(("get_store", id));
@@ -268,11 +268,11 @@ macro_rules! absent {
             async fn region_heartbeat(
                 &self,
                 _: Request<Streaming<pd::RegionHeartbeatRequest>>,
-            ) -> Answer<Self::RegionHeartbeatStream> {
+            ) -> RpcResult<Self::RegionHeartbeatStream> {
                 Err(Status::unimplemented("not here"))
             }
 
-            $(async fn $name(&self, _: Request<pd::$request>) -> Answer<pd::$response> {
+            $(async fn $name(&self, _: Request<pd::$request>) -> RpcResult<pd::$response> {
                 Err(Status::unimplemented("not here"))
             })+
         }

@@ -82,7 +82,7 @@ fn rows() -> Vec<Row> {
         ),
         row(reject(errorpb::Error { store_not_match, ..empty() }), (Done, Done), &[1, 1], 0, 1),
         row(reject(errorpb::Error { message, ..empty() }), (Done, Done), &[1, 1], 0, 0),
-        row(Fault::LoseAnswer, (Done, Undetermined), &[1, 2, 1], 0, 2),
+        row(Fault::LoseResponse, (Done, Undetermined), &[1, 2, 1], 0, 2),
         row(Fault::Fail(Code::Internal), (Done, Undetermined), &[1, 2, 1], 0, 2),
         row(Fault::Silence, (Done, Undetermined), &[1, 2, 1], 0, 2),
         row(Fault::Fail(Code::InvalidArgument), (Rejected, Rejected), &[1], 0, 0),

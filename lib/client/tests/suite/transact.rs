@@ -98,7 +98,7 @@ async fn after_the_timeout_transact_returns_the_last_error() {
 /// After two phases, a read of a key that the transaction wrote is final.
 #[tokio::test]
 async fn an_undetermined_transaction_is_not_repeated_and_a_read_reveals_its_outcome() {
-    for (fault, is_done) in [(Fault::LoseAnswer, true), (Fault::Silence, false)] {
+    for (fault, is_done) in [(Fault::LoseResponse, true), (Fault::Silence, false)] {
         let world = World::start(1).await;
         let client = world.client_with(impatient()).await;
         let runs = AtomicUsize::new(0);

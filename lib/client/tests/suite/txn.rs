@@ -175,7 +175,7 @@ async fn a_scan_of_large_rows_reduces_its_page_size() {
     let mut txn = client.begin().await.unwrap();
     (0..20).for_each(|number| txn.put(format!("k{number:02}"), vec![b'v'; 6000]).unwrap());
     txn.commit().await.unwrap();
-    world.state().model.answer_bytes = Some(20_000);
+    world.state().model.response_bytes = Some(20_000);
     let pairs = client.begin().await.unwrap().scan_prefix("k", 100).await.unwrap();
     assert_eq!(pairs.len(), 20);
 }
@@ -324,7 +324,8 @@ async fn a_commit_without_a_response_is_repeated() {
         let error = errorpb::Error { stale_command, ..errorpb::Error::default() };
         Fault::Reject(error.into())
     };
-    for fault in [Fault::LoseAnswer, stale(), Fault::Fail(tonic::Code::Internal), Fault::Silence] {
+    for fault in [Fault::LoseResponse, stale(), Fault::Fail(tonic::Code::Internal), Fault::Silence]
+    {
         for (call, declines) in [("kv_prewrite", false), ("kv_prewrite", true), ("kv_commit", true)]
         {
             let world = World::start(2).await;
@@ -340,7 +341,7 @@ async fn a_commit_without_a_response_is_repeated() {
 
 #[tokio::test]
 async fn a_commit_that_never_gets_a_response_is_undetermined() {
-    for (fault, is_done) in [(Fault::LoseAnswer, true), (Fault::Silence, false)] {
+    for (fault, is_done) in [(Fault::LoseResponse, true), (Fault::Silence, false)] {
         let world = World::start(1).await;
         let client = world.client_with(impatient()).await;
         (0..1000).for_each(|_| world.fault("kv_commit", fault.clone()));

@@ -33,7 +33,7 @@ pub(crate) enum Fault {
     /// The call ends with this status, and is not executed.
     Fail(Code),
     /// The call is executed, and its response is lost.
-    LoseAnswer,
+    LoseResponse,
     /// The call is not executed, and gets no response.
     Silence,
     /// The call waits for [`World::release`].
@@ -194,7 +194,7 @@ impl World {
                 None => state.chaos(),
             }
         };
-        let loses_answer = match fault {
+        let loses_response = match fault {
             Some(Fault::Reject(error)) => return Ok(Arrival::Rejected(error)),
             Some(Fault::Fail(code)) => return Err(Status::new(code, "the test wants a failure")),
             Some(Fault::Silence) => std::future::pending().await,
@@ -203,11 +203,11 @@ impl World {
                 released.wait_for(|released| *released).await.expect("the world goes on");
                 false
             }
-            Some(Fault::LoseAnswer) => true,
+            Some(Fault::LoseResponse) => true,
             None => false,
         };
         match self.state().check(store, context, keys) {
-            Ok(region) => Ok(Arrival::Serve { region, loses_answer }),
+            Ok(region) => Ok(Arrival::Serve { region, loses_response }),
             Err(error) => Ok(Arrival::Rejected(error)),
         }
     }
@@ -231,7 +231,7 @@ pub(crate) enum Arrival {
     /// Serves the call within this encoded range.
     Serve {
         region: (Bytes, Bytes),
-        loses_answer: bool,
+        loses_response: bool,
     },
 }
 
@@ -272,7 +272,7 @@ impl State {
         let leader = 1 + rng.below(self.stores.len() as u64);
         let key = format!("a{:02}", rng.below(20));
         match kind {
-            0 | 1 => return Some(Fault::LoseAnswer),
+            0 | 1 => return Some(Fault::LoseResponse),
             2 => return Some(Fault::Fail(Code::Unavailable)),
             3 => {
                 let stale = Some(errorpb::StaleCommand {});

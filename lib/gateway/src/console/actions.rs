@@ -97,7 +97,7 @@ pub enum Load {
 }
 
 type Playground = State<(Arc<Feed>, Arc<dyn Actions>)>;
-type Answer = Result<StatusCode, (StatusCode, String)>;
+type ActionResult = Result<StatusCode, (StatusCode, String)>;
 
 /// Returns the routes of the actions.
 pub(super) fn routes(feed: Arc<Feed>, actions: Arc<dyn Actions>) -> Router {
@@ -111,38 +111,41 @@ pub(super) fn routes(feed: Arc<Feed>, actions: Arc<dyn Actions>) -> Router {
         .with_state((feed, actions))
 }
 
-async fn run(State(playground): Playground, Path((store, action)): Path<(u64, Action)>) -> Answer {
+async fn run(
+    State(playground): Playground,
+    Path((store, action)): Path<(u64, Action)>,
+) -> ActionResult {
     act(playground, move |actions| actions.run(store, action)).await
 }
 
-async fn add_store(State(playground): Playground) -> Answer {
+async fn add_store(State(playground): Playground) -> ActionResult {
     act(playground, |actions| actions.add_store()).await
 }
 
-async fn split(State(playground): Playground, Path(region): Path<u64>) -> Answer {
+async fn split(State(playground): Playground, Path(region): Path<u64>) -> ActionResult {
     act(playground, move |actions| actions.split(region)).await
 }
 
 async fn transfer_leader(
     State(playground): Playground,
     Path((region, store)): Path<(u64, u64)>,
-) -> Answer {
+) -> ActionResult {
     act(playground, move |actions| actions.transfer_leader(region, store)).await
 }
 
 async fn move_replica(
     State(playground): Playground,
     Path((region, from, to)): Path<(u64, u64, u64)>,
-) -> Answer {
+) -> ActionResult {
     act(playground, move |actions| actions.move_replica(region, from, to)).await
 }
 
-async fn change_load(State(playground): Playground, Path(load): Path<Load>) -> Answer {
+async fn change_load(State(playground): Playground, Path(load): Path<Load>) -> ActionResult {
     act(playground, move |actions| actions.change_load(load)).await
 }
 
 /// Completes an action, also if the page that asked for it is closed meanwhile.
-async fn act<F>((feed, actions): (Arc<Feed>, Arc<dyn Actions>), action: F) -> Answer
+async fn act<F>((feed, actions): (Arc<Feed>, Arc<dyn Actions>), action: F) -> ActionResult
 where
     F: for<'a> FnOnce(&'a dyn Actions) -> ActionFuture<'a> + Send + 'static,
 {

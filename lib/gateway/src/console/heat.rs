@@ -38,7 +38,7 @@ pub(super) struct Heat {
     /// In the order of time. A slot is missing if no store answered.
     slots: Vec<Slot>,
     /// The last response of each store.
-    last: BTreeMap<u64, Answer>,
+    last: BTreeMap<u64, StoreResponse>,
     version: u64,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Range {
 }
 
 /// The response of a store.
-struct Answer {
+struct StoreResponse {
     at: Instant,
     regions: BTreeMap<u64, Calls>,
     /// Whether all regions with calls are in the response.
@@ -110,10 +110,10 @@ impl Calls {
     }
 }
 
-impl Answer {
+impl StoreResponse {
     fn new(at: Instant, response: &StoreLoadResponse) -> Self {
         let regions = response.regions.iter().map(|load| (load.region_id, load.into())).collect();
-        Answer { at, regions, is_complete: response.regions_left_out == 0 }
+        StoreResponse { at, regions, is_complete: response.regions_left_out == 0 }
     }
 
     /// Returns the regions with new calls in the next response, and their reads and writes per second since this one.
@@ -191,7 +191,7 @@ impl Heat {
         for (store, answer) in responses {
             let Some((at, response)) = answer else { continue };
             // The first response of a store says nothing about the time in which it had these calls.
-            if let Some(before) = self.last.insert(*store, Answer::new(*at, response)) {
+            if let Some(before) = self.last.insert(*store, StoreResponse::new(*at, response)) {
                 self.slot(wall).add(*store, before.new_calls(*at, response));
             }
         }
@@ -259,8 +259,8 @@ pub(super) mod tests {
     /// Adds the responses of the stores 1, 2 and so on.
     fn add_responses(heat: &mut Heat, second: u64, responses: Vec<Option<StoreLoadResponse>>) {
         let now = Duration::from_secs(second);
-        let answer = |response: StoreLoadResponse| (Instant::from_start(now), response);
-        let answers = responses.into_iter().map(|response| response.map(answer));
+        let respond = |response: StoreLoadResponse| (Instant::from_start(now), response);
+        let answers = responses.into_iter().map(|response| response.map(respond));
         heat.add(now, &(1..).zip(answers).collect());
     }
 

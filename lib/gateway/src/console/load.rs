@@ -165,13 +165,13 @@ mod tests {
     /// Adds the responses of stores: reads of up to 10 µs, and writes of up to 20 µs. Returns the rates of the last point.
     fn add(history: &mut History, second: u64, responses: &[Option<[u64; 2]>]) -> Option<Rates> {
         let now = Instant::from_start(Duration::from_secs(second));
-        let answer = |[reads, writes]: [u64; 2]| {
+        let respond = |[reads, writes]: [u64; 2]| {
             let reads = vec![reads];
             let writes = vec![0, writes];
             let response = StoreLoadResponse { reads, writes, ..StoreLoadResponse::default() };
             (now, response.into())
         };
-        let responses = responses.iter().map(|calls| calls.map(answer));
+        let responses = responses.iter().map(|calls| calls.map(respond));
         history.add(Duration::ZERO, (1..).zip(responses).collect());
         history.points.back()?.load.as_ref().map(rates)
     }

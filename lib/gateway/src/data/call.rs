@@ -93,7 +93,7 @@ impl Call {
         if !self.0.acquire_bytes(bytes.len()) {
             return Err(Problem::busy());
         }
-        Ok(Bytes::from_owner(Held { bytes, _permit: Arc::clone(&self.0) }))
+        Ok(Bytes::from_owner(Charged { bytes, _permit: Arc::clone(&self.0) }))
     }
 }
 
@@ -103,16 +103,16 @@ pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
     if !permit.acquire_bytes(bytes.len() + KEPT_BYTES) {
         return Err(Problem::busy());
     }
-    Ok(Bytes::from_owner(Held { bytes, _permit: Arc::new(permit) }))
+    Ok(Bytes::from_owner(Charged { bytes, _permit: Arc::new(permit) }))
 }
 
 /// Bytes that count against a permit until they are dropped.
-struct Held {
+struct Charged {
     bytes: Bytes,
     _permit: Arc<Permit>,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for Charged {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

@@ -24,7 +24,7 @@ use tower::Service;
 use util::clock::{Clock as _, ManualClock};
 use util::log::{Capture, Level};
 
-use crate::authority::{Authority, CertificateFiles};
+use crate::ca::{CertificateAuthority, CertificateFiles};
 use crate::{Accepted, Acceptor, Bearer, Config, Guard, Peer, Role, Security};
 
 /// A call that reads data.
@@ -35,7 +35,7 @@ pub(super) const DAY: Duration = Duration::from_hours(24);
 /// An authority of the cluster `shop`, and a log.
 pub(super) struct Fixture {
     pub(super) home: TempDir,
-    pub(super) authority: Authority,
+    pub(super) authority: CertificateAuthority,
     pub(super) clock: ManualClock,
     pub(super) log: Logger,
     pub(super) capture: Capture,
@@ -45,7 +45,7 @@ impl Fixture {
     pub(super) fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let clock = ManualClock::new();
-        let authority = Authority::create(home.path(), "shop", clock.wall()).unwrap();
+        let authority = CertificateAuthority::create(home.path(), "shop", clock.wall()).unwrap();
         let (log, capture) = Capture::open(Level::Info, 1000, Arc::new(clock.clone()));
         Fixture { home, authority, clock, log, capture }
     }
@@ -91,7 +91,7 @@ impl Fixture {
         let server = tonic::transport::Server::builder();
         let mut server = server.layer(Guard::new(security, self.log.clone()));
         let serving =
-            server.add_service(Answers).serve_with_incoming(Incoming { listener, acceptor });
+            server.add_service(NameService).serve_with_incoming(Incoming { listener, acceptor });
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { serving.await.unwrap() });
         Server { port, _tasks: tasks }
@@ -161,13 +161,13 @@ pub(super) async fn call(security: &Security, url: &str, path: &str) -> Result<S
 
 /// Answers every call with the name of the client.
 #[derive(Clone)]
-struct Answers;
+struct NameService;
 
-impl NamedService for Answers {
+impl NamedService for NameService {
     const NAME: &'static str = "tinykvpb.TinyKv";
 }
 
-impl Service<http::Request<Body>> for Answers {
+impl Service<http::Request<Body>> for NameService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Ready<Result<http::Response<Body>, Infallible>>;

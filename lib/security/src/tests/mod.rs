@@ -1,6 +1,6 @@
 //! The crate over real connections: certificates from its own authority, gRPC from `tonic`.
 
-mod authority;
+mod ca;
 mod fixture;
 mod rejections;
 mod rotation;

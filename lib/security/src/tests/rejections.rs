@@ -13,7 +13,7 @@ use tokio_rustls::TlsConnector;
 use util::clock::{Clock as _, ManualClock};
 
 use super::fixture::{DAY, Fixture, GET, Server, call};
-use crate::authority::Authority;
+use crate::ca::CertificateAuthority;
 use crate::credentials::provider;
 use crate::{Config, MinTls, Role, Security};
 
@@ -121,7 +121,7 @@ async fn certificates_of_another_authority_are_rejected_by_both_ends() {
     let server = fixture.serve(&fixture.store()).await;
     let home = tempfile::tempdir().unwrap();
     // Even of the same name.
-    let foreign = Authority::create(home.path(), "shop", fixture.clock.wall()).unwrap();
+    let foreign = CertificateAuthority::create(home.path(), "shop", fixture.clock.wall()).unwrap();
     let made = foreign.client("eve", Role::Admin, fixture.clock.wall()).unwrap();
     let client = Fixture::config(home.path(), made);
     let texts = ("the certificate of the server is from an authority", "the client rejected our");
@@ -141,7 +141,8 @@ async fn certificates_of_another_authority_are_rejected_by_both_ends() {
 async fn certificates_of_another_cluster_are_rejected_even_from_the_same_authority() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
-    let authority = Authority::open(fixture.home.path()).unwrap().of_cluster("bank").unwrap();
+    let authority =
+        CertificateAuthority::open(fixture.home.path()).unwrap().of_cluster("bank").unwrap();
     let made = authority.store(&["bank.example".to_owned()], fixture.clock.wall()).unwrap();
     let store = Fixture::config(fixture.home.path(), made);
     let client = fixture.server_security(&store);

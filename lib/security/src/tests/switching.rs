@@ -3,7 +3,7 @@
 use util::clock::Clock as _;
 
 use super::fixture::{Fixture, GET, call};
-use crate::authority::Authority;
+use crate::ca::CertificateAuthority;
 use crate::{Config, Role, Security};
 
 /// How a process is set up.
@@ -70,7 +70,8 @@ async fn an_encrypted_client_reads_why_a_plain_server_rejects_it() {
 #[tokio::test]
 async fn the_url_of_an_etcd_decides_about_encryption() {
     let fixture = Fixture::new();
-    let authority = Authority::open(fixture.home.path()).unwrap().of_cluster("etcd").unwrap();
+    let authority =
+        CertificateAuthority::open(fixture.home.path()).unwrap().of_cluster("etcd").unwrap();
     let made = authority.store(&["etcd.example".to_owned()], fixture.clock.wall()).unwrap();
     let etcd = Config { cluster: "*".to_owned(), ..Fixture::config(fixture.home.path(), made) };
     let server = fixture.serve(&etcd).await;

@@ -48,7 +48,7 @@ impl Runner for Reporter {
                 let again = self.again.get().expect("a queue of its own");
                 again.try_send(Task::Say(word)).expect("room for one");
             }
-            Task::Owe(reply) => reply.answer(Known::Yes),
+            Task::Owe(reply) => reply.respond(Known::Yes),
             Task::Panic => panic!("the task was {}", "bad"),
         }
     }

@@ -168,7 +168,7 @@ fn kvrpcpb_requests() {
 }
 
 #[test]
-fn kvrpcpb_answers() {
+fn kvrpcpb_responses() {
     // The response for an empty value that exists has no bytes.
     is_written_as(kvrpcpb::GetResponse::default(), &[]);
     is_written_as(kvrpcpb::GetResponse { not_found: true, ..Default::default() }, &[b"\x20\x01"]);
@@ -307,7 +307,7 @@ fn raft_serverpb_message_and_states() {
 }
 
 #[test]
-fn schedulerpb_answers() {
+fn schedulerpb_responses() {
     let header = schedulerpb::ResponseHeader { cluster_id: 1, error: None };
     let timestamp = schedulerpb::Timestamp { physical: 1 << 40, logical: 5 };
     is_written_as(

@@ -138,7 +138,7 @@ impl CourseClient {
                 return true;
             }
             for error in rejected {
-                if let KeyError::Held(_) = error {
+                if let KeyError::PessimisticallyLocked(_) = error {
                     self.report_violation("the course does not know pessimistic locks");
                 }
                 let KeyError::Locked(locked) = error else { return false };

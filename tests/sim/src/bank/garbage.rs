@@ -1,6 +1,6 @@
 //! What removes records from the bank: garbage collection and range deletes.
 //!
-//! The scheduler's [`Round`] and each store's [`Collector`] are the production code. Versions live
+//! The scheduler's [`Round`] and each store's [`GcWorker`] are the production code. Versions live
 //! for a few elections at most, so the safe point overtakes running transactions. Some stores never
 //! hear from the scheduler, and learn the safe point only from logs and snapshots.
 //!
@@ -15,11 +15,11 @@ use bytes::Bytes;
 use proto::kvrpcpb::{Context, LockInfo};
 use proto::tinykvext::Hold;
 use raftstore::Router;
-use scheduler::cluster::holds::Holds;
+use scheduler::cluster::service_safe_points::ServiceSafePoints;
 use scheduler::gc::{LockFree, Round, Step};
 use storage::mvcc::encode_user_key;
 use storage::txn::{CheckStatus, DeleteRange, ResolveLock, ScanLocks, TxnStatus};
-use storage::{Collector, Kv, Locked};
+use storage::{GcWorker, Kv, Locked};
 use util::clock::Instant;
 
 use super::environment::Environment;
@@ -37,7 +37,7 @@ pub(super) struct Garbage {
     pub(super) safe_point: u64,
     /// The version of the last range delete, which may be incomplete.
     pub(super) deleted: u64,
-    holds: Holds,
+    holds: ServiceSafePoints,
 }
 
 impl Garbage {
@@ -53,7 +53,7 @@ impl Garbage {
 }
 
 impl Environment {
-    /// Holds the safe point for a short time, and returns it.
+    /// ServiceSafePoints the safe point for a short time, and returns it.
     pub(super) fn hold(&self, name: String, timestamp: u64, period: Duration) -> u64 {
         let hold = Hold { name, timestamp, ..Hold::default() };
         let seconds = period.as_secs().min(HOLD_SECONDS);
@@ -85,7 +85,7 @@ impl Environment {
 
     /// Deletes all receipts, and declares all old versions garbage. There must be no locks.
     pub(super) async fn remove_all(self: Rc<Self>) {
-        self.garbage.borrow_mut().holds = Holds::default();
+        self.garbage.borrow_mut().holds = ServiceSafePoints::default();
         self.publish(self.next_ts());
         self.delete_receipts(self.next_ts()).await;
     }
@@ -198,16 +198,16 @@ impl Environment {
     /// Runs the collector of a store, which never ends by itself.
     pub(super) async fn collect(self: Rc<Self>, router: Router) {
         let page = self.pick(&[2, 5, 20, 20]).expect("not empty");
-        let mut collector = Collector::new(router).with_page(page);
+        let mut gc_worker = GcWorker::new(router).with_page(page);
         let hears_scheduler = self.chance(2, 3);
         loop {
             let hears = hears_scheduler || self.is_healed.get();
             let safe_point = if hears { self.garbage.borrow().safe_point } else { 0 };
             let now = Instant::default() + self.time.now();
-            let before = collector.stats(now).removed;
-            let pause = collector.step(safe_point, now).await.ok().flatten();
+            let before = gc_worker.stats(now).removed;
+            let pause = gc_worker.step(safe_point, now).await.ok().flatten();
             if !self.is_healed.get() {
-                let removed = collector.stats(now).removed - before;
+                let removed = gc_worker.stats(now).removed - before;
                 self.update_counts(|counts| counts.collected += removed);
             }
             self.time.sleep(pause.unwrap_or(self.election).max(Duration::from_millis(1))).await;

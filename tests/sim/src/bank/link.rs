@@ -16,7 +16,7 @@ use storage::{Pending, RegionError, Timestamps};
 use tinykv_client::error::Cause;
 use tinykv_client::failure::Failure;
 use tinykv_client::{Error, Result, Rpc, Timestamp};
-use util::reply::{Answer, Reply};
+use util::reply::{Reply, ResponseFuture};
 
 use super::counts::Counts;
 use super::environment::Environment;
@@ -38,11 +38,11 @@ impl Link {
     fn ask<T: Send + 'static, F: Future<Output = Option<T>> + 'static>(
         &self,
         work: impl FnOnce(Rc<Environment>) -> F + Send + 'static,
-    ) -> Answer<Response<T>> {
+    ) -> ResponseFuture<Response<T>> {
         let (reply, response) = Reply::new();
         self.jobs.lock().push(Box::new(move |environment| {
             let work = work(Rc::clone(environment));
-            environment.begin_request(async move { reply.answer(Response(work.await)) });
+            environment.begin_request(async move { reply.respond(Response(work.await)) });
         }));
         response
     }
@@ -132,7 +132,7 @@ impl Environment {
         let call = async move {
             let text = if environment.is_recorded { format!("{request:?}") } else { String::new() };
             let is_one_phase = matches!(&request, AnyRequest::Prewrite(it) if it.try_one_pc);
-            let response = Box::pin(service.answer(request)).await;
+            let response = Box::pin(service.respond(request)).await;
             environment.record(store, || format!("store {store}: {text} -> {response:?}"));
             environment.update_counts(|counts| count(counts, is_one_phase, &response));
             response

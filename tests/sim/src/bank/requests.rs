@@ -171,7 +171,7 @@ impl Environment {
             environment.time.sleep(there).await;
             let outcome = environment.time.within(deadline, call).await.flatten();
             environment.time.sleep(environment.delay()).await;
-            reply.answer(Response(outcome.filter(|_| !is_lost)));
+            reply.respond(Response(outcome.filter(|_| !is_lost)));
         });
         let response = self.time.within(patience, answer).await.and_then(|response| response.0);
         self.update_counts(|counts| counts.lost += u64::from(response.is_none()));

@@ -118,7 +118,7 @@ pub fn search(
                     let Some(mut next) = next.filter(|next| !known.includes(next)) else {
                         return Ok(None);
                     };
-                    worlds.answer(&mut next, world, step.place, &mut responses)?;
+                    worlds.respond(&mut next, world, step.place, &mut responses)?;
                     Ok(Some(next))
                 });
                 match next {

@@ -52,7 +52,7 @@ impl Worlds {
         worlds.last_term = terms.max().unwrap_or_default() + scope.terms;
         let mut silent = world;
         silent.possible.in_transit = MessageSet::default();
-        worlds.answer(&mut world, &silent, 0, &mut Vec::new())?;
+        worlds.respond(&mut world, &silent, 0, &mut Vec::new())?;
         Ok((worlds, world))
     }
 

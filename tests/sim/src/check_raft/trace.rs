@@ -17,7 +17,7 @@ impl Worlds {
             let before = std::mem::replace(&mut world, next);
             let machine = world.situation.machines[usize::from(step.place)];
             trace.push(format!("    {}", self.machines.get(machine).node.status()));
-            let is_well = self.answer(&mut world, &before, step.place, &mut responses).is_ok();
+            let is_well = self.respond(&mut world, &before, step.place, &mut responses).is_ok();
             trace.extend(
                 responses
                     .iter()

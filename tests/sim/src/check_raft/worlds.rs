@@ -162,7 +162,7 @@ impl Worlds {
     /// prevents no other event, so the search need not try the states without it. The same was
     /// already done in `before`, from which `world` follows by an event at `place`. Records the
     /// steps.
-    pub(crate) fn answer(
+    pub(crate) fn respond(
         &mut self,
         world: &mut World,
         before: &World,

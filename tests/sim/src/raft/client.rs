@@ -76,11 +76,11 @@ impl World {
         };
         self.trace.event(7, || format!("node {id} reads {index} under its lease"));
         machine.confirmed.push(ConfirmedRead { index, floor });
-        self.answer(slot(id))
+        self.respond(slot(id))
     }
 
     /// Acknowledges writes and answers reads after the state machine has applied entries.
-    pub(crate) fn answer(&mut self, place: usize) -> Verdict {
+    pub(crate) fn respond(&mut self, place: usize) -> Verdict {
         let machine = &mut self.machines[place];
         let index = machine.state.index;
         while let Some(position) = machine.proposals.pop_front_if(|p| p.index <= index) {

@@ -147,7 +147,7 @@ impl World {
             Ok(())
         })?;
         self.check_quorums(place)?;
-        self.answer(place)?;
+        self.respond(place)?;
         self.after_input(place)
     }
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::Peer;
 use proto::{RegionId, StoreId};
-use raftstore::{Admin, Header, RegionView};
+use raftstore::{Admin, Header, ReadDelegate};
 use util::Rng;
 use util::units::{ByteSize, Period};
 
@@ -198,7 +198,7 @@ impl Simulation {
         }
     }
 
-    fn disturb_a_repair(&mut self, hard: &mut Hard, leader: &RegionView) {
+    fn disturb_a_repair(&mut self, hard: &mut Hard, leader: &ReadDelegate) {
         let Some(peer) = hard.rng.pick(&leader.region.peers) else { return };
         let from = leader.peer.store_id;
         let to = peer.store_id;
@@ -221,7 +221,7 @@ impl Simulation {
 
     /// Returns the region as its leader knows it. If several peers believe to be the leader, the
     /// latest term counts.
-    pub(super) fn leading(&self, region: RegionId) -> Option<RegionView> {
+    pub(super) fn leading(&self, region: RegionId) -> Option<ReadDelegate> {
         let views = self.stores().into_iter().filter_map(|store| self.view(store, region));
         views.filter(|view| view.leader == Some(view.peer)).max_by_key(|view| view.term)
     }

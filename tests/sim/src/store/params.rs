@@ -137,7 +137,7 @@ fn config(rng: &mut Rng, millis: u64) -> Config {
         tick: period(1),
         heartbeat_ticks: small(rng.range(1..1 + u64::from(election_ticks - 1) / 2)),
         election_ticks,
-        sleep_after: period(pick(&mut rng.fork("sleep"), &[0, 1, 1, 1, 3, 20])),
+        hibernate_after: period(pick(&mut rng.fork("sleep"), &[0, 1, 1, 1, 3, 20])),
         log_gc_period: period(pick(rng, &[5, 10, 20])),
         log_gc_count: pick(rng, &[5, 10, 20, 50, 100_000]),
         log_gc_total: ByteSize::new(pick(&mut rng.fork("logs"), &[entry, 1 << 30])),

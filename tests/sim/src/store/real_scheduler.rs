@@ -347,7 +347,7 @@ impl Simulation {
         let own = |region: &Region| region.peer_on_store(StoreId::new(peer.store_id)).copied();
         let is_its = |region: &Region| own(region).is_none_or(|own| own.id == peer.id);
         let has_data = known.is_some_and(|region| !region.peers.is_empty() && is_its(region));
-        let marker = state::install_marker(&*kv, RegionId::new(region));
+        let marker = state::applying_state(&*kv, RegionId::new(region));
         Ok(has_data || marker.map_err(|e| STORES.violated(e.to_string()))?.is_some())
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::RegionId;
-use raftstore::RegionView;
+use raftstore::ReadDelegate;
 use util::Rng;
 
 use super::check::{Checks, STORES, cover, leaders, records};
@@ -244,7 +244,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn leases(&mut self, store: u64) -> Vec<RegionView> {
+    fn leases(&mut self, store: u64) -> Vec<ReadDelegate> {
         let now = self.world.clock_of(store);
         let mut views = self.world.router(store).map(raftstore::Router::views).unwrap_or_default();
         views.retain(|view| view.lease_until.is_some_and(|until| now < until));
@@ -307,7 +307,7 @@ impl Simulation {
     }
 
     /// Returns the published state of a region on a store.
-    pub(super) fn view(&self, store: u64, region: RegionId) -> Option<RegionView> {
+    pub(super) fn view(&self, store: u64, region: RegionId) -> Option<ReadDelegate> {
         self.world.router(store)?.view(region)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use raftstore::RegionView;
+use raftstore::ReadDelegate;
 use raftstore::worker::raft::RaftWorker;
 
 use super::simulation::Simulation;
@@ -10,7 +10,7 @@ use super::{Property, Verdict};
 
 static PROPERTY: Property = Property {
     name: "a follower sleeps only while it hears the store of its leader",
-    source: "H2 of docs/sleep.md",
+    source: "H2 of docs/hibernation.md",
 };
 
 /// The number of election timeouts for which the store is cut off.
@@ -21,7 +21,7 @@ impl Simulation {
     pub(super) fn check_sleep(&mut self) -> Verdict {
         let stores = self.living_stores();
         let settings = self.world.settings();
-        let is_off = |store: &u64| settings.of(*store).config.ticks().sleep_after.is_none();
+        let is_off = |store: &u64| settings.of(*store).config.ticks().hibernate_after.is_none();
         if self.real_scheduler.is_some() || stores.iter().any(is_off) {
             return Ok(());
         }
@@ -51,10 +51,10 @@ impl Simulation {
         self.wait_until("the replicas are not equal after their sleep", Self::unequal)
     }
 
-    fn sleepers(&self) -> Vec<RegionView> {
+    fn sleepers(&self) -> Vec<ReadDelegate> {
         let mut views = Vec::new();
         for store in self.living_stores() {
-            let regions = self.world.peers(store).map(RaftWorker::sleeping).unwrap_or_default();
+            let regions = self.world.peers(store).map(RaftWorker::hibernated).unwrap_or_default();
             views.extend(regions.into_iter().filter_map(|region| self.view(store, region)));
         }
         views

@@ -213,7 +213,7 @@ impl Simulation {
     fn data_of(&self, peer: &Peer, id: RegionId) -> Verdict<Option<Region>> {
         let failed = |error: raftstore::Error| STORES.violated(error.to_string());
         let kv = self.world.engines(peer.store_id).kv;
-        if state::install_marker(&*kv, id).map_err(failed)?.is_some() {
+        if state::applying_state(&*kv, id).map_err(failed)?.is_some() {
             return Ok(None);
         }
         let living = records::living(&*kv).map_err(failed)?;

@@ -21,7 +21,7 @@ use tonic::body::Body;
 use super::tunnels::Tunnels;
 
 /// The limit of gRPC for a response, unless a program sets another one.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// What precedes a message: whether it is compressed, and its length.
 const HEAD_BYTES: usize = 5;
@@ -110,7 +110,7 @@ pub(crate) async fn rewrite(
         return Ok(response);
     }
     let (mut head, body) = response.into_parts();
-    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?;
+    let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(io::Error::other)?;
     let trailers = body.trailers().cloned().map(Ok::<_, Infallible>);
     let mut bytes = body.to_bytes();
     if let Some(answer) = bytes.get(HEAD_BYTES..) {

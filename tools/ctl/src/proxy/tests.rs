@@ -18,7 +18,7 @@ use super::*;
 
 /// Returns the response of a scheduler at `address`, which is its name. A follower rejects calls in the trailers, as it
 /// does with streams.
-fn answer(path: &str, address: &str, leader: &str) -> Response<Body> {
+fn respond(path: &str, address: &str, leader: &str) -> Response<Body> {
     let (message, status) = if path.ends_with("/GetMembers") {
         let leader = Member { client_urls: vec![leader.to_owned()], ..Member::default() };
         let header = Some(ResponseHeader { cluster_id: 1, error: None });
@@ -50,7 +50,7 @@ async fn calls_follow_the_leader_of_the_schedulers() {
         addresses.push(address.clone());
         let watching = watching.clone();
         let serve = tower::service_fn(move |call: Request<Body>| {
-            let response = answer(call.uri().path(), &address, &watching.borrow());
+            let response = respond(call.uri().path(), &address, &watching.borrow());
             std::future::ready(Ok::<_, Infallible>(response))
         });
         let incoming = Incoming::new(

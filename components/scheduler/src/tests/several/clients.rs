@@ -18,7 +18,7 @@ use util::reply::Reply;
 use util::worker::Tasks;
 
 use crate::error::Error;
-use crate::recorder::{Done, Task};
+use crate::metadata_writer::{Done, Task};
 use crate::state::State;
 use crate::tso::{LOGICAL_BITS, compose};
 

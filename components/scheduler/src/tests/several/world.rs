@@ -20,17 +20,17 @@ use tokio::sync::oneshot;
 use tonic::Status;
 use util::Rng;
 use util::clock::{Clock, Instant};
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::shutdown::Stop;
 use util::worker::{Inline, Tasks};
 
 use super::clients::Clients;
 use crate::core::Core;
-use crate::external_etcd::{Answer, Candidate, Etcd, EtcdClient, EtcdRecords};
+use crate::external_etcd::{Candidate, Etcd, EtcdClient, EtcdMetadataStore, RpcResult};
 use crate::member::Membership;
 use crate::meta::{Identity, KeySpace, Limits, MetaError};
-use crate::metrics::Meters;
-use crate::recorder::{Recorder, Task};
+use crate::metadata_writer::{MetadataWriter, Task};
+use crate::metrics::SchedulerMetrics;
 use crate::schedule::config::Config;
 use crate::state::State;
 use crate::tso::Tso;
@@ -83,7 +83,7 @@ struct Running {
     state: Arc<State>,
     tasks: Tasks<Task>,
     /// `None` while the recorder is active.
-    recorder: Option<Inline<Recorder>>,
+    writer: Option<Inline<MetadataWriter>>,
     candidacy: Option<Candidacy>,
     _stop: Stop,
 }
@@ -131,7 +131,7 @@ impl Reached {
     async fn call<T: Send + 'static>(
         &self,
         execute: impl FnOnce(&mut KeySpace, &mut Rng, Instant) -> Result<T, MetaError> + Send + 'static,
-    ) -> Answer<T> {
+    ) -> RpcResult<T> {
         let (sender, receiver) = oneshot::channel();
         let there = |space: &mut KeySpace, rng: &mut Rng, now: Instant| -> Deliver {
             let response = execute(space, rng, now);
@@ -158,7 +158,7 @@ impl Reached {
 }
 
 impl Etcd for Reached {
-    async fn txn(&self, mut request: TxnRequest) -> Answer<TxnResponse> {
+    async fn txn(&self, mut request: TxnRequest) -> RpcResult<TxnResponse> {
         // Unlike etcd, the key space has no nested transactions. One at the end runs after the rest, in the same event.
         let nested =
             request.success.pop_if(|op| matches!(op.request, Some(Request::RequestTxn(_))));
@@ -174,17 +174,17 @@ impl Etcd for Reached {
         .await
     }
 
-    async fn grant(&self, request: LeaseGrantRequest) -> Answer<LeaseGrantResponse> {
+    async fn grant(&self, request: LeaseGrantRequest) -> RpcResult<LeaseGrantResponse> {
         self.call(move |space, rng, now| space.grant(request, rng, now)).await
     }
 
-    async fn renew(&self, request: LeaseKeepAliveRequest) -> Answer<LeaseKeepAliveResponse> {
+    async fn renew(&self, request: LeaseKeepAliveRequest) -> RpcResult<LeaseKeepAliveResponse> {
         let LeaseKeepAliveRequest { id } = request;
-        let response = move |ttl| LeaseKeepAliveResponse { header: None, id, ttl };
-        self.call(move |space, _, now| Ok(response(space.leases.renew(id, now).unwrap_or(0)))).await
+        let respond = move |ttl| LeaseKeepAliveResponse { header: None, id, ttl };
+        self.call(move |space, _, now| Ok(respond(space.leases.renew(id, now).unwrap_or(0)))).await
     }
 
-    async fn revoke(&self, request: LeaseRevokeRequest) -> Answer<()> {
+    async fn revoke(&self, request: LeaseRevokeRequest) -> RpcResult<()> {
         self.call(move |space, _, _| space.revoke(request).map(drop)).await
     }
 
@@ -350,11 +350,11 @@ impl World {
 
     /// Runs the recorder of a scheduler.
     fn keep(&self, who: usize) {
-        let Some(mut recorder) = self.take(who, |running| running.recorder.take()) else { return };
-        if !recorder.step() {
-            recorder.tick();
+        let Some(mut writer) = self.take(who, |running| running.writer.take()) else { return };
+        if !writer.step() {
+            writer.tick();
         }
-        self.give(who, |running| running.recorder = Some(recorder));
+        self.give(who, |running| running.writer = Some(writer));
     }
 
     /// Sends a client's request to a scheduler.
@@ -410,32 +410,32 @@ impl World {
         let parts = (Core::new(Config::default(), rng, now), Tso::new(Duration::from_secs(3)));
         let me = Member { name: format!("s{who}"), member_id: who as u64 + 1, ..Member::default() };
         let membership = Membership::new(me);
-        let meters = Meters::new(&Metrics::new("test"));
+        let metrics = SchedulerMetrics::new(&Registry::new("test"));
         let state =
-            Arc::new(State::new(CLUSTER, clock, membership, parts, meters, Security::default()));
+            Arc::new(State::new(CLUSTER, clock, membership, parts, metrics, Security::default()));
         let stop = Stop::new();
         let logger = Logger::root(Discard, o!());
         let failure = Arc::new(Failure::new(stop.trigger()));
         let client = EtcdClient::new(etcd, CLUSTER);
-        let records = EtcdRecords::new(client.clone());
+        let records = EtcdMetadataStore::new(client.clone());
         let guard = records.guard();
         let records = (Arc::new(records) as Arc<_>, None);
-        let recorder = Recorder::new(Arc::clone(&state), records, failure, 3, logger.clone());
-        let (tasks, recorder) = Inline::new(64, recorder);
+        let writer = MetadataWriter::new(Arc::clone(&state), records, failure, 3, logger.clone());
+        let (tasks, writer) = Inline::new(64, writer);
         let own = Arc::clone(&state);
         let recording = tasks.clone();
-        let candidate = Candidate { client, state: own, recorder: recording, guard, ttl, logger };
+        let candidate = Candidate { client, state: own, writer: recording, guard, ttl, logger };
         let candidacy: Candidacy = Box::pin(candidate.run(stop.stopping()));
-        let recorder = Some(recorder);
+        let writer = Some(writer);
         let candidacy = Some(candidacy);
-        let running = Running { state, tasks, recorder, candidacy, _stop: stop };
+        let running = Running { state, tasks, writer, candidacy, _stop: stop };
         self.lock().processes[who].running = Some(running);
     }
 
     /// Crashes a scheduler, unless one of its parts is active.
     fn crash(&self, who: usize) {
         let is_still = |running: &mut Running| {
-            (running.recorder.is_some() && running.candidacy.is_some()).then_some(())
+            (running.writer.is_some() && running.candidacy.is_some()).then_some(())
         };
         if self.take(who, is_still).is_none() {
             return;

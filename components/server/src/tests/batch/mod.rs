@@ -16,7 +16,7 @@ use proto::tikvpb::{
 use server_common::limiter::Limiter;
 use tonic::Code;
 
-use self::node::{Answer, Node, answers_of, nonsense};
+use self::node::{Node, TaggedResponse, nonsense, responses_of};
 use super::tikv::lock;
 
 /// Limits that no test reaches unless it sets its own.
@@ -48,12 +48,12 @@ fn request(id: u64, request: AnyRequest) -> (u64, BatchedRequest) {
 }
 
 /// Returns the ids of responses in the order of their arrival.
-fn ids(responses: &[Answer]) -> Vec<u64> {
+fn ids(responses: &[TaggedResponse]) -> Vec<u64> {
     responses.iter().map(|response| response.id).collect()
 }
 
 /// Returns the result of a write, or the message of its region error.
-fn written(response: &Answer) -> Result<(), String> {
+fn written(response: &TaggedResponse) -> Result<(), String> {
     match &response.response {
         Some(AnyResponse::RawPut(put)) if put.error.is_empty() => match &put.region_error {
             None => Ok(()),
@@ -63,7 +63,7 @@ fn written(response: &Answer) -> Result<(), String> {
     }
 }
 
-fn code(response: &Answer) -> Code {
+fn code(response: &TaggedResponse) -> Code {
     match &response.response {
         Some(AnyResponse::Failure(failure)) => {
             Code::from(i32::try_from(failure.code).expect("a code"))
@@ -83,7 +83,7 @@ async fn responses_are_sent_as_soon_as_they_are_ready() {
     assert_eq!(ids(&stream.answers(1).await), [4]);
     node.open();
     let message = stream.message().await.expect("it is open").expect("more is to come");
-    let responses = answers_of(message);
+    let responses = responses_of(message);
     let mut together = ids(&responses);
     together.sort_unstable();
     assert_eq!(together, [1, 3], "one message has both");

@@ -25,7 +25,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::shutdown::Stop;
 
 /// A storage whose writes wait until the gate is open.
@@ -64,9 +64,9 @@ impl Node {
         let storage: Arc<dyn Storage> = Arc::new(Gated { inner, gate: watching });
         let kv = Arc::new(Kv::new(storage, Limits::default()));
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
-        let metrics = Metrics::new("tinykv");
+        let registry = Registry::new("tinykv");
         let log = Logger::root(Discard, o!());
-        let service = Service::new(kv, failure, None, Arc::clone(&limiter), &metrics, log.clone());
+        let service = Service::new(kv, failure, None, Arc::clone(&limiter), &registry, log.clone());
         let server = transport()
             .add_service(service.clone().into_server())
             .add_service(service.into_tikv_server());
@@ -133,15 +133,15 @@ async fn connect(address: &str) -> Channel {
 
 /// A response with the id of its request.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct TaggedResponse {
     pub(crate) id: u64,
     pub(crate) response: Option<batched_response::Response>,
 }
 
-pub(crate) fn answers_of(message: BatchCommandsResponse) -> Vec<Answer> {
+pub(crate) fn responses_of(message: BatchCommandsResponse) -> Vec<TaggedResponse> {
     assert_eq!(message.request_ids.len(), message.responses.len());
     let pairs = message.request_ids.into_iter().zip(message.responses);
-    pairs.map(|(id, it)| Answer { id, response: it.response }).collect()
+    pairs.map(|(id, it)| TaggedResponse { id, response: it.response }).collect()
 }
 
 /// The client's side of a stream.
@@ -149,7 +149,7 @@ pub(crate) struct Client {
     sender: Option<mpsc::Sender<BatchCommandsRequest>>,
     responses: Streaming<BatchCommandsResponse>,
     /// Responses that the test has not read yet.
-    ahead: Vec<Answer>,
+    ahead: Vec<TaggedResponse>,
 }
 
 impl Client {
@@ -173,10 +173,10 @@ impl Client {
     }
 
     /// Returns the next `count` responses.
-    pub(crate) async fn answers(&mut self, count: usize) -> Vec<Answer> {
+    pub(crate) async fn answers(&mut self, count: usize) -> Vec<TaggedResponse> {
         while self.ahead.len() < count {
             let message = self.message().await.expect("it is open").expect("more is to come");
-            self.ahead.extend(answers_of(message));
+            self.ahead.extend(responses_of(message));
         }
         self.ahead.drain(..count).collect()
     }

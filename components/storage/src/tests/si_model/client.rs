@@ -167,7 +167,7 @@ impl Client {
                         world.seen.borrow_mut().rejected += 1;
                         return false;
                     }
-                    KeyError::Held(_)
+                    KeyError::PessimisticallyLocked(_)
                     | KeyError::Deadlock { .. }
                     | KeyError::AlreadyExists { .. }
                     | KeyError::TxnNotFound { .. }

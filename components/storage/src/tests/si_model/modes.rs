@@ -16,7 +16,7 @@ use crate::txn::{
     AcquireLocks, CheckStatus, CheckTxnStatus, FullStatus, Locking, Mutation, Prewrite,
     PrewriteOptions, Prewritten, ReleaseLocks, TxnStatus,
 };
-use crate::{Held, KeyError};
+use crate::{KeyError, PessimisticallyLocked};
 
 /// A request for whose response no client waits.
 pub(super) enum Late {
@@ -184,11 +184,16 @@ impl World {
             self.settle(locked, self.next_ts()).await;
             return Some(());
         }
-        let KeyError::Held(Held { lock, .. }) = error else { return None };
+        let KeyError::PessimisticallyLocked(PessimisticallyLocked { lock, .. }) = error else {
+            return None;
+        };
         let primary = lock.primary.clone();
         let lock_ts = lock.start_ts;
         let check = CheckStatus { primary, lock_ts, current_ts: self.next_ts() };
-        if !matches!(self.status(check, true).await?, FullStatus::Locked(_) | FullStatus::Held(_)) {
+        if !matches!(
+            self.status(check, true).await?,
+            FullStatus::Locked(_) | FullStatus::PessimisticallyLocked(_)
+        ) {
             self.release(lock_ts).await;
             self.seen.borrow_mut().released += 1;
         }

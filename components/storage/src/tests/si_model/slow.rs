@@ -100,7 +100,7 @@ impl Slow {
         wait(self.inner.write(&Context::default(), changes)).unwrap();
         let is_answered = !state.rng.chance(1, 15);
         drop(state);
-        reply.answer(if is_answered { Fate(Ok(())) } else { Fate::abandoned() });
+        reply.respond(if is_answered { Fate(Ok(())) } else { Fate::abandoned() });
     }
 
     /// Changes the leader. Some of the pending writes are executed before, and the others never.

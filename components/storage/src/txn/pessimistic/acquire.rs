@@ -6,7 +6,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::PessimisticLock;
-use crate::error::{Abort, Conflict, Error, Held, KeyError, Locked, Result, Retryable};
+use crate::error::{
+    Abort, Conflict, Error, KeyError, Locked, PessimisticallyLocked, Result, Retryable,
+};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{MvccReader, TS_MAX, WriteKind, encode_user_key};
 use crate::txn::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
@@ -49,7 +51,7 @@ pub struct Acquired {
 
 impl Command for AcquireLocks {
     /// One result for each key.
-    type Answer = Vec<Acquired>;
+    type Output = Vec<Acquired>;
 
     fn check(&self, limits: &Limits) -> Result<()> {
         check_write_ts(self.start_ts)?;
@@ -117,7 +119,7 @@ impl AcquireLocks {
             }
             (Some(lock), _) => KeyError::Locked(Locked { key: key.clone(), lock }),
             (None, Some(lock)) if lock.start_ts != start_ts => {
-                KeyError::Held(Held { key: key.clone(), lock })
+                KeyError::PessimisticallyLocked(PessimisticallyLocked { key: key.clone(), lock })
             }
             (None, _) => return Ok(()),
         };

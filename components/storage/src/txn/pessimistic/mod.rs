@@ -25,7 +25,7 @@ pub use release::ReleaseLocks;
 pub use table::{LockTable, PessimisticLock};
 
 use super::{Prewrite, View};
-use crate::error::{Conflict, Held, KeyError, Retryable};
+use crate::error::{Conflict, KeyError, PessimisticallyLocked, Retryable};
 use crate::mvcc::Write;
 
 /// What the client of a prewrite knows about pessimistic locks.
@@ -92,7 +92,9 @@ impl Locking {
             Locking::Pessimistic(_) if known_ts.is_some() => {
                 KeyError::Retryable(Retryable::LockLost { start_ts, holder_ts: lock.start_ts })
             }
-            Locking::Optimistic | Locking::Pessimistic(_) => KeyError::Held(Held { key, lock }),
+            Locking::Optimistic | Locking::Pessimistic(_) => {
+                KeyError::PessimisticallyLocked(PessimisticallyLocked { key, lock })
+            }
         })
     }
 }

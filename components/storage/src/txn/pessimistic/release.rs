@@ -22,7 +22,7 @@ pub struct ReleaseLocks {
 }
 
 impl Command for ReleaseLocks {
-    type Answer = ();
+    type Output = ();
 
     fn check(&self, limits: &Limits) -> Result<()> {
         self.keys.iter().try_for_each(|key| limits.check_key(key))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::RegionId;
 use raft::StateRole;
-use raftstore::RegionView;
+use raftstore::ReadDelegate;
 use raftstore::worker::raft::RaftWorker;
 
 use super::{Property, Verdict};
@@ -51,7 +51,7 @@ impl Leaders {
 
 /// Checks that no key has two leases. Both arguments are stores with the regions for which they
 /// have a valid lease.
-pub(crate) fn check_leases(of: (u64, &[RegionView]), others: (u64, &[RegionView])) -> Verdict {
+pub(crate) fn check_leases(of: (u64, &[ReadDelegate]), others: (u64, &[ReadDelegate])) -> Verdict {
     for one in of.1 {
         for other in others.1 {
             let left = &one.region;

@@ -61,7 +61,7 @@ impl Replicas {
 
 fn observe(store: u64, kv: &dyn Engine, region: &Region) -> raftstore::Result<Option<Seen>> {
     let id = region.region_id();
-    if kv.get(Cf::Local, &keys::install_marker(id))?.is_some() {
+    if kv.get(Cf::Local, &keys::applying_state(id))?.is_some() {
         return Ok(None);
     }
     let Some(applied) = state::apply_state(kv, id)? else { return Ok(None) };

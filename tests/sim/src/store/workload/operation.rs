@@ -193,11 +193,11 @@ impl Workload {
         }
         let command = match method {
             ReadMethod::Local => match world.read(*store, header) {
-                Some(LocalRead::Answered(Ok(snapshot))) => {
+                Some(LocalRead::Served(Ok(snapshot))) => {
                     world.counts.lease_reads += 1;
                     return self.found_locally(world, checks, header, &snapshot, &keys);
                 }
-                Some(LocalRead::Answered(Err(_))) => return Ok(()),
+                Some(LocalRead::Served(Err(_))) => return Ok(()),
                 Some(LocalRead::Ask) | None => Command::Read,
             },
             ReadMethod::Index => Command::Read,

@@ -65,7 +65,7 @@ const BY_OWNER: u32 = 0o600;
 const BY_ALL: u32 = 0o644;
 
 /// An authority that signs certificates.
-pub struct Authority {
+pub struct CertificateAuthority {
     directory: PathBuf,
     /// The cluster whose name new certificates get.
     cluster: String,
@@ -108,7 +108,7 @@ fn set_validity(params: &mut CertificateParams, begins: Duration, ends: Duration
     params.not_after = start + ends;
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Makes an authority for a cluster of this name, in a directory without one. `now` is the time since the beginning
     /// of 1970.
     pub fn create(
@@ -131,7 +131,7 @@ impl Authority {
     }
 
     /// Replaces the key and the certificate of an authority. The processes trust the previous authority, too, until
-    /// [`Authority::retire_previous`]; so first copy `ca.pem` to all of them, and then make all certificates again.
+    /// [`CertificateAuthority::retire_previous`]; so first copy `ca.pem` to all of them, and then make all certificates again.
     pub fn rotate(self, now: Duration) -> Result<Self, CredentialsError> {
         let path = self.directory.join(CA);
         let previous = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
@@ -198,7 +198,7 @@ impl Authority {
         let name = own.values(Field::CommonName).next().unwrap_or_default();
         let cluster = own.organisation().unwrap_or_default().to_owned();
         params.distinguished_name = subject(&cluster, None, name);
-        Ok(Authority {
+        Ok(CertificateAuthority {
             directory: directory.to_owned(),
             cluster,
             own,
@@ -210,7 +210,7 @@ impl Authority {
     /// the certificates of the other one.
     pub fn of_cluster(self, cluster: &str) -> Result<Self, CredentialsError> {
         check_cluster(cluster)?;
-        Ok(Authority { cluster: cluster.to_owned(), ..self })
+        Ok(CertificateAuthority { cluster: cluster.to_owned(), ..self })
     }
 
     /// Makes a certificate for a store or a scheduler, which others reach under these names and addresses. Programs on

@@ -249,7 +249,7 @@ async fn both_kinds_of_keys_are_restored_whatever_the_boundaries() {
 /// The programs of 0.1.0 have written these backups.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_of_the_first_version_are_restored() {
-    let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/programs/backup/0.1.0");
+    let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binaries/backup/0.1.0");
     let pairs = |all: [(&'static str, &'static str); 2]| {
         all.map(|(key, value)| (Bytes::from(key), Bytes::from(value)))
     };

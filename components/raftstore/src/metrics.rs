@@ -16,11 +16,11 @@ use std::sync::Arc;
 
 use util::busy::{Activity, Busy};
 use util::clock::{Clock, Instant};
-use util::metrics::{Amount, Counter, Gauge, Latency, Metrics, Unit};
+use util::metrics::{Amount, Counter, Gauge, Latency, Registry, Unit};
 use util::progress::Steps;
 
 /// The metrics of the raft thread.
-pub(crate) struct RaftMeters {
+pub(crate) struct RaftMetrics {
     clock: Arc<dyn Clock>,
     busy: Busy,
     pub(crate) admit: Latency,
@@ -40,7 +40,7 @@ pub(crate) struct RaftMeters {
 pub(crate) struct Gauges {
     pub(crate) regions: Gauge,
     pub(crate) leaders: Gauge,
-    pub(crate) sleeping: Gauge,
+    pub(crate) hibernated: Gauge,
     pub(crate) installing: Gauge,
     pub(crate) snapshots: Gauge,
     pub(crate) inbox: Gauge,
@@ -51,7 +51,7 @@ pub(crate) struct Gauges {
 }
 
 /// The metrics of the apply worker.
-pub(crate) struct ApplyMeters {
+pub(crate) struct ApplyMetrics {
     clock: Arc<dyn Clock>,
     /// The time when the first task arrived that is not written yet.
     since: Option<Instant>,
@@ -61,21 +61,21 @@ pub(crate) struct ApplyMeters {
 }
 
 /// Declares all metrics of a store.
-pub(crate) fn declare(metrics: &Metrics, clock: &Arc<dyn Clock>) -> (RaftMeters, ApplyMeters) {
-    let metrics = &metrics.within("raftstore");
+pub(crate) fn declare(registry: &Registry, clock: &Arc<dyn Clock>) -> (RaftMetrics, ApplyMetrics) {
+    let registry = &registry.within("raftstore");
     let help = "Time that commands spend in a stage";
-    let stages = metrics.latency_by("stage", help, "stage");
-    let gauge = |name: &str, help: &str| metrics.gauge(name, Unit::Count, help);
-    let waiting = metrics.gauge_by("waiting", Unit::Count, "Tasks that wait in a queue", "queue");
-    let raft = RaftMeters {
+    let stages = registry.latency_by("stage", help, "stage");
+    let gauge = |name: &str, help: &str| registry.gauge(name, Unit::Count, help);
+    let waiting = registry.gauge_by("waiting", Unit::Count, "Tasks that wait in a queue", "queue");
+    let raft = RaftMetrics {
         clock: Arc::clone(clock),
-        busy: Busy::new(metrics, "raft_loop", clock.now()),
+        busy: Busy::new(registry, "raft_loop", clock.now()),
         admit: stages.of("admit"),
         propose: stages.of("propose"),
         sync: stages.of("sync"),
         commit: stages.of("commit"),
-        arrived: metrics.amount("arrived", Unit::Count, "Messages and commands per turn"),
-        dropped: metrics.counter(
+        arrived: registry.amount("arrived", Unit::Count, "Messages and commands per turn"),
+        dropped: registry.counter(
             "dropped_messages",
             Unit::Count,
             "Raft messages that found a queue full",
@@ -86,7 +86,7 @@ pub(crate) fn declare(metrics: &Metrics, clock: &Arc<dyn Clock>) -> (RaftMeters,
         gauges: Gauges {
             regions: gauge("regions", "Regions on this store"),
             leaders: gauge("leaders", "Regions that this store leads"),
-            sleeping: gauge("regions_sleeping", "Regions that sleep on this store"),
+            hibernated: gauge("regions_hibernated", "Regions that sleep on this store"),
             installing: gauge("snapshots_installing", "Regions whose snapshot is being installed"),
             snapshots: gauge("snapshots", "Snapshots that have files here"),
             inbox: waiting.of("raft"),
@@ -99,11 +99,11 @@ pub(crate) fn declare(metrics: &Metrics, clock: &Arc<dyn Clock>) -> (RaftMeters,
     let apply = stages.of("apply");
     let response = stages.of("answer");
     let steps = raft.apply_steps.clone();
-    let apply = ApplyMeters { clock: Arc::clone(clock), since: None, apply, response, steps };
+    let apply = ApplyMetrics { clock: Arc::clone(clock), since: None, apply, response, steps };
     (raft, apply)
 }
 
-impl RaftMeters {
+impl RaftMetrics {
     pub(crate) fn now(&self) -> Instant {
         self.clock.now()
     }
@@ -121,7 +121,7 @@ impl RaftMeters {
     }
 }
 
-impl ApplyMeters {
+impl ApplyMetrics {
     /// Records the arrival of a task.
     pub(crate) fn begin(&mut self) {
         self.since.get_or_insert_with(|| self.clock.now());

@@ -1,4 +1,4 @@
-//! Ticks for the peers that are awake, and waking the others. `docs/sleep.md` explains the protocol.
+//! Ticks for the peers that are awake, and waking the others. `docs/hibernation.md` explains the protocol.
 //!
 //! Whatever changes a peer also puts it among the awake ones. The next tick takes it out again if it may still
 //! sleep. So other code need not know which peers sleep.
@@ -24,7 +24,7 @@ const LEADERLESS_MAX: usize = 1024;
 
 /// Which peers of a store get ticks.
 #[derive(Debug, Default)]
-pub(super) struct Sleepers {
+pub(super) struct Hibernation {
     /// The peers that the next tick visits.
     pub(super) awake: BTreeSet<RegionId>,
     /// The peers that must wake, each with whether it leads. Followers come first: their regions have no leader.
@@ -37,16 +37,16 @@ pub(super) struct Sleepers {
 
 impl RaftWorker {
     /// Returns the regions whose peers sleep.
-    pub fn sleeping(&self) -> Vec<RegionId> {
-        self.peers.values().filter(|peer| peer.is_asleep()).map(Peer::region_id).collect()
+    pub fn hibernated(&self) -> Vec<RegionId> {
+        self.peers.values().filter(|peer| peer.is_hibernated()).map(Peer::region_id).collect()
     }
 
     pub(super) fn awake_peers(&self) -> impl Iterator<Item = &Peer> {
-        self.sleepers.awake.iter().filter_map(|id| self.peers.get(id))
+        self.hibernation.awake.iter().filter_map(|id| self.peers.get(id))
     }
 
     pub(super) fn for_awake_peers(&mut self, mut visit: impl FnMut(&mut Peer)) {
-        for id in &self.sleepers.awake {
+        for id in &self.hibernation.awake {
             if let Some(peer) = self.peers.get_mut(id) {
                 visit(peer);
             }
@@ -55,44 +55,44 @@ impl RaftWorker {
 
     /// Lets the next tick visit the peers that have changed.
     pub(super) fn wake_dirty(&mut self) {
-        self.sleepers.awake.extend(&self.dirty);
+        self.hibernation.awake.extend(&self.dirty);
     }
 
     /// Lets most peers of a store that starts wait in the queue.
-    pub(super) fn start_asleep(&mut self) {
+    pub(super) fn start_hibernated(&mut self) {
         for (id, peer) in self.peers.iter_mut().skip(WAKE_MAX) {
             if peer.idle_index(&self.context).is_some() {
-                peer.fall_asleep(&self.context, &mut self.out);
+                peer.hibernate(&self.context, &mut self.out);
                 self.dirty.remove(id);
-                self.sleepers.queue.insert((false, *id));
+                self.hibernation.queue.insert((false, *id));
             }
         }
     }
 
     /// Counts a tick for the peers that may not sleep.
     pub(super) fn tick_peers(&mut self) -> Result<()> {
-        self.queue_sleepers();
+        self.queue_hibernated();
         self.wake_queued();
         self.patrol();
         self.wake_dirty();
-        for id in std::mem::take(&mut self.sleepers.awake) {
+        for id in std::mem::take(&mut self.hibernation.awake) {
             let Some(peer) = self.peers.get_mut(&id) else { continue };
-            if self.context.ticks.sleep_after.is_some() {
+            if self.context.ticks.hibernate_after.is_some() {
                 let own = self.context.store.get();
                 for other in peer.region().peers.iter().filter(|other| other.store_id != own) {
                     self.context.liveness.watch(other.store_id);
                 }
             }
-            if peer.may_sleep(&self.context) {
-                peer.fall_asleep(&self.context, &mut self.out);
+            if peer.may_hibernate(&self.context) {
+                peer.hibernate(&self.context, &mut self.out);
             } else {
                 peer.tick_awake(&self.context, &mut self.out)?;
                 self.dirty.insert(id);
             }
             if peer.is_leader() {
-                self.sleepers.leaders.insert(id);
+                self.hibernation.leaders.insert(id);
             } else {
-                self.sleepers.leaders.remove(&id);
+                self.hibernation.leaders.remove(&id);
             }
         }
         self.wake_dirty();
@@ -103,29 +103,29 @@ impl RaftWorker {
     }
 
     /// Finds the peers that must wake, if a store has fallen silent or has returned.
-    fn queue_sleepers(&mut self) {
+    fn queue_hibernated(&mut self) {
         let changed = self.context.liveness.take_changed();
         if changed.is_empty() {
             return;
         }
-        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.is_asleep()) {
+        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.is_hibernated()) {
             if peer.region().peers.iter().any(|member| changed.contains(&member.store_id)) {
-                self.sleepers.queue.insert((peer.is_leader(), *id));
+                self.hibernation.queue.insert((peer.is_leader(), *id));
             }
         }
     }
 
     fn wake_queued(&mut self) {
-        if self.sleepers.queue.is_empty() {
+        if self.hibernation.queue.is_empty() {
             return;
         }
         let leaderless = self.awake_peers().filter(|peer| peer.leader().is_none()).count();
         let mut room = LEADERLESS_MAX.saturating_sub(leaderless).clamp(1, WAKE_MAX);
         while room > 0
-            && let Some((_, id)) = self.sleepers.queue.pop_first()
+            && let Some((_, id)) = self.hibernation.queue.pop_first()
         {
             // The store may have returned meanwhile, or another peer has become leader.
-            if self.peers.get(&id).is_some_and(|peer| !peer.may_sleep(&self.context)) {
+            if self.peers.get(&id).is_some_and(|peer| !peer.may_hibernate(&self.context)) {
                 util::mark!("a peer wakes without a request");
                 self.dirty.insert(id);
                 room -= 1;
@@ -145,12 +145,12 @@ impl RaftWorker {
         if !now.is_multiple_of(u64::from(self.context.config.election_ticks)) {
             return;
         }
-        let after = self.sleepers.patrolled.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let after = self.hibernation.patrolled.take().map_or(Bound::Unbounded, Bound::Excluded);
         let Some((id, peer)) = self.peers.range_mut((after, Bound::Unbounded)).next() else {
             return;
         };
-        self.sleepers.patrolled = Some(*id);
-        if peer.slept_ticks(&self.context) >= long {
+        self.hibernation.patrolled = Some(*id);
+        if peer.hibernated_ticks(&self.context) >= long {
             util::mark!("the patrol wakes a peer");
             peer.wake();
             self.dirty.insert(*id);

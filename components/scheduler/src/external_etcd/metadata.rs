@@ -11,9 +11,9 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
 
-use super::{Answer, Etcd, EtcdClient, created_at, first_range, put, read_txn};
+use super::{Etcd, EtcdClient, RpcResult, created_at, first_range, put, read_txn};
 use crate::error::{Error, Result};
-use crate::records::{CLUSTER, Loaded, Record, Records};
+use crate::metadata::{CLUSTER, Loaded, MetadataStore, Record};
 
 /// The name of the key with the number of the last write.
 const SEQUENCE: &str = "sequence";
@@ -23,7 +23,7 @@ const PUTS_MAX: usize = 100;
 
 impl<E: Etcd> EtcdClient<E> {
     /// Writes records in their order. Returns `false` if the cluster is bootstrapped, or a scheduler leads.
-    pub(crate) async fn create_records(&self, records: &[Record]) -> Answer<bool> {
+    pub(crate) async fn create_records(&self, records: &[Record]) -> RpcResult<bool> {
         let root = &self.root;
         let absent = [self.term_key(), format!("{root}{CLUSTER}")];
         for part in records.chunks(PUTS_MAX) {
@@ -39,17 +39,17 @@ impl<E: Etcd> EtcdClient<E> {
 }
 
 /// Records in an external etcd. Only the leader can access them.
-pub struct EtcdRecords<E> {
+pub struct EtcdMetadataStore<E> {
     client: EtcdClient<E>,
     /// The create revision of the leader key, or 0 if this scheduler is not the leader.
     guard: Arc<AtomicI64>,
     sequence: AtomicU64,
 }
 
-impl<E: Etcd> EtcdRecords<E> {
+impl<E: Etcd> EtcdMetadataStore<E> {
     /// Creates a handle for the records of the client's cluster.
     pub fn new(client: EtcdClient<E>) -> Self {
-        EtcdRecords { client, guard: Arc::default(), sequence: AtomicU64::new(0) }
+        EtcdMetadataStore { client, guard: Arc::default(), sequence: AtomicU64::new(0) }
     }
 
     /// Returns the create revision of the leader key, which the election sets.
@@ -67,12 +67,12 @@ impl<E: Etcd> EtcdRecords<E> {
         let request = TxnRequest { compare, success, failure: Vec::new() };
         let etcd = &self.client.etcd;
         let response = etcd.wait(etcd.txn(request));
-        let response = response.map_err(|status| Error::Records(status.to_string()))?;
+        let response = response.map_err(|status| Error::MetadataStore(status.to_string()))?;
         if response.succeeded { Ok(response) } else { Err(Error::NotLeader) }
     }
 }
 
-impl<E: Etcd> Records for EtcdRecords<E> {
+impl<E: Etcd> MetadataStore for EtcdMetadataStore<E> {
     fn load(&self) -> Result<Loaded> {
         let root = &self.client.root;
         let mut requests = read_txn(EtcdClient::<E>::prefix_range(root)).success;

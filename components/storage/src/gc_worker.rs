@@ -1,6 +1,6 @@
 //! Collects the garbage of the regions that a store leads, one page at a time.
 //!
-//! [`txn::gc`](crate::txn::gc) decides what garbage is. The [`Collector`] decides which region is worth a pass, from the
+//! [`txn::gc`](crate::txn::gc) decides what garbage is. The [`GcWorker`] decides which region is worth a pass, from the
 //! counts of its last pass and the number of records that were written since:
 //!
 //! ```text
@@ -22,7 +22,7 @@ use std::time::Duration;
 use proto::RegionId;
 use proto::kvrpcpb::Context;
 use proto::tinykvext::GcStats;
-use raftstore::{RegionView, Router};
+use raftstore::{ReadDelegate, Router};
 use util::clock::Instant;
 
 use crate::error::{Error, Result};
@@ -47,7 +47,7 @@ const RECOUNT_AFTER: Duration = Duration::from_mins(1);
 const POSTPONE_MAX: Duration = Duration::from_mins(10);
 
 /// The garbage collection of one store.
-pub struct Collector {
+pub struct GcWorker {
     storage: Replicated,
     page_records: usize,
     regions: BTreeMap<RegionId, Progress>,
@@ -68,19 +68,19 @@ struct Progress {
     counts: Counts,
 }
 
-impl Collector {
+impl GcWorker {
     /// Creates the collector of the store behind `router`.
     pub fn new(router: Router) -> Self {
         let regions = BTreeMap::new();
         let queue = VecDeque::new();
         let storage = Replicated::new(router);
-        Collector { storage, page_records: GC_PAGE_RECORDS, regions, queue, removed: 0 }
+        GcWorker { storage, page_records: GC_PAGE_RECORDS, regions, queue, removed: 0 }
     }
 
     /// Sets the number of records in a page, so that a test needs few records for many pages.
     #[must_use]
     pub fn with_page(self, records: usize) -> Self {
-        Collector { page_records: records.max(1), ..self }
+        GcWorker { page_records: records.max(1), ..self }
     }
 
     /// Raises the store's safe point to that of the scheduler, and collects one page. Returns the pause before the next
@@ -152,12 +152,12 @@ impl Collector {
         self.storage.router().region_count()
     }
 
-    fn led(&self) -> impl Iterator<Item = RegionView> + use<> {
+    fn led(&self) -> impl Iterator<Item = ReadDelegate> + use<> {
         self.storage.router().views().into_iter().filter(is_led)
     }
 
     /// Whether a pass over a region must begin or continue.
-    fn is_due(&self, view: &RegionView, safe_point: u64, now: Instant) -> bool {
+    fn is_due(&self, view: &ReadDelegate, safe_point: u64, now: Instant) -> bool {
         let id = view.region.region_id();
         let Some(known) = self.regions.get(&id) else { return true };
         if known.stamp != stamp_of(view) || !known.pass.is_finished {
@@ -178,10 +178,10 @@ impl Collector {
     }
 }
 
-fn is_led(view: &RegionView) -> bool {
+fn is_led(view: &ReadDelegate) -> bool {
     view.leader == Some(view.peer)
 }
 
-fn stamp_of(view: &RegionView) -> Stamp {
+fn stamp_of(view: &ReadDelegate) -> Stamp {
     Stamp { term: view.term, epoch: view.region.epoch() }
 }

@@ -1,5 +1,5 @@
 //! When a peer may sleep. A sleeping peer gets no ticks, and handles everything else as usual, so Raft does not
-//! know of sleep. `docs/sleep.md` explains the protocol, and its invariants H1 to H3.
+//! know of sleep. `docs/hibernation.md` explains the protocol, and its invariants H1 to H3.
 //!
 //! ```text
 //!   leader    no commands ── heartbeat, sleep_index 7 ──┐        ┌──► all have agreed: sleeps
@@ -20,7 +20,7 @@ use crate::error::Result;
 
 /// What a peer needs to decide about its sleep. Times are ticks of the store.
 #[derive(Debug, Default)]
-pub(crate) struct Sleep {
+pub(crate) struct HibernationState {
     is_asleep: bool,
     /// The last index of the log at which this leader offers to sleep, or this follower has agreed.
     index: Option<u64>,
@@ -34,9 +34,14 @@ pub(crate) struct Sleep {
     contact_at: u64,
 }
 
-impl Sleep {
+impl HibernationState {
     pub(super) fn new(now: u64) -> Self {
-        Sleep { used_at: now, active_at: now, contact_at: now, ..Sleep::default() }
+        HibernationState {
+            used_at: now,
+            active_at: now,
+            contact_at: now,
+            ..HibernationState::default()
+        }
     }
 
     /// Returns the `sleep_index` for the envelope of a message.
@@ -47,36 +52,36 @@ impl Sleep {
 }
 
 impl Peer {
-    pub(crate) fn is_asleep(&self) -> bool {
-        self.sleep.is_asleep
+    pub(crate) fn is_hibernated(&self) -> bool {
+        self.hibernation.is_asleep
     }
 
     /// Returns the last index of the log if the peer hibernates, and nothing has woken it since the last tick.
     pub(super) fn hibernated_index(&self) -> Option<u64> {
-        self.sleep.index.filter(|_| self.sleep.is_asleep)
+        self.hibernation.index.filter(|_| self.hibernation.is_asleep)
     }
 
     /// Returns the number of ticks that the peer has missed.
-    pub(crate) fn slept_ticks(&self, context: &Context) -> u64 {
-        context.liveness.now().saturating_sub(self.sleep.active_at)
+    pub(crate) fn hibernated_ticks(&self, context: &Context) -> u64 {
+        context.liveness.now().saturating_sub(self.hibernation.active_at)
     }
 
     /// Ends the agreement to sleep. The caller marks the peer as changed.
     pub(crate) fn wake(&mut self) {
-        self.sleep.index = None;
-        self.sleep.agreed.clear();
+        self.hibernation.index = None;
+        self.hibernation.agreed.clear();
     }
 
-    /// Wakes the peer for a command. A leader then stays awake for `sleep-after`.
+    /// Wakes the peer for a command. A leader then stays awake for `hibernate-after`.
     pub(crate) fn stay_awake(&mut self, context: &Context) {
         self.wake();
-        self.sleep.used_at = context.liveness.now();
+        self.hibernation.used_at = context.liveness.now();
     }
 
     /// Returns the last index of the log, if the peer has no work in progress. Promotions and replacements need ticks.
     pub(crate) fn idle_index(&self, context: &Context) -> Option<u64> {
         let log = self.node.raft().log();
-        let is_idle = context.ticks.sleep_after.is_some()
+        let is_idle = context.ticks.hibernate_after.is_some()
             && self.stage.is_active()
             && log.applied().min(log.stabled()) == log.last_index()
             && self.waiting() == 0
@@ -87,8 +92,8 @@ impl Peer {
     }
 
     /// H2: whether the peer needs no ticks.
-    pub(crate) fn may_sleep(&self, context: &Context) -> bool {
-        if self.sleep.index.is_none() || self.sleep.index != self.idle_index(context) {
+    pub(crate) fn may_hibernate(&self, context: &Context) -> bool {
+        if self.hibernation.index.is_none() || self.hibernation.index != self.idle_index(context) {
             return false;
         }
         let is_live = |peer: PeerRecord| context.liveness.is_live(peer.store_id);
@@ -98,7 +103,7 @@ impl Peer {
         let is_present = |id: u64| self.find(id).is_some_and(is_live);
         let needs_nothing = |follower: &FollowerStatus| {
             if is_present(follower.id) {
-                self.sleep.agreed.contains(&follower.id)
+                self.hibernation.agreed.contains(&follower.id)
             } else {
                 // Otherwise the leader would later take this follower for a good transferee.
                 !is_responsive(context, follower)
@@ -110,8 +115,8 @@ impl Peer {
     }
 
     /// Records that the peer gets no more ticks.
-    pub(crate) fn fall_asleep(&mut self, context: &Context, out: &mut Outgoing) {
-        if !std::mem::replace(&mut self.sleep.is_asleep, true) {
+    pub(crate) fn hibernate(&mut self, context: &Context, out: &mut Outgoing) {
+        if !std::mem::replace(&mut self.hibernation.is_asleep, true) {
             util::mark!("a peer falls asleep");
             self.node.limit_cache(0);
             self.report(context, out);
@@ -122,23 +127,24 @@ impl Peer {
     pub(crate) fn tick_awake(&mut self, context: &Context, out: &mut Outgoing) -> Result<()> {
         let now = context.liveness.now();
         self.make_up_ticks(context, None)?;
-        self.sleep.is_asleep = false;
-        self.sleep.active_at = now + 1;
+        self.hibernation.is_asleep = false;
+        self.hibernation.active_at = now + 1;
         self.tick(context, out)?;
-        let Some(sleep_after) = context.ticks.sleep_after else { return Ok(()) };
+        let Some(hibernate_after) = context.ticks.hibernate_after else { return Ok(()) };
         if !self.is_leader() {
             self.wake_leader(context, out);
             return Ok(());
         }
-        let index = self.idle_index(context).filter(|_| now - self.sleep.used_at >= sleep_after);
-        if index != self.sleep.index {
+        let index =
+            self.idle_index(context).filter(|_| now - self.hibernation.used_at >= hibernate_after);
+        if index != self.hibernation.index {
             self.wake();
-            self.sleep.index = index;
+            self.hibernation.index = index;
         }
         // A follower on a silent store must agree again when the store returns.
         for peer in &self.node.storage().region().peers {
             if !context.liveness.is_live(peer.store_id) {
-                self.sleep.agreed.remove(&peer.id);
+                self.hibernation.agreed.remove(&peer.id);
             }
         }
         Ok(())
@@ -148,12 +154,13 @@ impl Peer {
     /// replace the leader.
     fn wake_leader(&mut self, context: &Context, out: &mut Outgoing) {
         let now = context.liveness.now();
-        let is_overdue = now - self.sleep.contact_at > u64::from(context.config.heartbeat_ticks);
+        let is_overdue =
+            now - self.hibernation.contact_at > u64::from(context.config.heartbeat_ticks);
         let is_follower = matches!(self.node.raft().role(), Role::Follower(_));
         if !is_overdue || !is_follower || !self.stage.takes_messages() {
             return;
         }
-        self.sleep.contact_at = now;
+        self.hibernation.contact_at = now;
         let region = self.region();
         let leader = self.leader();
         let others = region.peers.iter().filter(|peer| **peer != self.own);
@@ -177,7 +184,7 @@ impl Peer {
     }
 
     /// Makes or ends the agreement to sleep, before Raft handles a message.
-    pub(crate) fn negotiate_sleep(
+    pub(crate) fn negotiate_hibernation(
         &mut self,
         context: &Context,
         message: &Message,
@@ -185,19 +192,19 @@ impl Peer {
     ) -> Result<()> {
         self.make_up_ticks(context, wants_vote(message).then_some(message.from))?;
         if matches!(message.msg_type(), MessageType::MsgHeartbeat | MessageType::MsgAppend) {
-            self.sleep.contact_at = context.liveness.now();
+            self.hibernation.contact_at = context.liveness.now();
         }
         let agrees = sleep_index != 0
             && message.term == self.term()
             && self.idle_index(context) == Some(sleep_index);
         if agrees && message.msg_type() == MessageType::MsgHeartbeat {
-            self.sleep.index = Some(sleep_index);
+            self.hibernation.index = Some(sleep_index);
         } else if !self.is_leader() || message.term > self.term() {
             self.wake();
         } else if agrees && self.region().peers.iter().any(|peer| peer.id == message.from) {
-            self.sleep.agreed.insert(message.from);
+            self.hibernation.agreed.insert(message.from);
         } else {
-            self.sleep.agreed.remove(&message.from);
+            self.hibernation.agreed.remove(&message.from);
         }
         Ok(())
     }
@@ -206,8 +213,8 @@ impl Peer {
     /// does not delay an election. `leaderless` is a peer that has just shown that it does not lead.
     fn make_up_ticks(&mut self, context: &Context, leaderless: Option<u64>) -> Result<()> {
         // H1: these ticks have really passed since the last promise to a leader.
-        let missed = self.slept_ticks(context).min(context.config.election_ticks.into());
-        self.sleep.active_at = context.liveness.now();
+        let missed = self.hibernated_ticks(context).min(context.config.election_ticks.into());
+        self.hibernation.active_at = context.liveness.now();
         if missed == 0 || self.is_leader() || !self.stage.takes_messages() {
             return Ok(());
         }

@@ -17,7 +17,7 @@ use util::worker::Runner;
 use crate::error::{Error, Result};
 use crate::gc::Rounds;
 use crate::id::Ids;
-use crate::records::{EngineRecords, Record, Records};
+use crate::metadata::{EngineMetadataStore, MetadataStore, Record};
 use crate::state::State;
 use crate::tso::Time;
 
@@ -63,11 +63,11 @@ pub enum Task {
 }
 
 /// Writes records, and then changes the core.
-pub struct Recorder {
+pub struct MetadataWriter {
     state: Arc<State>,
-    records: Arc<dyn Records>,
+    records: Arc<dyn MetadataStore>,
     /// The storage for regions, if this process has one.
-    region_storage: Option<EngineRecords>,
+    region_storage: Option<EngineMetadataStore>,
     failure: Arc<Failure>,
     replicas: u32,
     is_leader: bool,
@@ -75,19 +75,28 @@ pub struct Recorder {
     logger: Logger,
 }
 
-impl Recorder {
+impl MetadataWriter {
     /// Creates a recorder that is not the leader. A cluster that is bootstrapped here gets this number of
     /// replicas.
     pub fn new(
         state: Arc<State>,
-        (records, region_storage): (Arc<dyn Records>, Option<EngineRecords>),
+        (records, region_storage): (Arc<dyn MetadataStore>, Option<EngineMetadataStore>),
         failure: Arc<Failure>,
         replicas: u32,
         logger: Logger,
     ) -> Self {
         let is_leader = false;
         let ticks = 0;
-        Recorder { state, records, region_storage, failure, replicas, is_leader, ticks, logger }
+        MetadataWriter {
+            state,
+            records,
+            region_storage,
+            failure,
+            replicas,
+            is_leader,
+            ticks,
+            logger,
+        }
     }
 
     /// Loads the records of the last leader, and reserves timestamps and ids after those that it reserved.
@@ -99,8 +108,10 @@ impl Recorder {
         let window = self.state.tso().first_window(loaded.timestamp, time);
         self.save(&[Record::Timestamp(window), Record::Ids(ids_end)])?;
         ids.extended(ids_end);
-        let regions =
-            self.region_storage.as_ref().map_or(Ok(Vec::new()), EngineRecords::load_regions)?;
+        let regions = self
+            .region_storage
+            .as_ref()
+            .map_or(Ok(Vec::new()), EngineMetadataStore::load_regions)?;
         {
             let mut core = self.state.core();
             core.ids = ids;
@@ -251,7 +262,7 @@ impl Recorder {
     fn release_hold(&self, name: &str) -> Result<()> {
         self.check_leader()?;
         let holds = self.state.core().cluster.holds.without(name);
-        self.save(&[Record::Holds(holds.clone())])?;
+        self.save(&[Record::ServiceSafePoints(holds.clone())])?;
         self.state.core().cluster.holds = holds;
         Ok(())
     }
@@ -267,7 +278,7 @@ impl Recorder {
         };
         if safe_point <= timestamp || seconds == 0 {
             // This undoes a higher safe point whose write had an unknown outcome. No store has heard of that one.
-            self.save(&[Record::Holds(holds.clone()), Record::SafePoint(safe_point)])?;
+            self.save(&[Record::ServiceSafePoints(holds.clone()), Record::SafePoint(safe_point)])?;
             self.state.core().cluster.holds = holds;
         }
         Ok(safe_point)
@@ -319,37 +330,37 @@ impl Recorder {
     }
 }
 
-impl Runner for Recorder {
+impl Runner for MetadataWriter {
     type Task = Task;
 
     fn run(&mut self, task: Task) {
         match task {
-            Task::Bootstrap(store, reply) => reply.answer(Done(self.bootstrap(store))),
+            Task::Bootstrap(store, reply) => reply.respond(Done(self.bootstrap(store))),
             Task::PutStore(store, reply) => {
-                reply.answer(Done(self.register(&store)));
+                reply.respond(Done(self.register(&store)));
             }
             Task::ChangeStore(id, change, reply) => {
                 let now = self.state.clock.now();
                 let changed = self.put(|core| core.cluster.changed_store(id, change, now));
-                reply.answer(Done(changed));
+                reply.respond(Done(changed));
             }
-            Task::PutToken(token, reply) => reply.answer(Done(self.put_token(token))),
-            Task::PutCluster(cluster, reply) => reply.answer(Done(self.put_cluster(cluster))),
+            Task::PutToken(token, reply) => reply.respond(Done(self.put_token(token))),
+            Task::PutCluster(cluster, reply) => reply.respond(Done(self.put_cluster(cluster))),
             Task::RequestSafePoint(wanted, reply) => {
-                reply.answer(Done(self.request_safe_point(wanted)));
+                reply.respond(Done(self.request_safe_point(wanted)));
             }
             Task::UpdateSafePoint(wanted, reply) => {
-                reply.answer(Done(self.update_safe_point(wanted)));
+                reply.respond(Done(self.update_safe_point(wanted)));
             }
-            Task::ReleaseHold(name, reply) => reply.answer(Done(self.release_hold(&name))),
+            Task::ReleaseHold(name, reply) => reply.respond(Done(self.release_hold(&name))),
             Task::HoldSafePoint(hold, seconds, reply) => {
-                reply.answer(Done(self.hold_safe_point(hold, seconds)));
+                reply.respond(Done(self.hold_safe_point(hold, seconds)));
             }
-            Task::ReserveIds(wanted, reply) => reply.answer(Done(self.reserve_ids(wanted))),
-            Task::BecomeLeader(reply) => reply.answer(Done(self.become_leader())),
+            Task::ReserveIds(wanted, reply) => reply.respond(Done(self.reserve_ids(wanted))),
+            Task::BecomeLeader(reply) => reply.respond(Done(self.become_leader())),
             Task::BecomeFollower(reply) => {
                 self.become_follower();
-                reply.answer(Done(Ok(())));
+                reply.respond(Done(Ok(())));
             }
         }
     }

@@ -13,7 +13,7 @@ use slog::{Discard, Logger, o};
 use util::Rng;
 use util::clock::{Clock, ManualClock};
 use util::log::{Capture, Level};
-use util::metrics::Metrics;
+use util::metrics::Registry;
 use util::reply::Reply;
 use util::shutdown::Stop;
 use util::worker::Runner;
@@ -22,9 +22,9 @@ use crate::cluster::region::RegionInfo;
 use crate::core::Core;
 use crate::error::Error;
 use crate::member::{Lease, Membership};
-use crate::metrics::Meters;
-use crate::recorder::{Done, Recorder, Task};
-use crate::records::EngineRecords;
+use crate::metadata::EngineMetadataStore;
+use crate::metadata_writer::{Done, MetadataWriter, Task};
+use crate::metrics::SchedulerMetrics;
 use crate::schedule::config::Config;
 use crate::state::State;
 use crate::tick_worker::TickWorker;
@@ -35,7 +35,7 @@ struct Fixture {
     engine: Arc<Faulty>,
     clock: ManualClock,
     state: Arc<State>,
-    recorder: Recorder,
+    writer: MetadataWriter,
 }
 
 impl Fixture {
@@ -45,17 +45,17 @@ impl Fixture {
         let tso = Tso::new(Duration::from_secs(3));
         let shared: Arc<dyn Clock> = Arc::new(clock.clone());
         let membership = Membership::new(Member::default());
-        let meters = Meters::new(&Metrics::new("test"));
+        let metrics = SchedulerMetrics::new(&Registry::new("test"));
         let state =
-            Arc::new(State::new(1, shared, membership, (core, tso), meters, Security::default()));
-        let memory = EngineRecords::new(Arc::clone(&engine) as Arc<dyn Engine>);
+            Arc::new(State::new(1, shared, membership, (core, tso), metrics, Security::default()));
+        let memory = EngineMetadataStore::new(Arc::clone(&engine) as Arc<dyn Engine>);
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
         let records = (Arc::new(memory.clone()) as Arc<_>, Some(memory));
         let logger = Logger::root(Discard, o!());
-        let mut recorder = Recorder::new(Arc::clone(&state), records, failure, 3, logger);
-        recorder.become_leader().unwrap();
+        let mut writer = MetadataWriter::new(Arc::clone(&state), records, failure, 3, logger);
+        writer.become_leader().unwrap();
         state.membership.become_leader(Lease::Unlimited);
-        Fixture { engine, clock, state, recorder }
+        Fixture { engine, clock, state, writer }
     }
 
     fn new() -> Self {
@@ -70,7 +70,7 @@ impl Fixture {
 
     fn ask<T>(&mut self, task: impl FnOnce(Reply<Done<T>>) -> Task) -> Result<T, Error> {
         let (reply, mut response) = Reply::new();
-        self.recorder.run(task(reply));
+        self.writer.run(task(reply));
         response.try_take().expect("the recorder answers at once").0
     }
 }
@@ -89,7 +89,7 @@ fn no_timestamp_repeats_after_crashes_and_clock_jumps() {
                 fixture.clock.set_wall(Duration::from_secs(wall));
             }
             2..=4 => fixture.clock.advance(Duration::from_millis(rng.below(4000))),
-            5 => fixture.recorder.tick(),
+            5 => fixture.writer.tick(),
             _ => {}
         }
         let count = u32::try_from(1 + rng.below(1 << 18)).unwrap();
@@ -99,7 +99,7 @@ fn no_timestamp_repeats_after_crashes_and_clock_jumps() {
             assert!(given - u64::from(count - 1) > newest, "{given} after {newest}");
             newest = given;
         }
-        fixture.recorder.tick();
+        fixture.writer.tick();
         let id = fixture.state.core().ids.take().expect("the recorder looks ahead");
         assert!(id > newest_id, "{id} after {newest_id}");
         newest_id = id;
@@ -181,7 +181,7 @@ fn records_are_written_first_and_only_by_the_leader() {
     report(&fixture);
     fixture.clock.advance(Duration::from_mins(1));
     // The recorder looks for empty stores every twentieth tick.
-    (0..20).for_each(|_| fixture.recorder.tick());
+    (0..20).for_each(|_| fixture.writer.tick());
     let mut fixture = fixture.crash();
     assert_eq!(fixture.state.core().cluster.meta.unwrap().max_peer_count, 3);
     let again = fixture.ask(|reply| Task::PutStore(store(2), reply));
@@ -314,7 +314,7 @@ fn a_region_is_stored_without_its_leader() {
     let region = RegionInfo::new(meta.clone(), Some(peer));
     let (reported, _) = fixture.state.core().region_heartbeat(region, now).unwrap();
     fixture.state.add_unsaved(&reported);
-    fixture.recorder.tick();
+    fixture.writer.tick();
     fixture.ask(|reply| Task::UpdateSafePoint(1, reply)).unwrap(); // syncs what came before
     let fixture = fixture.crash();
     let known = fixture.state.core().cluster.regions.get(4).map(|known| known.as_ref().clone());

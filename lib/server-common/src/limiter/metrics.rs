@@ -1,25 +1,25 @@
 //! The metrics of the limits.
 
-use util::metrics::{Counter, Gauge, Labelled, Metrics, Unit};
+use util::metrics::{Counter, Gauge, Labelled, Registry, Unit};
 
 use super::{Limiter, Pool, Resource};
 
 /// The metrics of all limits, with the name of the limit as a label.
-pub struct LimitMeters {
+pub struct LimitMetrics {
     used: Labelled<Gauge>,
     max: Labelled<Gauge>,
     rejected: Labelled<Counter>,
 }
 
-impl LimitMeters {
+impl LimitMetrics {
     /// Registers the metrics.
-    pub fn new(metrics: &Metrics) -> Self {
-        let gauge = |name, help| metrics.gauge_by(name, Unit::Count, help, "limit");
+    pub fn new(registry: &Registry) -> Self {
+        let gauge = |name, help| registry.gauge_by(name, Unit::Count, help, "limit");
         let rejected = "Requests rejected because of a limit; connections ended because of one";
-        LimitMeters {
+        LimitMetrics {
             used: gauge("limit_used", "What clients use of each limit, in bytes for memory"),
             max: gauge("limit_max", "Each limit, in bytes for memory"),
-            rejected: metrics.counter_by("limit_rejected", Unit::Count, rejected, "limit"),
+            rejected: registry.counter_by("limit_rejected", Unit::Count, rejected, "limit"),
         }
     }
 
@@ -64,15 +64,15 @@ mod tests {
 
     #[test]
     fn each_limit_has_its_metrics() {
-        let metrics = Metrics::new("tinykv");
+        let registry = Registry::new("tinykv");
         let limiter = Limiter::new(1, 10);
-        let meters = LimitMeters::new(&metrics);
+        let metrics = LimitMetrics::new(&registry);
         let stream = limiter.acquire_stream(None).expect("below the limit");
         let call = stream.acquire_call().expect("below the limit");
         assert!(call.acquire_bytes(7) && stream.acquire_call().is_none());
-        meters.measure(&limiter);
-        meters.measure(&limiter);
-        let text = metrics.text();
+        metrics.measure(&limiter);
+        metrics.measure(&limiter);
+        let text = registry.text();
         for line in [
             "tinykv_limit_used{limit=\"memory\"} 7\n",
             "tinykv_limit_max{limit=\"memory\"} 10\n",

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use util::clock::{Clock, Instant};
-use util::metrics::{Counter, Latency, Metrics, Unit};
+use util::metrics::{Counter, Latency, Registry, Unit};
 
 use crate::{
     Cf, Durability, Engine, KeyRange, Layout, Result, Snapshot, SstWriter, Statistics, WriteBatch,
 };
 
 /// Measures the writes of another engine.
-pub struct Metered {
+pub struct Instrumented {
     engine: Arc<dyn Engine>,
     clock: Arc<dyn Clock>,
     unsynced: Latency,
@@ -20,21 +20,21 @@ pub struct Metered {
     bytes: Counter,
 }
 
-impl Metered {
+impl Instrumented {
     /// Wraps `engine`. The names of its metrics contain `name`.
     pub fn new(
         engine: Arc<dyn Engine>,
         clock: Arc<dyn Clock>,
-        metrics: &Metrics,
+        registry: &Registry,
         name: &str,
     ) -> Self {
-        let metrics = metrics.within("engine").within(name);
+        let registry = registry.within("engine").within(name);
         let help = "How long writing a batch takes";
-        let writes = metrics.latency_by("write", help, "durability");
-        let bytes = metrics.counter("written", Unit::Bytes, "Bytes of batches written");
+        let writes = registry.latency_by("write", help, "durability");
+        let bytes = registry.counter("written", Unit::Bytes, "Bytes of batches written");
         let unsynced = writes.of("unsynced");
         let synced = writes.of("synced");
-        Metered { engine, clock, unsynced, synced, bytes }
+        Instrumented { engine, clock, unsynced, synced, bytes }
     }
 
     fn measured<T>(&self, durability: Durability, write: impl FnOnce() -> T) -> T {
@@ -49,7 +49,7 @@ impl Metered {
     }
 }
 
-impl Engine for Metered {
+impl Engine for Instrumented {
     fn layout(&self) -> Layout {
         self.engine.layout()
     }
@@ -109,16 +109,16 @@ mod tests {
 
     #[test]
     fn what_is_written_is_there_and_counted() {
-        let metrics = Metrics::new("tinykv");
+        let registry = Registry::new("tinykv");
         let clock = Arc::new(ManualClock::new());
         let memory: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));
-        let engine = Metered::new(Arc::clone(&memory), clock, &metrics, "kv");
+        let engine = Instrumented::new(Arc::clone(&memory), clock, &registry, "kv");
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, Bytes::from_static(b"k"), Bytes::from_static(b"v"));
         engine.write(&batch, Durability::Synced).expect("it is memory");
         let found = memory.get(Cf::Default, b"k").expect("it is memory");
         assert_eq!(found.as_deref(), Some(&b"v"[..]));
-        let text = metrics.text();
+        let text = registry.text();
         for line in [
             "tinykv_engine_kv_write_seconds_count{durability=\"synced\"} 1\n",
             "tinykv_engine_kv_write_seconds_count{durability=\"unsynced\"} 0\n",

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use security::Role;
-use security::authority::{Authority, CertificateFiles};
+use security::ca::{CertificateAuthority, CertificateFiles};
 use test_cluster::eventually;
 use test_cluster::{Cluster, Settings};
 use test_cluster::{Process, program};
@@ -40,7 +40,7 @@ fn status_of(url: &str, ca: &Path, made: Option<&CertificateFiles>, token: Optio
 async fn only_certificates_and_tokens_that_permit_it_read_data() {
     let directory = tempfile::tempdir().unwrap();
     let now = SystemClock.wall();
-    let authority = Authority::create(directory.path(), "shop", now).unwrap();
+    let authority = CertificateAuthority::create(directory.path(), "shop", now).unwrap();
     let ca = directory.path().join("ca.pem");
     let server = authority.store(&[], now).unwrap();
     let client = |name, role| authority.client(name, role, now).unwrap();

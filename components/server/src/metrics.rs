@@ -1,11 +1,11 @@
 //! The metrics of the transport and of the engines.
 
 use engine::Engine;
-use util::metrics::{Counter, Gauge, Metrics, Unit};
+use util::metrics::{Counter, Gauge, Registry, Unit};
 
 /// Messages and snapshots to and from other stores.
 #[derive(Clone, Debug)]
-pub struct StreamMeters {
+pub struct StreamMetrics {
     /// Messages in the queues to other stores.
     pub messages_sent: Counter,
     /// Messages that were dropped because the queue was full or the store unreachable.
@@ -26,14 +26,14 @@ pub struct StreamMeters {
     pub foreign: Counter,
 }
 
-impl StreamMeters {
+impl StreamMetrics {
     /// Registers the metrics.
-    pub fn new(metrics: &Metrics) -> Self {
-        let metrics = metrics.within("stores");
-        let messages = metrics.counter_by("messages", Unit::Count, "Raft messages", "fate");
-        let snapshots = metrics.counter_by("snapshots", Unit::Count, "Snapshots", "fate");
+    pub fn new(registry: &Registry) -> Self {
+        let registry = registry.within("stores");
+        let messages = registry.counter_by("messages", Unit::Count, "Raft messages", "fate");
+        let snapshots = registry.counter_by("snapshots", Unit::Count, "Snapshots", "fate");
         let help = "Bytes of snapshots sent";
-        StreamMeters {
+        StreamMetrics {
             messages_sent: messages.of("sent"),
             messages_dropped: messages.of("dropped"),
             messages_received: messages.of("received"),
@@ -41,8 +41,8 @@ impl StreamMeters {
             snapshots_not_sent: snapshots.of("not_sent"),
             snapshots_received: snapshots.of("received"),
             snapshots_not_received: snapshots.of("not_received"),
-            snapshot_bytes: metrics.counter("snapshot", Unit::Bytes, help),
-            foreign: metrics.counter("foreign", Unit::Count, "Streams of other clusters rejected"),
+            snapshot_bytes: registry.counter("snapshot", Unit::Bytes, help),
+            foreign: registry.counter("foreign", Unit::Count, "Streams of other clusters rejected"),
         }
     }
 }
@@ -61,10 +61,10 @@ pub(crate) struct EngineGauges {
 
 impl EngineGauges {
     /// Registers the metrics of an engine.
-    pub(crate) fn new(metrics: &Metrics, name: &str) -> Self {
-        let metrics = metrics.within("engine").within(name);
-        let bytes = |name: &str, help: &str| metrics.gauge(name, Unit::Bytes, help);
-        let count = |name: &str, help: &str| metrics.gauge(name, Unit::Count, help);
+    pub(crate) fn new(registry: &Registry, name: &str) -> Self {
+        let registry = registry.within("engine").within(name);
+        let bytes = |name: &str, help: &str| registry.gauge(name, Unit::Bytes, help);
+        let count = |name: &str, help: &str| registry.gauge(name, Unit::Count, help);
         EngineGauges {
             files: bytes("files", "SST files"),
             buffers: bytes("buffers", "Memtables"),

@@ -28,7 +28,7 @@ use prost::Message;
 use proto::metapb::{Cluster, Region, Store};
 use proto::tinykvext::Token;
 
-use crate::cluster::holds::Holds;
+use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
 
 /// A record.
@@ -43,7 +43,7 @@ pub enum Record {
     /// The highest safe point that a client has requested.
     Requested(u64),
     /// The timestamps that the safe point does not pass.
-    Holds(Holds),
+    ServiceSafePoints(ServiceSafePoints),
     /// The cluster's id and its number of replicas.
     Cluster(Cluster),
     /// A store.
@@ -56,7 +56,7 @@ const TIMESTAMP: &str = "timestamp";
 const IDS: &str = "alloc_id";
 const SAFE_POINT: &str = "gc/safe_point";
 const REQUESTED: &str = "gc/requested";
-const HOLDS: &str = "gc/named_holds";
+const SERVICE_SAFE_POINTS: &str = "gc/named_holds";
 pub(crate) const CLUSTER: &str = "raft";
 const STORES: &str = "raft/s/";
 pub(crate) const TOKENS: &str = "tokens/";
@@ -69,7 +69,7 @@ impl Record {
             Record::Ids(_) => IDS.to_owned(),
             Record::SafePoint(_) => SAFE_POINT.to_owned(),
             Record::Requested(_) => REQUESTED.to_owned(),
-            Record::Holds(_) => HOLDS.to_owned(),
+            Record::ServiceSafePoints(_) => SERVICE_SAFE_POINTS.to_owned(),
             Record::Cluster(_) => CLUSTER.to_owned(),
             Record::Store(store) => format!("{STORES}{:020}", store.id),
             Record::Token(token) => format!("{TOKENS}{}", token.name),
@@ -83,7 +83,7 @@ impl Record {
             | Record::Ids(number)
             | Record::SafePoint(number)
             | Record::Requested(number) => Bytes::copy_from_slice(&number.to_be_bytes()),
-            Record::Holds(holds) => holds.to_bytes(),
+            Record::ServiceSafePoints(holds) => holds.to_bytes(),
             Record::Cluster(cluster) => cluster.encode_to_vec().into(),
             Record::Store(store) => store.encode_to_vec().into(),
             Record::Token(token) => token.encode_to_vec().into(),
@@ -103,7 +103,7 @@ pub struct Loaded {
     /// The highest safe point that a client has requested.
     pub requested: u64,
     /// The timestamps that the safe point does not pass.
-    pub holds: Holds,
+    pub holds: ServiceSafePoints,
     /// The cluster, if it has been bootstrapped.
     pub cluster: Option<Cluster>,
     /// All stores.
@@ -115,14 +115,14 @@ pub struct Loaded {
 impl Loaded {
     /// Adds a record, and ignores unknown names.
     pub fn add(&mut self, name: &str, value: &[u8]) -> Result<()> {
-        let bad = || Error::Records(format!("the record {name} cannot be read"));
+        let bad = || Error::MetadataStore(format!("the record {name} cannot be read"));
         let number = || (&value[..]).try_get_u64().map_err(|_| bad());
         match name {
             TIMESTAMP => self.timestamp = number()?,
             IDS => self.ids = number()?,
             SAFE_POINT => self.safe_point = number()?,
             REQUESTED => self.requested = number()?,
-            HOLDS => self.holds = Holds::parse(value).ok_or_else(bad)?,
+            SERVICE_SAFE_POINTS => self.holds = ServiceSafePoints::parse(value).ok_or_else(bad)?,
             CLUSTER => self.cluster = Some(Cluster::decode(value).map_err(|_| bad())?),
             name if name.starts_with(STORES) => {
                 self.stores.push(Store::decode(value).map_err(|_| bad())?);
@@ -141,7 +141,7 @@ impl Loaded {
 }
 
 /// A backend where records are stored.
-pub trait Records: Send + Sync {
+pub trait MetadataStore: Send + Sync {
     /// Reads all records.
     fn load(&self) -> Result<Loaded>;
 
@@ -163,21 +163,21 @@ const BACKEND: &str = "place";
 
 /// Records in the scheduler's own engine.
 #[derive(Clone)]
-pub struct EngineRecords {
+pub struct EngineMetadataStore {
     engine: Arc<dyn Engine>,
 }
 
-impl EngineRecords {
+impl EngineMetadataStore {
     /// Creates a handle for this engine.
     pub fn new(engine: Arc<dyn Engine>) -> Self {
-        EngineRecords { engine }
+        EngineMetadataStore { engine }
     }
 
     /// Returns the cluster that this directory belongs to, and where its metadata is. Returns `None` for an
     /// empty directory.
     pub fn owner(&self) -> Result<Option<(u64, String)>> {
         let Some(mut id) = self.engine.get(CF, &key(CLUSTER_ID))? else { return Ok(None) };
-        let bad = || Error::Records("the cluster's id cannot be read".to_owned());
+        let bad = || Error::MetadataStore("the cluster's id cannot be read".to_owned());
         let backend = self.engine.get(CF, &key(BACKEND))?.ok_or_else(bad)?;
         let backend = String::from_utf8(backend.to_vec()).map_err(|_| bad())?;
         Ok(Some((id.try_get_u64().map_err(|_| bad())?, backend)))
@@ -211,7 +211,7 @@ impl EngineRecords {
     pub fn load_regions(&self) -> Result<Vec<Region>> {
         let mut regions = Vec::new();
         self.scan(REGIONS, |_, value| {
-            let bad = |_| Error::Records("a region cannot be read".to_owned());
+            let bad = |_| Error::MetadataStore("a region cannot be read".to_owned());
             regions.push(Region::decode(value).map_err(bad)?);
             Ok(())
         })?;
@@ -241,7 +241,7 @@ fn region_key(id: u64) -> Vec<u8> {
     [REGIONS, &id.to_be_bytes()].concat()
 }
 
-impl Records for EngineRecords {
+impl MetadataStore for EngineMetadataStore {
     fn load(&self) -> Result<Loaded> {
         let mut loaded = Loaded::default();
         self.scan(PREFIX, |name, value| {
@@ -269,7 +269,7 @@ mod tests {
     fn what_is_saved_survives_a_power_cut_and_is_read_by_name() {
         let engine = Faulty::new(Layout::Raft, Arc::new(Faults::default()));
         let engine = Arc::new(engine);
-        let records = EngineRecords::new(Arc::clone(&engine) as Arc<dyn Engine>);
+        let records = EngineMetadataStore::new(Arc::clone(&engine) as Arc<dyn Engine>);
         assert_eq!(records.load().unwrap(), Loaded::default());
         assert_eq!(records.owner().unwrap(), None);
         let stores: Vec<Store> = (0..10).map(|id| Store { id, ..Store::default() }).collect();
@@ -279,14 +279,14 @@ mod tests {
         all.extend([Record::SafePoint(u64::MAX), Record::Requested(8)]);
         let hold =
             proto::tinykvext::Hold { name: "b".to_owned(), timestamp: 7, ..Default::default() };
-        let holds = Holds::default().with(hold, 10, 1).unwrap();
-        all.push(Record::Holds(holds.clone()));
+        let holds = ServiceSafePoints::default().with(hold, 10, 1).unwrap();
+        all.push(Record::ServiceSafePoints(holds.clone()));
         let token = Token { name: "ada".to_owned(), ..Token::default() };
         all.push(Record::Token(token.clone()));
         records.save(&all).unwrap();
         records.set_owner(123, "here").unwrap();
         records.save_regions(&[Arc::new(Region { id: 7, ..Region::default() })], []).unwrap();
-        let records = EngineRecords::new(Arc::new(engine.crash(0)));
+        let records = EngineMetadataStore::new(Arc::new(engine.crash(0)));
         let cluster = Some(cluster);
         let timestamp = 5;
         let ids = 6;

@@ -12,13 +12,13 @@ use super::contract::Subject;
 use super::replicated::{context, store};
 use crate::mvcc::WriteKind::{self, Delete, Put};
 use crate::mvcc::{MvccReader, Write, encode_key};
-use crate::{Changes, Collector};
+use crate::{Changes, GcWorker};
 
 struct Bench {
     subject: Subject,
     router: Router,
     kv: Arc<dyn Engine>,
-    collector: Collector,
+    gc_worker: GcWorker,
     now: Instant,
 }
 
@@ -30,8 +30,8 @@ impl Bench {
         let stepped = Mutex::new(stepped);
         let turn = Box::new(move || stepped.lock().unwrap().turn());
         let subject = Subject { storage: Box::new(storage), turn, region };
-        let collector = Collector::new(router.clone()).with_page(page);
-        Bench { subject, router, kv, collector, now: Instant::default() }
+        let gc_worker = GcWorker::new(router.clone()).with_page(page);
+        Bench { subject, router, kv, gc_worker, now: Instant::default() }
     }
 
     /// Writes a version of the keys `0..keys`. With its key, a value has 100 bytes.
@@ -49,7 +49,7 @@ impl Bench {
     }
 
     fn step(&mut self, safe_point: u64) -> Option<Duration> {
-        self.subject.wait(Box::pin(self.collector.step(safe_point, self.now))).unwrap()
+        self.subject.wait(Box::pin(self.gc_worker.step(safe_point, self.now))).unwrap()
     }
 
     /// Collects until no region is due, and returns the number of pages.
@@ -59,7 +59,7 @@ impl Bench {
 
     /// Returns the live bytes, the bytes of garbage, and the number of deleted records.
     fn figures(&self) -> (u64, u64, u64) {
-        let stats = self.collector.stats(self.now);
+        let stats = self.gc_worker.stats(self.now);
         (stats.live_bytes, stats.garbage_bytes, stats.removed)
     }
 
@@ -108,7 +108,7 @@ fn the_safe_point_is_written_with_the_first_deletes() {
     bench.step(20);
     assert_eq!(bench.kv.get(Cf::Write, &encode_key(&[0, 0], 10)).unwrap(), None);
     assert_eq!(raftstore::state::safe_point(&*bench.kv).unwrap(), 20);
-    assert_eq!(bench.collector.stats(bench.now).regions_pending, 1);
+    assert_eq!(bench.gc_worker.stats(bench.now).regions_pending, 1);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_deleted_key_stays_deleted_wherever_the_collector_restarts() {
             bench.step(60);
             assert!(!bench.has_first_key());
         }
-        bench.collector = Collector::new(bench.router.clone()).with_page(1);
+        bench.gc_worker = GcWorker::new(bench.router.clone()).with_page(1);
         assert_eq!(bench.pages(60), 6 - done.max(1), "each record that is left is read once");
         assert_eq!(bench.kv.get(Cf::Write, &encode_key(&[0, 0], 50)).unwrap(), None);
         assert!(!bench.has_first_key());
@@ -140,7 +140,7 @@ fn a_page_that_was_rejected_is_repeated() {
     for _ in 0..raftstore::Config::default().inbox_size {
         bench.router.command(header, Command::Read, Reply::from_fn(|_: CommandResult| ()));
     }
-    let busy = bench.subject.wait(Box::pin(bench.collector.step(40, bench.now))).unwrap_err();
+    let busy = bench.subject.wait(Box::pin(bench.gc_worker.step(40, bench.now))).unwrap_err();
     assert!(busy.to_string().contains("busy"), "{busy}");
     (bench.subject.turn)();
     assert_eq!((bench.pages(40), bench.figures()), (2, (0, 0, 3)));

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use security::Role;
-use security::authority::{Authority, CertificateFiles};
+use security::ca::{CertificateAuthority, CertificateFiles};
 use test_cluster::{Cluster, Settings, eventually, program};
 use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
@@ -13,7 +13,7 @@ use util::clock::{Clock as _, SystemClock};
 async fn the_role_decides_about_peers_holds_and_hashes() {
     let directory = tempfile::tempdir().unwrap();
     let now = SystemClock.wall();
-    let authority = Authority::create(directory.path(), "shop", now).unwrap();
+    let authority = CertificateAuthority::create(directory.path(), "shop", now).unwrap();
     let ca = directory.path().join("ca.pem");
     let server = authority.store(&[], now).unwrap();
     let variables = |prefix: &str, made: &CertificateFiles| {

@@ -6,7 +6,7 @@ use util::clock::Clock as _;
 
 use super::fixture::Fixture;
 use crate::Role;
-use crate::authority::Authority;
+use crate::ca::CertificateAuthority;
 
 #[test]
 fn only_the_owner_reads_keys() {
@@ -42,12 +42,12 @@ fn requests_that_make_no_sense_are_rejected() {
     let authority = &fixture.authority;
     let store = |host: &str| authority.store(&[host.to_owned()], now).map(drop);
     let cases = [
-        (Authority::create(home, "shop", now).map(drop), "there is an authority in "),
+        (CertificateAuthority::create(home, "shop", now).map(drop), "there is an authority in "),
         (
-            Authority::create(empty.path(), "", now).map(drop),
+            CertificateAuthority::create(empty.path(), "", now).map(drop),
             "\"\" cannot be the name of a cluster",
         ),
-        (Authority::open(empty.path()).map(drop), "cannot use "),
+        (CertificateAuthority::open(empty.path()).map(drop), "cannot use "),
         (store("10.0.0.1:20160"), "\"10.0.0.1:20160\" is not the name or the IP address of a host"),
         (store("http://db"), "\"http://db\" is not the name"),
         (authority.client("../ada", Role::Admin, now).map(drop), "\"../ada\" cannot be the name"),

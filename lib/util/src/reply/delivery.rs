@@ -11,16 +11,16 @@ use std::task::Poll;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Abandoned, Answer, Receiver, Reply};
+use super::{Abandoned, Receiver, Reply, ResponseFuture};
 
 /// The sending side of the queue.
-pub struct Handover<T: Abandoned>(mpsc::Sender<(Reply<T>, T)>);
+pub struct Delivery<T: Abandoned>(mpsc::Sender<(Reply<T>, T)>);
 
 /// The number of responses that are delivered together. It is enough for one packet, and small
 /// enough that the first client does not wait long for the others.
 const BATCH_MAX: usize = 32;
 
-impl<T: Abandoned + Send> Handover<T> {
+impl<T: Abandoned + Send> Delivery<T> {
     /// Creates the queue, and the task that the runtime must spawn. If `waiting_max` responses are
     /// already in the queue, or if the task has ended, the thread delivers the response itself.
     pub fn new(waiting_max: usize) -> (Self, impl Future<Output = ()> + Send) {
@@ -29,34 +29,34 @@ impl<T: Abandoned + Send> Handover<T> {
             let mut gathered = Vec::with_capacity(BATCH_MAX);
             while receiver.recv_many(&mut gathered, BATCH_MAX).await > 0 {
                 for (reply, response) in gathered.drain(..) {
-                    reply.answer(response);
+                    reply.respond(response);
                 }
                 yield_once().await;
             }
         };
-        (Handover(sender), giving)
+        (Delivery(sender), giving)
     }
 }
 
-impl<T: Abandoned> Handover<T> {
+impl<T: Abandoned> Delivery<T> {
     /// Creates a reply whose response goes through the queue, and the response that the receiver
     /// waits for.
-    pub fn reply(&self) -> (Reply<T>, Answer<T>) {
+    pub fn reply(&self) -> (Reply<T>, ResponseFuture<T>) {
         let (sender, receiver) = oneshot::channel();
-        (Reply(Some(Receiver::Through(self.clone(), sender))), Answer(receiver))
+        (Reply(Some(Receiver::Through(self.clone(), sender))), ResponseFuture(receiver))
     }
 
     pub(super) fn pass(&self, reply: Reply<T>, response: T) {
         if let Err(rejected) = self.0.try_send((reply, response)) {
             let (reply, response) = rejected.into_inner();
-            reply.answer(response);
+            reply.respond(response);
         }
     }
 }
 
-impl<T: Abandoned> Clone for Handover<T> {
+impl<T: Abandoned> Clone for Delivery<T> {
     fn clone(&self) -> Self {
-        Handover(self.0.clone())
+        Delivery(self.0.clone())
     }
 }
 
@@ -89,14 +89,14 @@ mod tests {
 
     #[test]
     fn answers_that_are_handed_over_are_given_there_some_at_a_time() {
-        let (handover, giving) = Handover::new(BATCH_MAX + 1);
+        let (delivery, giving) = Delivery::new(BATCH_MAX + 1);
         let mut giving = Box::pin(giving);
         let (replies, mut responses): (Vec<_>, Vec<_>) =
-            (0..=BATCH_MAX).map(|_| handover.reply()).unzip();
+            (0..=BATCH_MAX).map(|_| delivery.reply()).unzip();
         for reply in replies {
-            reply.answer(Outcome::Done(1));
+            reply.respond(Outcome::Done(1));
         }
-        let mut given = || responses.iter_mut().filter_map(Answer::try_take).count();
+        let mut given = || responses.iter_mut().filter_map(ResponseFuture::try_take).count();
         assert_eq!(given(), 0, "the thread that answers wakes no waiter");
         step(giving.as_mut());
         assert_eq!(given(), BATCH_MAX, "now they may run");
@@ -106,28 +106,28 @@ mod tests {
 
     #[test]
     fn an_answer_for_which_the_queue_has_no_room_is_given_on_the_spot() {
-        let (handover, giving) = Handover::new(1);
-        let (first, mut waits) = handover.reply();
-        let (second, mut answered) = handover.reply();
-        first.answer(Outcome::Done(1));
-        second.answer(Outcome::Done(2));
+        let (delivery, giving) = Delivery::new(1);
+        let (first, mut waits) = delivery.reply();
+        let (second, mut answered) = delivery.reply();
+        first.respond(Outcome::Done(1));
+        second.respond(Outcome::Done(2));
         assert_eq!((waits.try_take(), answered.try_take()), (None, Some(Outcome::Done(2))));
         drop(giving);
         assert_eq!(waits.try_take(), Some(Outcome::Unknown), "it went down with its queue");
-        let (late, mut answered) = handover.reply();
-        late.answer(Outcome::Done(3));
+        let (late, mut answered) = delivery.reply();
+        late.respond(Outcome::Done(3));
         assert_eq!(answered.try_take(), Some(Outcome::Done(3)), "also without the task");
     }
 
     #[test]
     fn a_dropped_reply_is_handed_over_as_abandoned() {
-        let (handover, giving) = Handover::<Outcome>::new(1);
-        let (reply, mut response) = handover.reply();
+        let (delivery, giving) = Delivery::<Outcome>::new(1);
+        let (reply, mut response) = delivery.reply();
         assert!(reply.is_awaited());
         drop(reply);
         step(Box::pin(giving).as_mut());
         assert_eq!(response.try_take(), Some(Outcome::Unknown));
-        let (reply, response) = handover.reply();
+        let (reply, response) = delivery.reply();
         drop(response);
         assert!(!reply.is_awaited());
     }

@@ -6,7 +6,7 @@ use proto::schedulerpb::PeerStats;
 use raft::progress::ProgressState;
 use slog::warn;
 use util::reply::Reply;
-use util::ticker::Duties;
+use util::ticker::Schedule;
 
 use super::Peer;
 use crate::config::Ticks;
@@ -17,7 +17,7 @@ use crate::task::{RegionTask, SchedulerTask};
 
 /// What a leader does once in a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Duty {
+pub(crate) enum PeerTick {
     CompactLog,
     CheckSize,
     Report,
@@ -28,8 +28,8 @@ const UNFLUSHED_BYTES_MAX: u64 = 1 << 30;
 
 /// The counters behind the periodic work.
 #[derive(Debug)]
-pub(crate) struct PeerDuties {
-    due: Duties<Duty>,
+pub(crate) struct PeerTicks {
+    due: Schedule<PeerTick>,
     /// Ticks since the last message from the leader. A peer may know a leader that is silent forever: a peer
     /// that is not a member, as far as it knows, does not campaign.
     leader_silent_ticks: u64,
@@ -47,15 +47,15 @@ pub(crate) struct PeerDuties {
     is_checking: bool,
 }
 
-impl PeerDuties {
+impl PeerTicks {
     pub(crate) fn new(ticks: &Ticks, region: RegionId) -> Self {
         // The regions have different phases, so that they do not all work at the same tick.
         let phase = region.get();
-        let due = Duties::new()
-            .every_with_phase(ticks.log_gc, phase, Duty::CompactLog)
-            .every_with_phase(ticks.split_check, phase, Duty::CheckSize)
-            .every_with_phase(ticks.region_heartbeat, phase, Duty::Report);
-        PeerDuties {
+        let due = Schedule::new()
+            .every_with_phase(ticks.log_gc, phase, PeerTick::CompactLog)
+            .every_with_phase(ticks.split_check, phase, PeerTick::CheckSize)
+            .every_with_phase(ticks.region_heartbeat, phase, PeerTick::Report);
+        PeerTicks {
             due,
             leader_silent_ticks: 0,
             size: None,
@@ -86,7 +86,7 @@ impl PeerDuties {
 
     /// Adds the written bytes of a merged region. Both parts of a split inherit all written bytes, so without a limit
     /// each split and merge would double the number.
-    pub(crate) fn absorb(&mut self, source: &PeerDuties) {
+    pub(crate) fn absorb(&mut self, source: &PeerTicks) {
         self.written(source.written.min(UNFLUSHED_BYTES_MAX.saturating_sub(self.written)));
     }
 
@@ -149,24 +149,29 @@ impl PeerDuties {
 
 impl Peer {
     /// Does the work that is due at this tick.
-    pub(crate) fn do_duties(&mut self, context: &Context, out: &mut Outgoing) {
+    pub(crate) fn run_periodic_tasks(&mut self, context: &Context, out: &mut Outgoing) {
         self.check_leader(context, out);
         self.tick_snapshot(context);
         self.log_gc.tick();
-        for duty in self.duties.due.tick() {
-            self.do_duty(duty, context, out);
+        for task in self.periodic.due.tick() {
+            self.on_periodic_task(task, context, out);
         }
     }
 
     /// Does one duty, if this peer is the leader.
-    pub(crate) fn do_duty(&mut self, duty: Duty, context: &Context, out: &mut Outgoing) {
+    pub(crate) fn on_periodic_task(
+        &mut self,
+        task: PeerTick,
+        context: &Context,
+        out: &mut Outgoing,
+    ) {
         if !self.is_leader() {
             return;
         }
-        match duty {
-            Duty::CompactLog => self.compact_log(context),
-            Duty::CheckSize => self.check_size(context, out),
-            Duty::Report => self.report(context, out),
+        match task {
+            PeerTick::CompactLog => self.compact_log(context),
+            PeerTick::CheckSize => self.check_size(context, out),
+            PeerTick::Report => self.report(context, out),
         }
     }
 
@@ -175,12 +180,12 @@ impl Peer {
     fn check_leader(&mut self, context: &Context, out: &mut Outgoing) {
         // Peers that have missed the end of a merge may still elect a leader.
         if self.is_leader() && !self.region().is_sealed() {
-            self.duties.leader_silent_ticks = 0;
+            self.periodic.leader_silent_ticks = 0;
             return;
         }
-        self.duties.leader_silent_ticks += 1;
-        if self.duties.leader_silent_ticks >= context.ticks.leader_missing {
-            self.duties.leader_silent_ticks = 0;
+        self.periodic.leader_silent_ticks += 1;
+        if self.periodic.leader_silent_ticks >= context.ticks.leader_missing {
+            self.periodic.leader_silent_ticks = 0;
             warn!(self.log, "no leader for long, asking the scheduler");
             let start = self.known_region().start_key.clone();
             out.scheduler.push(SchedulerTask::AskMembership(self.region_id(), start));
@@ -220,23 +225,23 @@ impl Peer {
     fn check_size(&mut self, context: &Context, out: &mut Outgoing) {
         let max = context.config.region_size_max.get();
         let split = context.config.region_size_split.get();
-        let duties = &mut self.duties;
-        let may_be_large = duties.size.is_none_or(|size| size >= max);
+        let periodic = &mut self.periodic;
+        let may_be_large = periodic.size.is_none_or(|size| size >= max);
         // The counted size is exact, so an upper bound above the limit means that much was written. If old
         // data is replaced again and again, the bound is too high. Then a few new bytes do not justify
         // another count.
-        let has_grown = duties.size.is_none() || duties.written_since >= split / 1024;
-        let must_count = duties.may_have_shrunk();
-        duties.quiet_periods += 1;
+        let has_grown = periodic.size.is_none() || periodic.written_since >= split / 1024;
+        let must_count = periodic.may_have_shrunk();
+        periodic.quiet_periods += 1;
         let is_due = must_count || (may_be_large && has_grown);
-        if duties.is_checking || !is_due {
+        if periodic.is_checking || !is_due {
             return;
         }
-        duties.is_checking = true;
-        duties.written_since = 0;
-        duties.deleted_since = 0;
+        periodic.is_checking = true;
+        periodic.written_since = 0;
+        periodic.deleted_since = 0;
         // A region that may be at its limit is counted, not estimated.
-        let written = if must_count { max } else { duties.written };
+        let written = if must_count { max } else { periodic.written };
         out.region.push(RegionTask::CheckSize { region: self.region().clone(), written });
     }
 
@@ -250,11 +255,11 @@ impl Peer {
         out: &mut Outgoing,
     ) {
         if epoch != self.region().epoch() {
-            self.duties.check_failed();
+            self.periodic.check_failed();
             return;
         }
-        let is_news = self.duties.size.is_none_or(|before| size < before / 2);
-        self.duties.size_known(size);
+        let is_news = self.periodic.size.is_none_or(|before| size < before / 2);
+        self.periodic.size_known(size);
         if is_news {
             // A merge may be waiting for it.
             self.report(context, out);
@@ -262,7 +267,7 @@ impl Peer {
         if let Some(key) = split_key
             && self.is_leader()
         {
-            self.duties.is_checking = true;
+            self.periodic.is_checking = true;
             out.scheduler.push(SchedulerTask::AskSplit { region: self.region().clone(), key });
         }
     }
@@ -275,7 +280,7 @@ impl Peer {
 
     /// Handles a size check, or a request for ids, that was not executed.
     pub(crate) fn check_failed(&mut self) {
-        self.duties.check_failed();
+        self.periodic.check_failed();
     }
 
     /// Handles the ids from the scheduler: proposes the split. `ids` is `None` if the scheduler has failed.
@@ -287,7 +292,7 @@ impl Peer {
         ids: Option<(RegionId, Vec<u64>)>,
     ) {
         // If the split fails, the next period checks the size again.
-        self.duties.check_failed();
+        self.periodic.check_failed();
         let Some((new_region, new_peers)) = ids else { return };
         if epoch == self.region().epoch() && self.is_leader() {
             self.propose_own(context, Admin::Split { key, new_region, new_peers });
@@ -296,7 +301,7 @@ impl Peer {
 
     /// Returns the approximate size of the region, once it is known.
     pub(crate) fn size(&self) -> Option<u64> {
-        self.duties.size
+        self.periodic.size
     }
 
     /// Reports the region to the scheduler, if this peer is the leader.
@@ -310,9 +315,9 @@ impl Peer {
             term: self.term(),
             down_peers: self.down_peers(context),
             pending_peers: self.pending_peers(),
-            approximate_size: self.duties.size.unwrap_or(self.duties.written),
-            is_asleep: self.is_asleep(),
-            split_size: self.duties.size.map_or(0, |_| context.config.region_size_split.get()),
+            approximate_size: self.periodic.size.unwrap_or(self.periodic.written),
+            is_asleep: self.is_hibernated(),
+            split_size: self.periodic.size.map_or(0, |_| context.config.region_size_split.get()),
         };
         out.scheduler.push(SchedulerTask::Heartbeat(Box::new(heartbeat)));
     }
@@ -352,7 +357,7 @@ mod tests {
     #[test]
     fn splits_and_merges_do_not_double_the_written_bytes_for_ever() {
         let ticks = crate::Config::default().ticks();
-        let [mut left, mut right] = [1, 2].map(|id| PeerDuties::new(&ticks, RegionId::new(id)));
+        let [mut left, mut right] = [1, 2].map(|id| PeerTicks::new(&ticks, RegionId::new(id)));
         left.written(1000);
         for _ in 0..100 {
             right.set_written_before_split(left.all_written());

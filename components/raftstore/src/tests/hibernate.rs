@@ -8,24 +8,24 @@ use util::units::Period;
 
 use super::cluster::{Cluster, FIRST, peer, put, quiet};
 use super::net::to_store;
-use crate::worker::sleep::WAKE_MAX;
+use crate::worker::hibernate::WAKE_MAX;
 use crate::{Command, Config, LocalRead};
 
-fn sleepy() -> Config {
-    Config { sleep_after: Period::millis(500), ..quiet() }
+fn hibernating() -> Config {
+    Config { hibernate_after: Period::millis(500), ..quiet() }
 }
 
 fn awake(cluster: &Cluster, store: u64) -> usize {
     let raft = &cluster.process(store).unwrap().raft;
-    raft.peers() - raft.sleeping().len()
+    raft.peers() - raft.hibernated().len()
 }
 
-fn wait_for_sleep(cluster: &mut Cluster, stores: &[u64]) {
+fn wait_for_hibernation(cluster: &mut Cluster, stores: &[u64]) {
     cluster.tick_until("sleep", |cluster| stores.iter().all(|store| awake(cluster, *store) == 0));
 }
 
 /// Returns three stores with a region that has slept for a while. Store 1 leads it.
-fn asleep(config: Config) -> Cluster {
+fn hibernated(config: Config) -> Cluster {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -40,7 +40,7 @@ fn term(cluster: &Cluster, store: u64) -> u64 {
 
 #[test]
 fn a_sleeping_region_sends_nothing_and_answers_without_a_tick() {
-    let mut cluster = asleep(sleepy());
+    let mut cluster = hibernated(hibernating());
     let before = term(&cluster, 1);
     let header = cluster.header(1, FIRST);
     mark::reset();
@@ -57,7 +57,7 @@ fn a_sleeping_region_sends_nothing_and_answers_without_a_tick() {
 
 #[test]
 fn a_sleeping_leader_never_answers_from_its_old_lease() {
-    let mut cluster = asleep(sleepy());
+    let mut cluster = hibernated(hibernating());
     cluster.isolate(1);
     let header = cluster.header(1, FIRST);
     assert!(cluster.ask(1, header, Command::Read).is_none());
@@ -66,7 +66,7 @@ fn a_sleeping_leader_never_answers_from_its_old_lease() {
 
 #[test]
 fn a_follower_that_wakes_keeps_its_promise_to_the_leader() {
-    let mut cluster = asleep(sleepy());
+    let mut cluster = hibernated(hibernating());
     let before = term(&cluster, 2);
     let request = Message {
         msg_type: MessageType::MsgRequestVote.into(),
@@ -91,22 +91,22 @@ fn a_follower_that_wakes_keeps_its_promise_to_the_leader() {
 
 #[test]
 fn sleep_does_not_delay_an_election() {
-    let mut cluster = asleep(sleepy());
+    let mut cluster = hibernated(hibernating());
     let before = term(&cluster, 2);
     mark::reset();
     cluster.isolate(1);
-    cluster.tick(2 * sleepy().election_ticks);
+    cluster.tick(2 * hibernating().election_ticks);
     assert!(term(&cluster, 2) > before);
     assert_eq!(mark::hits("a store falls silent"), 4, "both ends of two connections");
     assert!(mark::hits("a peer wakes without a request") > 0);
     assert!(mark::hits("a follower makes up a tick after its sleep") > 0);
-    wait_for_sleep(&mut cluster, &[2, 3]);
+    wait_for_hibernation(&mut cluster, &[2, 3]);
 }
 
 #[test]
 fn a_sleeping_leader_that_is_cut_off_one_way_is_replaced() {
     for cuts in [[(1, 2), (1, 3)], [(2, 1), (3, 1)]] {
-        let mut cluster = asleep(sleepy());
+        let mut cluster = hibernated(hibernating());
         for (from, to) in cuts {
             cluster.net.cut(from, to);
         }
@@ -116,12 +116,12 @@ fn a_sleeping_leader_that_is_cut_off_one_way_is_replaced() {
 
 #[test]
 fn a_restart_that_no_store_notices_wakes_the_region() {
-    let mut cluster = asleep(sleepy());
+    let mut cluster = hibernated(hibernating());
     let before = term(&cluster, 1);
     cluster.restart(2, 0);
-    cluster.tick(sleepy().election_ticks - 1);
+    cluster.tick(hibernating().election_ticks - 1);
     assert_eq!(cluster.status(2, FIRST).unwrap().soft_state.leader, Some(1));
-    wait_for_sleep(&mut cluster, &[1, 2, 3]);
+    wait_for_hibernation(&mut cluster, &[1, 2, 3]);
     assert_eq!(term(&cluster, 1), before, "a follower's restart costs no election");
     cluster.restart(1, 0);
     cluster.wait_for_leader(FIRST);
@@ -129,7 +129,7 @@ fn a_restart_that_no_store_notices_wakes_the_region() {
 
 #[test]
 fn a_region_sleeps_without_an_absent_follower_and_wakes_at_its_return() {
-    let mut cluster = asleep(sleepy());
+    let mut cluster = hibernated(hibernating());
     // The follower still hears pings, so it sleeps through all of this.
     cluster.net.cut(3, 1);
     cluster.net.lose(|message| message.region_id != 0 && to_store(message) == 3);
@@ -144,7 +144,7 @@ fn a_region_sleeps_without_an_absent_follower_and_wakes_at_its_return() {
 
 #[test]
 fn a_leader_stays_awake_for_a_follower_that_is_behind() {
-    let mut cluster = asleep(sleepy());
+    let mut cluster = hibernated(hibernating());
     cluster.net.lose(|message| message.region_id != 0 && to_store(message) == 3);
     cluster.put("a", "2");
     cluster.tick(30);
@@ -154,7 +154,8 @@ fn a_leader_stays_awake_for_a_follower_that_is_behind() {
 
 #[test]
 fn a_peer_that_sleeps_through_its_removal_is_removed() {
-    let mut cluster = asleep(Config { leader_missing_period: Period::secs(10), ..sleepy() });
+    let mut cluster =
+        hibernated(Config { leader_missing_period: Period::secs(10), ..hibernating() });
     cluster.net.lose(|message| message.region_id != 0 && to_store(message) == 3);
     cluster.change(FIRST, ConfChangeType::RemoveNode, peer(3));
     cluster.net.heal();
@@ -164,7 +165,7 @@ fn a_peer_that_sleeps_through_its_removal_is_removed() {
 
 #[test]
 fn many_regions_wake_in_turn_and_one_with_a_request_first() {
-    let mut cluster = asleep(sleepy());
+    let mut cluster = hibernated(hibernating());
     let last = WAKE_MAX as u64 + 10;
     for id in (2..=last).rev() {
         cluster.split(FIRST, &format!("k{id:03}"), id);
@@ -173,7 +174,7 @@ fn many_regions_wake_in_turn_and_one_with_a_request_first() {
     cluster.restart(2, 1);
     let header = cluster.header(2, RegionId::new(last));
     assert!(awake(&cluster, 2) <= WAKE_MAX, "a store starts with sleeping peers");
-    wait_for_sleep(&mut cluster, &[1, 2, 3]);
+    wait_for_hibernation(&mut cluster, &[1, 2, 3]);
     cluster.tick(20);
     assert!(cluster.process(2).unwrap().router.is_caught_up());
 
@@ -181,9 +182,9 @@ fn many_regions_wake_in_turn_and_one_with_a_request_first() {
     cluster.ask(2, header, Command::Read).unwrap().unwrap_err();
     cluster.tick_until("a silent store", |cluster| awake(cluster, 2) > 1);
     assert_eq!(awake(&cluster, 2), WAKE_MAX + 1);
-    assert!(!cluster.process(2).unwrap().raft.sleeping().contains(&header.region));
+    assert!(!cluster.process(2).unwrap().raft.hibernated().contains(&header.region));
     cluster.tick_until("new leaders", |cluster| {
         (1..=last).all(|id| cluster.leader(RegionId::new(id)) > Some(1))
     });
-    wait_for_sleep(&mut cluster, &[2, 3]);
+    wait_for_hibernation(&mut cluster, &[2, 3]);
 }

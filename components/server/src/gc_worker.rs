@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::tinykvext::GcStats;
 use slog::{Logger, debug, warn};
-use storage::{Collector, Error};
+use storage::{Error, GcWorker};
 use tokio::time::{sleep, timeout};
 use util::clock::{Clock, SystemClock};
 
@@ -25,16 +25,16 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Collects garbage until the future is dropped.
-pub(crate) async fn run(mut collector: Collector, scheduler: &SchedulerAdapter, log: &Logger) {
+pub(crate) async fn run(mut gc_worker: GcWorker, scheduler: &SchedulerAdapter, log: &Logger) {
     let mut safe_point = 0;
     loop {
-        let reported = collector.stats(SystemClock.now());
+        let reported = gc_worker.stats(SystemClock.now());
         safe_point = heartbeat(scheduler, reported, log).await.unwrap_or(safe_point);
-        collect(&mut collector, safe_point, log).await;
+        collect(&mut gc_worker, safe_point, log).await;
         // News is reported at once, because `tinykv-ctl gc` waits for it.
-        if reported.regions_pending == 0 && collector.stats(SystemClock.now()) == reported {
+        if reported.regions_pending == 0 && gc_worker.stats(SystemClock.now()) == reported {
             sleep(HEARTBEAT_PERIOD).await;
-            for _ in 0..collector.region_count() / IDLE_REGIONS {
+            for _ in 0..gc_worker.region_count() / IDLE_REGIONS {
                 if heartbeat(scheduler, reported, log).await.is_some_and(|new| new > safe_point) {
                     break;
                 }
@@ -53,10 +53,10 @@ async fn heartbeat(scheduler: &SchedulerAdapter, stats: GcStats, log: &Logger) -
 }
 
 /// Collects until no region is due, or the next heartbeat is.
-async fn collect(collector: &mut Collector, safe_point: u64, log: &Logger) {
+async fn collect(gc_worker: &mut GcWorker, safe_point: u64, log: &Logger) {
     let end = SystemClock.now() + HEARTBEAT_PERIOD;
     while SystemClock.now() < end {
-        let step = collector.step(safe_point, SystemClock.now());
+        let step = gc_worker.step(safe_point, SystemClock.now());
         let pause = match timeout(PAGE_TIMEOUT, step).await {
             Ok(Ok(None)) => return,
             Ok(Ok(Some(pause))) => pause,

@@ -19,7 +19,7 @@ use tinykv_client::txn::LEASE_PREFIX;
 use crate::error::{Error, Result};
 
 /// Maximum number of holds.
-const HOLDS_MAX: usize = 1000;
+const SERVICE_SAFE_POINTS_MAX: usize = 1000;
 
 /// The longest time of a hold: a week, in seconds.
 const SECONDS_MAX: u64 = 7 * 24 * 3600;
@@ -35,9 +35,9 @@ const NAME_MAX: usize = 100;
 
 /// The holds, in the order of their timestamps. All times are in seconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holds(Vec<Hold>);
+pub struct ServiceSafePoints(Vec<Hold>);
 
-impl Holds {
+impl ServiceSafePoints {
     /// Returns the holds with this one in place of its owner's hold of the same name. The new hold ends after `seconds`.
     pub fn with(&self, hold: Hold, seconds: u64, now: u64) -> Result<Self> {
         if seconds > SECONDS_MAX {
@@ -53,19 +53,19 @@ impl Holds {
         if seconds > 0 {
             let owned = holds.iter().filter(|known| known.owner == hold.owner).count();
             let reserved = if hold.name.starts_with(LEASE_PREFIX) { RESERVED } else { 0 };
-            if holds.len() + reserved >= HOLDS_MAX || owned + reserved >= OWNED_MAX {
+            if holds.len() + reserved >= SERVICE_SAFE_POINTS_MAX || owned + reserved >= OWNED_MAX {
                 return Err(Error::invalid("there are too many holds; see `tinykv-ctl hold list`"));
             }
             holds.push(Hold { ends: now.saturating_add(seconds), ..hold });
             holds.sort_by_key(|hold| hold.timestamp);
         }
-        Ok(Holds(holds))
+        Ok(ServiceSafePoints(holds))
     }
 
     /// Returns the holds without those that have this name.
     #[must_use]
     pub fn without(&self, name: &str) -> Self {
-        Holds(self.0.iter().filter(|hold| hold.name != name).cloned().collect())
+        ServiceSafePoints(self.0.iter().filter(|hold| hold.name != name).cloned().collect())
     }
 
     /// Returns the holds that have not ended.
@@ -89,7 +89,7 @@ impl Holds {
         while !bytes.is_empty() {
             holds.push(Hold::decode_length_delimited(&mut bytes).ok()?);
         }
-        Some(Holds(holds))
+        Some(ServiceSafePoints(holds))
     }
 }
 
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn transactions_leave_room_for_backups() {
-        let mut holds = Holds::default();
+        let mut holds = ServiceSafePoints::default();
         for number in 0..OWNED_MAX {
             let lease = Hold { name: format!("{LEASE_PREFIX}{number}"), ..at(5) };
             holds = holds.with(lease, 10, 0).unwrap_or(holds);
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn a_client_neither_ends_nor_crowds_out_the_holds_of_others() {
         let foreign = |timestamp| Hold { owner: "eve".to_owned(), ..at(timestamp) };
-        let mut holds = Holds::default().with(at(100), 10, 0).unwrap();
+        let mut holds = ServiceSafePoints::default().with(at(100), 10, 0).unwrap();
         for seconds in [0, 1] {
             assert_eq!(holds.with(foreign(100), seconds, 0).unwrap().limit(150, 5), 100);
         }
@@ -133,11 +133,15 @@ mod tests {
 
     #[test]
     fn the_oldest_hold_limits_the_safe_point_until_it_ends() {
-        let holds = Holds::default().with(at(100), 10, 0).unwrap().with(at(120), 20, 0).unwrap();
-        let limits = |holds: &Holds| [9, 10, 20].map(|now| holds.limit(150, now));
+        let holds = ServiceSafePoints::default()
+            .with(at(100), 10, 0)
+            .unwrap()
+            .with(at(120), 20, 0)
+            .unwrap();
+        let limits = |holds: &ServiceSafePoints| [9, 10, 20].map(|now| holds.limit(150, now));
         assert_eq!(limits(&holds), [100, 120, 150]);
         assert_eq!(holds.limit(90, 0), 90);
-        let wrong = Holds::default().with(at(100), 10, 2 * SECONDS_MAX).unwrap();
+        let wrong = ServiceSafePoints::default().with(at(100), 10, 2 * SECONDS_MAX).unwrap();
         assert_eq!(wrong.limit(150, 0), 150, "the clock was two weeks ahead");
         assert_eq!(limits(&holds.with(at(100), 0, 5).unwrap()), [120, 120, 150], "ended early");
         assert_eq!(limits(&holds.with(at(100), 30, 5).unwrap()), [100, 100, 100], "prolonged");
@@ -145,15 +149,15 @@ mod tests {
 
     #[test]
     fn holds_are_limited_and_survive_their_encoding() {
-        let mut holds = Holds::default();
-        for timestamp in 0..HOLDS_MAX as u64 {
+        let mut holds = ServiceSafePoints::default();
+        for timestamp in 0..SERVICE_SAFE_POINTS_MAX as u64 {
             holds = holds.with(at(timestamp), 10, 0).unwrap();
         }
-        assert_eq!(Holds::parse(&holds.to_bytes()), Some(holds.clone()));
-        assert_eq!(Holds::parse(&holds.to_bytes()[..3]), None);
+        assert_eq!(ServiceSafePoints::parse(&holds.to_bytes()), Some(holds.clone()));
+        assert_eq!(ServiceSafePoints::parse(&holds.to_bytes()[..3]), None);
         assert!(holds.with(at(5000), 10, 9).is_err(), "there are too many");
         assert!(holds.with(at(7), 10, 9).is_ok(), "it is there already");
         assert_eq!(holds.with(at(5000), 10, 10).unwrap().0.len(), 1, "the others have ended");
-        assert!(Holds::default().with(at(7), SECONDS_MAX + 1, 0).is_err());
+        assert!(ServiceSafePoints::default().with(at(7), SECONDS_MAX + 1, 0).is_err());
     }
 }
