@@ -23,7 +23,7 @@
 //! | [`tikvpb`] | yes | | a store and its clients: TiKV's calls, and batches of them |
 //! | [`tinykvext`] | yes | | our own client and tools, and a store |
 //! | [`etcdserverpb`] | yes | | the scheduler, TinySQL and etcdctl |
-//! | [`mvccpb`] | yes | | the scheduler, TinySQL and etcdctl: keys and events |
+//! | [`mvccpb`] | yes | | the scheduler, TinySQL and etcdctl: keys |
 //!
 //! Messages that the original TinyKV does not have are in a package of their own (`tinykvext`).
 //! Additional fields in other packages have numbers from 100 on, and are sent only if the option
@@ -163,10 +163,10 @@ package!(
     tipb
 );
 package!(
-    /// The supported part of etcd's API: keys, watches, leases and members.
+    /// The supported part of etcd's API: keys, leases and members.
     etcdserverpb
 );
 package!(
-    /// The keys and events of etcd's API.
+    /// The keys of etcd's API.
     mvccpb
 );

@@ -1,24 +1,18 @@
-//! Measures the scheduler: timestamps and keys over gRPC, heartbeats and searches without it.
+//! Measures the scheduler: timestamps over gRPC, heartbeats and searches without it.
 //!
-//! The program runs on the same cores as the clients in this process. If `make etcd` has unpacked an etcd, it
-//! stores its data on the same disk, and takes turns with the scheduler.
+//! The scheduler runs on the same cores as the clients in this process.
 
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use proto::etcdserverpb::PutRequest;
-use proto::etcdserverpb::kv_client::KvClient;
 use proto::metapb::{self, Peer, Region, RegionEpoch};
 use proto::schedulerpb::scheduler_client::SchedulerClient;
 use proto::schedulerpb::{GetMembersRequest, RequestHeader, TsoRequest};
-use rounds::Table;
 use scheduler::cluster::region::RegionInfo;
 use scheduler::core::Core;
 use scheduler::schedule::config::Config;
 use test_cluster::Process;
-use test_etcd::free_port;
 use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 use util::Rng;
@@ -28,7 +22,6 @@ const REGIONS: u64 = 1_000_000;
 const LOOKUPS: u64 = 1_000_000;
 const REPORTS: u64 = 200_000;
 const REQUESTS: usize = 5_000;
-const PUTS: u64 = 512;
 
 fn main() {
     regions();
@@ -46,7 +39,6 @@ fn main() {
     for count in [1, 100, 1000] {
         runtime.block_on(timestamps(&url, count));
     }
-    puts(&runtime, &url, home.path());
 }
 
 #[expect(clippy::print_stdout, reason = "a bench prints what it measured")]
@@ -157,67 +149,4 @@ fn regions() {
     let found = keys.iter().filter(|key| core.cluster.regions.at(key).is_some()).count();
     let took = SystemClock.now().since(start).as_nanos() / u128::from(LOOKUPS);
     print(&format!("a region by its key among {found}: {took} ns"));
-}
-
-fn puts(runtime: &tokio::runtime::Runtime, ours: &str, home: &Path) {
-    let url = format!("http://127.0.0.1:{}", free_port());
-    let peer = format!("http://127.0.0.1:{}", free_port());
-    let mut command = Command::new(test_etcd::program("etcd"));
-    command
-        .arg(format!("--data-dir={}", home.join("etcd").display()))
-        .args([format!("--listen-client-urls={url}"), format!("--advertise-client-urls={url}")])
-        .arg(format!("--listen-peer-urls={peer}"))
-        .arg(format!("--initial-advertise-peer-urls={peer}"))
-        .arg(format!("--initial-cluster=default={peer}"))
-        // etcd would block if no process read its log.
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
-    let mut process = command.spawn().expect("it can be started");
-    let ours = runtime.block_on(connect(ours));
-    let theirs = runtime.block_on(wait_for(&url));
-    let mut table = Table::new("tinyscheduler", "etcd 3.4");
-    for clients in [1, 64] {
-        table.compare(
-            format!("put with sync, {clients} at a time"),
-            PUTS,
-            || runtime.block_on(put_all(&ours, clients)),
-            || runtime.block_on(put_all(&theirs, clients)),
-        );
-    }
-    print(&table.to_string());
-    process.kill().expect("it is ours");
-    process.wait().expect("it is ours");
-}
-
-/// Connects to a server that is still starting.
-async fn wait_for(url: &str) -> Channel {
-    let endpoint = Endpoint::try_from(url.to_owned()).expect("an address").tcp_nodelay(true);
-    let channel = endpoint.connect_lazy();
-    let put = PutRequest { key: Bytes::from_static(b"k"), ..PutRequest::default() };
-    while KvClient::new(channel.clone()).put(put.clone()).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    channel
-}
-
-async fn put_all(channel: &Channel, clients: u64) -> u64 {
-    let put = |client: u64| {
-        let mut kv = KvClient::new(channel.clone());
-        async move {
-            let mut revision = 0;
-            for number in 0..PUTS / clients {
-                let key = Bytes::from(format!("key{client}-{number}"));
-                let value = Bytes::from(vec![b'v'; 256]);
-                let request = PutRequest { key, value, ..PutRequest::default() };
-                let response = kv.put(request).await.expect("it serves").into_inner();
-                revision = response.header.expect("a header").revision;
-            }
-            u64::try_from(revision).expect("they count up")
-        }
-    };
-    let mut all = tokio::task::JoinSet::new();
-    for client in 0..clients {
-        all.spawn(put(client));
-    }
-    all.join_all().await.into_iter().sum()
 }

@@ -14,7 +14,7 @@
 //! | `regions` | regions that split, and leaders that move | epochs, leaders, errors that name the right store |
 //! | `life` | the first start, and long idle times | all of the others |
 //! | `scheduler` | timestamps, routing | one scheduler, one store |
-//! | `etcd` | sessions, elections | the scheduler's etcd keys |
+//! | `etcd` | the safe point | the scheduler's etcd keys |
 //! | `connections` | connections | pings, large messages |
 //!
 //! [`tinysql`] behaves as TinySQL's client does: its start, its cache of regions, and its reaction to each error. The

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
+use util::settings::Retired;
 use util::units::{ByteSize, Period};
 
 use crate::{gc, schedule};
@@ -53,8 +54,6 @@ pub struct Config {
     pub schedule: schedule::config::Config,
     /// Garbage collection.
     pub gc: gc::Config,
-    /// Key space of etcd's API.
-    pub meta: Meta,
     /// Limits on requests in progress.
     pub limits: Limits,
     /// Encryption of connections, and the roles of clients.
@@ -91,17 +90,6 @@ pub struct Replication {
     pub max_replicas: u32,
 }
 
-/// The key space of etcd's API.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
-pub struct Meta {
-    /// Maximum size of the key space of etcd's API, in memory and on disk, including its history. Further writes are
-    /// rejected.
-    pub quota: ByteSize,
-    /// Number of revisions of etcd's API that are kept for watchers that reconnect.
-    pub history: u32,
-}
-
 /// Limits on requests in progress, over all clients. Further requests are rejected, and clients retry them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
@@ -111,24 +99,13 @@ pub struct Limits {
     /// Maximum memory for requests in progress and for responses that clients have not received yet. Further requests
     /// are rejected, and clients retry them.
     pub bytes: ByteSize,
-    /// Maximum number of open streams for timestamps, heartbeats, watches and leases.
+    /// Maximum number of open streams for timestamps and heartbeats.
     pub streams: u32,
-    /// Maximum number of watchers of etcd's API, over all streams.
-    pub watchers: u32,
-    /// Maximum number of leases of etcd's API, over all clients. While more than half of them are in use, a new lease
-    /// lives for at most a minute.
-    pub leases: u32,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Limits {
-            calls: 8192,
-            bytes: ByteSize::mib(64),
-            streams: 8192,
-            watchers: 100_000,
-            leases: 100_000,
-        }
+        Limits { calls: 8192, bytes: ByteSize::mib(64), streams: 8192 }
     }
 }
 
@@ -147,12 +124,6 @@ impl Default for Etcd {
 impl Default for Replication {
     fn default() -> Self {
         Replication { max_replicas: 3 }
-    }
-}
-
-impl Default for Meta {
-    fn default() -> Self {
-        Meta { quota: ByteSize::mib(256), history: 100_000 }
     }
 }
 
@@ -181,7 +152,6 @@ impl Default for Config {
             replication: Replication::default(),
             schedule: schedule::config::Config::default(),
             gc: gc::Config::default(),
-            meta: Meta::default(),
             limits: Limits::default(),
             security: security::Config::default(),
             log: util::log::Config::default(),
@@ -271,14 +241,11 @@ impl Config {
         require(self.replication.max_replicas > 0, "replication.max-replicas must not be zero");
         require(self.gc.life_time >= Period::secs(1), "gc.life-time must be at least 1s");
         require(self.gc.period >= Period::millis(100), "gc.period must be at least 100ms");
-        require(self.meta.history > 0, "meta.history must not be zero");
-        let Limits { calls, bytes, streams, watchers, leases } = &self.limits;
+        let Limits { calls, bytes, streams } = &self.limits;
         require(*calls > 0, "limits.calls must not be zero");
         let message = bytes.as_usize() >= MESSAGE_BYTES_MAX;
         require(message, "limits.bytes must be at least 10MiB, which is one message");
         require(*streams > 0, "limits.streams must not be zero");
-        require(*watchers > 0, "limits.watchers must not be zero");
-        require(*leases > 0, "limits.leases must not be zero");
         problems
             .extend(self.security.validate().into_iter().map(|text| format!("security.{text}")));
         problems
@@ -303,6 +270,12 @@ impl server_common::arguments::Config for Config {
          Without arguments, the scheduler listens on http://127.0.0.1:2379 and keeps its data in \
          ./default.tinyscheduler. Long flags may also be written with one dash: -data-dir=sched.";
     const VARIABLES: &'static str = "TINYSCHEDULER_";
+    const RETIRED: &'static [Retired] = &[
+        Retired::Removed("meta.quota"),
+        Retired::Removed("meta.history"),
+        Retired::Removed("limits.watchers"),
+        Retired::Removed("limits.leases"),
+    ];
     type Flags = Flags;
 
     fn validate(&self) -> Vec<String> {

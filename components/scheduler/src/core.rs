@@ -203,7 +203,7 @@ impl Core {
                 "store {to} shares its zone or host with another replica of region {id}; choose another store"
             )));
         }
-        let peer = self.ids.take().ok_or_else(|| Error::MetadataStore("no ids are left".into()))?;
+        let peer = self.ids.take().ok_or_else(|| Error::Metadata("no ids are left".into()))?;
         let view = ClusterView { cluster: &self.cluster, now };
         let operator = view.move_peer("move-peer", &region, from, (to, peer), Kind::ADMIN);
         let leaderless = || Error::invalid(format!("region {id} has no other peer that can lead"));

@@ -55,7 +55,7 @@ pub enum Error {
     NotLeader,
     /// The records cannot be written or read.
     #[error("the scheduler's records cannot be written: {0}")]
-    MetadataStore(String),
+    Metadata(String),
     /// The storage engine failed.
     #[error(transparent)]
     Engine(#[from] engine::Error),

@@ -5,15 +5,15 @@
 //!
 //! ```text
 //!   stores                      clients, TinySQL                    etcdctl, TinySQL
-//!     | heartbeats  ^ commands    | timestamps, ids, regions          | keys, watches, leases
+//!     | heartbeats  ^ commands    | timestamps, ids, regions          | keys
 //!     v             |             v                                   v
-//!   +--------------------- service (one function per call) ---------------------+
-//!   |                                                                           |
-//!   |  core: cluster -> schedule -> commands     tso, id      meta::space       |
-//!   |        (gets the time as an argument)      (a window)   (or external etcd)|
-//!   |                                                                           |
-//!   |  tick_worker: ticks the core     recorder: writes records     meta::worker|
-//!   +---------------------------------- engine ---------------------------------+
+//!   +--------------------- service (one function per RPC) -------------------------+
+//!   |                                                                              |
+//!   |  core: cluster -> schedule -> commands     tso, id        key_space          |
+//!   |        (gets the time as an argument)      (a window)     (or external etcd) |
+//!   |                                                                              |
+//!   |  tick_worker: ticks the core     metadata_writer: persists the metadata      |
+//!   +---------------------------------- engine ------------------------------------+
 //! ```
 //!
 //! # Guarantees
@@ -23,7 +23,7 @@
 //! - An older heartbeat of a region never replaces a newer one ([`cluster::heartbeat`]).
 //! - An operator changes a region only if no other membership change has happened since the operator was
 //!   created. It never removes a peer that the majority needs ([`schedule::controller`]).
-//! - A change is on disk before the client gets a response ([`writer`], [`meta`]).
+//! - A change is on disk before the client gets a response ([`metadata_writer`], [`key_space`]).
 //!
 //! # Durable state
 //!
@@ -51,8 +51,8 @@ pub mod error;
 pub mod external_etcd;
 pub mod gc;
 pub mod id;
+pub mod key_space;
 pub mod member;
-pub mod meta;
 pub mod metadata;
 pub mod metadata_writer;
 pub mod metrics;

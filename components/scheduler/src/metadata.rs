@@ -115,7 +115,7 @@ pub struct Loaded {
 impl Loaded {
     /// Adds a record, and ignores unknown names.
     pub fn add(&mut self, name: &str, value: &[u8]) -> Result<()> {
-        let bad = || Error::MetadataStore(format!("the record {name} cannot be read"));
+        let bad = || Error::Metadata(format!("the record {name} cannot be read"));
         let number = || (&value[..]).try_get_u64().map_err(|_| bad());
         match name {
             TIMESTAMP => self.timestamp = number()?,
@@ -177,7 +177,7 @@ impl EngineMetadataStore {
     /// empty directory.
     pub fn owner(&self) -> Result<Option<(u64, String)>> {
         let Some(mut id) = self.engine.get(CF, &key(CLUSTER_ID))? else { return Ok(None) };
-        let bad = || Error::MetadataStore("the cluster's id cannot be read".to_owned());
+        let bad = || Error::Metadata("the cluster's id cannot be read".to_owned());
         let backend = self.engine.get(CF, &key(BACKEND))?.ok_or_else(bad)?;
         let backend = String::from_utf8(backend.to_vec()).map_err(|_| bad())?;
         Ok(Some((id.try_get_u64().map_err(|_| bad())?, backend)))
@@ -210,27 +210,32 @@ impl EngineMetadataStore {
     /// Returns the regions that were written.
     pub fn load_regions(&self) -> Result<Vec<Region>> {
         let mut regions = Vec::new();
-        self.scan(REGIONS, |_, value| {
-            let bad = |_| Error::MetadataStore("a region cannot be read".to_owned());
+        scan(self.engine.as_ref(), REGIONS, |_, value| {
+            let bad = |_| Error::Metadata("a region cannot be read".to_owned());
             regions.push(Region::decode(value).map_err(bad)?);
             Ok(())
         })?;
         Ok(regions)
     }
+}
 
-    fn scan(&self, prefix: &[u8], mut each: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
-        let snapshot = self.engine.snapshot()?;
-        let mut end = prefix.to_vec();
-        *end.last_mut().expect("a prefix is not empty") += 1;
-        let mut cursor = snapshot.cursor(CF, KeyRange::new(prefix, &end))?;
-        let mut is_there = cursor.seek_to_first()?;
-        while is_there {
-            let (key, value) = cursor.entry();
-            each(&key[prefix.len()..], value)?;
-            is_there = cursor.next()?;
-        }
-        Ok(())
+/// Calls `each` for every record with this prefix, with the rest of its key and its value.
+pub(crate) fn scan(
+    engine: &dyn Engine,
+    prefix: &[u8],
+    mut each: impl FnMut(&[u8], &[u8]) -> Result<()>,
+) -> Result<()> {
+    let snapshot = engine.snapshot()?;
+    let mut end = prefix.to_vec();
+    *end.last_mut().expect("a prefix is not empty") += 1;
+    let mut cursor = snapshot.cursor(CF, KeyRange::new(prefix, &end))?;
+    let mut is_there = cursor.seek_to_first()?;
+    while is_there {
+        let (key, value) = cursor.entry();
+        each(&key[prefix.len()..], value)?;
+        is_there = cursor.next()?;
     }
+    Ok(())
 }
 
 fn key(name: &str) -> Vec<u8> {
@@ -244,7 +249,7 @@ fn region_key(id: u64) -> Vec<u8> {
 impl MetadataStore for EngineMetadataStore {
     fn load(&self) -> Result<Loaded> {
         let mut loaded = Loaded::default();
-        self.scan(PREFIX, |name, value| {
+        scan(self.engine.as_ref(), PREFIX, |name, value| {
             std::str::from_utf8(name).map_or(Ok(()), |name| loaded.add(name, value))
         })?;
         Ok(loaded)

@@ -33,10 +33,6 @@ pub struct SchedulerMetrics {
     pub replicas_missing: Gauge,
     /// Operators in progress.
     pub operators: Gauge,
-    /// Leases of etcd's API.
-    pub leases: Gauge,
-    /// Watchers of etcd's API.
-    pub watchers: Gauge,
 }
 
 impl SchedulerMetrics {
@@ -61,9 +57,7 @@ impl SchedulerMetrics {
                 "replicas_missing",
                 "Replicas that the region with the fewest lacks",
             ),
-            operators: gauge("plans", "Operators in progress"),
-            leases: gauge("leases", "Leases of etcd's API"),
-            watchers: gauge("watchers", "Watchers of etcd's API"),
+            operators: gauge("operators", "Operators in progress"),
         }
     }
 }

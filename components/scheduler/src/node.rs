@@ -28,15 +28,13 @@ use crate::endpoints::Endpoints;
 use crate::error::NodeError;
 use crate::external_etcd::{Candidate, EtcdClient, EtcdMetadataStore, GrpcEtcd, access};
 use crate::gc::driver::Driver;
+use crate::key_space::KeySpace;
 use crate::member::{Lease, Membership, own_member};
-use crate::meta::worker::KeySpaceWorker;
-use crate::meta::{self, Identity, KeySpace, Limits};
 use crate::metadata::{EngineMetadataStore, MetadataStore, Record};
 use crate::metadata_writer::{self, MetadataWriter};
 use crate::metrics::SchedulerMetrics;
-use crate::service::etcd::{Backend, Etcd};
+use crate::service::etcd::{Backend, Etcd, Forwarder, Local};
 use crate::service::extension::Extension;
-use crate::service::forward::Forwarder;
 use crate::service::limits::CallLimits;
 use crate::service::pd::PdService;
 use crate::service::scheduler::Service;
@@ -69,11 +67,9 @@ const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of waiting tasks. Further requests are rejected as busy.
 const WRITER_QUEUE: usize = 4096;
-const SPACE_QUEUE: usize = 8192;
 
 /// Intervals between two ticks of the workers.
 const WRITER_TICK: Duration = Duration::from_millis(50);
-const SPACE_TICK: Duration = Duration::from_millis(100);
 const CORE_TICK: Duration = Duration::from_millis(10);
 
 /// Timeout of the scheduler's own calls to an external etcd.
@@ -271,30 +267,6 @@ pub(crate) async fn create_records(
     Ok(is_new)
 }
 
-/// Starts the thread that owns the key space.
-fn own_space(
-    config: &Config,
-    environment: &Environment,
-    state: &State,
-    alarm: &Alarm,
-    rng: Rng,
-) -> Result<(Tasks<meta::worker::Task>, Worker), NodeError> {
-    let limits = Limits {
-        bytes: config.meta.quota.as_usize(),
-        revisions: i64::from(config.meta.history),
-        leases: config.limits.leases as usize,
-        ..Limits::default()
-    };
-    let identity = Identity { cluster: state.cluster_id, member: state.membership.me().member_id };
-    let space =
-        KeySpace::open(environment.engine.as_ref(), identity, limits, environment.clock.now())?;
-    let engine = Arc::clone(&environment.engine);
-    let clock = Arc::clone(&environment.clock);
-    let runner = KeySpaceWorker::new(space, engine, clock, rng, Arc::clone(&environment.failure))
-        .measured_by(state.metrics.clone());
-    Ok(Worker::spawn_ticking("space", SPACE_QUEUE, SPACE_TICK, alarm, runner)?)
-}
-
 /// Opens the certificates. Without them, the ports may be open to other machines only if the settings say so.
 fn open_security(config: &Config, environment: &Environment) -> Result<Security, NodeError> {
     let logger = &environment.logger;
@@ -344,23 +316,20 @@ impl Running {
             config.replication.max_replicas,
             environment.logger.clone(),
         );
-        let mut workers = Vec::new();
         let backend = if let Some(external) = &metadata.external {
             Backend::External(external.clients.clone())
         } else {
             writer.become_leader()?;
             state.membership.become_leader(Lease::Unlimited);
-            let (space, worker) =
-                own_space(config, &environment, &state, &alarm, rng.fork("leases"))?;
-            workers.push(worker);
-            Backend::Own(space)
+            let space = KeySpace::open(Arc::clone(&environment.engine))?;
+            Backend::Local(Local::new(space, Arc::clone(&environment.failure)))
         };
-        let (writer, worker) =
-            Worker::spawn_ticking("recorder", WRITER_QUEUE, WRITER_TICK, &alarm, writer)?;
-        workers.insert(0, worker);
+        let (writer, writer_thread) =
+            Worker::spawn_ticking("metadata", WRITER_QUEUE, WRITER_TICK, &alarm, writer)?;
         let ticker = TickWorker::new(Arc::clone(&state), environment.logger.clone());
-        let (ticker, worker) = Worker::spawn_ticking("ticker", 1, CORE_TICK, &alarm, ticker)?;
-        workers.insert(0, worker);
+        let (ticker, ticker_thread) =
+            Worker::spawn_ticking("ticker", 1, CORE_TICK, &alarm, ticker)?;
+        let workers = vec![ticker_thread, writer_thread];
         let candidate = metadata.external.map(|external| Candidate {
             client: external.etcd,
             state: Arc::clone(&state),
@@ -425,14 +394,12 @@ impl Running {
             .add_service(limits.wrap(Service::new(Arc::clone(&state), writer).into_server()))
             .add_service(limits.wrap(pd.into_server()))
             .add_service(limits.wrap(etcd.kv()))
-            .add_service(limits.wrap(etcd.watches()))
-            .add_service(limits.wrap(etcd.leases()))
             .add_service(limits.wrap(etcd.members()))
             .add_service(limits.wrap(etcd.maintenance()))
             .add_service(limits.wrap(health_service));
         drop(etcd);
         let acceptor = security.acceptor(logger.clone());
-        let incoming = Incoming::new(listener, acceptor, &limits.limiter).for_etcdctl();
+        let incoming = Incoming::new(listener, acceptor, &limits.limiter);
         let serving = routes.serve_with_incoming_shutdown(incoming, stopping.asked());
         let mut serving = std::pin::pin!(serving);
         let outcome = tokio::select! {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use server_common::arguments::{FlagValue, SecurityFlags};
+use util::settings::Retired;
 use util::units::{ByteSize, Period};
 
 use crate::labels::Labels;
@@ -203,6 +204,8 @@ impl server_common::arguments::Config for Config {
          joins the cluster of the scheduler at 127.0.0.1:2379. Long flags may also be written with \
          one dash: -path=data.";
     const VARIABLES: &'static str = "TINYKV_";
+    const RETIRED: &'static [Retired] =
+        &[Retired::Renamed { from: "raftstore.sleep-after", to: "raftstore.hibernate-after" }];
     type Flags = Flags;
 
     fn validate(&self) -> Vec<String> {

@@ -127,11 +127,7 @@ fn settings(method: &str) -> Option<Class> {
 fn etcd(service: &str, method: &str) -> Option<Class> {
     Some(match (service, method) {
         ("KV", "Range" | "Put" | "DeleteRange" | "Txn")
-        | ("Watch", "Watch")
-        | (
-            "Lease",
-            "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive" | "LeaseTimeToLive" | "LeaseLeases",
-        ) => Class::Data,
+        | ("Lease", "LeaseGrant" | "LeaseRevoke" | "LeaseKeepAlive") => Class::Data,
         ("Cluster", "MemberList") | ("Maintenance", "Status") => Class::Status,
         ("KV", "Compact")
         | ("Cluster", "MemberAdd" | "MemberRemove" | "MemberUpdate" | "MemberPromote") => {

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use util::flags::with_two_dashes;
 use util::log;
-use util::settings::{Origin, Settings, SettingsError};
+use util::settings::{Origin, Retired, Settings, SettingsError};
 
 /// The environment variable with which Go TinyKV sets the log level.
 pub const LOG_LEVEL: &str = "LOG_LEVEL";
@@ -29,6 +29,8 @@ pub trait Config: Default + Serialize + DeserializeOwned {
     const ABOUT: &'static str;
     /// The prefix of the environment variables that are settings.
     const VARIABLES: &'static str;
+    /// The settings of earlier versions that no longer exist.
+    const RETIRED: &'static [Retired] = &[];
     /// The program's own flags.
     type Flags: Flags;
 
@@ -182,7 +184,7 @@ pub fn read<C: Config>(
 ) -> Result<Action<C>, ArgumentsError> {
     let matches = command::<C>().try_get_matches_from(with_two_dashes(arguments))?;
     let CommandLine { command, own, common } = CommandLine::<C::Flags>::from_arg_matches(&matches)?;
-    let mut settings = Settings::defaults(&C::default());
+    let mut settings = Settings::defaults(&C::default()).with_retired(C::RETIRED);
     if let Some(path) = &common.config {
         settings.merge_file(path)?;
     }

@@ -9,7 +9,6 @@
 //! | calls in progress | when the request has arrived | when the response is in the socket |
 //! | memory | while the request arrives, and while the response is built | when the response is in the socket |
 //! | streams | when a stream begins | when the stream ends |
-//! | watchers of etcd's API | when a client creates one | when the watcher ends |
 //!
 //! So clients that open calls and send nothing take no slots from other clients. If a client disconnects, everything
 //! is released. If a client does not read, its connection ends: see [`Share`]. The server chooses a permit by the path
@@ -86,14 +85,13 @@ enum Resource {
     Opened,
     Calls,
     Streams,
-    Watchers,
     Memory,
     StoreStreams,
     StoreMemory,
 }
 
 /// The number of resources.
-const RESOURCES: usize = 7;
+const RESOURCES: usize = 6;
 
 /// What is in use, and the limits.
 #[derive(Debug)]
@@ -129,22 +127,16 @@ pub(crate) fn connections_max() -> usize {
 impl Limiter {
     /// Returns a limiter for so many calls, with so many bytes together.
     pub fn new(calls_max: usize, bytes_max: usize) -> Arc<Limiter> {
-        Self::with_streams(calls_max, bytes_max, STREAMS_MIN.max(calls_max / CALLS_PER_STREAM), 0)
+        Self::with_streams(calls_max, bytes_max, STREAMS_MIN.max(calls_max / CALLS_PER_STREAM))
     }
 
-    /// Returns a limiter that also has limits for streams and watchers.
-    pub fn with_streams(
-        calls_max: usize,
-        bytes_max: usize,
-        streams_max: usize,
-        watchers_max: usize,
-    ) -> Arc<Limiter> {
+    /// Returns a limiter that also has a limit for streams.
+    pub fn with_streams(calls_max: usize, bytes_max: usize, streams_max: usize) -> Arc<Limiter> {
         let opened_max = calls_max.saturating_mul(2).max(OPENED_MIN);
         let pools = [
             number(opened_max, Some(GUARANTEED_CALLS)),
             number(calls_max, Some(GUARANTEED_CALLS)),
             number(streams_max, None),
-            number(watchers_max, None),
             memory(bytes_max),
             number(STORE_STREAMS_MAX, Some(STORE_STREAMS_MAX)),
             memory(STORE_BYTES_MAX),
@@ -274,11 +266,6 @@ impl Permit {
     /// Returns a permit with a slot, for a request that has arrived on the same connection.
     pub fn acquire_call(&self) -> Option<Permit> {
         self.limiter.acquire(Resource::Calls, self.share.as_ref())
-    }
-
-    /// Returns a permit for a watcher on the same connection.
-    pub fn acquire_watcher(&self) -> Option<Permit> {
-        self.limiter.acquire(Resource::Watchers, self.share.as_ref())
     }
 
     /// Returns a permit that has only memory. It can outlive this one.

@@ -55,6 +55,37 @@ impl fmt::Display for Origin {
     }
 }
 
+/// A setting of an earlier version that no longer exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retired {
+    /// The setting has another name now.
+    Renamed {
+        /// The old name.
+        from: &'static str,
+        /// The new name.
+        to: &'static str,
+    },
+    /// The feature of the setting with this name was removed.
+    Removed(&'static str),
+}
+
+impl Retired {
+    fn name(self) -> &'static str {
+        match self {
+            Retired::Renamed { from: name, .. } | Retired::Removed(name) => name,
+        }
+    }
+}
+
+impl fmt::Display for Retired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Retired::Renamed { from, to } => write!(f, "the setting {from} is now called {to}"),
+            Retired::Removed(name) => write!(f, "the setting {name} no longer exists; remove it"),
+        }
+    }
+}
+
 /// Why settings cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
@@ -76,6 +107,9 @@ pub enum SettingsError {
         /// The most similar name that exists.
         nearest: Option<String>,
     },
+    /// A layer contains a setting of an earlier version.
+    #[error("{0} ({1})")]
+    Retired(Retired, Origin),
     /// A value is not valid for its setting.
     #[error("{name} cannot be {value} ({origin}): {reason}")]
     Unfit {
@@ -101,13 +135,20 @@ pub struct Settings {
     table: Table,
     /// The origin of every value that is not a default.
     origins: BTreeMap<String, Origin>,
+    retired: &'static [Retired],
 }
 
 impl Settings {
     /// Creates the settings with the defaults of `config`.
     pub fn defaults<T: Serialize>(config: &T) -> Settings {
         let table = Table::try_from(config).expect("a configuration is a table of plain values");
-        Settings { defaults: table.clone(), table, origins: BTreeMap::new() }
+        Settings { defaults: table.clone(), table, origins: BTreeMap::new(), retired: &[] }
+    }
+
+    /// Rejects these settings with an error that says what has become of them.
+    #[must_use]
+    pub fn with_retired(self, retired: &'static [Retired]) -> Settings {
+        Settings { retired, ..self }
     }
 
     /// Reads the settings of a file, which replace earlier values.
@@ -133,8 +174,13 @@ impl Settings {
         prefix: &str,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Vec<String>, SettingsError> {
-        let names: BTreeMap<String, String> =
-            self.names().into_iter().map(|name| (variable(prefix, &name), name)).collect();
+        let retired = self.retired.iter().map(|retired| retired.name().to_owned());
+        let names: BTreeMap<String, String> = self
+            .names()
+            .into_iter()
+            .chain(retired)
+            .map(|name| (variable(prefix, &name), name))
+            .collect();
         let mut unknown = Vec::new();
         for (variable, text) in variables {
             match names.get(&variable) {
@@ -202,6 +248,9 @@ impl Settings {
     }
 
     fn set_value(&mut self, name: &str, value: Value, origin: Origin) -> Result<(), SettingsError> {
+        if let Some(&retired) = self.retired.iter().find(|retired| retired.name() == name) {
+            return Err(SettingsError::Retired(retired, origin));
+        }
         let Some(slot) = self.value_mut(name) else {
             let nearest = nearest(name, &self.names());
             return Err(SettingsError::Unknown { name: name.to_owned(), origin, nearest });
@@ -326,6 +375,18 @@ mod tests {
 
     fn flag(name: &str) -> Origin {
         Origin::Flag(name.to_owned())
+    }
+
+    #[test]
+    fn a_retired_setting_names_its_successor() {
+        let retired = &[Retired::Renamed { from: "old-name", to: "new-name" }];
+        let mut settings = Settings::default().with_retired(retired);
+        let variables = [("X_OLD_NAME".to_owned(), "1".to_owned())];
+        let error = settings.merge_environment("X_", variables).unwrap_err().to_string();
+        assert_eq!(
+            error,
+            "the setting old-name is now called new-name (from the environment: X_OLD_NAME)"
+        );
     }
 
     #[test]

@@ -79,7 +79,7 @@ async fn kills_lose_no_data_and_repeat_no_timestamp() {
     let dir = home.path().join("deep/data");
     let mut newest = 0;
     let mut newest_id = 0;
-    let mut revision = 1;
+    let mut written = None;
     for round in 0..4 {
         let mut running = start(&dir).await;
         let store = Store { id: 1, address: "127.0.0.1:20160".to_owned(), ..Store::default() };
@@ -95,13 +95,17 @@ async fn kills_lose_no_data_and_repeat_no_timestamp() {
         assert!(id > newest_id, "round {round}");
         newest_id = id;
         let mut kv = KvClient::new(running.channel.clone());
-        let read = RangeRequest { key: Bytes::from_static(b"k"), ..RangeRequest::default() };
+        let read = RangeRequest { key: Bytes::from_static(b"/tidb/k"), ..RangeRequest::default() };
         let found = kv.range(read).await.unwrap().into_inner();
-        assert_eq!((found.header.unwrap().revision, found.count), (revision, i64::from(round > 0)));
-        for _ in 0..20 {
-            let put = PutRequest { key: Bytes::from_static(b"k"), ..PutRequest::default() };
-            revision = kv.put(put).await.unwrap().into_inner().header.unwrap().revision;
-        }
+        assert_eq!(found.kvs.first().map(|kv| kv.value.clone()), written);
+        let value = Bytes::from(format!("round {round}"));
+        let put = PutRequest {
+            key: Bytes::from_static(b"/tidb/k"),
+            value: value.clone(),
+            ..PutRequest::default()
+        };
+        kv.put(put).await.unwrap();
+        written = Some(value);
         let request = GetStoreRequest { header: running.header, store_id: 1 };
         let known = running.client.get_store(request).await.unwrap().into_inner();
         assert_eq!(known.store, Some(store));

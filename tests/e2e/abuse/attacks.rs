@@ -8,9 +8,7 @@ use http_body_util::StreamBody;
 use prost::Message;
 use proto::coprocessor::{KeyRange, Request};
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::lease_client::LeaseClient;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, WatchCreateRequest, WatchRequest};
+use proto::etcdserverpb::{PutRequest, RangeRequest};
 use proto::kvrpcpb::{Mutation, Op, PrewriteRequest, RawGetRequest, RawScanRequest};
 use proto::tikvpb::batched_request::Request as AnyRequest;
 use proto::tikvpb::{self, BatchCommandsRequest, BatchedRequest};
@@ -58,14 +56,12 @@ pub(crate) enum Attack {
     Columns,
     /// Ten thousand connections without calls.
     Connections,
-    /// As many leases as possible, which last for ever.
-    Leases,
-    /// Watchers of all keys that do not read, while the keys change.
-    Watchers,
+    /// Writes and reads of as many etcd keys as possible.
+    EtcdKeys,
 }
 
 impl Attack {
-    pub(crate) const ALL: [Attack; 14] = [
+    pub(crate) const ALL: [Attack; 13] = [
         Attack::UnsentRequests,
         Attack::HalfRequests,
         Attack::EmptyParts,
@@ -78,8 +74,7 @@ impl Attack {
         Attack::Locks,
         Attack::Columns,
         Attack::Connections,
-        Attack::Leases,
-        Attack::Watchers,
+        Attack::EtcdKeys,
     ];
 
     /// Returns how many times slower the service of others may become. Attacks that make the store work also take the
@@ -90,8 +85,7 @@ impl Attack {
             Attack::HalfRequests
             | Attack::SmallWindows
             | Attack::UnreadBatches
-            | Attack::Leases
-            | Attack::Watchers => 3.0,
+            | Attack::EtcdKeys => 3.0,
             Attack::EmptyParts
             | Attack::Scans
             | Attack::Locks
@@ -119,8 +113,7 @@ impl Attack {
             Attack::Locks => locks(target).await,
             Attack::Columns => columns(target).await,
             Attack::Connections => connections(target).await,
-            Attack::Leases => leases(target).await,
-            Attack::Watchers => watchers(target).await,
+            Attack::EtcdKeys => etcd_keys(target).await,
         }
         pending::<()>().await;
     }
@@ -392,47 +385,24 @@ async fn connections(target: &Target) {
     pending::<()>().await;
 }
 
-async fn leases(target: &Target) {
+async fn etcd_keys(target: &Target) {
     let channel = connect(&target.scheduler).await.unwrap();
     let mut clients = JoinSet::new();
-    for _ in 0..500 {
-        let mut stub = LeaseClient::new(channel.clone());
+    for number in 0..500 {
+        let mut stub = KvClient::new(channel.clone());
+        let key = format!("/tidb/{number}").into();
+        let put = PutRequest { key, value: vec![b'v'; 1000].into(), ..PutRequest::default() };
+        let all = RangeRequest {
+            key: "/tidb/".into(),
+            range_end: "/tidb0".into(),
+            ..RangeRequest::default()
+        };
         clients.spawn(async move {
             loop {
-                let forever = LeaseGrantRequest { ttl: 9_000_000_000, id: 0 };
-                let _ = stub.lease_grant(forever).await;
+                let _ = stub.put(put.clone()).await;
+                let _ = stub.range(all.clone()).await;
             }
         });
     }
     clients.join_all().await;
-}
-
-async fn watchers(target: &Target) {
-    let everything = || Bytes::from_static(b"\0");
-    let create = WatchCreateRequest {
-        key: everything(),
-        range_end: everything(),
-        start_revision: 1,
-        ..WatchCreateRequest::default()
-    };
-    let request =
-        framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    let mut calls = JoinSet::new();
-    let mut streams = Vec::new();
-    for _ in 0..5 {
-        let Some(channel) = connect(&target.scheduler).await else { continue };
-        for _ in 0..10 {
-            let requests = request.repeat(100).into();
-            calls.spawn(call(channel.clone(), "/etcdserverpb.Watch/Watch", requests));
-        }
-    }
-    while let Some(stream) = calls.join_next().await {
-        streams.push(stream);
-    }
-    let mut stub = KvClient::new(connect(&target.scheduler).await.unwrap());
-    loop {
-        let key = Bytes::from_static(b"watched");
-        let value = vec![b'v'; 10 << 10].into();
-        let _ = stub.put(PutRequest { key, value, ..PutRequest::default() }).await;
-    }
 }

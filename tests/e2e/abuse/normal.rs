@@ -52,7 +52,7 @@ impl NormalClients {
         let has_ended = Arc::clone(&is_over);
         clients.spawn(async move {
             while !has_ended.load(Relaxed) {
-                let key = Bytes::from_static(b"tame");
+                let key = Bytes::from_static(b"/tidb/tame");
                 let put = stub.put(PutRequest { key, ..PutRequest::default() });
                 let response = timeout(PATIENCE, put).await.expect("the scheduler answers");
                 // A rejection is a response, too: then the client tries again.

@@ -67,7 +67,7 @@ impl<E: Etcd> EtcdMetadataStore<E> {
         let request = TxnRequest { compare, success, failure: Vec::new() };
         let etcd = &self.client.etcd;
         let response = etcd.wait(etcd.txn(request));
-        let response = response.map_err(|status| Error::MetadataStore(status.to_string()))?;
+        let response = response.map_err(|status| Error::Metadata(status.to_string()))?;
         if response.succeeded { Ok(response) } else { Err(Error::NotLeader) }
     }
 }

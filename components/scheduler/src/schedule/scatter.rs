@@ -27,8 +27,7 @@ impl Context<'_> {
         let moves = self.moves(region);
         let mut steps = Vec::new();
         for &(from, store) in &moves {
-            let peer =
-                self.ids.take().ok_or_else(|| Error::MetadataStore("no ids are left".into()))?;
+            let peer = self.ids.take().ok_or_else(|| Error::Metadata("no ids are left".into()))?;
             steps.extend([Step::AddPeer { store, peer }, Step::RemovePeer { store: from }]);
         }
         let goes = |store: u64| moves.iter().any(|&(from, _)| from == store);

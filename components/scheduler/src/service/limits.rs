@@ -3,7 +3,7 @@
 //! A *call* has one request, which stays in memory until the response is complete. The limits therefore count
 //! the calls, the bytes of their requests, and those of their responses until the clients have them. A *stream* lasts
 //! as long as its client wants, and the scheduler handles one message after the other. Streams have a limit of their
-//! own, so that a thousand idle watchers do not keep other clients from requesting timestamps.
+//! own, so that idle streams do not block unary requests.
 //!
 //! Beyond a limit, the scheduler rejects a call immediately, with a status that tells the client to try again.
 
@@ -17,13 +17,11 @@ use crate::config;
 const POLICY: CallPolicy = CallPolicy { too_much, stalled, no_slot: Some(too_many_calls) };
 
 /// The calls that are streams.
-const STREAMS: [&str; 7] = [
+const STREAMS: [&str; 5] = [
     "/pdpb.PD/Tso",
     "/pdpb.PD/QueryRegion",
     "/schedulerpb.Scheduler/Tso",
     "/schedulerpb.Scheduler/RegionHeartbeat",
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
     "/grpc.health.v1.Health/Watch",
 ];
 
@@ -32,18 +30,15 @@ const STREAMS: [&str; 7] = [
 pub struct CallLimits {
     /// The limits on what connections use.
     pub limiter: Arc<Limiter>,
-    /// Maximum number of leases. They can outlive the connections of their clients.
-    pub leases: usize,
 }
 
 impl CallLimits {
     /// Creates the limits from the settings.
     pub fn new(limits: &config::Limits) -> Self {
-        let config::Limits { calls, bytes, streams, watchers, leases } = *limits;
-        let [calls, streams, watchers, leases] =
-            [calls, streams, watchers, leases].map(|limit| limit as usize);
-        let limiter = Limiter::with_streams(calls, bytes.as_usize(), streams, watchers);
-        CallLimits { limiter, leases }
+        let config::Limits { calls, bytes, streams } = *limits;
+        CallLimits {
+            limiter: Limiter::with_streams(calls as usize, bytes.as_usize(), streams as usize),
+        }
     }
 
     /// Returns a service that applies the limits to its calls.

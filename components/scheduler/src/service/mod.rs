@@ -5,14 +5,12 @@
 
 pub mod etcd;
 pub mod extension;
-pub mod forward;
 pub mod heartbeats;
 pub mod limits;
 pub mod pd;
 pub mod respond;
 pub mod scheduler;
 pub mod status;
-pub mod watches;
 
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use util::reply::{Abandoned, Reply};
@@ -44,6 +42,6 @@ pub(crate) async fn record<T>(
     writer: &Tasks<Task>,
     task: impl FnOnce(Reply<Done<T>>) -> Task,
 ) -> Result<T> {
-    let busy = || Error::MetadataStore("too many records wait to be written".to_owned());
+    let busy = || Error::Metadata("too many records wait to be written".to_owned());
     ask(writer, task).await.map_or_else(|| Err(busy()), |Done(done)| done)
 }

@@ -12,7 +12,6 @@ use server_common::limiter::Permit;
 use tonic::{Code, Status};
 
 use crate::error::Error;
-use crate::meta::MetaError;
 use crate::state::State;
 use crate::tso::TsoError;
 
@@ -47,7 +46,7 @@ pub fn rejected(state: &State, error: &Error) -> Result<Option<ResponseHeader>, 
         | Error::Stale { .. }
         | Error::Invalid(_)
         | Error::NotLeader
-        | Error::MetadataStore(_)
+        | Error::Metadata(_)
         | Error::Engine(_) => return Err(status(error)),
     };
     Ok(header(state, kind, error.to_string()))
@@ -105,7 +104,7 @@ pub fn status(error: &Error) -> Status {
         Error::Stale { .. } => Code::Aborted,
         Error::Invalid(_) => Code::InvalidArgument,
         // The client then searches for the leader.
-        Error::NotLeader | Error::MetadataStore(_) => Code::Unavailable,
+        Error::NotLeader | Error::Metadata(_) => Code::Unavailable,
         Error::Engine(_) => Code::Internal,
     };
     Status::new(code, error.to_string())
@@ -121,61 +120,12 @@ pub fn tso_status(error: TsoError) -> Status {
     Status::new(code, error.to_string())
 }
 
-/// Returns the gRPC status of an error of the key space, with etcd's code.
-pub fn meta_status(error: &MetaError) -> Status {
-    let code = match error {
-        MetaError::EmptyKey
-        | MetaError::KeyNotFound
-        | MetaError::ValueProvided
-        | MetaError::LeaseProvided
-        | MetaError::TooManyOps
-        | MetaError::DuplicateKey
-        | MetaError::NoOperation
-        | MetaError::TooLarge
-        | MetaError::InvalidSort => Code::InvalidArgument,
-        MetaError::Nested | MetaError::Unchangeable | MetaError::NotForwarded => {
-            Code::Unimplemented
-        }
-        MetaError::OutsidePrefix => Code::PermissionDenied,
-        MetaError::Compacted | MetaError::FutureRevision | MetaError::LeaseTtlTooLarge => {
-            Code::OutOfRange
-        }
-        MetaError::NoSpace | MetaError::TooManyRequests | MetaError::TooManyLeases => {
-            Code::ResourceExhausted
-        }
-        MetaError::LeaseNotFound => Code::NotFound,
-        MetaError::LeaseExists => Code::FailedPrecondition,
-        MetaError::NoLeader => Code::Unavailable,
-        MetaError::Disk(_) => Code::Internal,
-    };
-    Status::new(code, error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// TinySQL's client depends on these codes and texts.
     #[test]
-    fn the_errors_that_clients_depend_on_have_their_codes_and_texts() {
-        let cases = [
-            (MetaError::LeaseNotFound, 5, "etcdserver: requested lease not found"),
-            (MetaError::NoLeader, 14, "etcdserver: no leader"),
-            (MetaError::Compacted, 11, "etcdserver: mvcc: required revision has been compacted"),
-            (
-                MetaError::FutureRevision,
-                11,
-                "etcdserver: mvcc: required revision is a future revision",
-            ),
-            (MetaError::EmptyKey, 3, "etcdserver: key is not provided"),
-            (MetaError::DuplicateKey, 3, "etcdserver: duplicate key given in txn request"),
-            (MetaError::LeaseExists, 9, "etcdserver: lease already exists"),
-            (MetaError::LeaseTtlTooLarge, 11, "etcdserver: too large lease TTL"),
-        ];
-        for (error, code, text) in cases {
-            let status = meta_status(&error);
-            assert_eq!((status.code() as i32, status.message()), (code, text));
-        }
+    fn not_leader_has_the_code_and_text_that_tinysql_expects() {
         let not_leader = status(&Error::NotLeader);
         assert_eq!((not_leader.code(), not_leader.message()), (Code::Unavailable, "not leader"));
     }

@@ -86,7 +86,7 @@ impl Service {
             }
             self.record(|reply| Task::ReserveIds(count, reply)).await?;
         }
-        Err(Error::MetadataStore("no ids are left".to_owned()))
+        Err(Error::Metadata("no ids are left".to_owned()))
     }
 
     fn region_response(&self, region: Option<&Arc<RegionInfo>>) -> GetRegionResponse {

@@ -71,7 +71,7 @@ impl StatusSource for SchedulerStatus {
             "bootstrapped": core.cluster.meta.is_some(),
             "stores": core.cluster.stores.len(),
             "regions": core.cluster.regions.len(),
-            "plans": core.controller.iter().count(),
+            "operators": core.controller.iter().count(),
             "calls": self.limits.limiter.calls(),
             "streams": self.limits.limiter.streams(),
             "certificate_days": self.certificate.days(),
@@ -88,7 +88,5 @@ impl StatusSource for SchedulerStatus {
         measure_cluster(&self.state);
         self.certificate.measure();
         self.metrics.measure(&self.limits.limiter);
-        let leases = usize::try_from(self.state.metrics.leases.get()).unwrap_or(0);
-        self.metrics.set_usage("leases", leases, self.limits.leases);
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest, RangeRequest};
 use proto::schedulerpb::{AllocIdRequest, GetMembersRequest, TsoRequest};
 use scheduler::config::Config;
@@ -140,10 +141,11 @@ async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() 
         // Its lease would be a second way to the leadership.
         let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let id = direct.range(read).await.unwrap().into_inner().kvs[0].lease;
-        let rejected = one.leases().lease_revoke(LeaseRevokeRequest { id }).await.unwrap_err();
+        let mut leases = LeaseClient::new(one.channel.clone());
+        let rejected = leases.lease_revoke(LeaseRevokeRequest { id }).await.unwrap_err();
         assert_eq!(rejected.code(), Code::Unimplemented);
         let renewal = tokio_stream::once(LeaseKeepAliveRequest { id });
-        let rejected = one.leases().lease_keep_alive(renewal).await.map(drop).unwrap_err();
+        let rejected = leases.lease_keep_alive(renewal).await.map(drop).unwrap_err();
         assert_eq!(rejected.code(), Code::Unimplemented);
         let response = direct.delete_range(delete).await.unwrap().into_inner();
         assert_eq!(response.deleted, 1);

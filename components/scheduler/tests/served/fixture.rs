@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use engine::{Engine, Faults, Faulty, Layout};
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::lease_client::LeaseClient;
-use proto::etcdserverpb::watch_client::WatchClient;
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
 use proto::schedulerpb::scheduler_client::SchedulerClient;
 use proto::schedulerpb::{
@@ -134,14 +132,6 @@ impl Fixture {
 
     pub(crate) fn kv(&self) -> KvClient {
         KvClient::new(self.channel.clone())
-    }
-
-    pub(crate) fn leases(&self) -> LeaseClient {
-        LeaseClient::new(self.channel.clone())
-    }
-
-    pub(crate) fn watches(&self) -> WatchClient {
-        WatchClient::new(self.channel.clone())
     }
 
     /// Bootstraps the cluster with store 1, and registers the other stores.

@@ -3,8 +3,8 @@
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, request_op,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    request_op,
 };
 use proto::metapb::{Region, RegionEpoch};
 use proto::pdpb::{
@@ -67,7 +67,7 @@ impl Decoder for Raw {
 /// Valid requests, with the paths of their calls.
 fn seeds(fixture: &Fixture) -> Vec<(&'static str, Vec<u8>)> {
     let header = fixture.header();
-    let key = Bytes::from_static(b"key");
+    let key = Bytes::from_static(b"/tidb/key");
     let epoch = Some(RegionEpoch { conf_ver: 1, version: 1 });
     let region = Region { id: 7, region_epoch: epoch, ..Region::default() };
     let split = AskSplitRequest { header, region: Some(region) };
@@ -80,7 +80,6 @@ fn seeds(fixture: &Fixture) -> Vec<(&'static str, Vec<u8>)> {
     };
     let range = RangeRequest { key: key.clone(), limit: 3, ..RangeRequest::default() };
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
-    let grant = LeaseGrantRequest { ttl: 60, ..LeaseGrantRequest::default() };
     let keys = vec![key.clone()];
     let query = QueryRegionRequest { header, ids: vec![7], prev_keys: keys.clone(), keys };
     let scatter = ScatterRegionRequest { header, regions_id: vec![7, 8], ..Default::default() };
@@ -108,7 +107,6 @@ fn seeds(fixture: &Fixture) -> Vec<(&'static str, Vec<u8>)> {
         ("/etcdserverpb.KV/DeleteRange", delete.encode_to_vec()),
         ("/etcdserverpb.KV/Txn", txn.encode_to_vec()),
         ("/etcdserverpb.KV/Compact", CompactionRequest::default().encode_to_vec()),
-        ("/etcdserverpb.Lease/LeaseGrant", grant.encode_to_vec()),
     ]
 }
 

@@ -1,12 +1,10 @@
-//! The limits on calls, bytes, streams and watchers. The scheduler rejects what is beyond a limit with a status
+//! The limits on requests, bytes and streams. The scheduler rejects what is beyond a limit with a status
 //! that tells the client to try again, and serves everything else.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{DeleteRangeRequest, PutResponse, RangeRequest};
+use proto::etcdserverpb::{PutResponse, RangeRequest};
 use scheduler::config::{Config, Limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -15,7 +13,7 @@ use tonic::{Code, Response, Status};
 use util::clock::SystemClock;
 use util::units::ByteSize;
 
-use crate::etcd::{Watching, put, watch};
+use crate::etcd::{put, range};
 use crate::fixture::{Fixture, Requests, config, eventually};
 
 async fn limited(limits: Limits) -> Fixture {
@@ -29,7 +27,7 @@ fn puts(fixture: &Fixture, count: usize, value: &str) -> Responses {
     let mut responses = JoinSet::new();
     for number in 0..count {
         let mut kv = fixture.kv();
-        let request = put(&format!("k{number}"), value);
+        let request = put(&format!("/tidb/{number}"), value);
         responses.spawn(async move { kv.put(request).await });
     }
     responses
@@ -54,81 +52,45 @@ async fn a_call_beyond_the_limit_is_rejected_and_timestamps_continue() {
     fixture.faults.resume();
     let left = responses.join_all().await;
     assert!(left.len() == 2 && left.iter().all(Result::is_ok), "{left:?}");
-    fixture.kv().put(put("k", "v")).await.expect("there is room again");
+    fixture.kv().put(put("/tidb/k", "v")).await.expect("there is room again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_take_no_more_memory_than_they_may() {
-    let fixture = limited(Limits { bytes: ByteSize::mib(10), ..Limits::default() }).await;
-    fixture.faults.stall();
-    // Seven requests fit.
-    let mut responses = puts(&fixture, 10, &"x".repeat(1_400_000));
-    for _ in 0..3 {
-        let text = rejected(&mut responses).await;
-        assert_eq!(text, "too many bytes of requests are in progress; try again");
-    }
-    fixture.faults.resume();
-    let left = responses.join_all().await;
-    assert!(left.iter().any(Result::is_ok), "{left:?}");
-    fixture.kv().put(put("k", &"x".repeat(1_400_000))).await.expect("there is room again");
-}
-
-/// A write whose response would take too much changes nothing.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn responses_take_no_more_memory_than_they_may() {
-    let fixture = limited(Limits { bytes: ByteSize::mib(10), ..Limits::default() }).await;
-    for number in 0..11 {
-        fixture.kv().put(put(&format!("k{number}"), &"x".repeat(1_000_000))).await.unwrap();
-    }
-    let key = Bytes::from_static(b"k");
-    let range_end = Bytes::from_static(b"l");
-    let all =
-        RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
+async fn memory_for_responses_is_limited() {
+    let fixture = limited(Limits { bytes: ByteSize::kib(256), ..Limits::default() }).await;
+    let all = range("/tidb/", "/tidb0");
     let rejected = fixture.kv().range(all.clone()).await.unwrap_err();
     assert_eq!(rejected.code(), Code::ResourceExhausted, "{rejected}");
-    let page = fixture.kv().range(RangeRequest { limit: 1, ..all.clone() }).await.unwrap();
-    assert_eq!(page.into_inner().kvs.len(), 1, "a part of it fits");
-    let delete = DeleteRangeRequest { key, range_end, prev_kv: true };
-    let rejected = fixture.kv().delete_range(delete.clone()).await.unwrap_err();
-    assert_eq!(rejected.code(), Code::ResourceExhausted, "{rejected}");
-    let counted = fixture.kv().range(RangeRequest { count_only: true, ..all }).await.unwrap();
-    assert_eq!(counted.into_inner().count, 11);
-    let deleted = fixture.kv().delete_range(DeleteRangeRequest { prev_kv: false, ..delete }).await;
-    assert_eq!(deleted.unwrap().into_inner().deleted, 11);
+    fixture.kv().range(RangeRequest { range_end: "".into(), ..all }).await.expect("one key fits");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_beyond_the_limit_is_rejected_and_calls_continue() {
+async fn memory_for_requests_is_limited() {
+    let fixture = limited(Limits { bytes: ByteSize::kib(256), ..Limits::default() }).await;
+    let mut responses = puts(&fixture, 1, &"x".repeat(300 << 10));
+    assert_eq!(
+        rejected(&mut responses).await,
+        "too many bytes of requests are in progress; try again"
+    );
+    fixture.kv().put(put("/tidb/k", "v")).await.expect("there is room again");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_beyond_the_limit_is_rejected_and_requests_continue() {
     let fixture = limited(Limits { streams: 2, ..Limits::default() }).await;
-    let first = Watching::open(&fixture).await;
-    let mut second = Watching::open(&fixture).await;
-    let another = || async {
-        let (_requests, receiver) = tokio::sync::mpsc::channel(1);
-        fixture.watches().watch(Requests(receiver)).await.map(drop)
+    let open = || async {
+        let (requests, receiver) = tokio::sync::mpsc::channel(1);
+        let responses = fixture.client.clone().tso(Requests(receiver)).await?;
+        Ok::<_, Status>((requests, responses))
     };
-    let status = another().await.unwrap_err();
+    let first = open().await.unwrap();
+    let _second = open().await.unwrap();
+    let status = open().await.unwrap_err();
     let expected = (Code::ResourceExhausted, "too many streams are open; try again");
     assert_eq!((status.code(), status.message()), expected);
-    second.create(watch("k", "", 0)).await;
-    fixture.kv().put(put("k", "v")).await.unwrap();
-    assert_eq!(second.next().await.events.len(), 1);
+    fixture.kv().put(put("/tidb/k", "v")).await.unwrap();
     drop(first);
-    eventually(another, Result::is_ok).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_beyond_the_limit_is_rejected_and_the_others_continue() {
-    let fixture = limited(Limits { watchers: 2, ..Limits::default() }).await;
-    let mut one = Watching::open(&fixture).await;
-    let mut two = Watching::open(&fixture).await;
-    one.create(watch("k", "", 0)).await;
-    two.create(watch("k", "", 0)).await;
-    two.send(RequestUnion::CreateRequest(watch("k", "", 0))).await;
-    let rejected = two.next().await;
-    assert!(rejected.created && rejected.canceled && rejected.watch_id == -1, "{rejected:?}");
-    assert_eq!(rejected.cancel_reason, "etcdserver: too many watchers");
-    fixture.kv().put(put("k", "v")).await.unwrap();
-    assert_eq!((one.next().await.events.len(), two.next().await.events.len()), (1, 1));
+    eventually(open, Result::is_ok).await.unwrap();
 }
 
 /// Counts the bytes that arrive until the other side closes the connection.

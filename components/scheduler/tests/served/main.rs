@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 
-mod differential;
 mod etcd;
 mod etcd_access;
 mod etcdctl;

@@ -178,7 +178,7 @@ where
 pub(crate) fn routes(client: Client, config: &Config) -> Router {
     let calls = config.limits.calls as usize;
     let bytes = config.limits.bytes.as_usize();
-    let caller = Caller::new(Limiter::with_streams(calls, bytes, session::OPEN_MAX, 0));
+    let caller = Caller::new(Limiter::with_streams(calls, bytes, session::OPEN_MAX));
     let add = |router: Router<Api>, (path, handler, _): Route| router.route(path, handler);
     table()
         .into_iter()

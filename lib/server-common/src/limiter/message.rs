@@ -179,8 +179,8 @@ mod tests {
             ("/tinykvpb.TinyKv/KvPrewrite", after_group),
             ("/tikvpb.Tikv/BatchCommands", over_the_end),
             ("/schedulerpb.Scheduler/ScatterRegion", field(3, &field(5, &[]).repeat(1000))),
-            ("/etcdserverpb.Watch/Watch", field(1, &[0x28, 0].repeat(1000))),
-            ("/etcdserverpb.Watch/Watch", field(1, &field(5, &vec![0; 1000 * NUMBERS_PER_PART]))),
+            ("/pdpb.PD/QueryRegion", [3 << 3, 0].repeat(1000)),
+            ("/pdpb.PD/QueryRegion", field(3, &vec![0; 1000 * NUMBERS_PER_PART])),
         ] {
             assert!(count(&request, of_call(path)) >= 1000, "{path}");
         }

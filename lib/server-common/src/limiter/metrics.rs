@@ -31,7 +31,6 @@ impl LimitMetrics {
             ("opened_calls", Resource::Opened),
             ("calls", Resource::Calls),
             ("streams", Resource::Streams),
-            ("watchers", Resource::Watchers),
             ("memory", Resource::Memory),
             ("store_streams", Resource::StoreStreams),
             ("store_memory", Resource::StoreMemory),
@@ -41,20 +40,11 @@ impl LimitMetrics {
     }
 
     fn set(&self, name: &'static str, pool: &Pool) {
-        // Only a scheduler has watchers.
-        if pool.max() == 0 {
-            return;
-        }
-        self.set_usage(name, pool.taken(), pool.max());
+        let number = |amount: usize| i64::try_from(amount).unwrap_or(i64::MAX);
+        self.used.of(name).set(number(pool.taken()));
+        self.max.of(name).set(number(pool.max()));
         let rejected = self.rejected.of(name);
         rejected.inc_by(pool.rejected().saturating_sub(rejected.get()));
-    }
-
-    /// Updates the metrics of a limit that the limiter does not know.
-    pub fn set_usage(&self, name: &'static str, used: usize, max: usize) {
-        let number = |amount: usize| i64::try_from(amount).unwrap_or(i64::MAX);
-        self.used.of(name).set(number(used));
-        self.max.of(name).set(number(max));
     }
 }
 

@@ -1,15 +1,11 @@
-//! Encodings of the packages etcdserverpb and mvccpb.
+//! Encodings of the package etcdserverpb.
 
 use bytes::Bytes;
 
-use super::{MINUS_ONE, is_read_from, is_written_as};
+use super::is_written_as;
 use crate::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use crate::etcdserverpb::request_op::Request as Op;
-use crate::etcdserverpb::watch_request::RequestUnion;
-use crate::etcdserverpb::{
-    Compare, PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
-};
-use crate::mvccpb;
+use crate::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
 
 #[test]
 fn etcdserverpb_compare_writes_the_member_of_its_oneof_even_at_zero() {
@@ -45,33 +41,6 @@ fn etcdserverpb_compare_writes_the_member_of_its_oneof_even_at_zero() {
         &[
             b"\x0a\x07\x10\x01\x1a\x01k\x28\x00", // compare, as above
             b"\x12\x0b\x12\x09\x0a\x01k\x12\x02me\x18\x08", // success: put: key, value, lease
-        ],
-    );
-}
-
-#[test]
-fn etcdserverpb_watch() {
-    let empty = RequestUnion::CreateRequest(WatchCreateRequest::default());
-    is_written_as(WatchRequest { request_union: Some(empty) }, &[b"\x0a\x00"]);
-    let filtered = WatchCreateRequest { filters: vec![0, 1], ..Default::default() };
-    is_written_as(filtered.clone(), &[b"\x2a\x02\x00\x01"]); // packed
-    is_read_from(filtered, &[b"\x28\x00", b"\x28\x01"]);
-    let response = WatchResponse { watch_id: -1, ..Default::default() };
-    is_written_as(response, &[b"\x10", MINUS_ONE]);
-}
-
-#[test]
-fn mvccpb_event() {
-    let kv = mvccpb::KeyValue { key: "k".into(), mod_revision: 9, ..Default::default() };
-    is_written_as(
-        mvccpb::Event {
-            r#type: mvccpb::event::EventType::Delete.into(),
-            kv: Some(kv),
-            prev_kv: None,
-        },
-        &[
-            b"\x08\x01",                  // type
-            b"\x12\x05\x0a\x01k\x18\x09", // kv: key, mod_revision
         ],
     );
 }

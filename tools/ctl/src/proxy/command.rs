@@ -69,7 +69,7 @@ fn banner(address: SocketAddr) -> String {
         "Programs of this machine reach the cluster at {address}, with the rights of your \
          certificate:\n\n  \
          tinysql-server --store=tikv --path={address}\n  \
-         etcdctl --endpoints {address} get --prefix tinykv\n\n\
+         etcdctl --endpoints {address} get --prefix /tidb/\n\n\
          Ctrl-c stops the proxy."
     )
 }

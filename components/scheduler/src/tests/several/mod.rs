@@ -1,14 +1,15 @@
 //! Several schedulers over one etcd. The leader can change at any moment, and one seed determines everything.
 //!
 //! The schedulers use the real recorder and the real [election](crate::external_etcd::candidate). The requests
-//! of clients go through the same functions as those of the gRPC service. The etcd is this project's key space,
-//! which `served::differential` compares with a real etcd. [`world`] delays and loses calls, and [`clients`]
+//! of clients go through the same functions as those of the gRPC service. [`etcd`] is a model of etcd,
+//! and `served::failover` runs the same code on a real one. [`world`] delays and loses calls, and [`clients`]
 //! checks the responses.
 //!
 //! The simulation can suspend a scheduler wherever it reads the clock or waits for etcd, while the others
 //! continue. Between two such points, a scheduler is never interrupted.
 
 mod clients;
+mod etcd;
 mod world;
 
 use std::time::Duration;

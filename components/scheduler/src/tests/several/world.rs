@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use engine::{Faults, Faulty, Layout};
 use parking_lot::{Mutex, MutexGuard};
-use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
-    LeaseKeepAliveResponse, LeaseRevokeRequest, TxnRequest, TxnResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseRevokeRequest, TxnRequest, TxnResponse,
 };
 use proto::schedulerpb::Member;
 use security::Security;
@@ -25,10 +23,10 @@ use util::shutdown::Stop;
 use util::worker::{Inline, Tasks};
 
 use super::clients::Clients;
+use super::etcd::EtcdModel;
 use crate::core::Core;
 use crate::external_etcd::{Candidate, Etcd, EtcdClient, EtcdMetadataStore, RpcResult};
 use crate::member::Membership;
-use crate::meta::{Identity, KeySpace, Limits, MetaError};
 use crate::metadata_writer::{MetadataWriter, Task};
 use crate::metrics::SchedulerMetrics;
 use crate::schedule::config::Config;
@@ -54,7 +52,7 @@ impl std::panic::RefUnwindSafe for World {}
 struct Inner {
     rng: Rng,
     now: Duration,
-    space: KeySpace,
+    etcd: EtcdModel,
     calls: Vec<Call>,
     processes: Vec<Process>,
     clients: Clients,
@@ -95,7 +93,7 @@ struct Call {
 }
 
 /// The effect of a request when it reaches etcd.
-type Arrive = Box<dyn FnOnce(&mut KeySpace, &mut Rng, Instant) -> Deliver + Send>;
+type Arrive = Box<dyn FnOnce(&mut EtcdModel, Instant) -> Deliver + Send>;
 
 enum Leg {
     There(Arrive),
@@ -130,11 +128,11 @@ struct Reached(World, usize);
 impl Reached {
     async fn call<T: Send + 'static>(
         &self,
-        execute: impl FnOnce(&mut KeySpace, &mut Rng, Instant) -> Result<T, MetaError> + Send + 'static,
+        execute: impl FnOnce(&mut EtcdModel, Instant) -> RpcResult<T> + Send + 'static,
     ) -> RpcResult<T> {
         let (sender, receiver) = oneshot::channel();
-        let there = |space: &mut KeySpace, rng: &mut Rng, now: Instant| -> Deliver {
-            let response = execute(space, rng, now);
+        let there = |etcd: &mut EtcdModel, now: Instant| -> Deliver {
+            let response = execute(etcd, now);
             Box::new(move || drop(sender.send(response)))
         };
         let asked = {
@@ -145,10 +143,7 @@ impl Reached {
         let mut receiver = pin!(receiver);
         let late = || Err(Status::deadline_exceeded("no response in time"));
         std::future::poll_fn(|context| match receiver.as_mut().poll(context) {
-            Poll::Ready(Ok(Ok(response))) => Poll::Ready(Ok(response)),
-            Poll::Ready(Ok(Err(error))) => {
-                Poll::Ready(Err(crate::service::respond::meta_status(&error)))
-            }
+            Poll::Ready(Ok(response)) => Poll::Ready(response),
             Poll::Ready(Err(_)) => Poll::Ready(Err(Status::unavailable("the call was lost"))),
             Poll::Pending if self.0.lock().now > asked + PATIENCE => Poll::Ready(late()),
             Poll::Pending => Poll::Pending,
@@ -158,34 +153,26 @@ impl Reached {
 }
 
 impl Etcd for Reached {
-    async fn txn(&self, mut request: TxnRequest) -> RpcResult<TxnResponse> {
-        // Unlike etcd, the key space has no nested transactions. One at the end runs after the rest, in the same event.
-        let nested =
-            request.success.pop_if(|op| matches!(op.request, Some(Request::RequestTxn(_))));
-        self.call(move |space, _, _| {
-            let response = space.execute_txn(request)?;
-            if response.succeeded
-                && let Some(Request::RequestTxn(nested)) = nested.and_then(|op| op.request)
-            {
-                space.execute_txn(nested)?;
-            }
-            Ok(response)
-        })
-        .await
+    async fn txn(&self, request: TxnRequest) -> RpcResult<TxnResponse> {
+        self.call(move |etcd, _| etcd.txn(request)).await
     }
 
     async fn grant(&self, request: LeaseGrantRequest) -> RpcResult<LeaseGrantResponse> {
-        self.call(move |space, rng, now| space.grant(request, rng, now)).await
+        let (id, ttl) = self.call(move |etcd, now| Ok(etcd.grant(request.ttl, now))).await?;
+        Ok(LeaseGrantResponse { id, ttl, ..LeaseGrantResponse::default() })
     }
 
     async fn renew(&self, request: LeaseKeepAliveRequest) -> RpcResult<LeaseKeepAliveResponse> {
-        let LeaseKeepAliveRequest { id } = request;
-        let respond = move |ttl| LeaseKeepAliveResponse { header: None, id, ttl };
-        self.call(move |space, _, now| Ok(respond(space.leases.renew(id, now).unwrap_or(0)))).await
+        let ttl = self.call(move |etcd, now| Ok(etcd.renew(request.id, now))).await?;
+        Ok(LeaseKeepAliveResponse { header: None, id: request.id, ttl })
     }
 
     async fn revoke(&self, request: LeaseRevokeRequest) -> RpcResult<()> {
-        self.call(move |space, _, _| space.revoke(request).map(drop)).await
+        self.call(move |etcd, _| {
+            etcd.revoke(request.id);
+            Ok(())
+        })
+        .await
     }
 
     async fn pause(&self, time: Duration) {
@@ -210,17 +197,13 @@ impl Etcd for Reached {
 impl World {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let engine = Faulty::new(Layout::Raft, Arc::new(Faults::default()));
-        let identity = Identity { cluster: CLUSTER, member: 1 };
-        let space =
-            KeySpace::open(&engine, identity, Limits::default(), Instant::default()).unwrap();
         // The shortest allowed value, the default, and two that etcd rounds.
         let ttl = *rng.pick(&[1000, 3000, 2900, 1999].map(Duration::from_millis)).unwrap();
         let clients = Clients::new(rng.fork("clients"));
         World(Arc::new(Mutex::new(Inner {
             rng,
             now: Duration::from_secs(1),
-            space,
+            etcd: EtcdModel::default(),
             calls: Vec::new(),
             processes: (0..SCHEDULERS).map(|_| Process::default()).collect(),
             clients,
@@ -293,7 +276,7 @@ impl World {
         // A real etcd expires leases with a delay, and never early.
         if inner.is_healed || inner.rng.chance(1, 3) {
             let now = Instant::from_start(inner.now);
-            inner.space.expire(now, usize::MAX);
+            inner.etcd.expire(now);
         }
     }
 
@@ -317,9 +300,7 @@ impl World {
             Leg::There(execute) => {
                 let inner = &mut *inner;
                 let now = Instant::from_start(inner.now);
-                let deliver = execute(&mut inner.space, &mut inner.rng, now);
-                // The test does not read the disk of the simulated etcd.
-                drop(inner.space.take_batch());
+                let deliver = execute(&mut inner.etcd, now);
                 inner.calls.push(Call { from, leg: Leg::Back(deliver) });
             }
             Leg::Back(deliver) => deliver(),
@@ -392,9 +373,7 @@ impl World {
             }
             6 => {
                 // An administrator deletes the leader key.
-                let key = format!("/pd/{CLUSTER}/leader").into();
-                let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-                self.lock().space.execute_delete(&request).unwrap();
+                self.lock().etcd.delete(&format!("/pd/{CLUSTER}/leader"));
             }
             _ => {}
         }

@@ -1,0 +1,149 @@
+//! The etcd keys of a single scheduler: a flat map without revisions, in memory and on disk.
+//!
+//! TinySQL and TiKV's clients read the GC safe point from here. The [service](crate::service::etcd) limits the number
+//! and the size of the keys.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use engine::{Cf, Durability, Engine, WriteBatch};
+use parking_lot::RwLock;
+use prost::Message;
+use proto::mvccpb::KeyValue;
+
+use crate::error::{Error, Result};
+use crate::metadata::scan;
+
+/// The prefix of the keys that clients may use.
+pub const CLIENT_PREFIX: &[u8] = b"/tidb/";
+
+/// The prefix of the keys in the engine.
+const PREFIX: &[u8] = b"k/";
+
+/// The prefix under which version 0.2.0 stored all versions of all keys, in the order of their revisions.
+const LEGACY_PREFIX: &[u8] = b"m/r";
+
+/// A key with its value.
+pub type Pair = (Bytes, Bytes);
+
+/// The keys. Only one write may be in progress at a time; reads never wait for the disk.
+pub struct KeySpace {
+    engine: Arc<dyn Engine>,
+    /// Changed only after the sync, so that no client reads what a crash could undo.
+    pairs: RwLock<BTreeMap<Bytes, Bytes>>,
+}
+
+impl KeySpace {
+    /// Loads the keys from the engine.
+    pub fn open(engine: Arc<dyn Engine>) -> Result<Self> {
+        import_legacy_keys(engine.as_ref())?;
+        let mut pairs = BTreeMap::new();
+        scan(engine.as_ref(), PREFIX, |key, value| {
+            pairs.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            Ok(())
+        })?;
+        Ok(KeySpace { engine, pairs: RwLock::new(pairs) })
+    }
+
+    /// Returns the pairs in `[start, end)`. As in etcd, an empty `end` selects only the key `start`.
+    pub fn range(&self, start: &[u8], end: &[u8]) -> Vec<Pair> {
+        let contains =
+            |key: &[u8]| if end.is_empty() { key == start } else { start <= key && key < end };
+        let pairs = self.pairs.read();
+        let found = pairs.iter().filter(|(key, _)| contains(key));
+        found.map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    /// Writes a key durably, and returns its previous value.
+    pub fn put(&self, key: &[u8], value: &[u8]) -> Result<Option<Bytes>> {
+        // Copies, because a slice of a request would keep the whole buffer of its connection alive.
+        let key = Bytes::copy_from_slice(key);
+        let value = Bytes::copy_from_slice(value);
+        let mut batch = WriteBatch::new();
+        batch.put(Cf::Local, engine_key(&key), value.clone());
+        self.engine.write(&batch, Durability::Synced)?;
+        Ok(self.pairs.write().insert(key, value))
+    }
+
+    /// Deletes a [range](Self::range) durably, and returns the deleted pairs.
+    pub fn delete_range(&self, start: &[u8], end: &[u8]) -> Result<Vec<Pair>> {
+        let deleted = self.range(start, end);
+        let mut batch = WriteBatch::new();
+        for (key, _) in &deleted {
+            batch.delete(Cf::Local, engine_key(key));
+        }
+        self.engine.write(&batch, Durability::Synced)?;
+        let mut pairs = self.pairs.write();
+        for (key, _) in &deleted {
+            pairs.remove(key);
+        }
+        Ok(deleted)
+    }
+}
+
+fn engine_key(key: &[u8]) -> Vec<u8> {
+    [PREFIX, key].concat()
+}
+
+/// Converts the keys of version 0.2.0 that clients can still reach. The others stay on disk untouched.
+fn import_legacy_keys(engine: &dyn Engine) -> Result<()> {
+    let mut batch = WriteBatch::new();
+    scan(engine, LEGACY_PREFIX, |revision, value| {
+        let corrupt = |_| Error::Metadata("an etcd key cannot be read".to_owned());
+        let kv = KeyValue::decode(value).map_err(corrupt)?;
+        if !kv.key.starts_with(CLIENT_PREFIX) {
+            return Ok(());
+        }
+        batch.delete(Cf::Local, [LEGACY_PREFIX, revision].concat());
+        // Version 0 is a deletion. A key with a lease expires, because nobody can renew the lease.
+        if kv.version == 0 || kv.lease != 0 {
+            batch.delete(Cf::Local, engine_key(&kv.key));
+        } else {
+            batch.put(Cf::Local, engine_key(&kv.key), kv.value);
+        }
+        Ok(())
+    })?;
+    if !batch.is_empty() {
+        engine.write(&batch, Durability::Synced)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::{Faults, Faulty, Layout};
+
+    use super::*;
+
+    #[test]
+    fn keys_of_version_0_2_are_imported_once() {
+        let engine = Arc::new(Faulty::new(Layout::Raft, Arc::new(Faults::default())));
+        let history = [
+            ("/tidb/kept", "old", 1, 0),
+            ("/tidb/deleted", "old", 1, 0),
+            ("/tidb/leased", "old", 1, 7),
+            ("/foreign", "old", 1, 0),
+            ("/tidb/kept", "new", 2, 0),
+            ("/tidb/deleted", "", 0, 0),
+        ];
+        let mut batch = WriteBatch::new();
+        for (revision, (key, value, version, lease)) in (2_u64..).zip(history) {
+            let kv = KeyValue {
+                key: key.into(),
+                value: value.into(),
+                version,
+                lease,
+                ..KeyValue::default()
+            };
+            let position = [LEGACY_PREFIX, &revision.to_be_bytes(), &[0; 4]].concat();
+            batch.put(Cf::Local, position, kv.encode_to_vec());
+        }
+        engine.write(&batch, Durability::Synced).unwrap();
+
+        let space = KeySpace::open(engine.clone()).unwrap();
+        assert_eq!(space.delete_range(b"/", b"0").unwrap(), [("/tidb/kept".into(), "new".into())]);
+        let reopened = KeySpace::open(Arc::new(engine.crash(0))).unwrap();
+        assert_eq!(reopened.range(b"/", b"0"), []);
+    }
+}
