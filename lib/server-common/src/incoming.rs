@@ -2,7 +2,6 @@
 //!
 //! A connection is closed if the client does not send the preface of HTTP/2 in time. After that, the
 //! transport sends keepalive pings, and the [`limiter`](crate::limiter) closes a connection whose client does not read.
-//! The module `preface` describes what else is checked at the start of a connection.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -19,32 +18,24 @@ use tonic::transport::server::Connected;
 
 use crate::limiter::{Limiter, Origin, Watchdog};
 use crate::listener::Listener;
-use crate::preface::PrefaceCheck;
 
 /// How long a client may take to send the preface of HTTP/2.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Size of the read buffer while the start of a connection is checked.
-const READ_BYTES: usize = 4 << 10;
+/// Length of the preface.
+const PREFACE_BYTES: usize = 24;
 
 /// The accepted connections, as a stream for the transport.
 pub struct Incoming {
     listener: Listener,
     timeout: Duration,
-    replaces_authority: bool,
 }
 
 impl Incoming {
     /// Accepts connections while `limiter` has room for them. Each one gets a share of the other limits.
     pub fn new(listener: TcpListener, acceptor: Acceptor, limiter: &Arc<Limiter>) -> Self {
         let listener = Listener::new(listener, acceptor, Arc::clone(limiter));
-        Incoming { listener, timeout: PREFACE_TIMEOUT, replaces_authority: false }
-    }
-
-    /// Also accepts requests of old versions of `etcdctl`; see the module `preface`.
-    #[must_use]
-    pub fn for_etcdctl(self) -> Self {
-        Incoming { replaces_authority: true, ..self }
+        Incoming { listener, timeout: PREFACE_TIMEOUT }
     }
 }
 
@@ -53,8 +44,8 @@ impl Stream for Incoming {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let (stream, permit) = std::task::ready!(self.listener.poll_accept(context));
-        let check = PrefaceCheck::new(self.replaces_authority);
-        let preface = Some((check, Box::pin(sleep(self.timeout))));
+        let preface =
+            Some(Preface { missing: PREFACE_BYTES, timeout: Box::pin(sleep(self.timeout)) });
         Poll::Ready(Some(Ok(Connection { stream, preface, watchdog: Watchdog::new(permit) })))
     }
 }
@@ -62,9 +53,15 @@ impl Stream for Incoming {
 /// A connection, which counts against the limit until it is dropped.
 pub struct Connection {
     stream: Accepted,
-    /// Checks the start of the connection; and the timeout for the preface. `None` after the check.
-    preface: Option<(PrefaceCheck, Pin<Box<Sleep>>)>,
+    /// `None` once the preface is complete.
+    preface: Option<Preface>,
     watchdog: Watchdog,
+}
+
+/// A preface that has not arrived completely.
+struct Preface {
+    missing: usize,
+    timeout: Pin<Box<Sleep>>,
 }
 
 impl Connected for Connection {
@@ -82,29 +79,20 @@ impl AsyncRead for Connection {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check_permit(context)?;
-        let Connection { stream, preface: checked, watchdog } = &mut *self;
-        while let Some((preface, timeout)) = checked {
-            let ready = preface.pull(buffer.remaining());
-            if preface.is_over() {
-                *checked = None;
-            } else if ready.is_empty() {
-                if preface.is_silent() && timeout.as_mut().poll(context).is_ready() {
-                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-                }
-                let mut bytes = [0; READ_BYTES];
-                let mut read = ReadBuf::new(&mut bytes);
-                std::task::ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
-                preface.push(read.filled());
+        let Connection { stream, preface, watchdog } = &mut *self;
+        let before = buffer.filled().len();
+        if let Some(Preface { missing, timeout }) = preface {
+            if timeout.as_mut().poll(context).is_ready() {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
-            if !ready.is_empty() {
-                buffer.put_slice(&ready);
-                return Poll::Ready(Ok(()));
-            }
+            std::task::ready!(Pin::new(stream).poll_read(context, buffer))?;
+            *missing = missing.saturating_sub(buffer.filled().len() - before);
+            preface.take_if(|preface| preface.missing == 0);
+            return Poll::Ready(Ok(()));
         }
         if !watchdog.may_read(context) {
             return Poll::Pending;
         }
-        let before = buffer.filled().len();
         let polled = Pin::new(stream).poll_read(context, buffer);
         if polled.is_pending() {
             watchdog.check(context)?;

@@ -27,7 +27,6 @@ mod live_settings;
 mod manual;
 pub mod pages;
 pub mod port_owner;
-mod preface;
 mod process;
 mod serving;
 mod signals;

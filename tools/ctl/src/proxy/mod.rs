@@ -74,7 +74,7 @@ async fn serve(
         Security::default().acceptor(log.clone()),
         &Limiter::of_connections(usize::MAX),
     );
-    Server::builder().serve_with_incoming(serve, incoming.for_etcdctl()).await
+    Server::builder().serve_with_incoming(serve, incoming).await
 }
 
 /// Forwards a call to the scheduler, and replaces the addresses in its response.
