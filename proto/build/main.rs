@@ -1,7 +1,7 @@
 //! Compiles the .proto files into Rust, with protox instead of protoc.
 //!
 //! The output is one file for each package, and `descriptors.bin` with the descriptors, for gRPC reflection
-//! and for the test that compares them with `docs/wire.md`.
+//! and for the test that compares them with `wire.txt`.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

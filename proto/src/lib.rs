@@ -2,8 +2,7 @@
 //!
 //! Other programs rely on these messages: TinySQL, the clients and tests of the original TinyKV,
 //! and etcdctl send them, and data directories contain them. So the number of a field never
-//! changes. The .proto files and `docs/wire.md` both list all fields, and a test compares the two
-//! lists.
+//! changes. A test compares the .proto files with the golden listing in `wire.txt`.
 //!
 //! # Packages
 //!

@@ -1,4 +1,4 @@
-//! Tests of the messages and services: they match the tables in docs/wire.md, their encodings and
+//! Tests of the messages and services: they match the listing in `wire.txt`, their encodings and
 //! the paths of the calls never change, and decoders reject invalid bytes.
 
 mod golden;

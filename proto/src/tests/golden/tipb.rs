@@ -1,4 +1,4 @@
-//! Encodings of tipb, the only package in proto2. A field that docs/wire.md marks with `!` is
+//! Encodings of tipb, the only package in proto2. A `required` field is
 //! always written, other fields are written if they are set, and repeated numbers are not packed.
 
 use bytes::Bytes;

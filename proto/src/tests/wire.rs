@@ -1,4 +1,11 @@
-//! Converts the compiled .proto files to facts, in the same notation as `table.rs`.
+//! Compares the compiled .proto files with the golden file `proto/wire.txt`, which has one line for each message, field,
+//! enum value and RPC. A changed line there is a breaking change of the protocol or of the data format.
+//!
+//! `UPDATE_GOLDENFILES=1` writes the new listing; review the difference like code.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::{env, fs};
 
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -7,11 +14,29 @@ use prost_types::{
     MethodDescriptorProto,
 };
 
-use super::Facts;
 use crate::FILE_DESCRIPTOR_SET;
 
+/// Names, such as `field metapb.Peer.id`, and their definitions, such as `1 uint64`.
+type Facts = BTreeMap<String, String>;
+
+#[test]
+fn descriptors_match_the_golden_listing() {
+    let line = |(name, value): (String, String)| format!("{name} {value}").trim_end().to_owned();
+    let lines: Vec<String> = facts().into_iter().map(line).collect();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("wire.txt");
+    if env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1") {
+        fs::write(&path, lines.join("\n") + "\n").unwrap();
+    }
+    let golden = fs::read_to_string(&path).unwrap();
+    let golden: Vec<String> = golden.lines().map(str::to_owned).collect();
+    let removed: Vec<_> = golden.iter().filter(|line| !lines.contains(line)).collect();
+    let added: Vec<_> = lines.iter().filter(|line| !golden.contains(line)).collect();
+    assert!(removed.is_empty(), "the .proto files no longer have {removed:#?}");
+    assert!(added.is_empty(), "wire.txt lacks {added:#?}; run with UPDATE_GOLDENFILES=1");
+}
+
 /// Returns all facts of the .proto files of this crate.
-pub(super) fn facts() -> Facts {
+fn facts() -> Facts {
     let set =
         FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).expect("our own build script wrote it");
     let mut facts = Facts::new();
@@ -27,8 +52,8 @@ pub(super) fn facts() -> Facts {
         }
         for service in &file.service {
             for method in &service.method {
-                let path = format!("call /{package}.{}/{}", service.name(), method.name());
-                facts.insert(path, call(method));
+                let path = format!("rpc /{package}.{}/{}", service.name(), method.name());
+                facts.insert(path, signature(method));
             }
         }
         assert!(file.extension.is_empty(), "{} has an extension", file.name());
@@ -79,7 +104,7 @@ fn reserved(ranges: impl Iterator<Item = (i32, i32)>, names: &[String]) -> Strin
 /// Returns for example `5 repeated metapb.Peer` or `4 int64 in target_union`.
 fn field_type(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     let label = match field.label() {
-        Label::Optional if field.proto3_optional() => "optional ", // the document has no such word
+        Label::Optional if field.proto3_optional() => "optional ",
         Label::Optional => "",
         Label::Required => "required ",
         Label::Repeated => "repeated ",
@@ -93,13 +118,13 @@ fn field_type(message: &DescriptorProto, field: &FieldDescriptorProto) -> String
         let index = usize::try_from(index).expect("an index");
         format!(" in {}", message.oneof_decl[index].name())
     });
-    // Options such as [packed = false] or [default = 1] do not exist in the document.
+    // A star marks options, such as [packed = false] or [default = 1].
     let options = if field.options.is_some() || field.default_value.is_some() { " *" } else { "" };
     format!("{} {label}{type_name}{oneof}{options}", field.number())
 }
 
 /// Returns for example `bidi stream schedulerpb.TsoRequest -> schedulerpb.TsoResponse`.
-fn call(method: &MethodDescriptorProto) -> String {
+fn signature(method: &MethodDescriptorProto) -> String {
     let kind = match (method.client_streaming(), method.server_streaming()) {
         (false, false) => "unary",
         (true, false) => "client stream",
