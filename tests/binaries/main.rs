@@ -10,4 +10,5 @@ mod gc;
 mod playground;
 mod scheduler;
 mod server;
+mod settings;
 mod waits;

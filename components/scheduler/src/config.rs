@@ -354,8 +354,7 @@ impl server_common::arguments::Flags for Flags {
 mod tests {
     use std::ffi::OsString;
 
-    use server_common::arguments::{Action, ArgumentsError, Config as _, command, read};
-    use test_util::documented;
+    use server_common::arguments::{Action, ArgumentsError, read};
 
     use super::*;
 
@@ -425,18 +424,5 @@ mod tests {
         };
         assert!(text.contains("name = \"a\"  # from the flag -name\n"), "{text}");
         assert!(text.contains("[schedule]\n"), "{text}");
-    }
-
-    #[test]
-    fn the_page_on_configuration_tells_the_truth() {
-        let Action::Print(described) = action(&["config"]).unwrap() else {
-            panic!("it should print")
-        };
-        let mut rows = documented::settings(&described, Config::VARIABLES);
-        let flags = command::<Config>();
-        rows.extend(
-            flags.get_arguments().map(|flag| vec![format!("`--{}`", flag.get_long().unwrap())]),
-        );
-        assert_eq!(documented::complaints(Config::PROGRAM, &rows), Vec::<String>::new());
     }
 }

@@ -121,8 +121,7 @@ impl server_common::arguments::Flags for Flags {
 mod tests {
     use std::ffi::OsString;
 
-    use server_common::arguments::{Action, ArgumentsError, Config as _, command, read};
-    use test_util::documented;
+    use server_common::arguments::{Action, ArgumentsError, read};
 
     use super::*;
 
@@ -152,18 +151,5 @@ mod tests {
             let is_wrong = name != "security.key";
             assert_eq!(error.contains(&format!("\n  - {name} ")), is_wrong, "{name}: {error}");
         }
-    }
-
-    #[test]
-    fn the_configuration_page_lists_all_settings() {
-        let Action::Print(described) = action(&["config"]).unwrap() else {
-            panic!("it should print")
-        };
-        let mut rows = documented::settings(&described, Config::VARIABLES);
-        let flags = command::<Config>();
-        rows.extend(
-            flags.get_arguments().map(|flag| vec![format!("`--{}`", flag.get_long().unwrap())]),
-        );
-        assert_eq!(documented::complaints(Config::PROGRAM, &rows), Vec::<String>::new());
     }
 }

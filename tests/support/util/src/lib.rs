@@ -1,6 +1,5 @@
 //! What the unit tests of several crates share.
 
-pub mod documented;
 pub mod fuzz;
 pub mod scripts;
 pub mod watchdog;
