@@ -29,7 +29,7 @@ build s3: packages ## all programs into bin/; s3 adds backups in S3
 
 PACKAGES := $(TARGET_DIR)/packages
 pack = scripts/package $(1) $(PACKAGES) $(PROGRAMS:%=bin/%)
-package deb image: s3 ## a tarball, a Debian package, a container image
+package deb image: s3 python ## a tarball, a Debian package, a container image
 package:
 	@package=$$($(call pack,tar)) && scripts/check-package "$$package"
 deb:
@@ -38,6 +38,11 @@ deb:
 image:
 	@scripts/system-packages dpkg-shlibdeps:dpkg-dev mmdebstrap:mmdebstrap
 	@$(call pack,image)
+
+.PHONY: book
+book: python ## the documentation, as a site with search
+	@mdbook --version >/dev/null 2>&1 || $(CARGO) install --locked mdbook --version '^0.5'
+	scripts/book "$(TARGET_DIR)/book"
 
 ## The course (docs/course/README.md)
 
@@ -178,9 +183,11 @@ bench-raft:
 	$(CARGO) run --release --manifest-path tests/benches/raft-bench/Cargo.toml
 
 # What the commands above need. etcd and redis are unpacked into the target directory, not installed.
-.PHONY: packages compiler etcd redis help
+.PHONY: packages python compiler etcd redis help
 packages:
 	@scripts/system-packages
+python:
+	@scripts/system-packages --without-rocksdb python3:python3
 compiler:
 	@scripts/system-packages --without-rocksdb
 etcd:

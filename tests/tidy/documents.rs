@@ -4,6 +4,9 @@ use std::path::Path;
 
 use crate::{File, assert_none, files, root};
 
+/// The table of contents of the book.
+const SUMMARY: &str = "docs/SUMMARY.md";
+
 /// The lines of a document that are not inside a fenced block, with their numbers.
 fn prose(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut fenced = false;
@@ -134,7 +137,9 @@ fn read(path: &str) -> Option<String> {
 
 #[test]
 fn every_document_has_one_title() {
-    assert_none(files(&[".md"]).iter().filter_map(check_title));
+    // In the book's table of contents, each part has a title.
+    let pages = files(&[".md"]).into_iter().filter(|file| file.path != SUMMARY);
+    assert_none(pages.filter_map(|file| check_title(&file)));
 }
 
 #[test]
@@ -148,17 +153,17 @@ fn every_command_exists() {
     assert_none(files(&[".md"]).iter().flat_map(|f| check_commands(f, &makefile)));
 }
 
-/// Every document is in the list of docs/README.md, which says who it is for.
+/// The book omits a page that is not in its table of contents.
 #[test]
 fn every_document_is_listed() {
-    let index = read("docs/README.md").expect("there is one");
+    let index = read(SUMMARY).expect("there is one");
     let listed = |file: &File| {
         let name = file.path.trim_start_matches("docs/");
-        name == "README.md" || index.contains(&format!("({name})"))
+        file.path == SUMMARY || index.contains(&format!("({name})"))
     };
     let docs = files(&[".md"]).into_iter().filter(|file| file.path.starts_with("docs/"));
     let missing = docs.filter(|file| !listed(file));
-    assert_none(missing.map(|file| format!("docs/README.md does not list {}", file.path)));
+    assert_none(missing.map(|file| format!("{SUMMARY} does not list {}", file.path)));
 }
 
 #[test]

@@ -39,7 +39,7 @@ def state_of(address, name):
 class Document(unittest.TestCase):
     def test_each_call_is_listed_with_its_state(self):
         addresses = {"tikvpb": only_region()[0], "pdpb": SCHEDULER}
-        listed = {(f"{code(service)[0]}.{name}", state) for service, state, names in rows("Calls") for name in code(names)}
+        listed = {(f"{code(service)[0]}.{name}", state) for service, state, names in rows("RPCs") for name in code(names)}
         found = {(name, state_of(addresses[name.split(".")[0]], name)) for name in OURS | THEIRS}
         self.assertSetEqual(listed, found)
 

@@ -52,7 +52,7 @@ def three_machines(network, own):
     own.run(copy)
     for server in servers:
         set_up(server, {"own=10.0.0.1": f"own={server.address}"})
-    connect, look = read(THREE, "7. See that the cluster is whole").blocks
+    connect, look = read(THREE, "7. Check the cluster").blocks
     own.run(connect)
     own.until(look)
     until_healthy(own)
@@ -67,7 +67,7 @@ def set_up(server, changes):
 
 
 def install(server, changes, without=()):
-    variables, packages = read(THREE, "3. Install the programs", server).blocks
+    variables, packages = read(THREE, "3. Install the package", server).blocks
     server.run(replace(variables, changes))
     server.run(replace(packages, dict.fromkeys(without, "")))
 
@@ -160,7 +160,7 @@ def lose_a_machine(network, own):
 
 def existing(server, output):
     """The variables of a server that joins. `members add` has printed the output."""
-    variables, _ = THREE.section("3. Install the programs").blocks
+    variables, _ = THREE.section("3. Install the package").blocks
     [peers] = re.findall("^peers=.*$", variables, re.MULTILINE)
     [members] = re.findall("^ETCD_INITIAL_CLUSTER=(.*)$", output, re.MULTILINE)
     return {"own=10.0.0.1": f"own={server.address}", peers: f"peers={members}", "state=new": "state=existing"}
@@ -177,7 +177,7 @@ def move_a_machine(network, own):
     own.run(certificate)
     output = first.until(add_member, "ETCD_INITIAL_CLUSTER=")
     new.run(step.code("sudo apt install"))
-    variables, _ = THREE.section("3. Install the programs").blocks
+    variables, _ = THREE.section("3. Install the package").blocks
     new.run(replace(variables, existing(new, output)))
     start_etcd(new)
     start_scheduler(new)
