@@ -8,6 +8,7 @@ use proto::raft_serverpb::RaftMessage;
 use slog::Logger;
 use util::Rng;
 use util::clock::Instant;
+use util::progress::Steps;
 use util::worker::Tasks;
 
 use crate::config::{Config, Ticks};
@@ -27,6 +28,7 @@ pub(crate) struct Context {
     pub(crate) engines: Engines,
     pub(crate) router: Router,
     pub(crate) liveness: Liveness,
+    pub(crate) disk_steps: DiskSteps,
     /// The queue in which a log write reports its end.
     pub(crate) completions: Tasks<Completion>,
     pub(crate) transport: Arc<dyn Transport>,
@@ -36,6 +38,15 @@ pub(crate) struct Context {
     /// Each peer gets a fork, so that their election timeouts differ.
     pub(crate) rng: Rng,
     pub(crate) log: Logger,
+}
+
+/// The work that waits for the disks of a store. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DiskSteps {
+    /// The writes of the Raft log.
+    pub(crate) log: Steps,
+    /// The steps of the apply worker.
+    pub(crate) apply: Steps,
 }
 
 /// The effects of one turn: one write for all regions, messages, and tasks for the other workers.

@@ -17,22 +17,21 @@ use std::sync::Arc;
 use util::busy::{Activity, Busy};
 use util::clock::{Clock, Instant};
 use util::metrics::{Amount, Counter, Gauge, Latency, Registry, Unit};
-use util::progress::Steps;
 
 /// The metrics of the raft thread.
 pub(crate) struct RaftMetrics {
     clock: Arc<dyn Clock>,
     busy: Busy,
-    pub(crate) admit: Latency,
-    pub(crate) propose: Latency,
-    pub(crate) sync: Latency,
-    pub(crate) commit: Latency,
+    admit: Latency,
+    propose: Latency,
+    sync: Latency,
+    commit: Latency,
     /// The number of messages and commands in a turn.
-    pub(crate) arrived: Amount,
+    arrived: Amount,
     pub(crate) dropped: Counter,
-    pub(crate) write_began: Instant,
-    pub(crate) log_steps: Steps,
-    pub(crate) apply_steps: Steps,
+    /// When the commands of this iteration were admitted.
+    admitted: Option<Instant>,
+    write_began: Instant,
     pub(crate) gauges: Gauges,
 }
 
@@ -57,7 +56,6 @@ pub(crate) struct ApplyMetrics {
     since: Option<Instant>,
     apply: Latency,
     response: Latency,
-    pub(crate) steps: Steps,
 }
 
 /// Declares all metrics of a store.
@@ -80,9 +78,8 @@ pub(crate) fn declare(registry: &Registry, clock: &Arc<dyn Clock>) -> (RaftMetri
             Unit::Count,
             "Raft messages that found a queue full",
         ),
+        admitted: None,
         write_began: clock.now(),
-        log_steps: Steps::default(),
-        apply_steps: Steps::default(),
         gauges: Gauges {
             regions: gauge("regions", "Regions on this store"),
             leaders: gauge("leaders", "Regions that this store leads"),
@@ -98,26 +95,45 @@ pub(crate) fn declare(registry: &Registry, clock: &Arc<dyn Clock>) -> (RaftMetri
     };
     let apply = stages.of("apply");
     let response = stages.of("answer");
-    let steps = raft.apply_steps.clone();
-    let apply = ApplyMetrics { clock: Arc::clone(clock), since: None, apply, response, steps };
+    let apply = ApplyMetrics { clock: Arc::clone(clock), since: None, apply, response };
     (raft, apply)
 }
 
 impl RaftMetrics {
-    pub(crate) fn now(&self) -> Instant {
-        self.clock.now()
-    }
-
     /// Records that the thread changes to another activity at `now`.
     pub(crate) fn begin(&mut self, activity: Activity, now: Instant) {
         self.busy.begin(activity, now);
     }
 
-    /// Records a stage that began at `since` and ends now. Returns the present time.
-    pub(crate) fn ended(&self, stage: &Latency, since: Instant) -> Instant {
-        let now = self.now();
-        stage.observe(now.since(since));
-        now
+    /// Records that `count` messages and commands were handled in an iteration that began at `since`.
+    pub(crate) fn on_admitted(&mut self, count: usize, since: Instant) {
+        let now = self.clock.now();
+        self.arrived.observe(count as u64);
+        self.admit.observe(now.since(since));
+        self.admitted = Some(now);
+    }
+
+    /// Records that no write begins after this iteration.
+    pub(crate) fn on_no_write(&mut self) {
+        self.admitted = None;
+    }
+
+    pub(crate) fn on_write_begun(&mut self) {
+        let now = self.clock.now();
+        if let Some(admitted) = self.admitted.take() {
+            self.propose.observe(now.since(admitted));
+        }
+        self.busy.begin(Activity::Syncing, now);
+        self.write_began = now;
+    }
+
+    pub(crate) fn on_write_ended(&self) {
+        self.sync.observe(self.clock.now().since(self.write_began));
+    }
+
+    /// Records the commit of commands, of which the oldest was proposed at `proposed`.
+    pub(crate) fn on_committed(&self, proposed: Instant) {
+        self.commit.observe(self.clock.now().since(proposed));
     }
 }
 

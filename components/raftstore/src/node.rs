@@ -29,7 +29,7 @@ use util::worker::{self, Alarm, Queue, Tasks, Thread, Worker};
 
 use crate::bootstrap;
 use crate::config::Config;
-use crate::context::Context;
+use crate::context::{Context, DiskSteps};
 use crate::error::{Error, Result};
 use crate::liveness::Liveness;
 use crate::message::{Completion, StoreMsg};
@@ -131,17 +131,20 @@ impl Setup {
             Tasks::clone(&reports),
             log.clone(),
         );
+        let disk_steps = DiskSteps::default();
         let apply = ApplyWorker::new(
             kv,
             router.clone(),
             Tasks::clone(&reports),
             apply_metrics,
+            disk_steps.apply.clone(),
             log.clone(),
         );
         let scheduler = SchedulerWorker::new(scheduler, Tasks::clone(&reports), log.clone());
         let ticks = config.ticks();
         let context = Context {
             liveness: Liveness::new(&config),
+            disk_steps,
             config,
             ticks,
             store,
@@ -248,14 +251,14 @@ impl Node {
         let mut worker = raft.build(Workers { apply, region, scheduler })?;
         // The only peer of a region does not wait for the first tick, and the scheduler must hear of its store first.
         worker.report();
-        campaign_where_alone(&mut worker)?;
+        worker.campaign_where_alone()?;
         let stop = router.inbox();
         let loop_steps = Steps::default();
         // A stalled loop does not end the step of the log, so the loop comes first.
         let steps = vec![
             ("the Raft loop", loop_steps.clone()),
-            ("the Raft log", worker.metrics.log_steps.clone()),
-            ("the apply thread", worker.metrics.apply_steps.clone()),
+            ("the Raft log", worker.context.disk_steps.log.clone()),
+            ("the apply thread", worker.context.disk_steps.apply.clone()),
         ];
         let (raft, standby) = raft_loop::spawn(worker, clock, tick, loop_steps, alarm)?;
         let workers = vec![standby, apply_worker, region_worker, scan_worker, scheduler_worker];
@@ -291,15 +294,4 @@ impl Node {
         info!(self.log, "store stopped");
         Ok(())
     }
-}
-
-/// Lets each peer campaign that is the only one of its region. It would wait for another leader in vain.
-fn campaign_where_alone(worker: &mut RaftWorker) -> Result<()> {
-    for (id, peer) in &mut worker.peers {
-        if peer.region().peers.len() == 1 && peer.stage.takes_messages() {
-            peer.node.campaign().map_err(crate::peer::at(*id))?;
-            worker.dirty.insert(*id);
-        }
-    }
-    Ok(())
 }

@@ -12,18 +12,14 @@ use bytes::Bytes;
 use proto::RegionId;
 use proto::metapb::Region;
 
-/// The initialized regions of a store, and reserved ranges.
-///
-/// A store reserves the range that a snapshot will clear and fill, so that no other region can take it during
-/// the install.
+/// The initialized regions of a store.
 #[derive(Debug, Default)]
 pub(crate) struct RegionIndex {
     by_start: BTreeMap<Bytes, Region>,
     starts: BTreeMap<RegionId, Bytes>,
-    reserved: BTreeMap<RegionId, Reservation>,
 }
 
-/// A reserved range.
+/// The range that a snapshot will clear and fill.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Reservation {
     pub(crate) start: Bytes,
@@ -84,28 +80,8 @@ impl RegionIndex {
         (left.end_key == region.start_key).then_some(left)
     }
 
-    /// Reserves a range for a region.
-    pub(crate) fn reserve(&mut self, region: RegionId, range: Reservation) {
-        self.reserved.insert(region, range);
-    }
-
-    /// Releases the reserved range of a region.
-    pub(crate) fn release(&mut self, region: RegionId) {
-        self.reserved.remove(&region);
-    }
-
-    /// Whether another region than `region` occupies a part of the range, or has reserved it.
-    pub(crate) fn is_taken(&self, region: RegionId, start: &[u8], end: &[u8]) -> bool {
-        // A snapshot of the target of a merge may replace the source.
-        let source = self.starts.get(&region).and_then(|at| self.by_start[at].accepted_source());
-        let mut others = self.overlapping(start, end).map(Region::region_id);
-        let present = others.any(|other| other != region && Some(other) != source);
-        let to_come = self.reserved.iter().any(|(other, range)| {
-            *other != region
-                && proto::region::is_before_end(start, &range.end)
-                && proto::region::is_before_end(&range.start, end)
-        });
-        present || to_come
+    pub(crate) fn get(&self, region: RegionId) -> Option<&Region> {
+        self.starts.get(&region).map(|start| &self.by_start[start])
     }
 
     /// Returns all regions, in the order of their keys.
@@ -164,22 +140,6 @@ mod tests {
             (Some(2), None, None)
         );
         assert_eq!((left(1, "", "c"), left(2, "c", "f"), left(3, "k", "")), (None, Some(1), None));
-    }
-
-    #[test]
-    fn a_reservation_is_in_the_way_of_everybody_else() {
-        let mut index = index();
-        let range = Reservation { start: "g".into(), end: "i".into() };
-        let fourth = RegionId::new(4);
-        assert!(!index.is_taken(fourth, b"f", b"k"));
-        index.reserve(fourth, range);
-        assert!(
-            index.is_taken(RegionId::new(5), b"h", b"j") && !index.is_taken(fourth, b"h", b"j")
-        );
-        assert!(index.is_taken(fourth, b"b", b"c"), "there is a region");
-        assert!(!index.is_taken(RegionId::new(1), b"a", b"c"), "which is not in its own way");
-        index.release(fourth);
-        assert!(!index.is_taken(RegionId::new(5), b"h", b"j"));
     }
 
     #[test]

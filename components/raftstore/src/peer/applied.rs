@@ -118,4 +118,26 @@ impl Peer {
         }
         self.reject_reads(&gone);
     }
+
+    /// Handles an applied step of a merge.
+    fn on_merge_step(&mut self, region: Region) {
+        let stage = region.merge.map_or("Ended", |merge| merge.stage().as_str_name());
+        info!(self.log, "merge advanced"; "stage" => stage);
+        if !region.epoch().is_same_range_as(&self.region().epoch()) {
+            self.reject_reads(&crate::apply::MERGING);
+        }
+        if region.end_key != self.region().end_key {
+            // As after a split, the size is unknown.
+            self.periodic.was_split();
+        }
+        self.node.storage_mut().set_region(region);
+        self.node.storage_mut().forget_snapshot();
+        self.merge.on_step();
+    }
+
+    /// Takes over from the peer of the source.
+    pub(crate) fn absorb(&mut self, source: &Peer) {
+        info!(self.log, "regions merged"; "source" => source.region().id);
+        self.periodic.absorb(&source.periodic);
+    }
 }

@@ -4,12 +4,13 @@
 //! answer to the next heartbeat, which shows whether the snapshot is installed. A learner that reaches a goal within an
 //! election timeout is promoted. Otherwise it gets a new goal (thesis, section 4.2.1).
 
-use super::Peer;
-use crate::context::Context;
+use raft::RawNode;
+
+use crate::storage::PeerStorage;
 
 /// What a learner must reach.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Goal {
+struct Goal {
     learner: u64,
     term: u64,
     index: u64,
@@ -17,17 +18,18 @@ pub(super) struct Goal {
     ticks_left: u32,
 }
 
-impl Peer {
-    /// Counts a tick for the goals, and proposes the promotion of a learner that has reached its goal.
-    pub(super) fn tick_learners(&mut self, context: &Context) {
+/// The goals of the learners of a region.
+#[derive(Debug, Default)]
+pub(super) struct Learners {
+    goals: Vec<Goal>,
+}
+
+impl Learners {
+    /// Counts a tick, and returns the learners that have reached their goals.
+    pub(super) fn tick(&mut self, node: &RawNode<PeerStorage>, election_ticks: u32) -> Vec<u64> {
         let goals = std::mem::take(&mut self.goals);
-        if !self.is_leader()
-            || self.finish_replacement(context)
-            || self.region().learners.is_empty()
-        {
-            return;
-        }
-        let status = self.node.status();
+        let status = node.status();
+        let mut caught_up = Vec::new();
         // A learner acknowledges nothing before it has accepted a snapshot.
         for learner in status.followers.iter().filter(|it| it.is_learner && it.match_index > 0) {
             let is_open = |goal: &&Goal| {
@@ -37,18 +39,15 @@ impl Peer {
                 learner: learner.id,
                 term: status.term,
                 index: status.committed,
-                round: self.node.round() + 1,
-                ticks_left: context.config.election_ticks,
+                round: node.round() + 1,
+                ticks_left: election_ticks,
             });
             self.goals.push(Goal { ticks_left: goal.ticks_left - 1, ..goal });
             let is_installed = learner.round >= goal.round && !learner.is_installing;
-            if is_installed
-                && learner.match_index >= goal.index
-                && let Some(peer) = self.find(learner.id)
-            {
-                util::mark!("a learner has caught up");
-                self.promote(context, peer);
+            if is_installed && learner.match_index >= goal.index {
+                caught_up.push(learner.id);
             }
         }
+        caught_up
     }
 }

@@ -15,12 +15,14 @@ use engine::{Cf, KeyRange};
 use proto::eraftpb::Entry;
 use raft::Storage as _;
 
-use super::Peer;
+use crate::config::Config;
 use crate::context::{Context, Outgoing};
 use crate::error::Result;
 use crate::keys;
 use crate::message::Admin;
+use crate::storage::PeerStorage;
 use crate::task::RegionTask;
+use raft::RawNode;
 
 /// A compaction costs an entry and a sync, so it must remove so many entries, or `CHUNK_BYTES`.
 const ENTRIES_MIN: u64 = 64;
@@ -37,7 +39,7 @@ pub(crate) struct LogGc {
     /// The last index and the bytes of consecutive parts of the log.
     chunks: VecDeque<(u64, u64)>,
     /// The region's share of `log-gc-total`, while the logs of the store exceed it.
-    pub(crate) share: Option<u64>,
+    share: Option<u64>,
     /// The index of a snapshot that a follower is waiting for, and the number of ticks for which the log
     /// after this index is kept.
     log_kept: Option<(u64, u32)>,
@@ -87,43 +89,50 @@ impl LogGc {
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         self.chunks.iter().filter(|(last, _)| *last > index).map(|(_, bytes)| bytes).sum()
     }
-}
 
-impl Peer {
+    /// Sets the region's share of `log-gc-total`, or `None` while there is enough space.
+    pub(crate) fn set_share(&mut self, share: Option<u64>) {
+        self.share = share;
+    }
+
     /// Takes the size of the log from the engine after a start, and repeats a deletion that a crash has prevented.
-    pub(crate) fn measure_log(&mut self, context: &Context, out: &mut Outgoing) -> Result<()> {
-        let region = self.region_id();
+    pub(crate) fn load(
+        &mut self,
+        storage: &PeerStorage,
+        context: &Context,
+        out: &mut Outgoing,
+    ) -> Result<()> {
+        let region = storage.region_id();
         let size = |from, to| {
             let from = keys::raft_log(region, from);
             let to = keys::raft_log(region, to);
             context.engines.raft.approximate_size(Cf::Local, KeyRange::new(&from, &to))
         };
-        let first = self.storage().first_index();
-        let last = self.storage().last_index();
-        self.log_gc.chunks.push_back((last, size(first, last + 1)?));
+        let first = storage.first_index();
+        let last = storage.last_index();
+        self.chunks.push_back((last, size(first, last + 1)?));
         if size(0, first)? > 0 {
             out.region.push(RegionTask::DeleteLog { region, end: first });
         }
         Ok(())
     }
 
-    /// Proposes to compact the log, if enough of it can go.
-    pub(super) fn compact_log(&mut self, context: &Context) {
-        let config = &context.config;
-        let gc = &self.log_gc;
-        let applied = self.storage().applied_index();
-        let truncated = self.storage().truncated().index;
-        let followers = self.node.status().followers;
+    /// Returns the command that compacts the log, if enough of it can go.
+    pub(super) fn compaction(&self, node: &RawNode<PeerStorage>, config: &Config) -> Option<Admin> {
+        let storage = node.storage();
+        let applied = storage.applied_index();
+        let truncated = storage.truncated().index;
+        let followers = node.status().followers;
         let matched = followers.iter().map(|follower| follower.match_index);
         let replicated = matched.fold(applied, u64::min).max(truncated);
-        let needed = gc.bytes_after(replicated);
+        let needed = self.bytes_after(replicated);
         let size_max = config.log_gc_size.get();
         let is_too_long = applied - replicated >= config.log_gc_count
             || needed >= size_max
-            || gc.share.is_some_and(|share| needed > share);
+            || self.share.is_some_and(|share| needed > share);
         let index = if is_too_long {
             // A follower that waits for a snapshot needs the entries after it.
-            let log_kept = gc.log_kept.filter(|_| needed / LOG_KEPT_FACTOR < size_max);
+            let log_kept = self.log_kept.filter(|_| needed / LOG_KEPT_FACTOR < size_max);
             log_kept.map_or(applied, |(index, _)| index.clamp(replicated, applied))
         } else {
             replicated
@@ -131,10 +140,12 @@ impl Peer {
         // A single entry may be the last compaction itself.
         let entries = index - truncated;
         let is_worth_it = entries >= (config.log_gc_count / 2).clamp(1, ENTRIES_MIN)
-            || (entries > 1 && gc.bytes_after(truncated) - gc.bytes_after(index) >= CHUNK_BYTES);
-        assert!(index <= applied, "P1: only applied entries are compacted");
-        if is_worth_it && let Ok(term) = self.storage().term(index) {
-            self.propose_own(context, Admin::CompactLog { index, term });
+            || (entries > 1
+                && self.bytes_after(truncated) - self.bytes_after(index) >= CHUNK_BYTES);
+        assert!(index <= applied, "only applied entries are compacted");
+        if !is_worth_it {
+            return None;
         }
+        Some(Admin::CompactLog { index, term: storage.term(index).ok()? })
     }
 }

@@ -20,11 +20,11 @@
 //! | [`learners`] | promoting learners |
 //! | [`replacement`] | replacing a voter by joint consensus |
 //! | [`lag`] | followers that lag too far for a leader transfer |
-//! | [`periodic`] | periodic work |
+//! | [`ticks`] | periodic tasks |
 //! | [`progress`] | whether the replicas keep up with the log |
 //! | [`log_gc`] | how much of the log is kept |
 //! | [`merge`] | the part of a peer in a merge |
-//! | [`sleep`] | when a peer needs no ticks |
+//! | [`hibernate`] | when a peer needs no ticks |
 //!
 //! Invariants:
 //!
@@ -65,9 +65,10 @@ use slog::{Logger, o};
 
 use crate::context::{Context, Outgoing};
 use crate::error::{Error, Result};
-use crate::message::StateHash;
+use crate::message::{PeerStatus, StateHash};
 use crate::peer::hibernate::HibernationState;
-use crate::peer::lag::DelayedIndex;
+use crate::peer::lag::Lag;
+use crate::peer::learners::Learners;
 use crate::peer::log_gc::LogGc;
 use crate::peer::merge::MergeProgress;
 use crate::peer::proposal_batch::ProposalBatch;
@@ -91,12 +92,11 @@ pub(crate) struct Peer {
     proposals: Proposals,
     reads: Reads,
     leases: Leases,
-    goals: Vec<learners::Goal>,
+    learners: Learners,
     transfer_attempt: replacement::TransferAttempt,
-    earlier_commit: DelayedIndex,
+    lag: Lag,
     periodic: PeerTicks,
     hibernation: HibernationState,
-    earlier_last_index: DelayedIndex,
     pub(crate) log_gc: LogGc,
     pub(crate) merge: MergeProgress,
     /// The region in the message that created this peer, until the peer has data.
@@ -131,7 +131,7 @@ impl Peer {
         let may_have_promised = is_restarted && (others || !storage.is_initialized());
         let mut config = raft_config(context, own, &storage, may_have_promised);
         config.is_installing = matches!(stage, Stage::Installing);
-        let earlier_last_index = DelayedIndex::new(storage.applied_index());
+        let lag = Lag::new(storage.applied_index());
         let node = RawNode::new(config, storage, log.clone()).map_err(at(region))?;
         Ok(Peer {
             own,
@@ -141,12 +141,11 @@ impl Peer {
             proposals: Proposals::default(),
             reads: Reads::default(),
             leases: Leases::default(),
-            goals: Vec::new(),
+            learners: Learners::default(),
             transfer_attempt: replacement::TransferAttempt::default(),
-            earlier_commit: DelayedIndex::new(0),
+            lag,
             periodic: PeerTicks::new(&context.ticks, region),
             hibernation: HibernationState::new(context.liveness.now()),
-            earlier_last_index,
             log_gc: LogGc::default(),
             merge: MergeProgress::default(),
             created_at: Region::default(),
@@ -254,10 +253,7 @@ impl Peer {
         if self.stage.takes_messages() && !self.waits_for_own_vote(out) {
             self.node.tick().map_err(at(self.region_id()))?;
         }
-        let committed = self.node.raft().log().committed();
-        self.earlier_commit.tick(committed, context.config.heartbeat_ticks);
-        let last_index = self.node.raft().log().last_index();
-        self.earlier_last_index.tick(last_index, context.config.election_ticks);
+        self.lag.tick(&self.node, &context.config);
         self.run_periodic_tasks(context, out);
         self.tick_learners(context);
         Ok(())
@@ -323,6 +319,23 @@ impl Peer {
         let last = self.node.raft().log().last_index();
         let is_applied = self.storage().applied_index() == last;
         (is_applied && self.stage.is_active() && self.region().merge.is_none()).then_some(last)
+    }
+
+    /// Returns the status of the peer.
+    pub(crate) fn status(&self) -> PeerStatus {
+        let status = self.node.status();
+        let truncated = self.storage().truncated();
+        let last_term = self.node.raft().log().term(status.last_index);
+        PeerStatus {
+            region: self.region().clone(),
+            peer: self.own(),
+            leader: self.leader(),
+            last_term: last_term.unwrap_or(truncated.term),
+            truncated,
+            size: self.size(),
+            hash: self.hash,
+            raft: status,
+        }
     }
 
     /// Returns the number of waiting commands and reads.

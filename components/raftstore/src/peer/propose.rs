@@ -140,7 +140,7 @@ impl Peer {
             return self.propose_change(context, header, change, *new, old.id);
         }
         if let Admin::PrepareMerge { target } = admin {
-            self.check_prepare_merge(context, target)?;
+            super::merge::check_prepare(self, context, target)?;
         }
         if let Admin::Split { new_region, .. } = admin
             && is_known(context, *new_region)
@@ -191,7 +191,7 @@ impl Peer {
     ) -> Option<PeerRecord> {
         let status = self.node.status();
         let transferees = status.followers.iter().filter(|follower| {
-            !self.is_lagging(follower)
+            !self.lag.is_lagging(self.storage(), follower)
                 && is_responsive(context, follower)
                 && !follower.is_installing
                 && !follower.is_learner
@@ -222,7 +222,7 @@ impl Peer {
         if self.region().is_learner(to.id) {
             return Err(RegionError::Busy("the transferee is still a learner"));
         }
-        if transferee.is_some_and(|transferee| self.is_lagging(transferee)) {
+        if transferee.is_some_and(|transferee| self.lag.is_lagging(self.storage(), transferee)) {
             util::mark!("a transferee that lags");
             return Err(RegionError::Busy("the transferee lags behind"));
         }

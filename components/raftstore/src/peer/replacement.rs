@@ -7,6 +7,7 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::Peer as PeerRecord;
 
 use super::Peer;
+use super::learners::Learners;
 use crate::context::Context;
 use crate::message::Admin;
 
@@ -21,13 +22,30 @@ pub(super) struct TransferAttempt {
 }
 
 impl Peer {
+    /// Proposes the next membership change that is due: a step of a replacement, or the promotion of a learner.
+    pub(super) fn tick_learners(&mut self, context: &Context) {
+        if !self.is_leader()
+            || self.finish_replacement(context)
+            || self.region().learners.is_empty()
+        {
+            self.learners = Learners::default();
+            return;
+        }
+        for id in self.learners.tick(&self.node, context.config.election_ticks) {
+            if let Some(peer) = self.find(id) {
+                util::mark!("a learner has caught up");
+                self.promote(context, peer);
+            }
+        }
+    }
+
     /// Returns the voter with which a promotion enters a joint configuration, or zero.
     pub(super) fn voter_replaced_by(&self, change: ConfChangeType, peer: PeerRecord) -> u64 {
         if change == ConfChangeType::AddNode { self.region().replaced_by(peer.id) } else { 0 }
     }
 
     /// Promotes a learner that has caught up.
-    pub(super) fn promote(&mut self, context: &Context, peer: PeerRecord) {
+    fn promote(&mut self, context: &Context, peer: PeerRecord) {
         if self.region().replaced_by(peer.id) == self.own.id {
             self.transfer_once(context);
         }
@@ -36,7 +54,7 @@ impl Peer {
 
     /// Leaves a joint configuration, or removes the demoted peer. Returns whether the region is in one of these
     /// stages, in which no learner is promoted.
-    pub(super) fn finish_replacement(&mut self, context: &Context) -> bool {
+    fn finish_replacement(&mut self, context: &Context) -> bool {
         let Some((change, peer)) = self.region().next_replacement_change() else { return false };
         // A leader with a quorum soon has a transferee, because the quorum includes new voters.
         if peer != self.own || self.transfer_once(context) {

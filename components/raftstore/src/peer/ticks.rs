@@ -169,7 +169,11 @@ impl Peer {
             return;
         }
         match task {
-            PeerTick::CompactLog => self.compact_log(context),
+            PeerTick::CompactLog => {
+                if let Some(compaction) = self.log_gc.compaction(&self.node, &context.config) {
+                    self.propose_own(context, compaction);
+                }
+            }
             PeerTick::CheckSize => self.check_size(context, out),
             PeerTick::Report => self.report(context, out),
         }
@@ -341,7 +345,7 @@ impl Peer {
 
     /// Returns the learners, and the voters that lag or need a snapshot.
     fn pending_peers(&self) -> Vec<PeerRecord> {
-        let needed = self.storage().truncated().index.max(self.due_index());
+        let needed = self.storage().truncated().index.max(super::progress::due_index(self));
         let followers = self.node.status().followers;
         let behind = followers
             .iter()

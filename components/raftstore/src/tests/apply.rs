@@ -61,7 +61,14 @@ impl Bench {
         let engine = Arc::clone(&kv) as Arc<dyn Engine>;
         let clock = Arc::new(ManualClock::new());
         let router = Router::new(StoreId::new(1), Arc::clone(&engine), clock, queue(1, true).0);
-        let worker = ApplyWorker::new(engine, router, reports, unread(), log);
+        let worker = ApplyWorker::new(
+            engine,
+            router,
+            reports,
+            unread(),
+            util::progress::Steps::default(),
+            log,
+        );
         let (tasks, worker) = Inline::new(100, worker);
         let region = Region::new(REGION, "", "").with_peers([peer(1), peer(2)]);
         let bench = Bench { kv, tasks, worker, completions, region, next: 6, term: 6 };

@@ -18,7 +18,7 @@ fn saved_commit(cluster: &Cluster, store: u64) -> u64 {
 
 /// Whether a store is leader, as far as it knows.
 fn leads(cluster: &Cluster, store: u64) -> bool {
-    cluster.process(store).unwrap().raft.peers[&FIRST].is_leader()
+    cluster.process(store).unwrap().raft.peers[FIRST].is_leader()
 }
 
 #[test]

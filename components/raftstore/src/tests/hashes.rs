@@ -15,7 +15,7 @@ fn hashes(cluster: &mut Cluster) -> (u64, Vec<Option<StateHash>>) {
         panic!("{response:?}")
     };
     cluster.tick(3);
-    let hash = |store: &u64| cluster.process(*store).unwrap().raft.peers[&FIRST].hash;
+    let hash = |store: &u64| cluster.process(*store).unwrap().raft.peers[FIRST].hash;
     (index, cluster.machines.keys().map(hash).collect())
 }
 
@@ -35,7 +35,7 @@ fn replicas_have_the_same_hash_at_the_same_entry_whatever_is_written_meanwhile()
     cluster.put("a", "3");
     cluster.at(3).holds_apply = false;
     cluster.tick(3);
-    let hash = |store| cluster.process(store).unwrap().raft.peers[&FIRST].hash;
+    let hash = |store| cluster.process(store).unwrap().raft.peers[FIRST].hash;
     assert_eq!(hash(3), hash(1), "as of that entry, and not as of now");
     assert!(second > first && hash(1) != before[0]);
 }
@@ -62,7 +62,7 @@ fn a_store_computes_one_hash_at_a_time() {
     let (second, _) = hashes(&mut cluster);
     cluster.at(2).holds_region = false;
     cluster.settle();
-    let at = |store| cluster.process(store).unwrap().raft.peers[&FIRST].hash.unwrap().index;
+    let at = |store| cluster.process(store).unwrap().raft.peers[FIRST].hash.unwrap().index;
     assert_eq!((at(1), at(2)), (second, first));
     assert_eq!(mark::hits("a hash is requested while another is computed"), 1);
 }
@@ -79,7 +79,7 @@ fn damage_is_reported_and_stops_nobody() {
     cluster.at(2).holds_region = false;
     cluster.settle();
     cluster.at(2).kv.faults.set_reads_fail(false);
-    let hash = cluster.process(2).unwrap().raft.peers[&FIRST].hash;
+    let hash = cluster.process(2).unwrap().raft.peers[FIRST].hash;
     assert!(hash.is_some_and(|found| found.hash.is_none()), "{hash:?}");
     assert!(cluster.machines[&2].stopped.is_none());
     cluster.put("a", "2");

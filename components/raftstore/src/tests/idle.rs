@@ -81,5 +81,5 @@ fn a_log_is_compacted_although_its_region_fell_asleep_first() {
     }
     let last = cluster.status(1, FIRST).unwrap().last_index;
     cluster.tick(150);
-    assert!(cluster.process(2).unwrap().raft.peers[&FIRST].storage().truncated().index >= last);
+    assert!(cluster.process(2).unwrap().raft.peers[FIRST].storage().truncated().index >= last);
 }

@@ -95,7 +95,7 @@ fn a_dead_store_costs_a_bounded_amount_of_memory_however_many_regions_miss_it() 
     }
     cluster.tick(1);
     for store in [1, 2] {
-        let peers = cluster.process(store).unwrap().raft.peers.values();
+        let peers = cluster.process(store).unwrap().raft.peers.iter();
         let cached: u64 = peers.map(|peer| peer.node.raft().log().memory_bytes()).sum();
         assert!(cached <= limit.get(), "store {store} caches {cached} bytes");
     }

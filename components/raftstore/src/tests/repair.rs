@@ -140,7 +140,7 @@ fn a_snapshot_file_that_cannot_be_read_costs_one_peer_and_not_the_store() {
 }
 
 fn stage_of_first(cluster: &Cluster) -> &Stage {
-    &cluster.process(3).unwrap().raft.peers[&FIRST].stage
+    &cluster.process(3).unwrap().raft.peers[FIRST].stage
 }
 
 /// Replaces a file by one that can be opened, but whose first page cannot be read, as on a bad sector.

@@ -323,10 +323,11 @@ fn show_store(cluster: &Cluster, store: u64, output: &mut String) -> Result<(), 
         return Ok(writeln!(output, "{store}: stopped: {why}")?);
     }
     let Some(process) = &machine.process else { return Ok(writeln!(output, "{store}: crashed")?) };
-    if process.raft.peers.is_empty() {
+    if process.raft.peers() == 0 {
         writeln!(output, "{store}: nothing")?;
     }
-    for (id, peer) in &process.raft.peers {
+    for peer in process.raft.peers.iter() {
+        let id = peer.region_id();
         let stage = match &peer.stage {
             Stage::Uninitialized => "knows nothing yet",
             Stage::Active => "active",

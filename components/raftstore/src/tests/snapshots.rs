@@ -53,7 +53,7 @@ pub(super) fn catch_snapshot(cluster: &mut Cluster, to: u64) -> RaftMessage {
 
 pub(super) fn stage_of(cluster: &Cluster, store: u64, region: RegionId) -> String {
     let process = cluster.process(store).unwrap();
-    let peer = process.raft.peers.get(&region);
+    let peer = process.raft.peers.get(region);
     match peer.map(|peer| &peer.stage) {
         None => "no peer",
         Some(Stage::Uninitialized) => "uninitialized",
@@ -127,7 +127,7 @@ fn a_snapshot_that_nobody_has_time_to_check_is_looked_at_when_it_comes_again() {
     cluster.net.sent();
     cluster.tick(20);
     assert!(cluster.net.sent().iter().any(is_snapshot));
-    assert!(cluster.process(3).unwrap().raft.holds.is_empty(), "nothing is kept for it");
+    assert!(!cluster.process(3).unwrap().raft.snapshots.has_files(FIRST), "nothing is kept for it");
     assert_eq!(stage_of(&cluster, 3, FIRST), "active");
     cluster.at(3).holds_region = false;
     cluster.converge(FIRST);
@@ -339,7 +339,7 @@ fn a_snapshot_that_was_being_built_when_its_region_was_split_is_not_sent() {
         .tick_until("the right part is there", |cluster| stage_of(cluster, 3, second) == "active");
     mark::reset();
     let process = cluster.at(1).process.as_mut().unwrap();
-    let leader = process.raft.peers.get_mut(&FIRST).unwrap();
+    let leader = process.raft.peers.get_mut(FIRST).unwrap();
     let offer = process.snapshots.offer(SnapKey::of(&whole, 1)).unwrap();
     leader.node.storage_mut().snapshot_built(Some((whole, offer)));
     assert_eq!(mark::hits("a snapshot of an earlier epoch"), 1);
@@ -352,12 +352,12 @@ fn a_snapshot_that_was_being_built_when_its_region_was_split_is_not_sent() {
 /// Returns a snapshot as a store builds it now.
 fn snapshot_of(cluster: &mut Cluster, store: u64, region: RegionId) -> proto::eraftpb::Snapshot {
     let process = cluster.at(store).process.as_mut().unwrap();
-    let peer = process.raft.peers.get_mut(&region).unwrap();
+    let peer = process.raft.peers.get_mut(region).unwrap();
     let storage = peer.node.storage_mut();
     drop(storage.snapshot(1));
     cluster.tick(3);
     let process = cluster.at(store).process.as_mut().unwrap();
-    let peer = process.raft.peers.get_mut(&region).unwrap();
+    let peer = process.raft.peers.get_mut(region).unwrap();
     peer.node.storage_mut().snapshot(1).expect("it is built")
 }
 
@@ -387,16 +387,16 @@ fn a_snapshot_of_something_else_is_not_shown_to_raft() {
         carried.data = data.encode_to_vec().into();
         cluster.process(3).unwrap().router.raft_message(Box::new(envelope));
         cluster.settle();
-        assert_eq!(cluster.process(3).unwrap().raft.holds.len(), 0, "{data:?}");
+        assert!(!cluster.process(3).unwrap().raft.snapshots.has_files(FIRST), "{data:?}");
     }
     let mut garbage = good.clone();
     garbage.message.as_mut().unwrap().snapshot.as_mut().unwrap().data = "garbage".into();
     cluster.process(3).unwrap().router.raft_message(Box::new(garbage));
     cluster.settle();
-    assert_eq!(cluster.process(3).unwrap().raft.holds.len(), 0);
+    assert!(!cluster.process(3).unwrap().raft.snapshots.has_files(FIRST));
     cluster.process(3).unwrap().router.raft_message(Box::new(good));
     cluster.settle();
-    assert_eq!(cluster.process(3).unwrap().raft.holds.len(), 1, "this one is looked at");
+    assert!(cluster.process(3).unwrap().raft.snapshots.has_files(FIRST), "this one is looked at");
     cluster.at(3).holds_region = false;
     cluster.net.heal();
     cluster.converge(FIRST);

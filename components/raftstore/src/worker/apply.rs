@@ -19,6 +19,7 @@ use proto::RegionId;
 use proto::eraftpb::Entry;
 use proto::metapb::Region;
 use slog::{Logger, error, info};
+use util::progress::Steps;
 use util::reply::Reply;
 use util::worker::{Runner, Tasks};
 
@@ -45,6 +46,7 @@ pub struct ApplyWorker {
     router: Router,
     completions: Tasks<Completion>,
     metrics: ApplyMetrics,
+    steps: Steps,
     log: Logger,
     appliers: BTreeMap<RegionId, Applier>,
     context: ApplyContext,
@@ -79,6 +81,7 @@ impl ApplyWorker {
         router: Router,
         completions: Tasks<Completion>,
         metrics: ApplyMetrics,
+        steps: Steps,
         log: Logger,
     ) -> Self {
         ApplyWorker {
@@ -86,6 +89,7 @@ impl ApplyWorker {
             router,
             completions,
             metrics,
+            steps,
             log,
             appliers: BTreeMap::new(),
             context: ApplyContext::default(),
@@ -277,7 +281,7 @@ impl ApplyWorker {
         }
         self.kv.write(batch, durability(self.context.must_sync))?;
         // A long backlog is not a stall, as long as batches are written.
-        self.metrics.steps.next_step();
+        self.steps.next_step();
         batch.clear();
         self.context.must_sync = false;
         for Applied { region, .. } in &reports {
@@ -323,9 +327,9 @@ impl ApplyWorker {
     /// Does some work, and never anything again if it fails.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) {
         assert!(!self.has_failed, "A5: a failed worker does nothing");
-        self.metrics.steps.advance();
+        self.steps.advance();
         let done = catch_unwind(AssertUnwindSafe(|| work(self)));
-        self.metrics.steps.advance();
+        self.steps.advance();
         let error = match done {
             Ok(Ok(())) => return,
             Ok(Err(error)) => error.to_string(),

@@ -16,9 +16,11 @@ use proto::RegionId;
 use proto::tinykvext::ListReplicasResponse;
 use util::reply::Reply;
 
-use super::raft::RaftWorker;
+use super::peers::Peers;
+use crate::context::{Context, Outgoing};
 use crate::keys;
 use crate::message::Probed;
+use crate::peer::progress::replica_progress;
 
 /// Maximum number of requests that wait for the next probe. Beyond it the oldest one fails, whose client has probably
 /// given up.
@@ -47,23 +49,25 @@ impl Probes {
             reply.respond(Probed(true));
         }
     }
-}
 
-impl RaftWorker {
     /// Begins a probe, if one is requested and none is in progress.
-    pub(super) fn begin_probe(&mut self) {
-        if self.probes.running.is_empty() && !self.probes.waiting.is_empty() {
-            self.probes.running = std::mem::take(&mut self.probes.waiting);
-            self.out.batch.delete(Cf::Local, keys::PROBE);
-            self.out.unpersisted.next.has_probe = true;
+    pub(super) fn tick(&mut self, out: &mut Outgoing) {
+        if self.running.is_empty() && !self.waiting.is_empty() {
+            self.running = std::mem::take(&mut self.waiting);
+            out.batch.delete(Cf::Local, keys::PROBE);
+            out.unpersisted.next.has_probe = true;
         }
     }
+}
 
-    /// Returns a page of the replicas, from the region `start` on.
-    pub(super) fn list_replicas(&self, start: RegionId) -> ListReplicasResponse {
-        let mut peers = self.peers.range(start..);
-        let page = peers.by_ref().take(PAGE);
-        let replicas = page.filter_map(|(_, peer)| peer.progress(&self.context)).collect();
-        ListReplicasResponse { replicas, next_id: peers.next().map_or(0, |(id, _)| id.get()) }
-    }
+/// Returns a page of the replicas, from the region `start` on.
+pub(super) fn list_replicas(
+    peers: &Peers,
+    context: &Context,
+    start: RegionId,
+) -> ListReplicasResponse {
+    let mut peers = peers.range(start..);
+    let page = peers.by_ref().take(PAGE);
+    let replicas = page.filter_map(|peer| replica_progress(peer, context)).collect();
+    ListReplicasResponse { replicas, next_id: peers.next().map_or(0, |peer| peer.region().id) }
 }

@@ -21,8 +21,8 @@ use proto::raft_serverpb::RaftMessage;
 use slog::{info, warn};
 use util::progress::StallDetector;
 
-use super::raft::RaftWorker;
-use crate::context::Outgoing;
+use super::peers::Peers;
+use crate::context::{Context, DiskSteps, Outgoing};
 use crate::error::RegionError;
 use crate::message::{Admin, Command};
 
@@ -45,7 +45,7 @@ pub(super) struct SlowDisk {
     apply: StallDetector,
     score: u32,
     is_stalled: bool,
-    pub(super) is_slow: bool,
+    is_slow: bool,
     is_almost_full: bool,
     /// Other stores that are slow or almost full. If all are, leaders stay where they are.
     slow_stores: BTreeSet<u64>,
@@ -55,7 +55,22 @@ pub(super) struct SlowDisk {
 }
 
 impl SlowDisk {
-    fn tick(&mut self, log: Option<u64>, apply: Option<u64>, election_ticks: u32) {
+    /// Counts a tick. Returns whether the state of the disks has changed, which the scheduler must learn.
+    pub(super) fn tick(&mut self, context: &Context) -> bool {
+        let was_slow = self.is_slow;
+        let DiskSteps { log, apply } = &context.disk_steps;
+        self.update_score(log.running(), apply.running(), context.config.election_ticks);
+        match (was_slow, self.is_slow) {
+            (false, true) => warn!(context.log, "a disk is slow, the store gives its leaders away"),
+            (true, false) => info!(context.log, "the disks are fast again"),
+            (false, false) | (true, true) => {}
+        }
+        let was_almost_full = self.is_almost_full;
+        self.is_almost_full = context.router.almost_full().load(Ordering::Relaxed);
+        was_slow != self.is_slow || was_almost_full != self.is_almost_full
+    }
+
+    fn update_score(&mut self, log: Option<u64>, apply: Option<u64>, election_ticks: u32) {
         let stuck = self.log.tick(log).max(self.apply.tick(apply));
         self.is_stalled = stuck >= election_ticks.div_ceil(2);
         let score =
@@ -69,12 +84,16 @@ impl SlowDisk {
         }
     }
 
+    pub(super) fn is_slow(&self) -> bool {
+        self.is_slow
+    }
+
     pub(super) fn wants_no_leaders(&self) -> bool {
         self.is_slow || self.is_almost_full
     }
 
     /// Records what a message says about its store.
-    pub(super) fn heard(&mut self, store: u64, is_slow: bool) {
+    pub(super) fn on_message(&mut self, store: u64, is_slow: bool) {
         if is_slow {
             self.slow_stores.insert(store);
         } else {
@@ -98,71 +117,42 @@ impl SlowDisk {
         }
         Ok(())
     }
-}
 
-impl RaftWorker {
-    /// Counts a tick, after the peers have done so.
-    pub(super) fn watch_disks(&mut self) {
-        let dropped = self.context.router.take_dropped() + self.out.unpersisted.drop_excess();
-        self.metrics.dropped.inc_by(dropped as u64);
-        let was_slow = self.slow_disk.is_slow;
-        let log = self.metrics.log_steps.running();
-        let apply = self.metrics.apply_steps.running();
-        self.slow_disk.tick(log, apply, self.context.config.election_ticks);
-        let is_slow = self.slow_disk.is_slow;
-        if is_slow != was_slow {
-            if is_slow {
-                warn!(self.context.log, "a disk is slow, the store gives its leaders away");
-            } else {
-                info!(self.context.log, "the disks are fast again");
-            }
-            self.metrics.gauges.slow.set(i64::from(is_slow));
-            self.report();
+    /// Transfers leaders to other stores, if this one is slow or almost full. `leaders` are all regions that it leads.
+    pub(super) fn evict_leaders(
+        &mut self,
+        peers: &mut Peers,
+        leaders: &BTreeSet<RegionId>,
+        context: &Context,
+    ) {
+        if !self.wants_no_leaders() {
+            return;
         }
-        let is_almost_full = self.context.router.almost_full().load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.slow_disk.is_almost_full, is_almost_full) != is_almost_full {
-            self.report();
-        }
-        if self.slow_disk.wants_no_leaders() {
-            self.give_leaders_away();
-        }
-    }
-
-    /// Transfers the leaders that have ticked. The others need no disk, but a full store rejects the writes that
-    /// would wake them.
-    fn give_leaders_away(&mut self) {
-        let leaders =
-            if self.slow_disk.is_almost_full { &self.hibernation.leaders } else { &self.dirty };
-        let mut woken = Vec::new();
-        let SlowDisk { log, slow_stores, transferred, .. } = &mut self.slow_disk;
+        // Hibernated leaders need no disk. But a full store rejects the writes that would wake them.
+        let candidates = if self.is_almost_full { leaders } else { &peers.dirty().clone() };
         // A follower that responds is better than a log that hangs, even if it is slow.
-        let hangs = log.ticks() >= self.context.config.election_ticks;
-        let is_faster = |to: PeerRecord| hangs || !slow_stores.contains(&to.store_id);
-        let limit = transferred.len() + TRANSFERS_MAX;
-        for id in leaders {
-            if transferred.len() < limit
-                && let Some(peer) = self.peers.get_mut(id).filter(|peer| peer.is_leader())
-                && let Some(to) = peer.best_transferee(&self.context, is_faster)
-                && transferred.insert(*id)
+        let hangs = self.log.ticks() >= context.config.election_ticks;
+        let is_faster = |to: PeerRecord| hangs || !self.slow_stores.contains(&to.store_id);
+        let limit = self.transferred.len() + TRANSFERS_MAX;
+        for &id in candidates {
+            if self.transferred.len() < limit
+                && let Some(peer) = peers.get_mut(id).filter(|peer| peer.is_leader())
+                && let Some(to) = peer.best_transferee(context, is_faster)
+                && self.transferred.insert(id)
             {
                 util::mark!("a slow store gives a leader away");
-                peer.stay_awake(&self.context);
-                peer.propose_own(&self.context, Admin::TransferLeader { to });
-                woken.push(*id);
+                peer.stay_awake(context);
+                peer.propose_own(context, Admin::TransferLeader { to });
+                peers.mark_dirty(id);
             }
         }
-        self.dirty.extend(woken);
     }
+}
 
-    /// Whether a message has entries for which there is no room. The leader will send them again.
-    pub(super) fn drops_append(&self, envelope: &RaftMessage) -> bool {
-        let drops = self.out.batch.size_bytes() > BACKLOG_BYTES_MAX
-            && envelope.message.as_ref().is_some_and(|message| !message.entries.is_empty());
-        if drops {
-            self.metrics.dropped.inc();
-        }
-        drops
-    }
+/// Returns whether a message has entries for which there is no room. The leader will send them again.
+pub(super) fn drops_append(envelope: &RaftMessage, out: &Outgoing) -> bool {
+    out.batch.size_bytes() > BACKLOG_BYTES_MAX
+        && envelope.message.as_ref().is_some_and(|message| !message.entries.is_empty())
 }
 
 #[cfg(test)]
@@ -174,7 +164,7 @@ mod tests {
         for (ticks_of_a_step, slow_at) in [(1, None), (2, Some(25)), (1000, Some(10))] {
             let mut disk = SlowDisk::default();
             let found = (0..1000).find(|tick| {
-                disk.tick(None, Some(tick / ticks_of_a_step), 10);
+                disk.update_score(None, Some(tick / ticks_of_a_step), 10);
                 disk.is_slow
             });
             assert_eq!(found, slow_at, "{ticks_of_a_step}");

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use proto::RegionId;
 
-use super::raft::RaftWorker;
+use crate::context::Context;
 use crate::peer::ticks::PeerTick;
 
 /// Maximum number of reports in a tick. They only repeat what the scheduler knows.
@@ -51,37 +51,23 @@ impl Cursor {
     }
 }
 
-impl RaftWorker {
-    /// Does the duties of the sleeping leaders whose turn it is.
-    pub(super) fn sweep(&mut self) {
-        let sweeps = &mut self.sweeps;
-        let leaders = &self.hibernation.leaders;
-        let ticks = self.context.ticks;
-        if self.context.router.take_lost_reports() {
+impl Sweeps {
+    /// Counts a tick, and returns the tasks that are due, each with its regions.
+    pub(super) fn tick(
+        &mut self,
+        leaders: &BTreeSet<RegionId>,
+        context: &Context,
+    ) -> [(PeerTick, Vec<RegionId>); 3] {
+        let ticks = context.ticks;
+        if context.router.take_lost_reports() {
             // During the first lap, other stores may still deliver the queued reports of former leaders.
-            sweeps.urgent = 2 * leaders.len();
+            self.urgent = 2 * leaders.len();
         }
-        let max = if sweeps.urgent > 0 { URGENT_REPORTS_MAX } else { REPORTS_MAX };
-        let reports = sweeps.reports.advance(leaders, ticks.region_heartbeat, max);
-        sweeps.urgent = sweeps.urgent.saturating_sub(reports.len());
-        let logs = sweeps.logs.advance(leaders, ticks.log_gc, CHECKS_MAX);
-        let sizes = sweeps.sizes.advance(leaders, ticks.split_check, CHECKS_MAX);
-        for (task, due) in [
-            (PeerTick::Report, reports),
-            (PeerTick::CompactLog, logs),
-            (PeerTick::CheckSize, sizes),
-        ] {
-            for id in due {
-                let Some(peer) = self.peers.get_mut(&id) else { continue };
-                // A leader that waits to be woken may be deposed. Its report would replace that of its successor.
-                if !peer.is_hibernated() || self.hibernation.queue.contains(&(true, id)) {
-                    continue;
-                }
-                peer.on_periodic_task(task, &self.context, &mut self.out);
-                if peer.node.has_ready() {
-                    self.dirty.insert(id);
-                }
-            }
-        }
+        let max = if self.urgent > 0 { URGENT_REPORTS_MAX } else { REPORTS_MAX };
+        let reports = self.reports.advance(leaders, ticks.region_heartbeat, max);
+        self.urgent = self.urgent.saturating_sub(reports.len());
+        let logs = self.logs.advance(leaders, ticks.log_gc, CHECKS_MAX);
+        let sizes = self.sizes.advance(leaders, ticks.split_check, CHECKS_MAX);
+        [(PeerTick::Report, reports), (PeerTick::CompactLog, logs), (PeerTick::CheckSize, sizes)]
     }
 }

@@ -1,0 +1,44 @@
+//! A write of the Raft log.
+//!
+//! The raft worker does not wait for the disk. Its driver takes a [`LogWrite`] and executes it, and may run further
+//! iterations meanwhile. [`unpersisted`](crate::unpersisted) keeps what must wait for the write.
+
+use std::sync::Arc;
+
+use engine::{Durability, Engine, WriteBatch};
+use util::worker::Tasks;
+
+use crate::context::Context;
+use crate::error::Result;
+use crate::message::Completion;
+
+/// One synced write to the raft engine, for all regions.
+#[must_use = "the store writes nothing else until this write is executed"]
+pub struct LogWrite {
+    engine: Arc<dyn Engine>,
+    batch: WriteBatch,
+    completions: Tasks<Completion>,
+}
+
+impl LogWrite {
+    pub(super) fn new(context: &Context, batch: WriteBatch) -> Self {
+        let engine = Arc::clone(&context.engines.raft);
+        LogWrite { engine, batch, completions: context.completions.clone() }
+    }
+
+    /// Writes and syncs, and reports the result to the next turn. After an error the store must stop.
+    pub fn execute(self) -> Result<()> {
+        let result = self.write();
+        let report = match &result {
+            Ok(()) => Completion::Persisted,
+            Err(error) => Completion::Failed(error.to_string()),
+        };
+        // An error means that the store has stopped.
+        drop(self.completions.send(report));
+        result
+    }
+
+    pub(super) fn write(&self) -> Result<()> {
+        Ok(self.engine.write(&self.batch, Durability::Synced)?)
+    }
+}
