@@ -33,7 +33,7 @@ use crate::machine::Machine;
 use crate::member::{ClusterContext, Member};
 use crate::reserve::Reserve;
 use crate::scheduler_adapter::SchedulerAdapter;
-use crate::service::{Service, StoreHandle, bounded};
+use crate::service::{BlockingPool, Service, StoreHandle, bounded};
 use crate::standalone;
 use crate::status::{self, NodeStatus};
 use crate::waits;
@@ -274,11 +274,12 @@ impl Backend {
     }
 
     fn kv(&self, limits: storage::Limits, runtime: &Handle) -> Kv {
-        match self {
+        let kv = match self {
             Backend::Standalone { storage, .. } => Kv::new(Arc::clone(storage) as _, limits),
             Backend::Member { storage, member } => Kv::new(Arc::clone(storage) as _, limits)
                 .with_timestamps(Arc::new(member.timestamps(runtime))),
-        }
+        };
+        kv.with_read_pool(Arc::new(BlockingPool::new()))
     }
 
     fn store(&self) -> Option<StoreHandle> {

@@ -5,8 +5,11 @@ use codec::boundary;
 use engine::{Cf, KeyRange};
 use proto::kvrpcpb::Context;
 
+use crate::budget::Unlimited;
 use crate::error::{Error, Result};
 use crate::kv::Kv;
+use crate::read_phase::Short;
+use crate::txn::View;
 
 impl Kv {
     /// Returns the boundary at which to split a region, as near to `wanted` as possible.
@@ -24,10 +27,8 @@ impl Kv {
         }
         let reader = self.storage().snapshot(context).await?;
         reader.check(wanted)?;
-        let mut is_transactional = false;
-        for cf in Cf::TXN {
-            is_transactional |= reader.cursor(cf, KeyRange::ALL)?.seek_to_first()?;
-        }
+        let (_, is_transactional) =
+            self.read_phase(Short(has_transactional_keys), &reader, &Unlimited).await?;
         if !is_transactional {
             return Ok(Bytes::copy_from_slice(wanted));
         }
@@ -39,4 +40,13 @@ impl Kv {
         }
         Ok(encoded.into())
     }
+}
+
+fn has_transactional_keys(view: &View<'_>) -> Result<bool> {
+    for cf in Cf::TXN {
+        if view.reader.cursor(cf, KeyRange::ALL)?.seek_to_first()? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -13,46 +13,17 @@
 //! scan never returns fewer rows instead, because a short response means to the client that there
 //! are no more rows.
 //!
-//! # How a server uses it
-//!
-//! A server passes a budget with each request whose response can grow ([`RequestContext`]):
-//!
-//! ```
-//! use std::sync::atomic::{AtomicUsize, Ordering};
-//!
-//! use storage::txn::Scan;
-//! use storage::{Budget, Kv, RequestContext};
-//!
-//! /// What one call holds of the limit. It returns everything when it is dropped.
-//! struct Permit<'a> { process: &'a AtomicUsize, limit: usize, bytes: AtomicUsize }
-//!
-//! impl Budget for Permit<'_> {
-//!     fn acquire(&self, bytes: usize) -> bool {
-//!         let before = self.process.fetch_add(bytes, Ordering::Relaxed);
-//!         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-//!         before + bytes <= self.limit
-//!     }
-//! }
-//!
-//! impl Drop for Permit<'_> {
-//!     fn drop(&mut self) {
-//!         self.process.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
-//!     }
-//! }
-//!
-//! # async fn example(kv: &Kv, region: &proto::kvrpcpb::Context, scan: Scan, permit: Permit<'_>) {
-//! let rows = kv.read(RequestContext::new(region, &permit), scan).await;
-//! // The server sends the rows, and then drops the permit.
-//! # }
-//! ```
+//! A server passes a budget with each request whose response can grow ([`RequestContext`]).
 //!
 //! - **The server returns the memory** when it has sent the response, or when the client has gone.
 //!   Nothing in this crate returns any.
 //! - The budget counts the rows, not the message that the server encodes from them.
-//! - `coprocessor::answer` takes the same budget. A plan runs on a thread of its own, and continues
+//! - `coprocessor::respond` takes the same budget. A plan runs on a thread of its own, and continues
 //!   for a moment after its client has gone. So this thread must keep the permit alive.
 //! - Without a budget, as in `kv.read(&region, scan)`, only the limit of one response applies
 //!   ([`Limits::response_bytes`](crate::Limits::response_bytes)).
+
+use std::sync::Arc;
 
 use proto::kvrpcpb::Context;
 
@@ -70,6 +41,12 @@ pub trait Budget: Send + Sync {
     /// Takes `bytes` for the response. Returns false if the process has no memory left for responses;
     /// then the request fails.
     fn acquire(&self, bytes: usize) -> bool;
+
+    /// Releases what was acquired so far, and returns the budget for a retry on another thread. With `None`, the
+    /// retry stays on this thread.
+    fn for_retry(&self) -> Option<Arc<dyn Budget>> {
+        None
+    }
 }
 
 impl<F: Fn(usize) -> bool + Send + Sync> Budget for F {
@@ -85,6 +62,10 @@ pub struct Unlimited;
 impl Budget for Unlimited {
     fn acquire(&self, _bytes: usize) -> bool {
         true
+    }
+
+    fn for_retry(&self) -> Option<Arc<dyn Budget>> {
+        Some(Arc::new(Unlimited))
     }
 }
 

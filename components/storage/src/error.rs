@@ -3,8 +3,7 @@
 use bytes::Bytes;
 pub use raftstore::RegionError;
 
-use crate::mvcc::Lock;
-use crate::txn::PessimisticLock;
+use crate::txn_types::{Lock, PessimisticLock};
 
 /// The result of a request.
 pub type Result<T> = std::result::Result<T, Error>;

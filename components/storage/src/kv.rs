@@ -1,9 +1,9 @@
 //! Executes requests: takes latches and a snapshot, runs the command, and writes the result.
 //!
 //! ```text
-//!   Query:    check -> await commits -> snapshot -> execute ... ------> answer
-//!   Command:  check -> latch its keys -> snapshot -> execute -> write -> answer
-//!   Paged:    check -> [ snapshot -> find -> (a Command) ] ... -> answer
+//!   Query:    check -> await commits -> snapshot -> read phase ----------> respond
+//!   Command:  check -> latch its keys -> snapshot -> read phase -> write -> respond
+//!   Paged:    check -> [ snapshot -> find -> (a Command) ] ... -> respond
 //! ```
 //!
 //! All waiting happens here, for latches, snapshots and writes, and it never blocks a thread. Long
@@ -13,17 +13,21 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use engine::WriteBatch;
 use proto::kvrpcpb::Context;
 
 use crate::budget::{Budget, RequestContext, Unlimited};
 use crate::error::{Abort, Error, KeyError, Result};
+use crate::latches::{Keys, LatchGuard, Latches};
 use crate::limits::Limits;
+use crate::read_phase::{OfCommand, OfQuery, ReadExecutor, ReadPhase, ReadPool, Short, Source};
 use crate::storage::{Changes, Reader, Storage};
 use crate::txn::gc::{GC_PAGE_RECORDS, Pass};
-use crate::txn::one_phase::{FullPrewrite, PrewriteOptions, Prewritten, Timestamps};
+use crate::txn::one_phase::{Committer, FullPrewrite, PrewriteOptions, Prewritten, Timestamps};
 use crate::txn::{
-    Command, DeleteRange, Keys, Latches, LockTable, LocksFound, Mutation, Paged, Prewrite, Query,
-    ResolveLock, Rollback, ScanLocks, View,
+    Command, DeleteRange, LockTable, LocksFound, Mutation, Paged, Prewrite, Query, ResolveLock,
+    Rollback, ScanLocks, View,
 };
 use crate::waits::LockWaits;
 use crate::yield_now::YieldNow;
@@ -33,23 +37,26 @@ pub struct Kv {
     storage: Arc<dyn Storage>,
     timestamps: Option<Arc<dyn Timestamps>>,
     pub(crate) waits: LockWaits,
-    latches: Arc<Latches>,
+    pub(crate) latches: Arc<Latches>,
     /// A raw key has nothing to do with the transactional key of the same bytes.
     pub(crate) raw_latches: Arc<Latches>,
-    pub(crate) locks: LockTable,
+    pub(crate) locks: Arc<LockTable>,
+    reads: ReadExecutor,
     limits: Limits,
 }
 
 impl Kv {
     /// Creates a `Kv`. A storage has only one, because another one would not know its latches.
     pub fn new(storage: Arc<dyn Storage>, limits: Limits) -> Self {
+        let locks = Arc::<LockTable>::default();
         Kv {
             storage,
             timestamps: None,
             waits: LockWaits::new(limits.lock_waiters),
             latches: Latches::new(limits.waiting_commands),
             raw_latches: Latches::new(limits.waiting_commands),
-            locks: LockTable::default(),
+            reads: ReadExecutor::new(Arc::clone(&locks), limits),
+            locks,
             limits,
         }
     }
@@ -58,6 +65,13 @@ impl Kv {
     #[must_use]
     pub fn with_timestamps(mut self, timestamps: Arc<dyn Timestamps>) -> Self {
         self.timestamps = Some(timestamps);
+        self
+    }
+
+    /// Sets the threads for reads that miss the block cache.
+    #[must_use]
+    pub fn with_read_pool(mut self, pool: Arc<dyn ReadPool>) -> Self {
+        self.reads.pool = Some(pool);
         self
     }
 
@@ -114,7 +128,7 @@ impl Kv {
         query.check(&self.limits)?;
         self.await_commits(context.region, query.reads()).await?;
         let reader = self.snapshot_at(context.region, query.version()).await?;
-        query.execute(&self.view(&*reader, context.budget)).await
+        Ok(self.read_phase(OfQuery(query), &reader, context.budget).await?.1)
     }
 
     /// Executes a request that writes.
@@ -124,7 +138,7 @@ impl Kv {
         command: C,
     ) -> Result<C::Output> {
         command.check(&self.limits)?;
-        self.perform(context.into(), &command).await
+        self.perform(context.into(), command).await
     }
 
     /// Executes TiKV's prewrite, which may also commit.
@@ -137,11 +151,26 @@ impl Kv {
         let context = context.into();
         // A repetition must reach a key with its commit record before the list of conflicts is full.
         prewrite.mutations.sort_by_key(Mutation::only_checks);
-        let region = context.region.region_id;
-        let timestamps = self.timestamps.as_ref();
-        let command =
-            FullPrewrite { prewrite, options, region, latches: &self.latches, timestamps };
-        self.run(context, command).await
+        let request = FullPrewrite { prewrite, options };
+        request.check(&self.limits)?;
+        let latches = self.latches.acquire(request.prewrite.keys())?.await;
+        let reader = self.storage.snapshot(context.region).await?;
+        let (request, checked) = self.read_phase(request, &reader, context.budget).await?;
+        let outcome = {
+            let region = context.region.region_id;
+            let committer = Committer {
+                region,
+                latches: &self.latches,
+                timestamps: self.timestamps.as_deref(),
+            };
+            request.decide(checked, &*reader, &self.limits, context.budget, committer).await?
+        };
+        let is_rejected = matches!(outcome.response, Prewritten::Rejected(_));
+        self.notify((!is_rejected).then_some(request.prewrite.start_ts), || {
+            request.prewrite.keys()
+        });
+        self.write(context.region, reader, outcome.writes, latches).await?;
+        Ok(outcome.response)
     }
 
     /// Executes a request in pages, and returns its final state.
@@ -149,9 +178,14 @@ impl Kv {
         request.check(&self.limits)?;
         loop {
             let reader = self.storage.snapshot(context).await?;
-            let page = request.find(&self.view(&*reader, &Unlimited))?;
+            let find = Short(move |view: &View<'_>| {
+                let mut advanced = request.clone();
+                Ok((advanced.find(view)?, advanced))
+            });
+            let (_, (page, advanced)) = self.read_phase(find, &reader, &Unlimited).await?;
             drop(reader);
-            request.done(self.perform(context.into(), &page).await?);
+            request = advanced;
+            request.done(self.perform(context.into(), page).await?);
             if request.is_finished() {
                 return Ok(request);
             }
@@ -163,29 +197,49 @@ impl Kv {
     pub(crate) async fn perform<C: Command>(
         &self,
         context: RequestContext<'_>,
-        command: &C,
+        command: C,
     ) -> Result<C::Output> {
         let latches = self.latches.acquire(command.keys())?.await;
         let reader = self.storage.snapshot(context.region).await?;
-        let outcome = command.execute(&self.view(&*reader, context.budget)).await?;
-        if let Some(start_ts) = command.unlocks(&outcome.response) {
-            // The latches keep the keys from here on. If the write fails, the locks are lost, which is safe.
-            self.locks.release(start_ts, u64::MAX, || command.keys());
-        }
-        self.waits.wake(|| command.keys());
-        if outcome.writes.is_empty() {
-            return Ok(outcome.response);
-        }
-        let stamp = reader.stamp();
-        drop(reader);
-        let changes = Changes { stamp, batch: outcome.writes, latches: Some(latches) };
-        self.storage.write(context.region, changes).await?;
+        let (OfCommand(command), outcome) =
+            self.read_phase(OfCommand(command), &reader, context.budget).await?;
+        self.notify(command.unlocks(&outcome.response), || command.keys());
+        self.write(context.region, reader, outcome.writes, latches).await?;
         Ok(outcome.response)
     }
 
-    fn view<'a>(&'a self, reader: &'a dyn Reader, budget: &'a dyn Budget) -> View<'a> {
-        let safe_point = self.storage.safe_point();
-        View { reader, locks: &self.locks, safe_point, limits: self.limits, budget }
+    pub(crate) fn read_phase<R: ReadPhase>(
+        &self,
+        request: R,
+        reader: &Arc<dyn Reader>,
+        budget: &dyn Budget,
+    ) -> impl Future<Output = Result<(R, R::Output)>> {
+        self.reads.run(request, Source { reader, safe_point: self.storage.safe_point() }, budget)
+    }
+
+    /// Releases the pessimistic locks of the transaction `unlocked` on latched keys, and wakes the waiters for the keys.
+    fn notify(&self, unlocked: Option<u64>, keys: impl Fn() -> Vec<Bytes>) {
+        if let Some(start_ts) = unlocked {
+            // The latches keep the keys from here on. If the write fails, the locks are lost, which is safe.
+            self.locks.release(start_ts, u64::MAX, &keys);
+        }
+        self.waits.wake(keys);
+    }
+
+    /// Writes the changes that were computed from `reader`.
+    pub(crate) async fn write(
+        &self,
+        context: &Context,
+        reader: Arc<dyn Reader>,
+        batch: WriteBatch,
+        latches: LatchGuard,
+    ) -> Result<()> {
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let stamp = reader.stamp();
+        drop(reader);
+        self.storage.write(context, Changes { stamp, batch, latches: Some(latches) }).await
     }
 }
 
@@ -195,7 +249,7 @@ impl Kv {
     pub async fn rollback(&self, context: &Context, rollback: Rollback) -> Result<()> {
         rollback.check(&self.limits)?;
         for page in rollback.pages() {
-            self.perform(context.into(), &page).await?;
+            self.perform(context.into(), page).await?;
             YieldNow::default().await;
         }
         Ok(())
@@ -210,16 +264,10 @@ impl Kv {
     pub async fn delete_range(&self, context: &Context, mut range: DeleteRange) -> Result<()> {
         range.check(&self.limits)?;
         loop {
-            let latches = Some(self.latches.acquire_range(&range.start, &range.end).await);
+            let latches = self.latches.acquire_range(&range.start, &range.end).await;
             let reader = self.storage.snapshot(context).await?;
-            let outcome = range.execute(&*reader).await?;
-            let stamp = reader.stamp();
-            drop(reader);
-            if !outcome.writes.is_empty() {
-                self.storage
-                    .write(context, Changes { stamp, batch: outcome.writes, latches })
-                    .await?;
-            }
+            let (_, outcome) = self.read_phase(range.clone(), &reader, &Unlimited).await?;
+            self.write(context, reader, outcome.writes, latches).await?;
             let Some(next) = outcome.response else { return Ok(()) };
             range.start = next;
         }
@@ -234,7 +282,7 @@ impl Kv {
         let context = context.into();
         scan.check(&self.limits)?;
         let reader = self.storage.snapshot(context.region).await?;
-        scan.execute(&self.view(&*reader, context.budget)).await
+        Ok(self.read_phase(scan, &reader, context.budget).await?.1)
     }
 
     /// Raises the safe point, which never decreases, and returns the new one.

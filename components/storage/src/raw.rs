@@ -7,17 +7,20 @@
 //! No write may come between the read and the write of a compare-and-swap. Latches exclude the writes of this store,
 //! and the stamp excludes those of other leaders and of other regions.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use engine::{Cf, KeyRange, WriteBatch};
 use proto::kvrpcpb::Context;
 
-use crate::budget::RequestContext;
+use crate::budget::{RequestContext, Unlimited};
 use crate::error::{Error, Result};
 use crate::kv::Kv;
 use crate::limits::ResponseSize;
 use crate::mvcc::scanner::TURN_RECORDS;
+use crate::read_phase::{ReadPhase, Short};
 use crate::storage::{Changes, Reader, Stamp};
-use crate::txn::{KEYS_PER_TURN, LatchGuard};
+use crate::txn::{KEYS_PER_TURN, LatchGuard, View};
 use crate::yield_now::YieldNow;
 
 /// A raw key and its value.
@@ -42,8 +45,18 @@ impl Kv {
         let cf = self.raw_cf(cf)?;
         self.limits().check_key(&key)?;
         let reader = self.storage().snapshot(context).await?;
+        self.raw_read(&reader, cf, key).await
+    }
+
+    async fn raw_read(
+        &self,
+        reader: &Arc<dyn Reader>,
+        cf: Cf,
+        key: Bytes,
+    ) -> Result<Option<Bytes>> {
         reader.check(&key)?;
-        reader.get(cf, &key)
+        let get = Short(move |view: &View<'_>| view.reader.get(cf, &key));
+        Ok(self.read_phase(get, reader, &Unlimited).await?.1)
     }
 
     /// Sets the value of a key.
@@ -87,20 +100,7 @@ impl Kv {
         let cf = self.raw_cf(cf)?;
         let RequestContext { region, budget } = context.into();
         let reader = self.storage().snapshot(region).await?;
-        let mut pairs = Vec::new();
-        let mut size = ResponseSize::new(self.limits(), budget);
-        for (index, key) in keys.into_iter().enumerate() {
-            self.limits().check_key(&key)?;
-            reader.check(&key)?;
-            if let Some(value) = reader.get(cf, &key)? {
-                size.add(&key, &value)?;
-                pairs.push((key, value));
-            }
-            if size.is_turn_over() || (index + 1).is_multiple_of(KEYS_PER_TURN) {
-                YieldNow::default().await;
-            }
-        }
-        Ok(pairs)
+        Ok(self.read_phase(BatchGet { cf, keys }, &reader, budget).await?.1)
     }
 
     /// Sets the keys with a value and deletes the others, in their order and atomically.
@@ -145,14 +145,11 @@ impl Kv {
         let guard = self.raw_latches.acquire([key.clone()])?.await;
         guard.await_blind_writes(&key).await;
         let reader = self.storage().snapshot(context).await?;
-        reader.check(&key)?;
-        let previous = reader.get(cf, &key)?;
-        let stamp = reader.stamp();
-        drop(reader);
+        let previous = self.raw_read(&reader, cf, key.clone()).await?;
         if previous.as_deref() == expected {
             let mut batch = WriteBatch::new();
             batch.put(cf, key, value);
-            self.storage().write(context, Changes { stamp, batch, latches: Some(guard) }).await?;
+            self.write(context, reader, batch, guard).await?;
         }
         Ok(previous)
     }
@@ -189,7 +186,7 @@ impl Kv {
         let reader = self.storage().snapshot(region).await?;
         reader.check(&start)?;
         let scan = RawScan { ranges: vec![(start, Bytes::new())], limit, ..RawScan::default() };
-        scan.execute(&*reader, cf, ResponseSize::new(self.limits(), budget)).await
+        Ok(self.read_phase(Scan { cf, scan }, &reader, budget).await?.1)
     }
 
     /// Returns the keys of one range after the other, from one snapshot.
@@ -210,7 +207,7 @@ impl Kv {
         }
         let RequestContext { region, budget } = context.into();
         let reader = self.storage().snapshot(region).await?;
-        scan.execute(&*reader, cf, ResponseSize::new(self.limits(), budget)).await
+        Ok(self.read_phase(Scan { cf, scan }, &reader, budget).await?.1)
     }
 
     /// Returns the column family with this name. An empty name means `default`.
@@ -231,21 +228,51 @@ fn blind(batch: WriteBatch, guard: LatchGuard) -> Changes {
     Changes { stamp: Stamp::NONE, batch, latches: Some(guard) }
 }
 
-impl RawScan {
-    async fn execute(
-        &self,
-        reader: &dyn Reader,
-        cf: Cf,
-        mut size: ResponseSize<'_>,
-    ) -> Result<Vec<RawPair>> {
+struct BatchGet {
+    cf: Cf,
+    keys: Vec<Bytes>,
+}
+
+impl ReadPhase for BatchGet {
+    type Output = Vec<RawPair>;
+
+    async fn read(&self, view: &View<'_>) -> Result<Vec<RawPair>> {
         let mut pairs = Vec::new();
-        for (index, (lower, upper)) in self.ranges.iter().enumerate() {
+        let mut size = ResponseSize::new(&view.limits, view.budget);
+        for (index, key) in self.keys.iter().enumerate() {
+            view.limits.check_key(key)?;
+            view.reader.check(key)?;
+            if let Some(value) = view.reader.get(self.cf, key)? {
+                size.add(key, &value)?;
+                pairs.push((key.clone(), value));
+            }
+            if size.is_turn_over() || (index + 1).is_multiple_of(KEYS_PER_TURN) {
+                YieldNow::default().await;
+            }
+        }
+        Ok(pairs)
+    }
+}
+
+struct Scan {
+    cf: Cf,
+    scan: RawScan,
+}
+
+impl ReadPhase for Scan {
+    type Output = Vec<RawPair>;
+
+    async fn read(&self, view: &View<'_>) -> Result<Vec<RawPair>> {
+        let Scan { cf, scan } = self;
+        let mut size = ResponseSize::new(&view.limits, view.budget);
+        let mut pairs = Vec::new();
+        for (index, (lower, upper)) in scan.ranges.iter().enumerate() {
             if index > 0 {
                 YieldNow::default().await;
             }
-            let mut cursor = reader.cursor(cf, KeyRange::new(lower, upper))?;
-            for row in 0..self.limit {
-                let is_valid = match (row, self.reverse) {
+            let mut cursor = view.reader.cursor(*cf, KeyRange::new(lower, upper))?;
+            for row in 0..scan.limit {
+                let is_valid = match (row, scan.reverse) {
                     (0, false) => cursor.seek_to_first()?,
                     (0, true) => cursor.seek_to_last()?,
                     (_, false) => cursor.next()?,
@@ -255,7 +282,7 @@ impl RawScan {
                     break;
                 }
                 let (key, value) = cursor.entry();
-                let value = if self.key_only { &[][..] } else { value };
+                let value = if scan.key_only { &[][..] } else { value };
                 size.add(key, value)?;
                 pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
                 if size.is_turn_over() || (pairs.len() as u64).is_multiple_of(TURN_RECORDS) {

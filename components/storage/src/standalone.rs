@@ -188,7 +188,7 @@ pub struct GroupWriter {
     engine: Arc<dyn Engine>,
     batch: WriteBatch,
     /// The replies for the batch, with the latches and the bytes that are held until it is written.
-    waiting: Vec<(Reply<Written>, Option<crate::txn::LatchGuard>, QueuedBytes)>,
+    waiting: Vec<(Reply<Written>, Option<crate::latches::LatchGuard>, QueuedBytes)>,
 }
 
 impl GroupWriter {

@@ -34,7 +34,7 @@ use proto::kvrpcpb::Context;
 use proto::metapb::RegionEpoch;
 
 use crate::error::Result;
-use crate::txn::latches::LatchGuard;
+use crate::latches::LatchGuard;
 
 /// The result of an asynchronous call.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;

@@ -41,6 +41,7 @@ use util::metrics::Counts;
 use util::reply::Reply;
 
 use super::limiter::bounded;
+use super::read_pool::ResponseMemory;
 use super::{CallResult, Service, TOO_MANY_CALLS, context};
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::respond::{
@@ -341,7 +342,7 @@ impl TinyKvExt for Service {
             response.region_error = Some(busy(TOO_MANY_CALLS));
             return Ok(Response::new(response));
         };
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(&permit);
         let request = request.into_inner();
         let context = context(request.context);
         let start = request.start_key;

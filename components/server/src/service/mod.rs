@@ -6,11 +6,12 @@
 //! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the table in [`proto::calls`] |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
 //! | `batch` | the same calls, many in each message of one stream |
-//! | `read_pool` | the same calls, after they have missed the cache |
+//! | `read_pool` | the threads for reads that miss the block cache |
 //! | `store` | Raft messages and snapshots from other stores |
 //! | `admin` | administration |
 //!
-//! A handler decides nothing: `storage` checks the request, and [`respond`](crate::respond) translates the error.
+//! A handler checks only what concerns the node: free space and unsupported features. `storage` checks the
+//! rest of the request, and [`respond`](crate::respond) translates the error.
 
 mod admin;
 mod batch;
@@ -25,7 +26,6 @@ mod tikv;
 mod txn;
 mod unsupported;
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use prost::Message;
@@ -52,7 +52,7 @@ use crate::respond::{CallError, ErrorResponse, Protocol, busy, standalone};
 use self::batch::Responses;
 use self::coprocessor::Slots;
 pub use self::limiter::bounded;
-use self::read_pool::{ReadPool, from_cache};
+pub(crate) use self::read_pool::BlockingPool;
 pub use self::store::StoreHandle;
 use self::unsupported::Features;
 
@@ -62,7 +62,6 @@ pub struct Service {
     kv: Arc<storage::Kv>,
     failure: Arc<Failure>,
     plan_slots: Slots,
-    read_pool: ReadPool,
     /// The store of a cluster; `None` on a standalone node.
     store: Option<StoreHandle>,
     disk: Arc<Disk>,
@@ -88,8 +87,7 @@ impl Service {
         let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
         let plan_slots = Slots::new();
-        let read_pool = ReadPool::new();
-        Service { kv, failure, plan_slots, read_pool, store, disk, metrics, limiter, log }
+        Service { kv, failure, plan_slots, store, disk, metrics, limiter, log }
     }
 
     /// Returns a service without a node, for simulations and tests. They call [`answer`](Self::answer).
@@ -188,14 +186,7 @@ impl Service {
         if let Some(why) = call.unsupported(protocol).or(in_context) {
             return self.reject(why);
         }
-        let request_bytes = permit.bytes();
-        let cached = from_cache(pin!(call.clone().handle(self, permit))).await;
-        let result = if let Some(result) = cached {
-            result
-        } else {
-            permit.release(permit.bytes().saturating_sub(request_bytes));
-            Box::pin(self.handle_in_pool(call, permit)).await
-        };
+        let result = call.handle(self, permit).await;
         result.or_else(|error| self.report(protocol, C::EFFECT, error))
     }
 
@@ -238,7 +229,7 @@ impl Service {
 const TOO_MANY_CALLS: &str = "too many calls are under way";
 
 /// A request of the table of calls. It has the same handler as a unary call and in a batch.
-trait Call: Features + Clone + Send + 'static {
+trait Call: Features + Send + 'static {
     type Response: Message + ErrorResponse + 'static;
     const EFFECT: Effect;
 

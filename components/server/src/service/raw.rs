@@ -14,6 +14,7 @@ use proto::tikvpb::{
 use server_common::limiter::Permit;
 use storage::{RawPair, RawScan, RegionError, RequestContext};
 
+use super::read_pool::ResponseMemory;
 use super::{Service, check_pairs, context};
 use crate::respond::CallError;
 
@@ -35,7 +36,7 @@ impl Service {
         permit: &Permit,
     ) -> Result<RawBatchGetResponse, CallError> {
         let context = context(request.context);
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
         let pairs = self.kv.raw_batch_get(context, &request.cf, request.keys).await?;
@@ -126,7 +127,7 @@ impl Service {
         permit: &Permit,
     ) -> Result<kvrpcpb::RawScanResponse, CallError> {
         let context = context(request.context);
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
         let pairs =
@@ -160,7 +161,7 @@ impl Service {
         };
         let ranges = request.ranges.into_iter().map(bounds).collect();
         let context = context(request.context);
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
         let _scans = permit.begin_scan().await;
         let scan = RawScan { ranges, limit, reverse, key_only };

@@ -1,26 +1,14 @@
-//! Keeps reads from the disk away from the threads that carry Raft's messages.
-//!
-//! ```text
-//!   thread of the connections   handler, cache only ── miss ─┐               ┌─► response
-//!   threads of the pool                                      └─► handler anew ┘
-//! ```
-//!
-//! A call whose data is in memory needs no other thread. Every handler may begin anew after a miss: it reads before it
-//! writes, or it is idempotent.
+//! The threads on which `storage` retries a read after a block cache miss, and the memory of such a read.
 
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 
-use futures_util::future::BoxFuture;
 use server_common::limiter::Permit;
-use tokio::sync::{Notify, Semaphore};
-use tokio::task::{JoinError, spawn_blocking};
-
-use super::{Call, Service};
-use crate::respond::{CallError, thread_panicked};
+use storage::{Budget, DiskRead, Pending, ReadPool, RegionError};
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 
 /// The threads mostly wait, and an SSD serves many reads at a time.
 const THREADS_PER_CORE: usize = 4;
@@ -28,101 +16,109 @@ const THREADS_PER_CORE: usize = 4;
 /// The other blocking threads of the runtime remain for snapshots and query plans.
 const THREADS_MAX: usize = 128;
 
-/// Limits the threads that read. Further calls wait, and count against the limit on calls meanwhile.
-#[derive(Clone)]
-pub(super) struct ReadPool(Arc<Semaphore>);
+/// A share of the runtime's blocking threads. Further reads wait, and count against `limits.calls` meanwhile.
+pub(crate) struct BlockingPool(Arc<Semaphore>);
 
-impl ReadPool {
-    pub(super) fn new() -> Self {
+impl BlockingPool {
+    pub(crate) fn new() -> Self {
         let cores = available_parallelism().map_or(1, usize::from);
-        ReadPool(Arc::new(Semaphore::new(THREADS_MAX.min(cores * THREADS_PER_CORE))))
+        BlockingPool(Arc::new(Semaphore::new(THREADS_MAX.min(cores * THREADS_PER_CORE))))
     }
+}
 
-    /// Takes a thread for each poll only. Otherwise the waiters for a lock could keep all threads from its holder.
-    async fn run(&self, mut work: BoxFuture<'static, ()>) -> Result<(), JoinError> {
-        let woken = Arc::new(Woken(Notify::new()));
-        loop {
+impl ReadPool for BlockingPool {
+    fn run(&self, read: DiskRead) -> Pending<'_, ()> {
+        Box::pin(async move {
             let slot = Arc::clone(&self.0).acquire_owned().await;
-            let waker = Waker::from(Arc::clone(&woken));
-            let polled = spawn_blocking(move || {
+            let runtime = Handle::current();
+            let task = spawn_blocking(move || {
                 let _slot = slot;
-                work.as_mut().poll(&mut Context::from_waker(&waker)).is_pending().then_some(work)
+                runtime.block_on(read);
             });
-            let Some(rest) = polled.await? else { return Ok(()) };
-            work = rest;
-            woken.0.notified().await;
+            // A panic stops the node.
+            task.await.map_err(|_| RegionError::Busy("the store is stopping").into())
+        })
+    }
+}
+
+/// The memory of one response, which counts against the permit of its request.
+pub(super) struct ResponseMemory<'a> {
+    permit: &'a Permit,
+    acquired: AtomicUsize,
+    /// The memory of retries. It is a permit of its own, because a retry continues after its client has gone.
+    retries: OnceLock<Arc<Permit>>,
+}
+
+impl<'a> ResponseMemory<'a> {
+    pub(super) fn new(permit: &'a Permit) -> Self {
+        ResponseMemory { permit, acquired: AtomicUsize::new(0), retries: OnceLock::new() }
+    }
+}
+
+impl Budget for ResponseMemory<'_> {
+    fn acquire(&self, bytes: usize) -> bool {
+        let fits = self.permit.acquire_bytes(bytes);
+        if fits {
+            self.acquired.fetch_add(bytes, Ordering::Relaxed);
         }
+        fits
+    }
+
+    fn for_retry(&self) -> Option<Arc<dyn Budget>> {
+        self.permit.release(self.acquired.swap(0, Ordering::Relaxed));
+        let memory = Arc::clone(self.retries.get_or_init(|| Arc::new(self.permit.for_memory())));
+        Some(Arc::new(move |bytes| memory.acquire_bytes(bytes)))
     }
 }
 
-struct Woken(Notify);
-
-impl Wake for Woken {
-    fn wake(self: Arc<Self>) {
-        self.0.notify_one();
-    }
-}
-
-/// Runs `work` until it misses the cache.
-pub(super) fn from_cache<F: Future>(
-    mut work: Pin<&mut F>,
-) -> impl Future<Output = Option<F::Output>> {
-    poll_fn(move |context| {
-        let polled = engine::cache_only(|| work.as_mut().poll(context));
-        polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
-    })
-}
-
-impl Service {
-    /// Runs the handler of a call on threads that may wait for the disk.
-    pub(super) async fn handle_in_pool<C: Call>(
-        &self,
-        call: C,
-        permit: &Permit,
-    ) -> Result<C::Response, CallError> {
-        let service = self.clone();
-        let memory = permit.for_memory();
-        let (reply, response) = tokio::sync::oneshot::channel();
-        let work = Box::pin(async move {
-            let result = call.handle(&service, &memory).await;
-            // The client may have disconnected.
-            drop(reply.send((result, memory)));
-        });
-        self.read_pool.run(work).await.map_err(|error| thread_panicked(&error))?;
-        let (result, memory) = response.await.expect("the work has ended");
-        permit.take_over(&memory);
-        result
+impl Drop for ResponseMemory<'_> {
+    fn drop(&mut self) {
+        // A retry that is still running keeps its memory until it ends.
+        if let Some(memory) = self.retries.take().and_then(Arc::into_inner) {
+            self.permit.take_over(&memory);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+    use std::pin::pin;
+
     use engine::{Engine, Layout, OpenMode, Recovery, Rocks};
     use futures_util::FutureExt as _;
     use proto::kvrpcpb::{self, RawGetRequest};
     use proto::tikvpb::batched_request::Request;
     use proto::tikvpb::batched_response::Response;
+    use storage::txn::{Commit, Mutation, Prewrite};
     use storage::{Kv, Limits, Standalone};
 
     use super::*;
+    use crate::service::Service;
 
-    #[tokio::test]
-    async fn only_a_read_from_the_disk_needs_the_pool() {
-        let dir = tempfile::tempdir().unwrap();
+    fn open(dir: &Path) -> (Arc<dyn Engine>, Arc<BlockingPool>, Kv) {
         let config = engine::Config::default();
-        let path = dir.path().join("kv");
+        let path = dir.join("kv");
         let mode = OpenMode::CreateIfMissing;
         let engine: Arc<dyn Engine> =
             Arc::new(Rocks::open(&path, Layout::Kv, &config, mode, Recovery::Strict).unwrap());
         let storage = Standalone::unsynced(Arc::clone(&engine)).unwrap();
-        let kv = Kv::new(Arc::new(storage), Limits::default());
+        let pool = Arc::new(BlockingPool::new());
+        let kv = Kv::new(Arc::new(storage), Limits::default()).with_read_pool(pool.clone());
+        (engine, pool, kv)
+    }
+
+    #[tokio::test]
+    async fn only_a_read_from_the_disk_needs_the_pool() {
+        let dir = tempfile::tempdir().unwrap();
+        let (engine, pool, kv) = open(dir.path());
         kv.raw_put(&kvrpcpb::Context::default(), "default", "k".into(), "v".into()).await.unwrap();
         engine.flush().unwrap();
         let service = Service::detached(Arc::new(kv));
         let request = RawGetRequest { key: "k".into(), ..RawGetRequest::default() };
         let get = || service.respond(Request::RawGet(Box::new(request.clone())));
 
-        let threads = &service.read_pool.0;
+        let threads = &pool.0;
         threads.forget_permits(THREADS_MAX);
         assert_eq!(get().now_or_never(), None);
         threads.add_permits(1);
@@ -133,11 +129,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_that_waits_for_another_one_keeps_no_thread() {
-        let pool = ReadPool(Arc::new(Semaphore::new(1)));
-        let (release, released) = tokio::sync::oneshot::channel();
-        let waiter = pool.run(Box::pin(async { released.await.unwrap() }));
-        let holder = pool.run(Box::pin(async { release.send(()).unwrap() }));
-        tokio::try_join!(waiter, holder).unwrap();
+    async fn a_command_keeps_its_latches_while_its_read_phase_is_retried() {
+        let dir = tempfile::tempdir().unwrap();
+        let (engine, pool, kv) = open(dir.path());
+        let region = kvrpcpb::Context::default();
+        let mutations = vec![Mutation::Put("k".into(), "v".into())];
+        let prewrite = |start_ts| Prewrite {
+            mutations: mutations.clone(),
+            primary: "k".into(),
+            start_ts,
+            ttl: 1000,
+        };
+        kv.run(&region, prewrite(10)).await.unwrap();
+        engine.flush().unwrap();
+
+        pool.0.forget_permits(THREADS_MAX);
+        let mut commit =
+            pin!(kv.run(&region, Commit { keys: vec!["k".into()], start_ts: 10, commit_ts: 11 }));
+        assert!(commit.as_mut().now_or_never().is_none(), "the lock is not in the cache");
+        // Fills the cache, so that only the latch can stop the next command.
+        engine.get(engine::Cf::Lock, b"k").unwrap().unwrap();
+        let mut next = pin!(kv.run(&region, prewrite(20)));
+        assert!(next.as_mut().now_or_never().is_none());
+        pool.0.add_permits(1);
+        commit.await.unwrap();
+        assert_eq!(next.await.unwrap(), []);
     }
 }

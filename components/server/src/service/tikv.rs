@@ -19,6 +19,7 @@ use storage::txn::{
 };
 use storage::{Error, KeyError, RequestContext};
 
+use super::read_pool::ResponseMemory;
 use super::txn::{known_locks, pair};
 use super::{Service, check_pairs, context};
 use crate::respond::{CallError, Protocol, for_tikv, key_error, lock_info, pessimistic_lock_info};
@@ -37,7 +38,7 @@ impl Service {
         if request.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert)) {
             self.check_space(&context)?;
         }
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let (prewrite, options) = prewrite(request)?;
         let mut response = PrewriteResponse::default();
         match self.kv.prewrite(RequestContext::new(&context, &budget), prewrite, options).await {
@@ -123,7 +124,7 @@ impl Service {
             0 => DEFAULT_WAIT,
             ms => Duration::from_millis(u64::try_from(ms).unwrap_or(0)),
         };
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let result = match acquire_locks(&request) {
             Ok(locks) => self.kv.lock(RequestContext::new(&context, &budget), locks, wait).await,
             Err(error) => Err(error),
@@ -190,7 +191,7 @@ impl Service {
         let mut context = context(request.context);
         let known = known_locks(&mut context);
         let get = BatchGet { keys: request.keys, version: request.version, known };
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let rows = self.kv.read(RequestContext::new(&context, &budget), get).await?;
         check_pairs(permit, rows.len())?;
@@ -226,7 +227,7 @@ impl Service {
             max_ts: request.max_version,
             limit: request.limit as usize,
         };
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let found = self.kv.scan_locks(RequestContext::new(&context, &budget), scan).await?;
         let locks = found.locks.iter().map(lock_info).collect();

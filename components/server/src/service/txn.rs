@@ -17,6 +17,7 @@ use storage::txn::{
     Rollback, Scan, TxnStatus,
 };
 
+use super::read_pool::ResponseMemory;
 use super::{Service, check_pairs, context};
 use crate::respond::{CallError, key_error, locked_pair};
 
@@ -49,7 +50,7 @@ impl Service {
         };
         let known = known_locks(&mut context);
         let scan = FullScan { scan, end: request.end_key, keys_only: request.key_only, known };
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let _scans = permit.begin_scan().await;
         let rows = self.kv.read(RequestContext::new(&context, &budget), scan).await?;
         check_pairs(permit, rows.len())?;
@@ -74,7 +75,7 @@ impl Service {
             ttl: request.lock_ttl,
         };
         // The conflicts that the response reports can be larger than the request.
-        let budget = |bytes| permit.acquire_bytes(bytes);
+        let budget = ResponseMemory::new(permit);
         let errors = self.kv.run(RequestContext::new(&context, &budget), prewrite).await?;
         Ok(PrewriteResponse { region_error: None, errors: errors.iter().map(key_error).collect() })
     }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::write::WriteKind;
 use crate::error::{Error, Result};
+pub use crate::txn_types::Lock;
 
 /// The number of low bits in a timestamp that are a counter within a millisecond.
 pub const LOGICAL_BITS: u32 = 18;
@@ -18,22 +19,6 @@ pub const LOGICAL_BITS: u32 = 18;
 /// Returns the time of a timestamp in milliseconds.
 pub fn physical_ms(ts: u64) -> u64 {
     ts >> LOGICAL_BITS
-}
-
-/// A lock: an active transaction writes this key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lock {
-    /// The primary key. The transaction is committed if and only if this key is.
-    pub primary: Bytes,
-    /// The start timestamp of the transaction, which identifies it.
-    pub ts: u64,
-    /// The time to live in milliseconds, counted from the start. After it, other clients may roll
-    /// the transaction back.
-    pub ttl: u64,
-    /// What the transaction does to the key.
-    pub kind: WriteKind,
-    /// The value of a put, if it is short. The commit moves it into its record.
-    pub short_value: Option<Bytes>,
 }
 
 /// The length of the record after the primary key.

@@ -11,21 +11,7 @@
 //! A put with a *short value* continues with `76` and the value, and has nothing in `default`.
 
 use crate::error::{Error, Result};
-
-/// What a transaction does to a key.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WriteKind {
-    /// Sets the value of the key.
-    #[default]
-    Put,
-    /// Deletes the key.
-    Delete,
-    /// The transaction was rolled back, and must not come back.
-    Rollback,
-    /// Only prevents other transactions from writing the key. Readers ignore it. The original
-    /// TinyKV does not have this kind.
-    Lock,
-}
+pub use crate::txn_types::WriteKind;
 
 impl WriteKind {
     /// Returns the byte of this kind in records.

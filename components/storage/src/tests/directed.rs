@@ -495,14 +495,15 @@ fn a_lock_that_was_resolved_after_the_search_is_ignored() {
     let mut resolve = ResolveLock::new(10, Some(20));
     let limits = Limits::default();
     let reader = wait(builder.storage.snapshot(&region)).unwrap();
-    let locks = &crate::txn::LockTable::default();
+    let table = crate::txn::LockTable::default();
+    let locks = &crate::txn::StagedLocks::new(&table);
     let view = View { reader: &*reader, locks, safe_point: 0, limits, budget: &crate::Unlimited };
     let page = resolve.find(&view).unwrap();
     assert_eq!(page.keys(), [Bytes::from_static(b"a")]);
     builder.run(Commit { keys: page.keys(), start_ts: 10, commit_ts: 20 }).unwrap();
 
     mark::reset();
-    builder.run_unchecked(&page).unwrap();
+    builder.run_unchecked(page).unwrap();
     assert_eq!(mark::hits("a lock was resolved after the search"), 1);
     assert_eq!(builder.lens(), (1, 0, 1));
 }

@@ -205,7 +205,7 @@ impl Builder {
 
     /// Runs a command without its check, which rejects a prewrite that contains a key twice. Two
     /// tests of the course contain such a prewrite.
-    pub(super) fn run_unchecked<C: Command>(&self, command: &C) -> Result<C::Output> {
+    pub(super) fn run_unchecked<C: Command>(&self, command: C) -> Result<C::Output> {
         wait(self.kv.perform((&Context::default()).into(), command))
     }
 

@@ -57,7 +57,7 @@ fn release(store: &Builder, start_ts: u64, for_update_ts: u64) {
 /// Returns the number of pessimistic locks of the transaction 10.
 fn held(store: &Builder) -> usize {
     let reader = wait(store.kv.storage().snapshot(&Context::default())).unwrap();
-    store.kv.locks.keys_of(&*reader, |ts| ts == 10).len()
+    crate::txn::StagedLocks::new(&store.kv.locks).keys_of(&*reader, |ts| ts == 10).len()
 }
 
 /// Returns a store in which the transaction 10 has locked the key after a commit at 21.

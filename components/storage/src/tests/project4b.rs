@@ -152,7 +152,7 @@ fn multiple_prewrites() {
 fn prewrite_overwrite() {
     let mut builder = Builder::new();
     let prewrite = builder.prewrite(&[put(&[3], &[42]), put(&[3], &[45])]);
-    assert_eq!(builder.run_unchecked(&prewrite).unwrap(), []);
+    assert_eq!(builder.run_unchecked(prewrite).unwrap(), []);
     assert_eq!(builder.lens(), (1, 1, 0));
     builder.check(&[value(&[3], 100, &[45]), lock(&[3], &[1], Put, 100, 0)]);
 }
@@ -168,7 +168,7 @@ fn prewrite_multiple() {
         put(&[4], &[1, 3, 5]),
         put(&[255], &[45]),
     ]);
-    assert_eq!(builder.run_unchecked(&prewrite).unwrap(), []);
+    assert_eq!(builder.run_unchecked(prewrite).unwrap(), []);
     assert_eq!(builder.lens(), (4, 4, 0));
     builder.check(&[value(&[4], 100, &[1, 3, 5])]);
 }

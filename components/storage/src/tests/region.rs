@@ -238,6 +238,7 @@ fn a_pessimistic_lock_belongs_to_its_region_and_its_term() {
         PessimisticLock { primary, start_ts: 10, ttl: 1, for_update_ts: 10 },
         0,
     );
+    let table = crate::txn::StagedLocks::new(&table);
     assert_eq!(
         (table.keys_of(&*left, |ts| ts == 10).len(), table.keys_of(&*right, |ts| ts == 10).len()),
         (1, 0)

@@ -47,7 +47,7 @@ impl Command for Heartbeat {
             return Err(KeyError::TxnNotFound { start_ts, primary: key.clone() }.into());
         };
         let ttl = lock.ttl.max(self.ttl);
-        view.locks.put(view.reader, key, PessimisticLock { ttl, ..lock }, 0);
+        view.locks.put(key.clone(), PessimisticLock { ttl, ..lock }, 0);
         Ok(Outcome::unchanged(ttl))
     }
 }

@@ -50,7 +50,6 @@ pub mod full_reads;
 pub mod gc;
 pub mod get;
 pub mod heartbeat;
-pub mod latches;
 pub mod one_phase;
 pub mod pessimistic;
 pub mod prewrite;
@@ -64,6 +63,7 @@ pub mod strict_commit;
 use bytes::Bytes;
 use engine::WriteBatch;
 
+pub use crate::latches::{Acquire, Keys, LatchGuard, Latches};
 pub use check_status::{CheckStatus, TxnStatus};
 pub use check_txn_status::{CheckTxnStatus, FullStatus};
 pub use commit::Commit;
@@ -71,9 +71,10 @@ pub use delete_range::DeleteRange;
 pub use full_reads::{BatchGet, FullGet, FullScan, KnownLocks};
 pub use get::Get;
 pub use heartbeat::Heartbeat;
-pub use latches::{Acquire, Keys, LatchGuard, Latches};
 pub use one_phase::{PrewriteOptions, Prewritten, Timestamps};
-pub use pessimistic::{AcquireLocks, Acquired, LockTable, Locking, PessimisticLock, ReleaseLocks};
+pub use pessimistic::{
+    AcquireLocks, Acquired, LockTable, Locking, PessimisticLock, ReleaseLocks, StagedLocks,
+};
 pub use prewrite::{Mutation, Prewrite};
 pub use resolve_lock::ResolveLock;
 pub use rollback::Rollback;
@@ -88,13 +89,13 @@ use crate::limits::Limits;
 use crate::mvcc::TS_MAX;
 use crate::storage::Reader;
 
-/// The basis for the decision of a command.
+/// All that a request can reach during its read phase. Nothing in it can write.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// The snapshot.
     pub reader: &'a dyn Reader,
     /// The pessimistic locks, which are only in memory.
-    pub locks: &'a LockTable,
+    pub locks: &'a StagedLocks<'a>,
     /// The safe point, which was read after the snapshot was taken.
     pub safe_point: u64,
     /// The maximum sizes of requests and responses.
@@ -124,9 +125,9 @@ pub(crate) fn check_write_ts(ts: u64) -> Result<()> {
 pub(crate) const KEYS_PER_TURN: usize = 256;
 
 /// A request that reads.
-pub trait Query: Send + Sync {
+pub trait Query: Send + Sync + 'static {
     /// The result of the request.
-    type Output: Send;
+    type Output: Send + 'static;
 
     /// Fails if the request is invalid. Nothing is executed before.
     fn check(&self, limits: &Limits) -> Result<()>;
@@ -143,9 +144,9 @@ pub trait Query: Send + Sync {
 }
 
 /// A request that reads some keys, makes a decision, and writes them.
-pub trait Command: Send + Sync {
+pub trait Command: Send + Sync + 'static {
     /// The response after the changes are written.
-    type Output: Send;
+    type Output: Send + 'static;
 
     /// Fails if the request is invalid. Nothing is executed before.
     fn check(&self, limits: &Limits) -> Result<()>;
@@ -168,7 +169,7 @@ pub trait Command: Send + Sync {
 
 /// A request that is too large for one write. It consists of several commands. Each one is found
 /// with a snapshot, and then executed under latches with a new snapshot.
-pub trait Paged: Send {
+pub trait Paged: Clone + Send + Sync + 'static {
     /// The command for one page.
     type Page: Command;
 

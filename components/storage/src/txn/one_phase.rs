@@ -14,17 +14,15 @@
 //! Left out: TiKV computes the timestamp from those of its readers. That saves a round trip to the scheduler, but
 //! timestamps are then no longer unique.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
 use engine::WriteBatch;
 
 use super::prewrite::Checked;
-use super::{Command, KEYS_PER_TURN, Latches, Locking, Outcome, Prewrite, View};
+use super::{Command, KEYS_PER_TURN, Latches, Locking, Outcome, Prewrite};
+use crate::budget::Budget;
 use crate::error::{Error, KeyError, Result};
 use crate::limits::Limits;
 use crate::mvcc::MvccTxn;
-use crate::storage::Pending;
+use crate::storage::{Pending, Reader};
 use crate::yield_now::YieldNow;
 
 /// The source of commit timestamps.
@@ -64,19 +62,22 @@ pub enum Prewritten {
     Rejected(Vec<KeyError>),
 }
 
-/// A prewrite, with what it needs for a commit.
-pub(crate) struct FullPrewrite<'a> {
+/// A prewrite with its options.
+pub(crate) struct FullPrewrite {
     pub(crate) prewrite: Prewrite,
     pub(crate) options: PrewriteOptions,
-    pub(crate) region: u64,
-    pub(crate) latches: &'a Latches,
-    pub(crate) timestamps: Option<&'a Arc<dyn Timestamps>>,
 }
 
-impl Command for FullPrewrite<'_> {
-    type Output = Prewritten;
+/// What a store needs for a one-phase commit.
+#[derive(Clone, Copy)]
+pub(crate) struct Committer<'a> {
+    pub(crate) region: u64,
+    pub(crate) latches: &'a Latches,
+    pub(crate) timestamps: Option<&'a dyn Timestamps>,
+}
 
-    fn check(&self, limits: &Limits) -> Result<()> {
+impl FullPrewrite {
+    pub(crate) fn check(&self, limits: &Limits) -> Result<()> {
         let Prewrite { mutations, primary, .. } = &self.prewrite;
         if self.options.try_one_pc && !mutations.iter().any(|mutation| mutation.key() == primary) {
             return Err(Error::invalid("a one-phase commit must contain its primary key"));
@@ -84,12 +85,16 @@ impl Command for FullPrewrite<'_> {
         self.prewrite.check(limits)
     }
 
-    fn keys(&self) -> Vec<Bytes> {
-        self.prewrite.keys()
-    }
-
-    async fn execute(&self, view: &View<'_>) -> Result<Outcome<Prewritten>> {
-        let free = match self.prewrite.check_keys(view, &self.options.locking).await? {
+    /// Returns what to write after the keys were checked. This may wait for a timestamp, but reads nothing.
+    pub(crate) async fn decide(
+        &self,
+        checked: Checked,
+        reader: &dyn Reader,
+        limits: &Limits,
+        budget: &dyn Budget,
+        committer: Committer<'_>,
+    ) -> Result<Outcome<Prewritten>> {
+        let free = match checked {
             Checked::Free(free) => free,
             Checked::Committed(commit_ts) => {
                 return Ok(Outcome::unchanged(Prewritten::Committed { commit_ts }));
@@ -101,9 +106,9 @@ impl Command for FullPrewrite<'_> {
         // If an earlier copy of the request was declined, its client may be in the second phase.
         let was_declined = free.len() < self.prewrite.mutations.len();
         if self.options.try_one_pc && !was_declined {
-            match self.commit_ts().await {
+            match self.commit_ts(committer).await {
                 Ok(commit_ts) => {
-                    let writes = self.commit(view, commit_ts).await;
+                    let writes = self.commit(reader, limits, commit_ts).await;
                     return Ok(Outcome { writes, response: Prewritten::Committed { commit_ts } });
                 }
                 Err(error) if self.options.max_commit_ts == 0 => return Err(error),
@@ -112,22 +117,19 @@ impl Command for FullPrewrite<'_> {
                 }
             }
         }
-        Ok(Outcome { writes: self.prewrite.lock(view, &free).await?, response: Prewritten::Locked })
+        Ok(Outcome {
+            writes: self.prewrite.lock(reader, limits, budget, &free).await?,
+            response: Prewritten::Locked,
+        })
     }
 
-    fn unlocks(&self, response: &Prewritten) -> Option<u64> {
-        (!matches!(response, Prewritten::Rejected(_))).then_some(self.prewrite.start_ts)
-    }
-}
-
-impl FullPrewrite<'_> {
-    async fn commit_ts(&self) -> Result<u64> {
-        let Some(timestamps) = self.timestamps else {
+    async fn commit_ts(&self, committer: Committer<'_>) -> Result<u64> {
+        let Some(timestamps) = committer.timestamps else {
             return Err(Error::invalid(
                 "a standalone node has no timestamps; commit in two phases",
             ));
         };
-        self.latches.publish(&self.prewrite.primary, self.region, self.prewrite.start_ts);
+        committer.latches.publish(&self.prewrite.primary, committer.region, self.prewrite.start_ts);
         let ts = timestamps.next().await?;
         let PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, .. } = self.options;
         let is_early = ts <= self.prewrite.start_ts.max(for_update_ts) || ts < min_commit_ts;
@@ -140,15 +142,15 @@ impl FullPrewrite<'_> {
     }
 
     /// Returns the records that both phases together would leave.
-    async fn commit(&self, view: &View<'_>, commit_ts: u64) -> WriteBatch {
-        let mut txn = MvccTxn::new(view.reader, self.prewrite.start_ts);
+    async fn commit(&self, reader: &dyn Reader, limits: &Limits, commit_ts: u64) -> WriteBatch {
+        let mut txn = MvccTxn::new(reader, self.prewrite.start_ts);
         for (count, mutation) in (1..).zip(&self.prewrite.mutations) {
             if count % KEYS_PER_TURN == 0 {
                 YieldNow::default().await;
             }
             // A status check needs a record at the primary key.
             if !mutation.only_checks() || *mutation.key() == self.prewrite.primary {
-                let lock = self.prewrite.prepare(view, &mut txn, mutation, 0);
+                let lock = self.prewrite.prepare(limits, &mut txn, mutation, 0);
                 txn.put_commit(mutation.key(), commit_ts, &lock);
             }
         }

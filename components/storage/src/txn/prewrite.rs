@@ -15,10 +15,11 @@ use bytes::Bytes;
 use engine::WriteBatch;
 
 use super::{Command, KEYS_PER_TURN, Locking, Outcome, View, check_write_ts};
-use crate::budget::Reservation;
+use crate::budget::{Budget, Reservation};
 use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
 use crate::mvcc::{Lock, MvccTxn, TS_MAX, Write, WriteKind, encode_user_key};
+use crate::storage::Reader;
 use crate::yield_now::YieldNow;
 
 /// The size at which the response with conflicts is full. The client resolves these locks and tries
@@ -117,9 +118,10 @@ impl Command for Prewrite {
 
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<Vec<KeyError>>> {
         Ok(match self.check_keys(view, &Locking::Course).await? {
-            Checked::Free(free) => {
-                Outcome { writes: self.lock(view, &free).await?, response: vec![] }
-            }
+            Checked::Free(free) => Outcome {
+                writes: self.lock(view.reader, &view.limits, view.budget, &free).await?,
+                response: vec![],
+            },
             Checked::Committed(_) => Outcome::unchanged(vec![]),
             Checked::Rejected(rejected) => Outcome::unchanged(rejected),
         })
@@ -127,9 +129,9 @@ impl Command for Prewrite {
 }
 
 /// The result of checking all keys for conflicts.
-pub(super) enum Checked<'a> {
-    /// The mutations that still need a lock, each with its time to live.
-    Free(Vec<(&'a Mutation, u64)>),
+pub(crate) enum Checked {
+    /// The indexes of the mutations that still need a lock, each with its time to live.
+    Free(Vec<(usize, u64)>),
     /// The request is a repetition, and the transaction is committed at this timestamp.
     Committed(u64),
     Rejected(Vec<KeyError>),
@@ -146,11 +148,7 @@ enum KeyState {
 }
 
 impl Prewrite {
-    pub(super) async fn check_keys(
-        &self,
-        view: &View<'_>,
-        locking: &Locking,
-    ) -> Result<Checked<'_>> {
+    pub(crate) async fn check_keys(&self, view: &View<'_>, locking: &Locking) -> Result<Checked> {
         let ts = self.start_ts;
         if view.may_be_collected(ts) {
             // GC may have deleted the rollback record of the transaction, so the prewrite could
@@ -174,7 +172,7 @@ impl Prewrite {
             }
             view.reader.check(&encode_user_key(mutation.key()))?;
             match self.check_conflict(view, &mut txn, mutation, locking)? {
-                KeyState::Free(ttl) => free.push((mutation, ttl)),
+                KeyState::Free(ttl) => free.push((count - 1, ttl)),
                 KeyState::Duplicate => {}
                 KeyState::Rejected(error) => {
                     // The obstacle may be the transaction's own commit, or may have come after it.
@@ -257,21 +255,24 @@ impl Prewrite {
     /// Returns the changes that lock the free keys.
     pub(super) async fn lock(
         &self,
-        view: &View<'_>,
-        free: &[(&Mutation, u64)],
+        reader: &dyn Reader,
+        limits: &Limits,
+        budget: &dyn Budget,
+        free: &[(usize, u64)],
     ) -> Result<WriteBatch> {
-        let mut txn = MvccTxn::new(view.reader, self.start_ts);
+        let mut txn = MvccTxn::new(reader, self.start_ts);
         // Each lock repeats the primary key, so a small request can become a large write.
         let mut bytes = 0;
-        let mut memory = Reservation::new(view.budget);
-        for (count, &(mutation, ttl)) in (1..).zip(free) {
+        let mut memory = Reservation::new(budget);
+        for (count, &(index, ttl)) in (1..).zip(free) {
+            let mutation = &self.mutations[index];
             if count % KEYS_PER_TURN == 0 {
                 YieldNow::default().await;
             }
             if !mutation.only_checks() {
                 bytes += mutation.key().len() + self.primary.len();
                 memory.grow_to(bytes)?;
-                let lock = self.prepare(view, &mut txn, mutation, ttl);
+                let lock = self.prepare(limits, &mut txn, mutation, ttl);
                 txn.put_lock(mutation.key(), &lock);
             }
         }
@@ -281,14 +282,14 @@ impl Prewrite {
     /// Returns the lock for a mutation, and stores a value that is too long for the lock.
     pub(super) fn prepare(
         &self,
-        view: &View<'_>,
+        limits: &Limits,
         txn: &mut MvccTxn<'_>,
         mutation: &Mutation,
         ttl: u64,
     ) -> Lock {
         let mut short_value = None;
         if let Some(value) = mutation.value() {
-            if value.len() < view.limits.short_value_bytes {
+            if value.len() < limits.short_value_bytes {
                 short_value = Some(value.clone());
             } else {
                 txn.put_value(mutation.key(), value.clone());

@@ -115,9 +115,9 @@ impl Command for ResolvePage {
     async fn execute(&self, view: &View<'_>) -> Result<Outcome<()>> {
         let mut writes = WriteBatch::new();
         for key in &self.keys {
-            let held = view.locks.get(view.reader, key);
-            if held.is_some_and(|lock| self.outcomes.contains_key(&lock.start_ts)) {
-                view.locks.remove(key);
+            let pessimistic = view.locks.get(view.reader, key);
+            if pessimistic.is_some_and(|lock| self.outcomes.contains_key(&lock.start_ts)) {
+                view.locks.remove(key.clone());
             }
             writes.append(self.resolve(view, key)?);
         }

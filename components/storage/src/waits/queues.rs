@@ -11,7 +11,7 @@ use proto::tinykvext::WaitFor;
 
 use super::WAIT_TICK;
 use super::deadlock::Graph;
-use crate::{Error, KeyError, RegionError, Result};
+use crate::error::{Error, KeyError, RegionError, Result};
 
 const W1: &str = "W1: a waiter is in the queue of its key";
 
@@ -85,7 +85,7 @@ impl LockWaits {
         });
     }
 
-    pub(super) fn ticket(&self, start_ts: u64, timeout: Duration) -> Ticket<'_> {
+    pub(crate) fn ticket(&self, start_ts: u64, timeout: Duration) -> Ticket<'_> {
         let mut state = self.lock();
         state.last_request += 1;
         let place = Place { start_ts, request: state.last_request };
@@ -93,7 +93,7 @@ impl LockWaits {
         Ticket { waits: self, place, deadline: state.now + WAIT_TICK + timeout }
     }
 
-    pub(super) fn tick(&self) -> Vec<WaitFor> {
+    pub(crate) fn tick(&self) -> Vec<WaitFor> {
         self.change(|state| {
             state.now += WAIT_TICK;
             for (place, waiter) in &mut state.waiters {
@@ -107,7 +107,7 @@ impl LockWaits {
         })
     }
 
-    pub(super) fn break_deadlocks(&self, others: &[WaitFor]) {
+    pub(crate) fn break_deadlocks(&self, others: &[WaitFor]) {
         let own = self.lock().stalled();
         let graph = Graph::new(own.values().chain(others).copied());
         for (place, wait) in own.into_iter().filter(|(_, wait)| graph.is_victim(*wait)) {
@@ -123,7 +123,7 @@ impl LockWaits {
         }
     }
 
-    pub(super) fn waiters(&self) -> usize {
+    pub(crate) fn waiters(&self) -> usize {
         self.lock().waiters.len()
     }
 
@@ -180,7 +180,7 @@ impl Waiter {
 }
 
 /// The place of a request. It keeps the place during its attempts, until the ticket is dropped.
-pub(super) struct Ticket<'a> {
+pub(crate) struct Ticket<'a> {
     waits: &'a LockWaits,
     place: Place,
     deadline: Duration,
@@ -188,14 +188,14 @@ pub(super) struct Ticket<'a> {
 
 impl Ticket<'_> {
     /// Returns whether an older transaction waits for `key`.
-    pub(super) fn is_behind(&self, key: &Bytes) -> bool {
+    pub(crate) fn is_behind(&self, key: &Bytes) -> bool {
         let state = self.waits.lock();
         let first = state.queues.get(key).and_then(|queue| queue.places.first());
         first.is_some_and(|first| first.start_ts < self.place.start_ts)
     }
 
     /// Enters the queue of `key`, or stays in it. `holder` has the lock that the request has met.
-    pub(super) fn enter(&self, key: &Bytes, holder: Option<u64>) -> Result<()> {
+    pub(crate) fn enter(&self, key: &Bytes, holder: Option<u64>) -> Result<()> {
         self.waits.change(|state| {
             if state.waiters.get(&self.place).is_none_or(|waiter| waiter.key != *key) {
                 self.move_to(state, key)?;
@@ -229,7 +229,7 @@ impl Ticket<'_> {
     }
 
     /// Waits in the queue until the next attempt is due. Returns whether there is time left after it.
-    pub(super) async fn woken(&self) -> Result<bool> {
+    pub(crate) async fn woken(&self) -> Result<bool> {
         poll_fn(|context| {
             let mut state = self.waits.lock();
             let waiter = state.waiters.get_mut(&self.place).expect(W1);

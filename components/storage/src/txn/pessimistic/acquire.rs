@@ -104,7 +104,7 @@ impl Command for AcquireLocks {
             let for_update_ts = self.for_update_ts.max(commit_ts);
             let lock = PessimisticLock { primary, start_ts, ttl, for_update_ts };
             // Memory is not ahead of the disk here: these locks are never written.
-            view.locks.put(view.reader, key, lock, if self.may_be_relock { 0 } else { commit_ts });
+            view.locks.put(key.clone(), lock, if self.may_be_relock { 0 } else { commit_ts });
         }
         Ok(Outcome::unchanged(response))
     }

@@ -22,7 +22,8 @@ use bytes::Bytes;
 
 pub use acquire::{AcquireLocks, Acquired};
 pub use release::ReleaseLocks;
-pub use table::{LockTable, PessimisticLock};
+pub(crate) use table::LockChange;
+pub use table::{LockTable, PessimisticLock, StagedLocks};
 
 use super::{Prewrite, View};
 use crate::error::{Conflict, KeyError, PessimisticallyLocked, Retryable};
@@ -81,7 +82,7 @@ impl Locking {
         }
         Err(match self {
             Locking::Course if lock.is_expired_at(start_ts) => {
-                view.locks.remove(&key);
+                view.locks.remove(key);
                 return Ok(unlocked);
             }
             Locking::Course => {

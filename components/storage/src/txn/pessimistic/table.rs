@@ -1,13 +1,15 @@
 //! The pessimistic locks of a store.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use proto::region::is_before_end;
 
+use super::ReleaseLocks;
 use crate::mvcc::{encode_user_key, physical_ms};
 use crate::storage::Reader;
+pub use crate::txn_types::PessimisticLock;
 
 /// The maximum size of all locks. Beyond it, the older locks are dropped. Rejecting new locks instead would let the
 /// locks of dead clients fill the table for ever.
@@ -15,19 +17,6 @@ const TABLE_BYTES_MAX: usize = 32 << 20;
 
 /// The memory of a lock beside its key and its primary key.
 const ENTRY_BYTES: usize = 256;
-
-/// A pessimistic lock: an active transaction intends to write this key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PessimisticLock {
-    /// The primary key. The transaction may choose another one before its prewrite.
-    pub primary: Bytes,
-    /// The start timestamp of the transaction.
-    pub start_ts: u64,
-    /// The time to live in milliseconds, counted from the start.
-    pub ttl: u64,
-    /// The timestamp at which the key was locked.
-    pub for_update_ts: u64,
-}
 
 impl PessimisticLock {
     pub(crate) fn is_expired_at(&self, now: u64) -> bool {
@@ -58,7 +47,26 @@ pub(super) struct Entry {
     position: u64,
 }
 
-impl LockTable {
+/// What a read phase sees of the table. Its changes are only staged, so the phase can be abandoned or retried.
+#[derive(Debug)]
+pub struct StagedLocks<'a> {
+    table: &'a LockTable,
+    changes: Mutex<Vec<LockChange>>,
+}
+
+/// A staged change of the table.
+#[derive(Debug)]
+pub(crate) enum LockChange {
+    Put { key: Bytes, lock: PessimisticLock, checked_ts: u64 },
+    Remove { key: Bytes },
+    Release(ReleaseLocks),
+}
+
+impl<'a> StagedLocks<'a> {
+    pub(crate) fn new(table: &'a LockTable) -> Self {
+        StagedLocks { table, changes: Mutex::default() }
+    }
+
     /// Returns the lock on a key in the region of `reader`.
     pub(crate) fn get(&self, reader: &dyn Reader, key: &[u8]) -> Option<PessimisticLock> {
         self.entry(reader, key).map(|entry| entry.lock)
@@ -75,15 +83,56 @@ impl LockTable {
     }
 
     pub(super) fn entry(&self, reader: &dyn Reader, key: &[u8]) -> Option<Entry> {
-        self.entries().by_key.get(key).filter(|entry| entry.term == reader.stamp().term).cloned()
+        self.table
+            .entries()
+            .by_key
+            .get(key)
+            .filter(|entry| entry.term == reader.stamp().term)
+            .cloned()
     }
 
     /// Returns the keys that some transactions have locked in the region of `reader`. `wanted` gets start timestamps.
     pub(crate) fn keys_of(&self, reader: &dyn Reader, wanted: impl Fn(u64) -> bool) -> Vec<Bytes> {
-        let entries = self.entries();
+        let entries = self.table.entries();
         let own = entries.by_key.iter().filter(|(_, entry)| wanted(entry.lock.start_ts));
         let keys = own.map(|(key, _)| key.clone());
         keys.filter(|key| reader.check(&encode_user_key(key)).is_ok()).collect()
+    }
+
+    /// Stages a lock; see [`LockTable::put`].
+    pub(crate) fn put(&self, key: Bytes, lock: PessimisticLock, checked_ts: u64) {
+        self.changes.lock().push(LockChange::Put { key, lock, checked_ts });
+    }
+
+    /// Stages the removal of a lock.
+    pub(crate) fn remove(&self, key: Bytes) {
+        self.changes.lock().push(LockChange::Remove { key });
+    }
+
+    /// Stages a [`LockTable::release`].
+    pub(crate) fn release(&self, release: ReleaseLocks) {
+        self.changes.lock().push(LockChange::Release(release));
+    }
+
+    pub(crate) fn into_changes(self) -> Vec<LockChange> {
+        self.changes.into_inner()
+    }
+}
+
+impl LockTable {
+    /// Applies staged changes. The caller holds the latches of their keys.
+    pub(crate) fn apply(&self, reader: &dyn Reader, changes: Vec<LockChange>) {
+        for change in changes {
+            match change {
+                LockChange::Put { key, lock, checked_ts } => {
+                    self.put(reader, &key, lock, checked_ts)
+                }
+                LockChange::Release(release) => {
+                    self.release(release.start_ts, release.for_update_ts, || release.keys)
+                }
+                LockChange::Remove { key } => drop(self.entries().remove(&key)),
+            }
+        }
     }
 
     /// Locks a key. If the transaction has the lock already, no timestamp goes back, and `checked_ts` stays.
@@ -119,11 +168,7 @@ impl LockTable {
         }
     }
 
-    pub(crate) fn remove(&self, key: &[u8]) {
-        self.entries().remove(key);
-    }
-
-    pub(super) fn remove_range(&self, start: &[u8], end: &[u8]) {
+    pub(crate) fn remove_range(&self, start: &[u8], end: &[u8]) {
         self.entries().retain(|key, _| key < start || !is_before_end(key, end));
     }
 
@@ -149,7 +194,7 @@ impl LockTable {
     }
 
     fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().expect("no thread panics while it holds the locks")
+        self.0.lock()
     }
 }
 

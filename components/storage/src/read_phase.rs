@@ -1,0 +1,199 @@
+//! The read phase of a request, and its retry after a block cache miss.
+//!
+//! ```text
+//!   gRPC thread   latch, snapshot ── read phase, cache only ── miss ─┐              ┌─► write, respond
+//!   read pool                                                        └─ read phase ─┘
+//! ```
+//!
+//! The gRPC threads also carry Raft's messages, so they must not wait for the disk. A request whose data is in memory
+//! needs no other thread. Otherwise only its [`ReadPhase`] runs again, on the same snapshot and under the same latches.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::budget::Budget;
+use crate::error::Result;
+use crate::limits::Limits;
+use crate::storage::{Pending, Reader};
+use crate::txn::one_phase::FullPrewrite;
+use crate::txn::pessimistic::LockChange;
+use crate::txn::prewrite::Checked;
+use crate::txn::{
+    Command, DeleteRange, LockTable, LocksFound, Outcome, Query, ScanLocks, StagedLocks, View,
+};
+
+/// A read that may block its thread.
+pub type DiskRead = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// Threads that may wait for the disk.
+pub trait ReadPool: Send + Sync {
+    /// Runs `read` to its end.
+    fn run(&self, read: DiskRead) -> Pending<'_, ()>;
+}
+
+/// The part of a request that reads a snapshot. It gets only `&self` and a [`View`], so it cannot change anything, and
+/// is safe to retry.
+pub(crate) trait ReadPhase: Send + Sync + 'static {
+    type Output: Send + 'static;
+
+    fn read(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Output>> + Send;
+}
+
+/// The read phase of a [`Query`], which is all of it.
+pub(crate) struct OfQuery<Q>(pub(crate) Q);
+
+impl<Q: Query> ReadPhase for OfQuery<Q> {
+    type Output = Q::Output;
+
+    fn read(&self, view: &View<'_>) -> impl Future<Output = Result<Q::Output>> + Send {
+        self.0.execute(view)
+    }
+}
+
+/// The read phase of a [`Command`], which decides what to write.
+pub(crate) struct OfCommand<C>(pub(crate) C);
+
+impl<C: Command> ReadPhase for OfCommand<C> {
+    type Output = Outcome<C::Output>;
+
+    fn read(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Output>> + Send {
+        self.0.execute(view)
+    }
+}
+
+impl ReadPhase for FullPrewrite {
+    type Output = Checked;
+
+    fn read(&self, view: &View<'_>) -> impl Future<Output = Result<Checked>> + Send {
+        self.prewrite.check_keys(view, &self.options.locking)
+    }
+}
+
+impl ReadPhase for ScanLocks {
+    type Output = LocksFound;
+
+    fn read(&self, view: &View<'_>) -> impl Future<Output = Result<LocksFound>> + Send {
+        self.execute(view)
+    }
+}
+
+impl ReadPhase for DeleteRange {
+    type Output = Outcome<Option<Bytes>>;
+
+    fn read(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Output>> + Send {
+        self.execute(view.reader)
+    }
+}
+
+/// A read phase that is too short to need a pause.
+pub(crate) struct Short<F>(pub(crate) F);
+
+impl<T, F> ReadPhase for Short<F>
+where
+    T: Send + 'static,
+    F: Fn(&View<'_>) -> Result<T> + Send + Sync + 'static,
+{
+    type Output = T;
+
+    fn read(&self, view: &View<'_>) -> impl Future<Output = Result<T>> + Send {
+        std::future::ready(self.0(view))
+    }
+}
+
+/// Runs read phases.
+pub(crate) struct ReadExecutor {
+    locks: Arc<LockTable>,
+    limits: Limits,
+    /// Without a pool, the calling thread waits for the disk.
+    pub(crate) pool: Option<Arc<dyn ReadPool>>,
+}
+
+/// A snapshot, and the safe point that was read after it was taken.
+#[derive(Clone, Copy)]
+pub(crate) struct Source<'a> {
+    pub(crate) reader: &'a Arc<dyn Reader>,
+    pub(crate) safe_point: u64,
+}
+
+impl ReadExecutor {
+    pub(crate) fn new(locks: Arc<LockTable>, limits: Limits) -> Self {
+        ReadExecutor { locks, limits, pool: None }
+    }
+
+    /// Runs a read phase, and applies its changes of pessimistic locks. Returns the request with its output.
+    pub(crate) async fn run<R: ReadPhase>(
+        &self,
+        request: R,
+        source: Source<'_>,
+        budget: &dyn Budget,
+    ) -> Result<(R, R::Output)> {
+        let cached = {
+            let mut attempt = pin!(self.attempt(&request, source, budget));
+            match self.pool {
+                Some(_) => from_cache(attempt.as_mut()).await,
+                None => Some(attempt.await),
+            }
+        };
+        let (request, result) = match cached {
+            Some(result) => (request, result),
+            None => Box::pin(self.retry(request, source, budget)).await?,
+        };
+        let (output, changes) = result?;
+        self.locks.apply(&**source.reader, changes);
+        Ok((request, output))
+    }
+
+    async fn attempt<R: ReadPhase>(
+        &self,
+        request: &R,
+        source: Source<'_>,
+        budget: &dyn Budget,
+    ) -> Attempt<R> {
+        let locks = StagedLocks::new(&self.locks);
+        let Source { reader, safe_point } = source;
+        let view =
+            View { reader: &**reader, locks: &locks, safe_point, limits: self.limits, budget };
+        let output = request.read(&view).await?;
+        Ok((output, locks.into_changes()))
+    }
+
+    async fn retry<R: ReadPhase>(
+        &self,
+        request: R,
+        source: Source<'_>,
+        budget: &dyn Budget,
+    ) -> Result<(R, Attempt<R>)> {
+        let (Some(pool), Some(budget)) = (&self.pool, budget.for_retry()) else {
+            let result = self.attempt(&request, source, budget).await;
+            return Ok((request, result));
+        };
+        let executor = ReadExecutor::new(Arc::clone(&self.locks), self.limits);
+        let reader = Arc::clone(source.reader);
+        let safe_point = source.safe_point;
+        let done = Arc::new(Mutex::new(None));
+        let slot = Arc::clone(&done);
+        let read = async move {
+            let source = Source { reader: &reader, safe_point };
+            let result = executor.attempt(&request, source, &*budget).await;
+            *slot.lock() = Some((request, result));
+        };
+        pool.run(Box::pin(read)).await?;
+        Ok(done.lock().take().expect("the pool has run the read to its end"))
+    }
+}
+
+/// The output of a read phase, and the changes that it has staged.
+type Attempt<R> = Result<(<R as ReadPhase>::Output, Vec<LockChange>)>;
+
+/// Runs `read` until it misses the block cache.
+fn from_cache<F: Future>(mut read: Pin<&mut F>) -> impl Future<Output = Option<F::Output>> {
+    poll_fn(move |context| {
+        let polled = engine::cache_only(|| read.as_mut().poll(context));
+        polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
+    })
+}

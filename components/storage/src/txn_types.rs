@@ -1,0 +1,47 @@
+//! The locks of transactions, as plain data. Errors contain them, so this module depends on no other.
+
+use bytes::Bytes;
+
+/// What a transaction does to a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WriteKind {
+    /// Sets the value of the key.
+    #[default]
+    Put,
+    /// Deletes the key.
+    Delete,
+    /// The transaction was rolled back, and must not come back.
+    Rollback,
+    /// Only prevents other transactions from writing the key. Readers ignore it. The original
+    /// TinyKV does not have this kind.
+    Lock,
+}
+
+/// A lock: an active transaction writes this key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lock {
+    /// The primary key. The transaction is committed if and only if this key is.
+    pub primary: Bytes,
+    /// The start timestamp of the transaction, which identifies it.
+    pub ts: u64,
+    /// The time to live in milliseconds, counted from the start. After it, other clients may roll
+    /// the transaction back.
+    pub ttl: u64,
+    /// What the transaction does to the key.
+    pub kind: WriteKind,
+    /// The value of a put, if it is short. The commit moves it into its record.
+    pub short_value: Option<Bytes>,
+}
+
+/// A pessimistic lock: an active transaction intends to write this key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PessimisticLock {
+    /// The primary key. The transaction may choose another one before its prewrite.
+    pub primary: Bytes,
+    /// The start timestamp of the transaction.
+    pub start_ts: u64,
+    /// The time to live in milliseconds, counted from the start.
+    pub ttl: u64,
+    /// The timestamp at which the key was locked.
+    pub for_update_ts: u64,
+}
