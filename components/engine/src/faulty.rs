@@ -15,9 +15,10 @@
 use std::fmt::Debug;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::poison::Poison;
 use crate::sst::{self, FileWriter};
@@ -91,7 +92,7 @@ impl Faulty {
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().expect("no thread panics while it holds the disk")
+        self.disk.lock()
     }
 
     fn sync_disk(&self, disk: &mut Disk) -> Result<()> {
@@ -375,13 +376,11 @@ impl Faults {
     }
 
     fn plan(&self) -> MutexGuard<'_, Plan> {
-        self.plan.lock().expect("no thread panics while it holds the plan")
+        self.plan.lock()
     }
 
     fn wait_while_stalled(&self) {
-        let plan = self.plan();
-        let waited = self.resumed.wait_while(plan, |plan| plan.stalled);
-        drop(waited.expect("no thread panics while it holds the plan"));
+        self.resumed.wait_while(&mut self.plan(), |plan| plan.stalled);
     }
 
     fn before_write(&self) -> Result<()> {

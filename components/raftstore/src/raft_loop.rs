@@ -10,10 +10,12 @@
 //!
 //! So ticks, heartbeats, reads and leader transfers continue while the disk hangs.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::borrow::Cow;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Select;
+use parking_lot::Mutex;
 use util::busy::Activity;
 use util::clock::Clock;
 use util::progress::Steps;
@@ -33,12 +35,14 @@ struct RaftLoop {
     /// Each tick and each iteration is a step.
     steps: Steps,
     /// Why the store stops. Neither thread runs another turn then.
-    failure: Option<String>,
+    failure: Option<Cow<'static, str>>,
 }
 
 impl RaftLoop {
     fn advance(&mut self) {
-        self.failure = self.step().err().map(|error| error.to_string());
+        // This stays if the step panics, so that the other thread does not continue on a half-changed state.
+        self.failure = Some("the other raft thread has panicked".into());
+        self.failure = self.step().err().map(|error| error.to_string().into());
     }
 
     fn step(&mut self) -> Result<()> {
@@ -79,9 +83,9 @@ pub(crate) fn spawn(
 
 fn run(shared: &Mutex<RaftLoop>) -> std::result::Result<(), String> {
     loop {
-        let mut state = shared.lock().expect("the standby thread has not panicked");
+        let mut state = shared.lock();
         if let Some(error) = &state.failure {
-            return Err(error.clone());
+            return Err(error.to_string());
         }
         if let Some(write) = state.worker.take_write() {
             drop(state);
@@ -103,7 +107,7 @@ impl Runner for Standby {
 
     fn tick(&mut self) {
         let Some(shared) = self.0.upgrade() else { return };
-        let Ok(mut state) = shared.try_lock() else { return };
+        let Some(mut state) = shared.try_lock() else { return };
         while state.worker.is_writing() && state.failure.is_none() {
             state.advance();
         }

@@ -22,10 +22,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, RwLock};
 
 use engine::Engine;
+use parking_lot::RwLock;
 use proto::metapb::{Peer, Region};
 use proto::raft_serverpb::RaftMessage;
 use proto::{RegionId, StoreId};
@@ -108,11 +109,9 @@ struct Slot {
 
 impl Slot {
     fn view(&self) -> ReadDelegate {
-        self.view.read().expect(UNPOISONED).clone()
+        self.view.read().clone()
     }
 }
-
-const UNPOISONED: &str = "no thread panics while it holds a view";
 
 impl Router {
     /// Creates a router without regions. The raft thread receives from the other end of `inbox`.
@@ -282,19 +281,19 @@ impl Router {
 
     /// Returns the published states of all regions of this store.
     pub fn views(&self) -> Vec<ReadDelegate> {
-        let slots = self.0.slots.read().expect(UNPOISONED);
+        let slots = self.0.slots.read();
         slots.values().map(|slot| slot.view()).collect()
     }
 
     /// Returns the published states of at most `limit` regions, from the id `start` on.
     pub fn delegates_from(&self, start: RegionId, limit: usize) -> Vec<ReadDelegate> {
-        let slots = self.0.slots.read().expect(UNPOISONED);
+        let slots = self.0.slots.read();
         slots.range(start..).take(limit).map(|(_, slot)| slot.view()).collect()
     }
 
     /// Returns the number of regions of this store.
     pub fn region_count(&self) -> usize {
-        self.0.slots.read().expect(UNPOISONED).len()
+        self.0.slots.read().len()
     }
 
     /// Lets all sleeping leaders report soon, because the scheduler has missed reports, or is a new one.
@@ -310,7 +309,7 @@ impl Router {
     /// Returns the traffic of the regions with the most calls since the last report, the hottest first. The second
     /// value is the number of other regions that have had calls.
     pub fn hottest(&self, regions_max: usize) -> (Vec<RegionTraffic>, usize) {
-        let slots = self.0.slots.read().expect(UNPOISONED);
+        let slots = self.0.slots.read();
         let new = slots.iter().filter_map(|(id, slot)| Some((slot.traffic.take_new()?, *id)));
         let mut new: Vec<(u64, RegionId)> = new.collect();
         drop(slots);
@@ -345,26 +344,26 @@ impl Router {
     /// Publishes the state of a region.
     pub(crate) fn publish(&self, region: RegionId, view: ReadDelegate) {
         if let Some(slot) = self.slot(region) {
-            *slot.view.write().expect(UNPOISONED) = view;
+            *slot.view.write() = view;
             return;
         }
         let traffic = Traffic::default();
         let records_written = AtomicU64::new(0);
         let slot = Slot { view: RwLock::new(view), traffic, records_written };
-        self.0.slots.write().expect(UNPOISONED).insert(region, Arc::new(slot));
+        self.0.slots.write().insert(region, Arc::new(slot));
     }
 
     /// Removes a region that this store no longer has.
     pub(crate) fn withdraw(&self, region: RegionId) {
-        let slot = self.0.slots.write().expect(UNPOISONED).remove(&region);
+        let slot = self.0.slots.write().remove(&region);
         // A reader may still hold the state.
         if let Some(slot) = slot {
-            slot.view.write().expect(UNPOISONED).lease_until = None;
+            slot.view.write().lease_until = None;
         }
     }
 
     fn slot(&self, region: RegionId) -> Option<Arc<Slot>> {
-        self.0.slots.read().expect(UNPOISONED).get(&region).map(Arc::clone)
+        self.0.slots.read().get(&region).map(Arc::clone)
     }
 
     fn check_store(&self, header: &Header) -> Result<(), RegionError> {

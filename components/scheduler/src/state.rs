@@ -9,8 +9,9 @@
 //! A thread never waits for the disk or the network while it holds a lock.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::schedulerpb::{RegionHeartbeatResponse, ResponseHeader, Timestamp};
 use proto::tinykvext::Token;
 use security::Security;
@@ -96,17 +97,17 @@ impl State {
 
     /// Locks the core.
     pub fn core(&self) -> MutexGuard<'_, Core> {
-        self.core.lock().expect("a panic ends the process")
+        self.core.lock()
     }
 
     /// Locks the timestamp oracle.
     pub fn tso(&self) -> MutexGuard<'_, Tso> {
-        self.tso.lock().expect("a panic ends the process")
+        self.tso.lock()
     }
 
     /// Locks the settings of the garbage collection.
     pub fn gc_config(&self) -> MutexGuard<'_, gc::Config> {
-        self.gc_config.lock().expect("a panic ends the process")
+        self.gc_config.lock()
     }
 
     /// Lets clients show these tokens in place of a certificate.
@@ -150,7 +151,7 @@ impl State {
 
     /// Adds the effect of a heartbeat to the regions that wait to be written.
     pub fn add_unsaved(&self, accepted: &Accepted) {
-        let mut unsaved = self.unsaved.lock().expect("a panic ends the process");
+        let mut unsaved = self.unsaved.lock();
         for old in &accepted.evicted {
             unsaved.regions.remove(&old.id());
             unsaved.removed.insert(old.id());
@@ -164,7 +165,7 @@ impl State {
 
     /// Returns the regions that wait to be written.
     pub fn take_unsaved_regions(&self) -> UnsavedRegions {
-        std::mem::take(&mut self.unsaved.lock().expect("a panic ends the process"))
+        std::mem::take(&mut self.unsaved.lock())
     }
 
     /// Makes a stream the one for commands to a store. Returns a number that identifies the stream.
@@ -204,6 +205,6 @@ impl State {
     }
 
     fn streams(&self) -> MutexGuard<'_, Streams> {
-        self.streams.lock().expect("a panic ends the process")
+        self.streams.lock()
     }
 }

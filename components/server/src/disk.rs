@@ -14,10 +14,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use engine::Engine;
+use parking_lot::{Mutex, MutexGuard};
 use proto::eraftpb::Message;
 use proto::metapb::Region;
 use proto::raft_serverpb::{DiskUsage, RaftMessage};
@@ -94,7 +95,7 @@ impl Disk {
     }
 
     fn others(&self) -> MutexGuard<'_, BTreeMap<u64, (DiskUsage, u32)>> {
-        self.others.lock().expect("no thread panics while it holds the reports")
+        self.others.lock()
     }
 
     /// Notes what a message says about the disk of its sender.

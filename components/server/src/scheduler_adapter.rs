@@ -5,9 +5,10 @@
 //! heartbeat contains the next step for the region. The module sends it to the region as a command.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::eraftpb::ConfChangeType;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::{HotRegion, RegionHeartbeatRequest, RegionHeartbeatResponse, StoreStats};
@@ -63,8 +64,6 @@ const WAITS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// After this time without a response of the scheduler, the transport uses the last known address of a store.
 const RESOLVE_TIMEOUT: Duration = Duration::from_millis(300);
-
-const UNPOISONED: &str = "no thread panics while it holds the lock";
 
 impl SchedulerAdapter {
     /// Tries to connect until it succeeds. Returns `None` if `is_stopping` becomes true first.
@@ -182,7 +181,7 @@ impl SchedulerAdapter {
             store.epoch = None;
         }
         let addresses = stores.iter().map(|store| (store.id, store.address.clone()));
-        self.addresses.lock().expect(UNPOISONED).extend(addresses);
+        self.addresses.lock().extend(addresses);
         let cluster = Some(self.client.cluster_config().await.ok()?);
         Some(RecordsCopy { cluster, stores, timestamp, schedulers: Vec::new() })
     }
@@ -227,7 +226,7 @@ impl SchedulerAdapter {
 
     /// Sets the calls a second and the hot regions for the next heartbeats of the store.
     pub(crate) fn set_heat(&self, calls: u64, regions: Vec<HotRegion>) {
-        *self.heat.lock().expect(UNPOISONED) = (calls, regions);
+        *self.heat.lock() = (calls, regions);
     }
 
     /// Adds the labels of this store to its registration.
@@ -238,14 +237,14 @@ impl SchedulerAdapter {
 
     /// Sets the router for the commands of the scheduler.
     pub(crate) fn set_router(&self, router: Router) {
-        *self.router.lock().expect(UNPOISONED) = Some(router);
+        *self.router.lock() = Some(router);
     }
 
     /// Stops the commands of the scheduler, and cancels the calls in progress. Without this, a scheduler that
     /// is also offline would delay the end of the process by the timeouts of all calls.
     pub(crate) fn close(&self) {
         self.is_closed.send_replace(true);
-        *self.router.lock().expect(UNPOISONED) = None;
+        *self.router.lock() = None;
     }
 
     fn call<T>(
@@ -273,14 +272,14 @@ fn cut_off() -> SchedulerError {
 
 /// Tells the store that reports were lost.
 fn report_again(router: &Mutex<Option<Router>>) {
-    if let Some(router) = &*router.lock().expect(UNPOISONED) {
+    if let Some(router) = &*router.lock() {
         router.report_again();
     }
 }
 
 /// Sends the next step of the scheduler to the region as a command.
 fn execute(router: &Mutex<Option<Router>>, command: &RegionHeartbeatResponse) {
-    let Some(router) = router.lock().expect(UNPOISONED).clone() else { return };
+    let Some(router) = router.lock().clone() else { return };
     let admin = if let Some(change) = &command.change_peer {
         let (Ok(kind), Some(peer)) = (ConfChangeType::try_from(change.change_type), change.peer)
         else {
@@ -330,7 +329,7 @@ impl SchedulerClient for SchedulerAdapter {
     fn store_heartbeat(&self, stats: &StoreStats) -> Result<(), SchedulerError> {
         let mut stats = stats.clone();
         stats.start_time = self.started;
-        (stats.calls, stats.hot_regions) = self.heat.lock().expect(UNPOISONED).clone();
+        (stats.calls, stats.hot_regions) = self.heat.lock().clone();
         if let Some((capacity, free)) = self.disk.space() {
             stats.capacity = capacity;
             // The rest is not for new data. The scheduler sends no peers, and `status` asks for help.
@@ -377,7 +376,7 @@ impl Resolver for SchedulerAdapter {
     fn resolve(&self, store: StoreId) -> AddressFuture<'_> {
         let client = self.client.clone();
         let id = store.get();
-        let known = self.addresses.lock().expect(UNPOISONED).get(&id).cloned();
+        let known = self.addresses.lock().get(&id).cloned();
         // The connections of the client belong to the runtime of this adapter.
         let found = self.runtime.spawn(async move {
             let asked = async { client.store(id).await.map(|store| store.map(|it| it.address)) };
@@ -390,7 +389,7 @@ impl Resolver for SchedulerAdapter {
         Box::pin(async move {
             let found = found.await?.map_err(|error| TransportError::Scheduler(Box::new(error)))?;
             let address = found.ok_or(TransportError::UnknownStore)?;
-            self.addresses.lock().expect(UNPOISONED).insert(id, address.clone());
+            self.addresses.lock().insert(id, address.clone());
             Ok(address)
         })
     }

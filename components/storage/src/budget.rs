@@ -131,7 +131,8 @@ impl std::fmt::Debug for Reservation<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -139,7 +140,7 @@ mod tests {
     fn a_response_takes_memory_in_growing_steps_and_never_too_little() {
         let steps = Mutex::new(Vec::new());
         let budget = |bytes| {
-            steps.lock().unwrap().push(bytes);
+            steps.lock().push(bytes);
             true
         };
         let mut reservation = Reservation::new(&budget);
@@ -147,12 +148,12 @@ mod tests {
             reservation.grow_to(bytes).unwrap();
             assert!(reservation.bytes >= bytes);
         }
-        let taken = std::mem::take(&mut *steps.lock().unwrap());
+        let taken = std::mem::take(&mut *steps.lock());
         assert_eq!(taken[..4], [4 << 10, 4 << 10, 8 << 10, 16 << 10]);
         assert_eq!(taken.last(), Some(&STEP_MAX));
         assert!(taken.len() < 30, "{} steps for 40,000 rows", taken.len());
         let total = reservation.bytes;
         reservation.grow_to(total + 10 * STEP_MAX).unwrap();
-        assert_eq!(*steps.lock().unwrap(), [10 * STEP_MAX], "a large value is one step");
+        assert_eq!(*steps.lock(), [10 * STEP_MAX], "a large value is one step");
     }
 }

@@ -29,11 +29,12 @@ mod published;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use engine::KeyRange;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::blind::BlindWrites;
 pub use self::published::Keys;
@@ -130,7 +131,7 @@ impl Latches {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().expect("no thread panics while it holds the queues")
+        self.queues.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! The safe point of a standalone storage. It is on disk, and never decreases.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use engine::{Cf, Durability, Engine, WriteBatch};
+use parking_lot::Mutex;
 
 use crate::error::{Error, Result};
 
@@ -34,7 +35,7 @@ impl SafePoint {
 
     /// Raises the safe point, if the new one is higher, and returns the current one.
     pub(crate) fn raise(&self, safe_point: u64) -> Result<u64> {
-        let raising = self.raising.lock().expect("no thread panics while it raises the safe point");
+        let raising = self.raising.lock();
         if safe_point > self.get() {
             let mut batch = WriteBatch::new();
             raftstore::safe_point::put(&mut batch, safe_point);

@@ -3,9 +3,10 @@
 //! Each snapshot and each write counts as a call. Most calls cost one atomic addition, and regions without calls cost
 //! nothing.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use util::Rng;
 
 /// One call in this many may get into the sample. It is a prime, because clients repeat short series of calls.
@@ -38,7 +39,7 @@ impl Default for Sampler {
 impl Sampler {
     /// Returns the sample, and begins the next one.
     pub fn take(&self) -> Sample {
-        std::mem::take(&mut self.sample.lock().expect("a panic ends the process").0)
+        std::mem::take(&mut self.sample.lock().0)
     }
 
     /// Counts a call, and returns a probe if the key of the call is wanted.
@@ -60,7 +61,7 @@ impl Probe {
             return;
         }
         let entry = (region, codec::boundary::shorten(key).to_vec());
-        let (sample, rng) = &mut *self.sampler.sample.lock().expect("a panic ends the process");
+        let (sample, rng) = &mut *self.sampler.sample.lock();
         sample.calls += STRIDE;
         if sample.keys.len() < KEYS_MAX {
             sample.keys.push(entry);

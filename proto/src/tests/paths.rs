@@ -4,9 +4,10 @@
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::codegen::{Service, http, tokio_stream};
 
@@ -30,7 +31,7 @@ impl Service<http::Request<Body>> for Recorder {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        self.0.lock().expect("no one panics").push(request.uri().path().to_owned());
+        self.0.lock().push(request.uri().path().to_owned());
         ready(Ok(http::Response::new(Body::empty())))
     }
 }
@@ -51,7 +52,7 @@ macro_rules! paths {
         let mut client = $client::new(recorder.clone());
         $(assert!(now(client.$unary(tonic::Request::new(Default::default()))).is_err());)*
         $(let _ = now(client.$stream(tokio_stream::empty()));)*
-        let asked = recorder.0.lock().expect("no one panics").clone();
+        let asked = recorder.0.lock().clone();
         asked
     }};
 }

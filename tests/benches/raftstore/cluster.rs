@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, RwLock};
 
 use engine::{Engines, Layout, OpenMode, Recovery, Rocks};
+use parking_lot::RwLock;
 use proto::metapb::{Peer, Region, Store};
 use proto::raft_serverpb::RaftMessage;
 use proto::schedulerpb::StoreStats;
@@ -27,7 +28,7 @@ pub(crate) struct Network(RwLock<BTreeMap<u64, (Router, Arc<SnapManager>)>>);
 
 impl Network {
     fn find(&self, store: u64) -> Option<(Router, Arc<SnapManager>)> {
-        self.0.read().expect("no thread panics while it holds the map").get(&store).cloned()
+        self.0.read().get(&store).cloned()
     }
 }
 
@@ -144,7 +145,7 @@ impl Cluster {
             let node = Node::start(setup, &Alarm::ignored(), &Registry::new("unread"))
                 .expect("the store starts");
             let reach = (node.router().clone(), snapshots);
-            network.0.write().expect("no thread panicked").insert(store.get(), reach);
+            network.0.write().insert(store.get(), reach);
             Member { node, engines }
         });
         Cluster { members: members.collect() }

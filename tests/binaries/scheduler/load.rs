@@ -1,10 +1,11 @@
 //! Clients that constantly request timestamps from several schedulers, and the conditions that the timestamps
 //! must meet.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::schedulerpb::scheduler_client::SchedulerClient;
 use proto::schedulerpb::{GetMembersRequest, RequestHeader, TsoRequest};
 use scheduler::tso::compose;
@@ -76,7 +77,7 @@ impl Load {
 
     /// Returns the scheduler that issued the newest timestamp.
     pub(crate) fn leader(&self) -> Option<usize> {
-        self.shared.given.lock().unwrap().last().map(|(_, place)| *place)
+        self.shared.given.lock().last().map(|(_, place)| *place)
     }
 
     /// Stops the clients, and checks that no timestamp repeats. Returns the number of responses.
@@ -85,7 +86,7 @@ impl Load {
         while let Some(ended) = self.clients.join_next().await {
             ended.expect("time never goes back");
         }
-        let mut given = std::mem::take(&mut *self.shared.given.lock().unwrap());
+        let mut given = std::mem::take(&mut *self.shared.given.lock());
         given.sort_unstable();
         let twice = given.windows(2).find(|pair| pair[1].0 - pair[0].0 < u64::from(COUNT));
         assert_eq!(twice, None, "{COUNT} at a time");
@@ -118,7 +119,7 @@ impl Shared {
             let first = last + 1 - u64::from(response.count);
             assert!(first > floor && response.count == COUNT, "{first} of {place} after {floor}");
             self.newest.fetch_max(last, Ordering::SeqCst);
-            self.given.lock().unwrap().push((last, place));
+            self.given.lock().push((last, place));
             tokio::time::sleep(PAUSE).await;
         }
         Ok(())

@@ -16,9 +16,10 @@ mod cursor;
 mod state;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use cursor::MemorySnapshot;
 use state::State;
@@ -170,11 +171,11 @@ struct Shared(RwLock<State>);
 
 impl Shared {
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.0.read().expect("no thread panics while it holds the map")
+        self.0.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.0.write().expect("no thread panics while it holds the map")
+        self.0.write()
     }
 }
 #[cfg(test)]

@@ -17,9 +17,10 @@ mod synced;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     ColumnFamily, DB, FlushOptions, IngestExternalFileOptions, WriteOptions, properties,

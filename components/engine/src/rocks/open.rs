@@ -16,8 +16,9 @@
 //! This costs one more pass over the log, which is short.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rocksdb::{Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, Options, WriteBufferManager};
 
 use super::failure::on_open;

@@ -7,8 +7,9 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rocksdb::DB;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;

@@ -14,8 +14,8 @@
 //! a restart. No file is dropped without a compaction, because a snapshot may still read it.
 
 use std::collections::BTreeMap;
-use std::sync::MutexGuard;
 
+use parking_lot::MutexGuard;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile, properties};
 
 use super::failure::on_read;
@@ -55,7 +55,7 @@ impl DeletedRanges {
 
 impl Rocks {
     fn deleted(&self) -> MutexGuard<'_, DeletedRanges> {
-        self.deleted.lock().expect("no thread panics while it notes a range")
+        self.deleted.lock()
     }
 
     /// Remembers the ranges that a written batch has deleted.

@@ -17,7 +17,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+
+use parking_lot::Mutex;
 
 use crate::{Error, Result};
 
@@ -53,7 +54,7 @@ impl SyncedPosition {
 
     /// Records that everything up to `position` is on disk.
     pub(super) fn record(&self, position: u64) -> Result<()> {
-        let mut last = self.position.lock().expect("no thread panics while it records");
+        let mut last = self.position.lock();
         if position <= *last {
             return Ok(());
         }

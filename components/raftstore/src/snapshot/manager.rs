@@ -2,9 +2,10 @@
 //! used.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use engine::Cf;
+use parking_lot::{Mutex, MutexGuard};
 use proto::raft_serverpb::RaftSnapshotData;
 use slog::{Logger, warn};
 use util::clock::Instant;
@@ -205,7 +206,7 @@ impl SnapManager {
     }
 
     fn registry(&self) -> MutexGuard<'_, Registry> {
-        self.shared.registry.lock().expect("no thread panics while it holds the registry")
+        self.shared.registry.lock()
     }
 }
 

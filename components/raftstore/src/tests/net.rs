@@ -1,8 +1,9 @@
 //! The network between the stores of a test. The test delivers, delays and drops the messages.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::eraftpb::MessageType;
 use proto::raft_serverpb::RaftMessage;
 
@@ -29,7 +30,7 @@ struct State {
 
 impl Net {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     /// Cuts the connections between a store and all others.

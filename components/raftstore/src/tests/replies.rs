@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use proto::RegionId;
 use proto::eraftpb::ConfChangeType::RemoveNode;
 use proto::eraftpb::MessageType;
@@ -25,14 +26,14 @@ type Outcome = Result<CommandResponse, RegionError>;
 impl Responses {
     fn reply(&self, number: u32) -> Reply<CommandResult> {
         let responses = self.clone();
-        responses.0.lock().unwrap().entry(number).or_default();
+        responses.0.lock().entry(number).or_default();
         Reply::from_fn(move |response: CommandResult| {
-            responses.0.lock().unwrap().entry(number).or_default().push(response.0);
+            responses.0.lock().entry(number).or_default().push(response.0);
         })
     }
 
     fn all_once(&self) -> Vec<Outcome> {
-        let responses = std::mem::take(&mut *self.0.lock().unwrap());
+        let responses = std::mem::take(&mut *self.0.lock());
         let one = |(number, mut responses): (u32, Vec<_>)| {
             assert_eq!(responses.len(), 1, "command {number}: {responses:?}");
             responses.remove(0)

@@ -1,8 +1,9 @@
 //! A scheduler that answers at once, and records the reports that it gets.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::RegionId;
 use proto::metapb::{Region, Store};
 use proto::schedulerpb::StoreStats;
@@ -34,7 +35,7 @@ impl TestScheduler {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     fn reached(&self) -> Result<MutexGuard<'_, State>, SchedulerError> {

@@ -153,9 +153,9 @@ mod tests {
     use std::io::Read as _;
     use std::net::TcpListener;
     use std::path::Path;
-    use std::sync::Mutex;
 
     use bytes::Bytes;
+    use parking_lot::Mutex;
     use prost::Message as _;
     use proto::eraftpb;
     use raftstore::snapshot::{Limits, SnapManager};

@@ -21,9 +21,10 @@ mod snapshot;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proto::StoreId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::snapshot::SnapManager;
@@ -96,7 +97,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     fn router(&self) -> Option<Router> {
-        self.router.lock().expect(UNPOISONED).clone()
+        self.router.lock().clone()
     }
 }
 
@@ -134,8 +135,6 @@ pub struct GrpcTransport {
     disk: Arc<Disk>,
 }
 
-const UNPOISONED: &str = "no thread panics while it holds the connections";
-
 impl GrpcTransport {
     /// Returns a transport without connections.
     pub fn new(setup: Setup) -> Self {
@@ -162,13 +161,13 @@ impl GrpcTransport {
 
     /// Sets the router, which receives reports about failures.
     pub fn set_router(&self, router: Router) {
-        *self.shared.router.lock().expect(UNPOISONED) = Some(router);
+        *self.shared.router.lock() = Some(router);
     }
 
     /// Closes all connections.
     pub fn close(&self) {
-        self.connections.lock().expect(UNPOISONED).clear();
-        *self.shared.router.lock().expect(UNPOISONED) = None;
+        self.connections.lock().clear();
+        *self.shared.router.lock() = None;
     }
 }
 
@@ -187,7 +186,7 @@ impl Transport for GrpcTransport {
             self.runtime.spawn(snapshot::send(shared, router, store, message));
             return Ok(());
         }
-        let mut connections = self.connections.lock().expect(UNPOISONED);
+        let mut connections = self.connections.lock();
         let connection = connections
             .entry(store)
             .or_insert_with(|| Connection::start(&self.runtime, Arc::clone(&self.shared), store));
@@ -198,6 +197,6 @@ impl Transport for GrpcTransport {
     }
 
     fn flush(&self) {
-        self.connections.lock().expect(UNPOISONED).values().for_each(Connection::flush);
+        self.connections.lock().values().for_each(Connection::flush);
     }
 }

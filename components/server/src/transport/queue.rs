@@ -1,8 +1,8 @@
 //! The Raft messages that wait for one store. They enter one by one, and leave in batches.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::Unsent;
@@ -88,6 +88,6 @@ impl Queue {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().expect("no thread panics while it holds the queue")
+        self.waiting.lock()
     }
 }

@@ -1,9 +1,10 @@
 //! Tests of the contract in `storage.rs`, on every storage.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker};
 
 use engine::{Cf, Engine, Faults, Faulty, KeyRange, Layout, Memory, WriteBatch};
+use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use util::worker::Inline;
 
@@ -53,7 +54,7 @@ fn synced(engine: Arc<dyn Engine>) -> Subject {
     let (tasks, writer) = Inline::new(8, GroupWriter::new(Arc::clone(&engine)));
     let writer = Mutex::new(writer);
     let turn = Box::new(move || {
-        writer.lock().unwrap().run_all();
+        writer.lock().run_all();
     });
     let storage = Box::new(Standalone::synced(engine, tasks).unwrap());
     Subject { storage, turn, region: Context::default() }

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context as TaskContext, Poll, Waker};
 
 use bytes::Bytes;
 use engine::{Cf, KeyRange, Op, WriteBatch};
+use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 
 use crate::mvcc::{Lock, Write, WriteKind, decode_user_key, encode_key};
@@ -66,7 +67,7 @@ impl Recorder {
 
     fn note(&self, changes: &Changes) {
         self.writes.fetch_add(1, Ordering::Relaxed);
-        let mut written = self.written.lock().unwrap();
+        let mut written = self.written.lock();
         for op in changes.batch.ops() {
             let (Op::Put { cf, key, .. }
             | Op::Delete { cf, key }
@@ -241,7 +242,7 @@ impl Builder {
     /// Checks that these records exist and were not written again, not even with the same bytes.
     pub(super) fn check_untouched(&self, rows: &[Row]) {
         self.check(rows);
-        let written = self.storage.written.lock().unwrap();
+        let written = self.storage.written.lock();
         for row in rows {
             assert!(!written.contains(&(row.cf, row.key.clone())), "{row:?} was written");
         }

@@ -1,9 +1,10 @@
 //! The collector on a store that the test executes step by step.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Cf, Engine, WriteBatch};
+use parking_lot::Mutex;
 use raftstore::{Command, CommandResult, Header, Router};
 use util::clock::Instant;
 use util::reply::Reply;
@@ -28,7 +29,7 @@ impl Bench {
         let router = storage.router().clone();
         let region = context(&storage);
         let stepped = Mutex::new(stepped);
-        let turn = Box::new(move || stepped.lock().unwrap().turn());
+        let turn = Box::new(move || stepped.lock().turn());
         let subject = Subject { storage: Box::new(storage), turn, region };
         let gc_worker = GcWorker::new(router.clone()).with_page(page);
         Bench { subject, router, kv, gc_worker, now: Instant::default() }

@@ -2,11 +2,12 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::task::{self, Poll, Wake, Waker};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use util::mark;
 
@@ -60,7 +61,7 @@ impl Wrapper for World {
         if !self.is_slow.swap(false, Relaxed) {
             return self.inner().write(context, changes);
         }
-        *self.held.lock().unwrap() = Some(changes);
+        *self.held.lock() = Some(changes);
         Box::pin(std::future::pending())
     }
 }
@@ -70,7 +71,7 @@ impl World {
     fn abandon_commit(&self, builder: &Builder) -> Changes {
         self.is_slow.store(true, Relaxed);
         drop(waiting(commit(builder, 10, &[put(b"k", b"v")])));
-        self.held.lock().unwrap().take().unwrap()
+        self.held.lock().take().unwrap()
     }
 }
 

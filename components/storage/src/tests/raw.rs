@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context as TaskContext, Wake, Waker};
 
 use bytes::Bytes;
 use engine::{Cf, Op};
+use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use util::Rng;
 use util::reply::{Abandoned, Reply};
@@ -44,7 +45,7 @@ impl Wrapper for Register {
     fn snapshot<'a>(&'a self, context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
         Box::pin(async move {
             let reader = self.inner.snapshot(context).await?;
-            let stamp = *self.stamp.lock().unwrap();
+            let stamp = *self.stamp.lock();
             YieldNow::default().await;
             Ok(Arc::new(Stamped { reader, stamp }) as Arc<dyn Reader>)
         })
@@ -52,8 +53,8 @@ impl Wrapper for Register {
 
     fn write<'a>(&'a self, _context: &'a Context, changes: Changes) -> Pending<'a, ()> {
         let (reply, response) = Reply::new();
-        if [Stamp::NONE, *self.stamp.lock().unwrap()].contains(&changes.stamp) {
-            self.in_flight.lock().unwrap().push((changes, reply));
+        if [Stamp::NONE, *self.stamp.lock()].contains(&changes.stamp) {
+            self.in_flight.lock().push((changes, reply));
         } else {
             reply.respond(Fate(Err(RegionError::Busy("the region has changed").into())));
         }
@@ -76,7 +77,7 @@ impl Register {
 
     /// Applies any of the writes. Some answers are lost.
     fn apply_one(&self, rng: &mut Rng) {
-        let Some((changes, reply)) = take(&mut self.in_flight.lock().unwrap(), rng) else { return };
+        let Some((changes, reply)) = take(&mut self.in_flight.lock(), rng) else { return };
         if let [Op::Put { value, .. }] = changes.batch.ops()
             && let Some(expected) = value.strip_prefix(b"+")
         {
@@ -88,8 +89,8 @@ impl Register {
 
     /// Another store writes the key, after an election or a split. Then the key comes back.
     fn write_elsewhere(&self, rng: &mut Rng) {
-        self.in_flight.lock().unwrap().clear();
-        let mut stamp = self.stamp.lock().unwrap();
+        self.in_flight.lock().clear();
+        let mut stamp = self.stamp.lock();
         if rng.chance(1, 2) {
             stamp.term += 2;
         } else {
@@ -189,7 +190,7 @@ fn puts_of_one_key_are_under_way_together_before_and_after_a_swap() {
         settle(&mut calls);
     }
     for together in [2, 1, 3] {
-        assert_eq!(register.in_flight.lock().unwrap().drain(..).count(), together);
+        assert_eq!(register.in_flight.lock().drain(..).count(), together);
         settle(&mut calls);
     }
 }

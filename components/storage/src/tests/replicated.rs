@@ -1,10 +1,11 @@
 //! Tests of a storage on the regions of one store, which the test executes step by step.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Cf, Engine, Engines, KeyRange, Layout, Memory, WriteBatch};
+use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region, Store};
 use proto::raft_serverpb::RaftMessage;
@@ -174,7 +175,7 @@ fn waiting() -> (Subject, Arc<dyn Engine>) {
     let (stepped, storage, kv) = store();
     let stepped = Mutex::new(stepped);
     let region = context(&storage);
-    let turn = Box::new(move || stepped.lock().unwrap().turn());
+    let turn = Box::new(move || stepped.lock().turn());
     (Subject { storage: Box::new(storage), turn, region }, kv)
 }
 

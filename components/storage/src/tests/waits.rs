@@ -1,11 +1,12 @@
 //! Tests of waiting for locks. A request is polled only after its waker was called.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{self, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use proto::tinykvext::WaitFor;
 use util::mark::hits;
@@ -202,7 +203,7 @@ impl Wrapper for Changing {
     }
 
     fn snapshot<'a>(&'a self, context: &'a Context) -> Pending<'a, Arc<dyn Reader>> {
-        match self.1.lock().unwrap().clone() {
+        match self.1.lock().clone() {
             Some(error) => Box::pin(std::future::ready(Err(error.into()))),
             None => self.0.snapshot(context),
         }
@@ -220,7 +221,7 @@ fn all_waiters_learn_of_a_split_a_merge_or_a_new_leader_within_a_tick() {
         let kv = Kv::new(Arc::clone(&region) as _, Limits::default());
         hold(&kv, "k", 10);
         let waiters = [20, 30, 40].map(|ts| waiter(&kv, "k", ts));
-        *region.1.lock().unwrap() = Some(change.clone());
+        *region.1.lock() = Some(change.clone());
         kv.tick_waits();
         for mut waiter in waiters {
             assert_eq!(waiter.respond().unwrap().unwrap_err().to_string(), change.to_string());

@@ -1,9 +1,10 @@
 //! The scheduler client with a real scheduler and an unreliable network.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, StoreStats};
 use tinykv_client::error::Cause;
@@ -134,7 +135,7 @@ async fn a_broken_network_only_delays_calls_and_streams() {
     let broken = Arc::new(Mutex::new(0));
     let count = Arc::clone(&broken);
     let heartbeats = client.region_heartbeats(move |response| {
-        *count.lock().unwrap() += u32::from(response.is_err());
+        *count.lock() += u32::from(response.is_err());
     });
     heartbeats.report(report(region(2, "", ""))).unwrap();
     let first = client.timestamp().await.unwrap();
@@ -146,7 +147,7 @@ async fn a_broken_network_only_delays_calls_and_streams() {
         let client = client.clone();
         tokio::spawn(async move { (client.timestamp().await, client.alloc_id().await) })
     };
-    eventually(|| async { *broken.lock().unwrap() }, |&count| count > 1).await;
+    eventually(|| async { *broken.lock() }, |&count| count > 1).await;
     assert!(!waiting.is_finished(), "no scheduler answers");
     scheduler.gate.open(target);
     let (second, id) = waiting.await.unwrap();

@@ -5,10 +5,11 @@
 //! transfers leaders, splits regions, and chooses how the next calls fail.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use proto::kvrpcpb::Context;
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
 use proto::tikvpb::tikv_server::TikvServer;
@@ -116,7 +117,7 @@ impl World {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no thread panics with it")
+        self.state.lock()
     }
 
     pub(crate) async fn client(&self) -> Client {

@@ -1,9 +1,10 @@
 //! Workers with a thread and workers in tests must behave in the same way.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use parking_lot::Mutex;
 
 use crate::reply::{Abandoned, Reply};
 use crate::worker::{Alarm, BATCH_MAX, Inline, Panicked, Rejected, Runner, Tasks, Thread, Worker};
@@ -129,7 +130,7 @@ fn a_panic_rings_the_alarm_closes_the_queue_and_is_joined_as_an_error() {
     let rung = Arc::new(Mutex::new(Vec::new()));
     let alarm = Alarm::new({
         let rung = Arc::clone(&rung);
-        move |panicked: &Panicked| rung.lock().expect("not poisoned").push(panicked.to_string())
+        move |panicked: &Panicked| rung.lock().push(panicked.to_string())
     });
     let (runner, reports) = Reporter::new();
     let (tasks, worker) = Worker::spawn("fragile", 8, &alarm, runner).expect("a thread");
@@ -141,7 +142,7 @@ fn a_panic_rings_the_alarm_closes_the_queue_and_is_joined_as_an_error() {
     go.send(()).expect("held");
     let panicked = worker.join().expect_err("it panicked");
     assert_eq!(panicked.to_string(), "thread fragile panicked: the task was bad");
-    assert_eq!(*rung.lock().expect("not poisoned"), [panicked.to_string()]);
+    assert_eq!(*rung.lock(), [panicked.to_string()]);
 
     assert_eq!(response.wait(), Known::No, "what waited behind it is abandoned");
     let rejected = tasks.send(Task::Say("late")).expect_err("the worker has ended");

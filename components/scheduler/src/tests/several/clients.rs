@@ -10,8 +10,9 @@
 //! *Before the request* is important: of two concurrent requests, either one may be executed first.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::metapb::Store;
 use util::Rng;
 use util::reply::Reply;
@@ -74,7 +75,7 @@ pub(super) enum Received {
 }
 
 fn held(confirmed: &Mutex<Confirmed>) -> MutexGuard<'_, Confirmed> {
-    confirmed.lock().expect("no client panics with it")
+    confirmed.lock()
 }
 
 impl Clients {

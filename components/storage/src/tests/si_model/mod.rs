@@ -109,7 +109,7 @@ fn run(seed: u64) -> Seen {
             _ => poll_one(&world, &mut rng, &mut tasks),
         }
     }
-    while !world.storage.state.lock().unwrap().in_flight.is_empty() {
+    while !world.storage.state.lock().in_flight.is_empty() {
         world.storage.apply_one();
     }
     finish(&world);

@@ -34,7 +34,7 @@ pub(super) fn check(world: &World) {
 
 /// Checks rule 1. Returns the commit timestamps of the committed transactions.
 fn check_fates(world: &World, history: &[Transaction]) -> BTreeMap<u64, u64> {
-    let state = world.storage.state.lock().unwrap();
+    let state = world.storage.state.lock();
     let mut commits: BTreeMap<u64, BTreeMap<Bytes, u64>> = BTreeMap::new();
     let mut rollbacks: BTreeSet<(u64, Bytes)> = BTreeSet::new();
     let mut places = BTreeSet::new();

@@ -2,11 +2,12 @@
 //! responses are lost, and the leader changes.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, Op};
+use parking_lot::Mutex;
 use proto::kvrpcpb::Context;
 use util::Rng;
 use util::reply::{Abandoned, Reply};
@@ -64,19 +65,19 @@ impl Slow {
 
     /// Returns a new timestamp, one millisecond after the last one.
     pub(super) fn next_ts(&self) -> u64 {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.clock += 1;
         state.clock << LOGICAL_BITS
     }
 
     pub(super) fn delay(&self) -> Delay {
-        let rng = &mut self.state.lock().unwrap().rng;
+        let rng = &mut self.state.lock().rng;
         Delay(if rng.chance(1, 2) { 0 } else { rng.below(6) })
     }
 
     /// Executes one of the pending writes.
     pub(super) fn apply_one(&self) {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let count = state.in_flight.len();
         if count == 0 {
             return;
@@ -105,10 +106,10 @@ impl Slow {
 
     /// Changes the leader. Some of the pending writes are executed before, and the others never.
     pub(super) fn change_leader(&self) {
-        let count = self.state.lock().unwrap().in_flight.len() as u64;
-        let arrive = self.state.lock().unwrap().rng.below(count + 1);
+        let count = self.state.lock().in_flight.len() as u64;
+        let arrive = self.state.lock().rng.below(count + 1);
         (0..arrive).for_each(|_| self.apply_one());
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         state.term += 1;
         let lost = std::mem::take(&mut state.in_flight);
         drop(state);
@@ -122,7 +123,7 @@ impl Timestamps for Slow {
             self.delay().await;
             let ts = self.next_ts();
             self.delay().await;
-            let is_lost = self.state.lock().unwrap().rng.chance(1, 10);
+            let is_lost = self.state.lock().rng.chance(1, 10);
             if is_lost { Err(RegionError::Busy("the scheduler is away").into()) } else { Ok(ts) }
         })
     }
@@ -152,7 +153,7 @@ impl Wrapper for Leader {
         Box::pin(async move {
             self.slow.delay().await;
             let stamped = {
-                let mut state = self.slow.state.lock().unwrap();
+                let mut state = self.slow.state.lock();
                 self.check_term(state.term)?;
                 if state.rng.chance(1, 40) {
                     return Err(RegionError::Busy("so it is").into());
@@ -170,7 +171,7 @@ impl Wrapper for Leader {
             self.slow.delay().await;
             let (reply, response) = Reply::new();
             {
-                let mut state = self.slow.state.lock().unwrap();
+                let mut state = self.slow.state.lock();
                 assert_eq!(changes.stamp.term, self.term, "a write says what it was computed from");
                 self.check_term(state.term)?;
                 state.in_flight.push((changes, reply));

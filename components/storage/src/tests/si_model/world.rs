@@ -128,7 +128,7 @@ impl World {
 }
 
 pub(super) fn leader(slow: &Arc<Slow>) -> Rc<Kv> {
-    let term = slow.state.lock().unwrap().term;
+    let term = slow.state.lock().term;
     let leader = Leader { slow: Arc::clone(slow), term };
     Rc::new(Kv::new(Arc::new(leader), Limits::default()).with_timestamps(Arc::clone(slow) as _))
 }
