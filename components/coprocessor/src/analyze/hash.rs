@@ -2,9 +2,6 @@
 //!
 //! Clients use the same hash to read a sketch, so it cannot be changed.
 
-const C1: u64 = 0x87c3_7b91_1142_53d5;
-const C2: u64 = 0x4cf5_ad43_2745_937f;
-
 /// Returns the first half of the hash.
 pub(crate) fn hash64(bytes: &[u8]) -> u64 {
     hash128(bytes).0
@@ -12,57 +9,7 @@ pub(crate) fn hash64(bytes: &[u8]) -> u64 {
 
 /// Returns both halves of the hash.
 pub(crate) fn hash128(bytes: &[u8]) -> (u64, u64) {
-    let mut h1 = 0_u64;
-    let mut h2 = 0_u64;
-    let (blocks, tail) = bytes.as_chunks::<16>();
-    for block in blocks {
-        let (k1, k2) = words(*block);
-        h1 ^= mix1(k1);
-        h1 = h1.rotate_left(27).wrapping_add(h2).wrapping_mul(5).wrapping_add(0x52dc_e729);
-        h2 ^= mix2(k2);
-        h2 = h2.rotate_left(31).wrapping_add(h1).wrapping_mul(5).wrapping_add(0x3849_5ab5);
-    }
-    if !tail.is_empty() {
-        let mut block = [0; 16];
-        block[..tail.len()].copy_from_slice(tail);
-        // The mix of zero is zero, so the tail can be padded with zeros.
-        let (k1, k2) = words(block);
-        h2 ^= mix2(k2);
-        h1 ^= mix1(k1);
-    }
-    let len = bytes.len() as u64;
-    h1 ^= len;
-    h2 ^= len;
-    h1 = h1.wrapping_add(h2);
-    h2 = h2.wrapping_add(h1);
-    h1 = scatter(h1);
-    h2 = scatter(h2);
-    h1 = h1.wrapping_add(h2);
-    h2 = h2.wrapping_add(h1);
-    (h1, h2)
-}
-
-fn words(block: [u8; 16]) -> (u64, u64) {
-    let bits = u128::from_le_bytes(block);
-    #[expect(clippy::cast_possible_truncation, reason = "it is cut in two")]
-    let halves = (bits as u64, (bits >> 64) as u64);
-    halves
-}
-
-fn mix1(word: u64) -> u64 {
-    word.wrapping_mul(C1).rotate_left(31).wrapping_mul(C2)
-}
-
-fn mix2(word: u64) -> u64 {
-    word.wrapping_mul(C2).rotate_left(33).wrapping_mul(C1)
-}
-
-fn scatter(mut word: u64) -> u64 {
-    word ^= word >> 33;
-    word = word.wrapping_mul(0xff51_afd7_ed55_8ccd);
-    word ^= word >> 33;
-    word = word.wrapping_mul(0xc4ce_b9fe_1a85_ec53);
-    word ^ (word >> 33)
+    mur3::murmurhash3_x64_128(bytes, 0)
 }
 
 #[cfg(test)]
