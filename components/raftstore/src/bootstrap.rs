@@ -4,13 +4,13 @@
 //! can repeat each of them:
 //!
 //! 1. The store gets an id from the scheduler, and writes it to disk ([`bootstrap_store`]).
-//! 2. If the cluster has no region yet, the store writes the first region, and a marker that the scheduler has not
+//! 2. If the cluster has no region yet, the store writes the first region, and a prepare record that the scheduler has not
 //!    confirmed the region yet ([`prepare_bootstrap`]).
-//! 3. The store asks the scheduler for the confirmation. The store removes the marker if the scheduler confirms the
+//! 3. The store asks the scheduler for the confirmation. The store removes the prepare record if the scheduler confirms the
 //!    region, or has done so before the crash ([`clear_prepare`]). If another store was first, the store also removes
 //!    the region ([`clear_prepare_bootstrap`]).
 //!
-//! A start that finds the marker continues with step 3.
+//! A start that finds the prepare record continues with step 3.
 
 use engine::{Cf, Durability, Engine, Engines, KeyRange, WriteBatch};
 use prost::Message;
@@ -39,7 +39,7 @@ pub fn bootstrap_store(engines: &Engines, cluster: u64, store: StoreId) -> Resul
     Ok(())
 }
 
-/// Writes the first region of the cluster, whose only peer is on this store, and the marker that the
+/// Writes the first region of the cluster, whose only peer is on this store, and the prepare record that the
 /// scheduler has not confirmed the region yet. A start may repeat this step.
 pub fn prepare_bootstrap(
     engines: &Engines,
@@ -75,7 +75,7 @@ pub fn prepared(engines: &Engines) -> Result<Option<Region>> {
     state::load(&*engines.kv, keys::PREPARE_BOOTSTRAP, "prepared region", RegionId::INVALID)
 }
 
-/// Removes the marker, after the scheduler has confirmed the region.
+/// Removes the prepare record, after the scheduler has confirmed the region.
 pub fn clear_prepare(engines: &Engines) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.delete(Cf::Local, keys::PREPARE_BOOTSTRAP);
@@ -83,8 +83,8 @@ pub fn clear_prepare(engines: &Engines) -> Result<()> {
     Ok(())
 }
 
-/// Removes the marker and the region, because another store was first. The raft engine comes first: as long
-/// as the marker exists, a start repeats this step.
+/// Removes the prepare record and the region, because another store was first. The raft engine comes first: as long
+/// as the prepare record exists, a start repeats this step.
 pub fn clear_prepare_bootstrap(engines: &Engines, region: RegionId) -> Result<()> {
     let mut batch = WriteBatch::new();
     state::clear_raft(&mut batch, region);

@@ -21,8 +21,8 @@ pub struct Config {
     /// random time of one to two times this value. A lower value replaces a failed leader sooner, and a slow leader
     /// more often.
     pub election_ticks: u32,
-    /// Time without a command after which a region sleeps: it sends no heartbeats until it is needed again. The first
-    /// read after that waits for a majority. Zero means that regions never sleep.
+    /// Time without a command after which a region hibernates: it sends no heartbeats until it is needed again. The first
+    /// read after that waits for a majority. Zero means that regions never hibernate.
     pub hibernate_after: Period,
 
     /// How often a leader checks whether its Raft log can be truncated.
@@ -46,7 +46,7 @@ pub struct Config {
     /// Approximate size of the left region after a split. Must be less than `region-size-max`.
     pub region_size_split: ByteSize,
 
-    /// How often a leader reports its region to the scheduler. It also reports every change at once.
+    /// How often a leader reports its region to the scheduler. It also reports every change immediately.
     pub region_heartbeat_period: Period,
     /// How often a store reports its state to the scheduler.
     pub store_heartbeat_period: Period,
@@ -89,7 +89,7 @@ pub struct Config {
     /// confirm the leader before a read.
     pub lease_reads: bool,
     /// Whether followers learn the commit of a write from the next append or heartbeat. `false` means that the leader
-    /// tells them at once, which takes up to twice as many messages.
+    /// tells them immediately, which takes up to twice as many messages.
     pub defer_commit: bool,
 }
 
@@ -132,7 +132,7 @@ impl Default for Config {
 /// The periods of [`Config`] in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticks {
-    /// See [`Config::hibernate_after`]; `None` if regions never sleep.
+    /// See [`Config::hibernate_after`]; `None` if regions never hibernate.
     pub hibernate_after: Option<u64>,
     /// See [`Config::log_gc_period`].
     pub log_gc: u64,

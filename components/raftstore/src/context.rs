@@ -1,4 +1,4 @@
-//! What all peers of a store share, and what one turn of the raft thread produces.
+//! What all peers of a store share, and what one iteration of the raft thread produces.
 
 use std::sync::Arc;
 
@@ -49,10 +49,10 @@ pub(crate) struct DiskSteps {
     pub(crate) apply: Steps,
 }
 
-/// The effects of one turn: one write for all regions, messages, and tasks for the other workers.
+/// The effects of one iteration: one write for all regions, messages, and tasks for the other workers.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
-    /// The time when the turn began, which is not later than the sending of any message of the turn.
+    /// The time when the iteration began, which is not later than the sending of any message of the iteration.
     pub(crate) now: Instant,
     /// The changes for the next write to the raft engine.
     pub(crate) batch: WriteBatch,
@@ -60,7 +60,7 @@ pub(crate) struct Outgoing {
     pub(crate) unpersisted: Unpersisted,
     /// Messages that may leave now.
     pub(crate) messages: Vec<RaftMessage>,
-    /// The time when the oldest command was proposed that this turn has committed.
+    /// The time when the oldest command was proposed that this iteration has committed.
     pub(crate) oldest_committed: Option<Instant>,
     /// Tasks for the apply worker.
     pub(crate) apply: Vec<ApplyTask>,

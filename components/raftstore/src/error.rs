@@ -114,7 +114,7 @@ pub enum Error {
     },
 
     /// A record of the store cannot be decoded, or contradicts another record.
-    #[error("damaged {record} of region {region}: {reason}")]
+    #[error("corrupt {record} of region {region}: {reason}")]
     Corrupt {
         /// The name of the record, for example "apply state".
         record: &'static str,
@@ -177,7 +177,7 @@ pub enum Error {
         second: u64,
     },
 
-    /// The scheduler rejected a call that the store needs for its start.
+    /// The scheduler rejected a request that the store needs for its start.
     #[error("the scheduler rejected: {0}")]
     Scheduler(String),
 

@@ -5,7 +5,7 @@
 //! | kv | `01 01` | [`Region`](proto::metapb::Region): the first region, until the scheduler has confirmed it |
 //! | kv | `01 02` | [`StoreIdent`](proto::raft_serverpb::StoreIdent): cluster id and store id |
 //! | kv | `01 gc-safe-point` | the [safe point](crate::safe_point), which TinyKV does not have |
-//! | raft | `01 04` | the longest promise not to vote that may still hold after a restart, in microseconds |
+//! | raft | `01 04` | the vote guard: how long a restarted peer must not vote, in microseconds |
 //! | raft | `01 store-epoch` | [`StoreEpoch`](proto::metapb::StoreEpoch): tells this directory from its older copies |
 //! | raft | `01 02 region 01 index` | [`Entry`](proto::eraftpb::Entry): the log |
 //! | raft | `01 02 region 02` | [`RaftLocalState`](proto::raft_serverpb::RaftLocalState): term, vote, and the end of the log |
@@ -42,14 +42,14 @@ pub const PREPARE_BOOTSTRAP: &[u8] = &[LOCAL, 0x01];
 /// The ids of the cluster and the store.
 pub const STORE_IDENT: &[u8] = &[LOCAL, 0x02];
 
-/// The longest time for which peers of this store may have promised not to vote.
-pub const PROMISE: &[u8] = &[LOCAL, 0x04];
+/// The vote guard: the longest election timeout on which a lease that this store has supported may be based.
+pub const VOTE_GUARD: &[u8] = &[LOCAL, 0x04];
 
 /// The [safe point](crate::safe_point) of the store.
 pub const SAFE_POINT: &[u8] = b"\x01gc-safe-point";
 
-/// The copy from which lost records of the scheduler are rebuilt.
-pub const RECORDS_COPY: &[u8] = b"\x01records-copy";
+/// The copy from which lost metadata of the scheduler is rebuilt.
+pub const METADATA_COPY: &[u8] = b"\x01records-copy";
 
 /// The epoch of the data directory.
 pub const STORE_EPOCH: &[u8] = b"\x01store-epoch";
@@ -92,7 +92,7 @@ pub fn apply_state(region: RegionId) -> Bytes {
     region_key(REGION_RAFT, region, APPLY_STATE).into()
 }
 
-/// Returns the key of the install marker.
+/// Returns the key of the applying state.
 pub fn applying_state(region: RegionId) -> Bytes {
     region_key(REGION_RAFT, region, INSTALL).into()
 }
@@ -107,7 +107,7 @@ pub fn region_states() -> (Bytes, Bytes) {
     (Bytes::from_static(&[LOCAL, REGION_META]), Bytes::from_static(&[LOCAL, REGION_META + 1]))
 }
 
-/// Returns the range of the apply states and install markers of all regions.
+/// Returns the range of the apply states and applying state of all regions.
 pub fn region_records() -> (Bytes, Bytes) {
     (Bytes::from_static(&[LOCAL, REGION_RAFT]), Bytes::from_static(&[LOCAL, REGION_META]))
 }
@@ -123,7 +123,7 @@ pub fn region_of_state(key: &[u8]) -> Option<RegionId> {
     Some(RegionId::new(u64::from_be_bytes(number.try_into().ok()?)))
 }
 
-/// Returns the region if the key is that of an install marker.
+/// Returns the region if the key is that of an applying state.
 pub fn region_of_install(key: &[u8]) -> Option<RegionId> {
     let [LOCAL, REGION_RAFT, number @ .., INSTALL] = key else { return None };
     Some(RegionId::new(u64::from_be_bytes(number.try_into().ok()?)))

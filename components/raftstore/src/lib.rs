@@ -21,8 +21,8 @@
 //!
 //! - An acknowledged command survives as long as a majority of its region's disks. Every later read returns its
 //!   changes.
-//! - A command gets one answer. Each [`RegionError`] says whether the command may have been executed.
-//! - No input from outside stops the store: neither a malformed or outdated message nor a damaged snapshot.
+//! - A command gets one response. Each [`RegionError`] says whether the command may have been executed.
+//! - No input from outside stops the store: neither a malformed or outdated message nor a corrupt snapshot.
 //! - After a failed write or sync the store stops and reports the reason, because it can no longer persist its state.
 //!
 //! # The life of a command
@@ -33,7 +33,7 @@
 //!  Router::command ────► check leader, term, epoch, keys
 //!                        propose: the log gets an entry
 //!                        ┌ send the entry to the followers
-//!                        │ one write and one sync, for all regions of the turn
+//!                        │ one write and one sync, for all regions of the iteration
 //!                        └ send votes and acknowledgements
 //!                        ...a majority has the entry: it is committed
 //!                        find the clients that wait for the entry ────────────► one batch for
@@ -41,7 +41,7 @@
 //!                        handle the effects of the entry ◄──────────────────── (Effects)
 //! ```
 //!
-//! A read needs no entry. While the leader has a lease, the router answers reads on the client's thread. Otherwise
+//! A read needs no entry. While the leader has a lease, the router serves reads on the client's thread. Otherwise
 //! the leader confirms its leadership by a round of heartbeats first.
 //!
 //! # Which thread owns which state

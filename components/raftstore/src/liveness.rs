@@ -1,6 +1,6 @@
-//! Which other stores this store hears. Sleeping regions rely on this instead of their own heartbeats.
+//! Which other stores this store hears. Hibernated regions rely on this instead of their own heartbeats.
 //!
-//! Every message of a store counts, so only quiet stores get pings. A store answers a ping at once, so the
+//! Every message of a store counts, so only quiet stores get pings. A store responds to a ping immediately, so the
 //! stores need not have the same settings.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +12,8 @@ use crate::config::Config;
 pub(crate) struct Liveness {
     now: u64,
     /// The time of the last message from each watched store.
-    heard_at: BTreeMap<u64, u64>,
-    /// The stores that have fallen silent, or have returned.
+    last_message_at: BTreeMap<u64, u64>,
+    /// The stores that have become unresponsive, or have returned.
     changed: BTreeSet<u64>,
     ping_ticks: u64,
     timeout_ticks: u64,
@@ -23,7 +23,7 @@ impl Liveness {
     pub(crate) fn new(config: &Config) -> Self {
         Liveness {
             now: 0,
-            heard_at: BTreeMap::new(),
+            last_message_at: BTreeMap::new(),
             changed: BTreeSet::new(),
             ping_ticks: config.heartbeat_ticks.into(),
             timeout_ticks: config.election_ticks.into(),
@@ -36,26 +36,26 @@ impl Liveness {
 
     /// Watches a store. A new one counts as live for an election timeout.
     pub(crate) fn watch(&mut self, store: u64) {
-        self.heard_at.entry(store).or_insert(self.now);
+        self.last_message_at.entry(store).or_insert(self.now);
     }
 
     /// Stops watching all other stores.
     pub(crate) fn watch_only(&mut self, stores: &BTreeSet<u64>) {
-        self.heard_at.retain(|store, _| stores.contains(store));
+        self.last_message_at.retain(|store, _| stores.contains(store));
     }
 
     /// Records a message from a store.
-    pub(crate) fn heard(&mut self, store: u64) {
-        let Some(heard_at) = self.heard_at.get_mut(&store) else { return };
-        if self.now - std::mem::replace(heard_at, self.now) >= self.timeout_ticks {
-            util::mark!("a silent store returns");
+    pub(crate) fn on_message(&mut self, store: u64) {
+        let Some(last_message_at) = self.last_message_at.get_mut(&store) else { return };
+        if self.now - std::mem::replace(last_message_at, self.now) >= self.timeout_ticks {
+            util::mark!("an unresponsive store returns");
             self.changed.insert(store);
         }
     }
 
     /// Returns the ticks since the last message from a store, or zero if the store is not watched.
     pub(crate) fn silent_ticks(&self, store: u64) -> u64 {
-        self.heard_at.get(&store).map_or(0, |heard_at| self.now - heard_at)
+        self.last_message_at.get(&store).map_or(0, |last_message_at| self.now - last_message_at)
     }
 
     /// Whether a store has sent a message within the last election timeout.
@@ -67,10 +67,10 @@ impl Liveness {
     pub(crate) fn tick(&mut self) -> Vec<u64> {
         self.now += 1;
         let mut quiet = Vec::new();
-        for (store, heard_at) in &self.heard_at {
-            let silent_ticks = self.now - heard_at;
+        for (store, last_message_at) in &self.last_message_at {
+            let silent_ticks = self.now - last_message_at;
             if silent_ticks == self.timeout_ticks {
-                util::mark!("a store falls silent");
+                util::mark!("a store becomes unresponsive");
                 self.changed.insert(*store);
             }
             if silent_ticks.is_multiple_of(self.ping_ticks) {
@@ -80,7 +80,7 @@ impl Liveness {
         quiet
     }
 
-    /// Returns the stores that have fallen silent or have returned since the last call.
+    /// Returns the stores that have become unresponsive or have returned since the last call.
     pub(crate) fn take_changed(&mut self) -> BTreeSet<u64> {
         std::mem::take(&mut self.changed)
     }

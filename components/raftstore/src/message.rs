@@ -191,7 +191,7 @@ pub enum PeerMsg {
     Snapshot {
         /// The message.
         message: Box<RaftMessage>,
-        /// Answered when the store has read all files.
+        /// Gets its response when the store has read all files.
         taken: Reply<SnapshotAccepted>,
     },
     /// A command from a client of this store.
@@ -307,7 +307,7 @@ pub enum StoreMsg {
     ListReplicas(RegionId, Reply<ReplicaPage>),
     /// The store is going to stop. It reports itself as busy, so that the scheduler gives it no leaders and no peers.
     PrepareToStop,
-    /// The store stops after this turn.
+    /// The store stops after this iteration.
     Stop,
 }
 
@@ -320,11 +320,11 @@ pub enum Completion {
     Probed,
     /// Entries are applied and written. One report covers all regions of a batch.
     Applied(Vec<Applied>),
-    /// The apply worker has written the install marker of a snapshot, and applies no more entries of the region.
+    /// The apply worker has written the applying state of a snapshot, and applies no more entries of the region.
     ApplierStopped {
         /// The region.
         region: RegionId,
-        /// The marker.
+        /// The applying state.
         applying: Box<ApplyingState>,
     },
     /// The tombstone of a peer is on disk, and its data is deleted.
@@ -339,7 +339,7 @@ pub enum Completion {
         /// The index of the entry.
         index: u64,
         /// The data at the entry.
-        view: RegionSnapshot,
+        data: RegionSnapshot,
     },
     /// A hash is computed.
     Hashed {
@@ -364,7 +364,7 @@ pub enum Completion {
         /// The reply to the sender.
         taken: Reply<SnapshotAccepted>,
     },
-    /// A snapshot is installed, or its files are damaged.
+    /// A snapshot is installed, or its files are corrupt.
     SnapshotInstalled {
         /// The region.
         region: RegionId,
@@ -387,7 +387,7 @@ pub enum Completion {
         /// The region.
         region: RegionId,
     },
-    /// The scheduler has answered a request for the ids of a split, or has failed.
+    /// The scheduler has responded to a request for the ids of a split, or has failed.
     SplitIds {
         /// The region.
         region: RegionId,
@@ -398,7 +398,7 @@ pub enum Completion {
         /// The ids of the new region and of its peers.
         ids: Option<(RegionId, Vec<u64>)>,
     },
-    /// The scheduler has answered a peer without a leader.
+    /// The scheduler has responded to a peer without a leader.
     Membership {
         /// The region.
         region: RegionId,

@@ -1,16 +1,16 @@
 //! The metrics of a store.
 //!
-//! A command passes six stages. The store measures the stages of a turn and not of single commands: all
-//! commands of a turn pass a stage together, so this needs only one look at the clock between two stages.
+//! A command passes six stages. The store measures the stages of an iteration and not of single commands: all
+//! commands of an iteration pass a stage together, so this needs only one look at the clock between two stages.
 //!
 //! | stage | from | to |
 //! |---|---|---|
-//! | `admit` | the raft thread receives the messages of a turn | the commands are checked, and proposed |
-//! | `propose` | the commands are proposed | the entries are in the batch of the turn, and sent to the followers |
+//! | `admit` | the raft thread receives the messages of an iteration | the commands are checked, and proposed |
+//! | `propose` | the commands are proposed | the entries are in the batch of the iteration, and sent to the followers |
 //! | `sync` | the write of the batch begins | the batch is synced |
 //! | `commit` | the oldest of the commands was proposed | a majority has the entries |
 //! | `apply` | the apply worker receives committed entries | the changes are written |
-//! | `answer` | the changes are written | the clients have their responses |
+//! | `respond` | the changes are written | the clients have their responses |
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) struct RaftMetrics {
     propose: Latency,
     sync: Latency,
     commit: Latency,
-    /// The number of messages and commands in a turn.
+    /// The number of messages and commands in an iteration.
     arrived: Amount,
     pub(crate) dropped: Counter,
     /// When the commands of this iteration were admitted.
@@ -35,7 +35,7 @@ pub(crate) struct RaftMetrics {
     pub(crate) gauges: Gauges,
 }
 
-/// Metrics that the raft thread updates once a tick.
+/// Metrics that the raft thread updates once per tick.
 pub(crate) struct Gauges {
     pub(crate) regions: Gauge,
     pub(crate) leaders: Gauge,
@@ -72,7 +72,7 @@ pub(crate) fn declare(registry: &Registry, clock: &Arc<dyn Clock>) -> (RaftMetri
         propose: stages.of("propose"),
         sync: stages.of("sync"),
         commit: stages.of("commit"),
-        arrived: registry.amount("arrived", Unit::Count, "Messages and commands per turn"),
+        arrived: registry.amount("arrived", Unit::Count, "Messages and commands per iteration"),
         dropped: registry.counter(
             "dropped_messages",
             Unit::Count,
@@ -83,18 +83,18 @@ pub(crate) fn declare(registry: &Registry, clock: &Arc<dyn Clock>) -> (RaftMetri
         gauges: Gauges {
             regions: gauge("regions", "Regions on this store"),
             leaders: gauge("leaders", "Regions that this store leads"),
-            hibernated: gauge("regions_hibernated", "Regions that sleep on this store"),
+            hibernated: gauge("regions_hibernated", "Regions that hibernate on this store"),
             installing: gauge("snapshots_installing", "Regions whose snapshot is being installed"),
             snapshots: gauge("snapshots", "Snapshots that have files here"),
             inbox: waiting.of("raft"),
             apply: waiting.of("apply"),
             region: waiting.of("region"),
             scheduler: waiting.of("scheduler"),
-            slow: gauge("slow", "1 while a disk is so slow that the store gives its leaders away"),
+            slow: gauge("slow", "1 while a disk is so slow that the store evicts its leaders"),
         },
     };
     let apply = stages.of("apply");
-    let response = stages.of("answer");
+    let response = stages.of("respond");
     let apply = ApplyMetrics { clock: Arc::clone(clock), since: None, apply, response };
     (raft, apply)
 }
@@ -153,7 +153,7 @@ impl ApplyMetrics {
     }
 
     /// Records that the clients of the tasks written at `since` have their responses.
-    pub(crate) fn answered(&self, since: Instant) {
+    pub(crate) fn responded(&self, since: Instant) {
         self.response.observe(self.clock.now().since(since));
     }
 }

@@ -48,7 +48,7 @@ use crate::worker::scheduler::SchedulerWorker;
 /// the apply worker limits its reports, and each region requests everything else only once at a time.
 const COMPLETIONS_MAX: usize = 1 << 16;
 
-/// Maximum number of turns whose entries wait for the apply worker. The raft thread keeps further ones.
+/// Maximum number of iterations whose entries wait for the apply worker. The raft thread keeps further ones.
 const APPLY_QUEUE: usize = 256;
 
 /// Maximum number of tasks that wait for the region worker, and for the scheduler worker. The raft thread
@@ -79,13 +79,13 @@ pub struct Setup {
 
 /// The parts of a store, without threads.
 pub struct StoreParts {
-    /// The way for commands and messages into the store.
+    /// Routes commands and messages to the regions of the store.
     pub router: Router,
     /// Applies committed entries.
     pub apply: ApplyWorker,
     /// Does slow work on the data of regions.
     pub region: RegionWorker,
-    /// Calls the scheduler.
+    /// Sends requests to the scheduler.
     pub scheduler: SchedulerWorker,
     /// Creates the owner of the peers.
     pub raft: RaftWorkerBuilder,
@@ -113,7 +113,7 @@ impl Setup {
         self.parts_with_metrics(is_stepped, &Registry::new("unread"))
     }
 
-    /// The same, with metrics.
+    /// Like the function above, with metrics.
     fn parts_with_metrics(self, is_stepped: bool, registry: &Registry) -> StoreParts {
         let Setup { config, engines, store, transport, scheduler, snapshots, clock, rng, log } =
             self;
@@ -265,7 +265,7 @@ impl Node {
         Ok(Node { router, stop, raft, workers, steps, engines, log })
     }
 
-    /// Returns the way for commands and messages into the store.
+    /// Returns the router.
     pub fn router(&self) -> &Router {
         &self.router
     }

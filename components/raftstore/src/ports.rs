@@ -13,7 +13,7 @@ use proto::schedulerpb::{PeerStats, StoreStats};
 /// The connections to other stores.
 ///
 /// The raft thread calls these methods, so they must not block. A transport drops messages that it cannot
-/// take at once; Raft sends them again.
+/// take immediately; Raft sends them again.
 pub trait Transport: Send + Sync {
     /// Takes a message for the store in `message.to_peer`. The transport sends the files of a snapshot
     /// together with its message. The other store reports the snapshot by [`Router::snapshot_arrived`], and
@@ -23,7 +23,7 @@ pub trait Transport: Send + Sync {
     /// [`Router::snapshot_sent`]: crate::Router::snapshot_sent
     fn send(&self, message: RaftMessage) -> Result<(), Unsent>;
 
-    /// Marks the end of a turn. The transport may have collected messages until now, and must send them.
+    /// Marks the end of an iteration. The transport may have collected messages until now, and must send them.
     fn flush(&self) {}
 }
 
@@ -52,11 +52,11 @@ pub struct RegionHeartbeat {
     pub approximate_size: u64,
     /// The store's `region-size-split`, or zero until the store has measured the region.
     pub split_size: u64,
-    /// The region sleeps, so its next report may take minutes.
+    /// The region hibernates, so its next report may take minutes.
     pub is_asleep: bool,
 }
 
-/// The calls to the scheduler. A worker of its own makes them, so they may block.
+/// The RPCs of the scheduler. A worker of its own sends them, so they may block.
 ///
 /// A response of the scheduler to a heartbeat does not come back through this trait. It arrives as a command
 /// through the router.
@@ -89,7 +89,7 @@ pub trait SchedulerClient: Send + Sync {
     fn region(&self, id: RegionId) -> Result<Option<Region>, SchedulerError>;
 }
 
-/// A call to the scheduler has failed.
+/// A request to the scheduler has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchedulerError(pub String);
 

@@ -4,8 +4,8 @@
 //! But the raft thread lets go of the worker while it writes, and if the write takes long, a second thread runs the loop:
 //!
 //! ```text
-//!   raft      turn  write  turn  write ─────────────────────────┐      write  turn
-//!   standby                            turn  tick  turn  turn   └► turn
+//!   raft      loop  write  loop  write ─────────────────────────┐      write  loop
+//!   standby                            loop  tick  loop  loop   └► loop
 //! ```
 //!
 //! So ticks, heartbeats, reads and leader transfers continue while the disk hangs.
@@ -34,7 +34,7 @@ struct RaftLoop {
     ticker: Ticker,
     /// Each tick and each iteration is a step.
     steps: Steps,
-    /// Why the store stops. Neither thread runs another turn then.
+    /// Why the store stops. Neither thread runs another iteration then.
     failure: Option<Cow<'static, str>>,
 }
 
@@ -127,6 +127,6 @@ fn wait(worker: &RaftWorker, until_tick: Duration) {
     let mut select = Select::new();
     select.recv(inbox.receiver());
     select.recv(completions.receiver());
-    // The next turn finds out which of the two happened.
+    // The next iteration finds out which of the two happened.
     let _ = select.ready_timeout(timeout);
 }

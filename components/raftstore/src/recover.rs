@@ -1,6 +1,6 @@
 //! Repairing regions that have lost their majority, on the disks of stopped stores.
 //!
-//! If most stores of a region are gone for good, the region can never commit a command again. [`recover`] makes one of
+//! If most stores of a region are gone permanently, the region can never commit a command again. [`recover`] makes one of
 //! the surviving replicas the only member. After the start, the scheduler gives the region new replicas:
 //!
 //! ```text
@@ -34,9 +34,9 @@
 //! - *Keys are deleted.* A replica loses only keys that another replica has won.
 //! - *The command is interrupted.* The steps 2 and 3 are one batch. If the process ends before step 4, the next run finds
 //!   replicas of different generations, and recovers their region again.
-//! - *A snapshot is being installed.* It may be the newest copy of its keys, or damaged. Nothing is changed until its store
-//!   has found out. A replica with a damaged snapshot counts as removed.
-//! - *Regions are being merged.* Both begin again, because each would wait for the other. If a log commits the merge, its
+//! - *A snapshot is being installed.* It may be the newest copy of its keys, or corrupt. Nothing is changed until its store
+//!   has found out. A replica with a corrupt snapshot counts as removed.
+//! - *Regions are being merged.* Both restart, because each would wait for the other. If a log commits the merge, its
 //!   store has all data of the source, and the replica covers both ranges. Replicas of a merged source are removed.
 //! - *No replica of a region is left.* The region beside it takes its keys, without data. Otherwise these keys could
 //!   never be written again, and the scheduler would wait for the region.
@@ -80,7 +80,7 @@ const SEARCHED_ENTRIES: u64 = 1000;
 pub struct Recovery {
     /// The number of regions with a replica on a surviving store.
     pub regions: usize,
-    /// The regions that get a new beginning, in the order of their ids.
+    /// The regions that are recovered, in the order of their ids.
     pub recovered: Vec<Recovered>,
     /// Regions that must first install a snapshot, each with its store. If there is one, nothing is recovered.
     pub installing: Vec<(RegionId, StoreId)>,
@@ -88,7 +88,7 @@ pub struct Recovery {
     pub gaps: Vec<Gap>,
 }
 
-/// A region that begins again with one replica.
+/// A region that restarts with one replica.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recovered {
     /// The region as it is now.
@@ -110,7 +110,7 @@ pub struct Recovered {
 /// Which writes of a region may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// None: the region had its majority, and begins again because of the keys beside it.
+    /// None: the region had its majority, and restarts because of the keys beside it.
     Nothing,
     /// Writes after the last log entry, if only lost stores have confirmed them.
     LastWrites,
@@ -279,7 +279,7 @@ impl<'a> Kept<'a> {
         Ok(Kept { replica: won.replica, replayed, parts })
     }
 
-    /// Returns a part as it begins again.
+    /// Returns a part as it restarts.
     fn alone(&self, part: &Region, epoch: RegionEpoch) -> Region {
         let own = part.peer_on_store(self.replica.store).copied().unwrap_or(self.replica.own);
         Region {

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //!
-//! - X1: no two regions of the index overlap.
-//! - X2: each region is in the index once, under its start key.
+//! - **No overlap:** no two regions of the index overlap.
+//! - **Keyed by start:** each region is in the index once, under its start key.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -31,7 +31,7 @@ impl RegionIndex {
     pub(crate) fn put(&mut self, region: &Region) {
         self.remove(region.region_id());
         let overlap = self.overlapping(&region.start_key, &region.end_key).next();
-        assert!(overlap.is_none(), "X1: region {} overlaps {overlap:?}", region.id);
+        assert!(overlap.is_none(), "region {} overlaps {overlap:?}", region.id);
         self.starts.insert(region.region_id(), region.start_key.clone());
         self.by_start.insert(region.start_key.clone(), region.clone());
     }
@@ -40,7 +40,7 @@ impl RegionIndex {
     pub(crate) fn remove(&mut self, region: RegionId) {
         if let Some(start) = self.starts.remove(&region) {
             let removed = self.by_start.remove(&start);
-            assert!(removed.is_some(), "X2: region {region} is not under its start key");
+            assert!(removed.is_some(), "region {region} is not under its start key");
         }
     }
 
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "X1")]
+    #[should_panic(expected = "overlaps")]
     fn an_overlap_of_regions_is_our_own_mistake() {
         index().put(&region(9, "b", "d"));
     }

@@ -1,17 +1,17 @@
-//! The way into a store: it routes messages to regions, and answers reads under a lease.
+//! The entry point of a store: it routes messages to regions, and serves reads under a lease.
 //!
 //! Any thread may use a [`Router`]. It knows the regions of the store from a list that the raft thread
 //! updates, which is the only state that the threads share. A message for an unknown region goes to the store
-//! itself. A command for an unknown region is rejected at once.
+//! itself. A command for an unknown region is rejected immediately.
 //!
 //! # Reads under a lease
 //!
 //! For each region, the raft thread publishes a [`ReadDelegate`]: the region, its leader and the leader's term. If this
-//! store's peer is the leader, the view also has the end of its *lease*, until which no other peer can become leader.
-//! A reader checks the view, takes a snapshot of the engine, and checks the view again:
+//! store's peer is the leader, the delegate also has the end of its *lease*, until which no other peer can become leader.
+//! A reader checks the delegate, takes a snapshot of the engine, and checks the delegate again:
 //!
 //! ```text
-//!   view: lease valid, term 7        view: the same term, epoch, and a lease that is still valid
+//!   first: lease valid, term 7       then: the same term, epoch, and a lease that is still valid
 //!          |                                 |
 //!   -------+------------ snapshot -----------+-------> served without another thread
 //! ```
@@ -53,7 +53,7 @@ pub struct ReadDelegate {
     pub term: u64,
     /// The leader, as far as the peer knows.
     pub leader: Option<Peer>,
-    /// The end of the lease, until which the peer may answer reads without its followers.
+    /// The end of the lease, until which the peer may serve reads without its followers.
     pub lease_until: Option<Instant>,
     /// The last index of the log, if the peer has applied all of it and the region is not part of a merge.
     pub settled_at: Option<u64>,
@@ -83,7 +83,7 @@ pub enum LocalRead {
     Ask,
 }
 
-/// The way to the regions of one store.
+/// Routes commands and messages to the regions of the store.
 #[derive(Clone)]
 pub struct Router(Arc<Shared>);
 
@@ -102,14 +102,14 @@ struct Shared {
 
 /// What the threads share of a region.
 struct Slot {
-    view: RwLock<ReadDelegate>,
+    delegate: RwLock<ReadDelegate>,
     traffic: Traffic,
     records_written: AtomicU64,
 }
 
 impl Slot {
-    fn view(&self) -> ReadDelegate {
-        self.view.read().clone()
+    fn delegate(&self) -> ReadDelegate {
+        self.delegate.read().clone()
     }
 }
 
@@ -144,7 +144,7 @@ impl Router {
         self.0.store
     }
 
-    /// Sends a command to its region. The reply is always answered.
+    /// Sends a command to its region. The reply always gets a response.
     pub fn command(&self, header: Header, command: Command, reply: Reply<CommandResult>) {
         if let Err(error) = self.check_store(&header) {
             return reply.respond(CommandResult(Err(error)));
@@ -168,12 +168,12 @@ impl Router {
         }
     }
 
-    /// Answers a read if the leader has a lease.
+    /// Serves a read if the leader has a lease.
     pub fn read(&self, header: &Header) -> LocalRead {
         self.read_between(header, || ())
     }
 
-    /// The same; tests call a function between the two checks.
+    /// Like the function above; tests call a function between the two checks.
     pub(crate) fn read_between(&self, header: &Header, meanwhile: impl FnOnce()) -> LocalRead {
         if let Err(error) = self.check_store(header) {
             return LocalRead::Served(Err(error));
@@ -182,14 +182,14 @@ impl Router {
             let region = header.region.get();
             return LocalRead::Served(Err(RegionError::NotFound { region }));
         };
-        let before = slot.view();
+        let before = slot.delegate();
         if !before.has_lease(self.0.clock.now()) {
             return LocalRead::Ask;
         }
         // The raft thread finds out that the disk has failed. A reader only falls back to it.
         let Ok(snapshot) = self.0.kv.snapshot() else { return LocalRead::Ask };
         meanwhile();
-        let after = slot.view();
+        let after = slot.delegate();
         let is_unchanged =
             after.term == before.term && after.region.epoch() == before.region.epoch();
         if !is_unchanged || !after.has_lease(self.0.clock.now()) {
@@ -221,11 +221,11 @@ impl Router {
         self.0.dropped.swap(0, Ordering::Relaxed)
     }
 
-    /// Receives a message with a snapshot whose files have arrived. `taken` is answered when the store has
+    /// Receives a message with a snapshot whose files have arrived. `taken` gets its response when the store has
     /// read the files. Until then, the leader sends nothing else to the peer.
     pub fn snapshot_arrived(&self, message: Box<RaftMessage>, taken: Reply<SnapshotAccepted>) {
         let region = RegionId::new(message.region_id);
-        // If there is no peer, or the queue is full, dropping the reply answers that the snapshot was not
+        // If there is no peer, or the queue is full, dropping the reply responds that the snapshot was not
         // accepted.
         if self.slot(region).is_some() {
             let message = PeerMsg::Snapshot { message, taken };
@@ -253,7 +253,7 @@ impl Router {
 
     /// Requests the status of a region's peer.
     pub fn peer_status(&self, region: RegionId, reply: Reply<PeerStatusResult>) {
-        // If there is no peer, or the queue is full, dropping the reply answers `None`.
+        // If there is no peer, or the queue is full, dropping the reply responds `None`.
         if self.slot(region).is_some() {
             drop(self.0.inbox.try_send(Inbound::Peer(region, PeerMsg::Status(reply))));
         }
@@ -269,26 +269,26 @@ impl Router {
         drop(self.0.inbox.try_send(Inbound::Store(StoreMsg::ListReplicas(start, reply))));
     }
 
-    /// Returns the flag with which the driver says that the disk is almost full. The store then gives its leaders away.
+    /// Returns the flag with which the driver says that the disk is almost full. The store then evicts its leaders.
     pub fn almost_full(&self) -> &Arc<AtomicBool> {
         &self.0.is_almost_full
     }
 
     /// Returns the published state of a region, if this store has the region.
-    pub fn view(&self, region: RegionId) -> Option<ReadDelegate> {
-        Some(self.slot(region)?.view())
+    pub fn delegate(&self, region: RegionId) -> Option<ReadDelegate> {
+        Some(self.slot(region)?.delegate())
     }
 
     /// Returns the published states of all regions of this store.
-    pub fn views(&self) -> Vec<ReadDelegate> {
+    pub fn delegates(&self) -> Vec<ReadDelegate> {
         let slots = self.0.slots.read();
-        slots.values().map(|slot| slot.view()).collect()
+        slots.values().map(|slot| slot.delegate()).collect()
     }
 
     /// Returns the published states of at most `limit` regions, from the id `start` on.
     pub fn delegates_from(&self, start: RegionId, limit: usize) -> Vec<ReadDelegate> {
         let slots = self.0.slots.read();
-        slots.range(start..).take(limit).map(|(_, slot)| slot.view()).collect()
+        slots.range(start..).take(limit).map(|(_, slot)| slot.delegate()).collect()
     }
 
     /// Returns the number of regions of this store.
@@ -296,7 +296,7 @@ impl Router {
         self.0.slots.read().len()
     }
 
-    /// Lets all sleeping leaders report soon, because the scheduler has missed reports, or is a new one.
+    /// Lets all hibernated leaders report soon, because the scheduler has missed reports, or is a new one.
     pub fn report_again(&self) {
         self.0.has_lost_reports.store(true, Ordering::Relaxed);
     }
@@ -306,8 +306,8 @@ impl Router {
         self.0.has_lost_reports.swap(false, Ordering::Relaxed)
     }
 
-    /// Returns the traffic of the regions with the most calls since the last report, the hottest first. The second
-    /// value is the number of other regions that have had calls.
+    /// Returns the traffic of the regions with the most requests since the last report, the hottest first. The second
+    /// value is the number of other regions that have had requests.
     pub fn hottest(&self, regions_max: usize) -> (Vec<RegionTraffic>, usize) {
         let slots = self.0.slots.read();
         let new = slots.iter().filter_map(|(id, slot)| Some((slot.traffic.take_new()?, *id)));
@@ -317,7 +317,7 @@ impl Router {
         let left_out = new.len().saturating_sub(regions_max);
         new.truncate(regions_max);
         let slots = new.into_iter().filter_map(|(_, id)| self.slot(id));
-        (slots.map(|slot| slot.traffic.of(slot.view().region)).collect(), left_out)
+        (slots.map(|slot| slot.traffic.of(slot.delegate().region)).collect(), left_out)
     }
 
     /// Whether all regions of this store have had a leader and applied its entries, at some time since the
@@ -342,14 +342,14 @@ impl Router {
     }
 
     /// Publishes the state of a region.
-    pub(crate) fn publish(&self, region: RegionId, view: ReadDelegate) {
+    pub(crate) fn publish(&self, region: RegionId, delegate: ReadDelegate) {
         if let Some(slot) = self.slot(region) {
-            *slot.view.write() = view;
+            *slot.delegate.write() = delegate;
             return;
         }
         let traffic = Traffic::default();
         let records_written = AtomicU64::new(0);
-        let slot = Slot { view: RwLock::new(view), traffic, records_written };
+        let slot = Slot { delegate: RwLock::new(delegate), traffic, records_written };
         self.0.slots.write().insert(region, Arc::new(slot));
     }
 
@@ -358,7 +358,7 @@ impl Router {
         let slot = self.0.slots.write().remove(&region);
         // A reader may still hold the state.
         if let Some(slot) = slot {
-            slot.view.write().lease_until = None;
+            slot.delegate.write().lease_until = None;
         }
     }
 
@@ -390,19 +390,19 @@ impl Router {
     }
 
     /// Returns what this store has applied of a region, without proof that this is the newest state.
-    pub fn read_stale(&self, view: &ReadDelegate) -> engine::Result<RegionSnapshot> {
-        let region = Arc::clone(&view.region);
-        Ok(RegionSnapshot { region, term: view.term, snapshot: self.0.kv.snapshot()? })
+    pub fn read_stale(&self, delegate: &ReadDelegate) -> engine::Result<RegionSnapshot> {
+        let region = Arc::clone(&delegate.region);
+        Ok(RegionSnapshot { region, term: delegate.term, snapshot: self.0.kv.snapshot()? })
     }
 
-    /// Returns data that contains every entry that the peer had acknowledged at the time of `view`. Returns `None` if
+    /// Returns data that contains every entry that the peer had acknowledged at the time of `delegate`. Returns `None` if
     /// that is not certain.
-    pub fn read_settled(&self, view: &ReadDelegate) -> Option<RegionSnapshot> {
-        let index = view.settled_at?;
-        let snapshot = self.read_stale(view).ok()?;
+    pub fn read_settled(&self, delegate: &ReadDelegate) -> Option<RegionSnapshot> {
+        let index = delegate.settled_at?;
+        let snapshot = self.read_stale(delegate).ok()?;
         // A removal or a Raft snapshot may have cleared the range meanwhile.
-        let after = self.view(view.region.region_id())?;
-        (after.peer.id == view.peer.id && after.settled_at == Some(index)).then_some(snapshot)
+        let after = self.delegate(delegate.region.region_id())?;
+        (after.peer.id == delegate.peer.id && after.settled_at == Some(index)).then_some(snapshot)
     }
 
     /// Returns the number of records that a region has put into the column family `write`, since this store started or
@@ -421,11 +421,11 @@ impl Router {
     }
 }
 
-/// Whether a read is for this peer and this range. If not, the peer answers it, because the peer knows the
+/// Whether a read is for this peer and this range. If not, the peer serves it, because the peer knows the
 /// right error.
-fn is_meant_for(header: &Header, view: &ReadDelegate) -> bool {
-    let is_peer = header.peer.is_none_or(|peer| peer.id == 0 || peer.id == view.peer.id);
-    is_peer && header.epoch.is_same_range_as(&view.region.epoch())
+fn is_meant_for(header: &Header, delegate: &ReadDelegate) -> bool {
+    let is_peer = header.peer.is_none_or(|peer| peer.id == 0 || peer.id == delegate.peer.id);
+    is_peer && header.epoch.is_same_range_as(&delegate.region.epoch())
 }
 
 impl CommandResponse {

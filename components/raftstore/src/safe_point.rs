@@ -3,15 +3,15 @@
 //! A safe point holds for the whole cluster, so a store keeps only the highest one that it has seen in any region.
 //! Splits and merges do not affect it.
 //!
-//! Invariant GC1: a store has a safe point no later than data that was collected to it, on disk and in its
+//! Invariant: a store has a safe point no later than the data that GC has trimmed to it, on disk and in its
 //! [`Router`](crate::Router). Data reaches a store in two ways:
 //!
 //! ```text
 //!   log entry   safe point, deletes    the apply worker writes both in one batch
-//!   snapshot    safe point, files      the apply worker writes the safe point with the install marker
+//!   snapshot    safe point, files      the apply worker writes the safe point with the applying state
 //! ```
 //!
-//! So a store that cannot reach the scheduler still rejects the reads that it would answer wrongly.
+//! So a store that cannot reach the scheduler still rejects the reads that it would serve wrongly.
 
 use engine::{Cf, Engine, WriteBatch};
 use prost::Message as _;

@@ -28,8 +28,8 @@ pub const INITIAL_TERM: u64 = 5;
 
 /// The record of a snapshot that is being installed.
 ///
-/// The snapshot is accepted as soon as the marker is on disk, whatever the raft engine contains. The last
-/// step of the install removes the marker. A start that finds the marker continues the install.
+/// The snapshot is accepted as soon as the applying state is on disk, whatever the raft engine contains. The last
+/// step of the install removes the applying state. A start that finds the applying state continues the install.
 #[derive(Clone, PartialEq, Message)]
 pub struct ApplyingState {
     /// The state that the raft engine must have before the data is replaced.
@@ -71,9 +71,9 @@ pub fn store_ident(kv: &dyn Engine) -> Result<Option<StoreIdent>> {
     load(kv, keys::STORE_IDENT, "store ident", RegionId::INVALID)
 }
 
-/// Returns the store's copy of the scheduler's records.
-pub fn records_copy(kv: &dyn Engine) -> Result<Option<RecordsCopy>> {
-    load(kv, keys::RECORDS_COPY, "copy of the scheduler's records", RegionId::INVALID)
+/// Returns the store's copy of the scheduler's metadata.
+pub fn metadata_copy(kv: &dyn Engine) -> Result<Option<RecordsCopy>> {
+    load(kv, keys::METADATA_COPY, "copy of the scheduler's metadata", RegionId::INVALID)
 }
 
 /// Returns the epoch of the data directory.
@@ -96,18 +96,18 @@ pub fn safe_point(kv: &dyn Engine) -> Result<u64> {
     safe_point.ok_or_else(|| Error::corrupt("safe point", 0, "it is not a number"))
 }
 
-/// Returns the longest time for which a peer of this store may have promised not to vote; zero on a new disk.
-pub(crate) fn promise(raft: &dyn Engine) -> Result<Duration> {
-    let Some(bytes) = raft.get(Cf::Local, keys::PROMISE)? else { return Ok(Duration::ZERO) };
+/// Returns the [vote guard](keys::VOTE_GUARD); zero on a new disk.
+pub(crate) fn vote_guard(raft: &dyn Engine) -> Result<Duration> {
+    let Some(bytes) = raft.get(Cf::Local, keys::VOTE_GUARD)? else { return Ok(Duration::ZERO) };
     let micros = <[u8; 8]>::try_from(&bytes[..]).map(u64::from_be_bytes);
-    let corrupt = |_| Error::corrupt("promise", 0, "it is not a number");
+    let corrupt = |_| Error::corrupt("vote guard", 0, "it is not a number");
     micros.map(Duration::from_micros).map_err(corrupt)
 }
 
-/// Writes the longest time for which peers of this store promise not to vote.
-pub(crate) fn put_promise(batch: &mut WriteBatch, promise: Duration) {
+/// Writes the [vote guard](keys::VOTE_GUARD).
+pub(crate) fn put_vote_guard(batch: &mut WriteBatch, promise: Duration) {
     let micros = u64::try_from(promise.as_micros()).unwrap_or(u64::MAX);
-    batch.put(Cf::Local, keys::PROMISE, micros.to_be_bytes().to_vec());
+    batch.put(Cf::Local, keys::VOTE_GUARD, micros.to_be_bytes().to_vec());
 }
 
 /// Returns the state of a region.
@@ -179,7 +179,7 @@ pub(crate) fn removal(kv: &dyn Engine, id: RegionId, tombstone: &Region) -> Resu
             clear_data(&mut batch, &covered.start_key, &covered.end_key);
         }
     }
-    // A damaged snapshot may be installed in part.
+    // A corrupt snapshot may be installed in part.
     if let Some(applying) = applying_state(kv, id)? {
         clear_data(&mut batch, &applying.clear_start, &applying.clear_end);
         batch.delete(Cf::Local, keys::applying_state(id));
@@ -274,7 +274,7 @@ pub(crate) fn knows_members(tombstone: &Region) -> bool {
 
 /// Returns the snapshot that is being installed for a region.
 pub fn applying_state(kv: &dyn Engine, region: RegionId) -> Result<Option<ApplyingState>> {
-    load(kv, &keys::applying_state(region), "install marker", region)
+    load(kv, &keys::applying_state(region), "applying state", region)
 }
 
 /// Returns all snapshots that are being installed.
@@ -287,7 +287,7 @@ pub fn applying_states(kv: &dyn Engine) -> Result<BTreeMap<RegionId, ApplyingSta
     while is_valid {
         if let Some(region) = keys::region_of_install(cursor.key()) {
             let applying = ApplyingState::decode(cursor.value()).map_err(|error| {
-                Error::corrupt("install marker", region.get(), error.to_string())
+                Error::corrupt("applying state", region.get(), error.to_string())
             })?;
             applying_states.insert(region, applying);
         }

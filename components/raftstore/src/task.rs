@@ -35,14 +35,14 @@ pub enum ApplyTask {
         /// The clients of this store that wait for some of the entries.
         proposals: Vec<Proposal>,
     },
-    /// Ends the applying of a region whose data a snapshot will replace, and writes the install marker. The raft
-    /// thread does not write the marker itself, because it must not wait for the disk of the data.
+    /// Ends the applying of a region whose data a snapshot will replace, and writes the applying state. The raft
+    /// thread does not write the applying state itself, because it must not wait for the disk of the data.
     Stop {
         /// The region.
         region: RegionId,
         /// Whether the region has data, and so was registered.
         has_data: bool,
-        /// The marker, without the range that the store will clear.
+        /// The applying state, without the range that the store will clear.
         applying: Box<ApplyingState>,
     },
     /// Destroys a peer for which no log entry does so.
@@ -91,13 +91,13 @@ pub enum RegionTask {
         /// The index of the entry.
         index: u64,
         /// The data at the entry.
-        view: RegionSnapshot,
+        data: RegionSnapshot,
     },
     /// Deletes old snapshots.
     CollectSnapshots,
 }
 
-/// A call to the scheduler.
+/// A request to the scheduler.
 #[derive(Debug)]
 pub enum SchedulerTask {
     /// Reports a region.

@@ -1,6 +1,6 @@
-//! Counts the calls of each region, so that the console can show which keys are hot.
+//! Counts the requests of each region, so that the console can show which keys are hot.
 //!
-//! The counters of a region are beside its published state, which each call reads anyway. So a call costs one more
+//! The counters of a region are beside its published state, which each request reads anyway. So a request costs one more
 //! atomic addition for its snapshot and one for its write, and needs no other lock or search. A region that this store
 //! gets by a split or from another store starts at zero.
 
@@ -21,12 +21,12 @@ pub(crate) struct Traffic {
     reported: AtomicU64,
 }
 
-/// The calls of a region since this store started or got the region. Rejected calls count as well.
+/// The requests of a region since this store started or got the region. Rejected requests count as well.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RegionTraffic {
     /// The region.
     pub region: Arc<Region>,
-    /// Snapshots that calls have taken.
+    /// Snapshots that requests have taken.
     pub snapshots: u64,
     /// Writes that were computed from one of these snapshots.
     pub computed_writes: u64,
@@ -51,7 +51,7 @@ impl Traffic {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns how many calls are new since the last time, or `None` if there has never been any.
+    /// Returns how many requests are new since the last time, or `None` if there has never been any.
     pub(crate) fn take_new(&self) -> Option<u64> {
         let counters = [&self.snapshots, &self.computed_writes, &self.blind_writes];
         let all: u64 = counters.iter().map(|counter| counter.load(Ordering::Relaxed)).sum();

@@ -70,7 +70,7 @@ impl Watcher {
             // Both halves of a split are below this share.
             let threshold = self.config.calls.max(calls / 3 * 2);
             if let Some(hottest) = hot.iter().find(|region| region.calls >= threshold)
-                && let Some(view) = self.router.view(RegionId::new(hottest.region_id))
+                && let Some(view) = self.router.delegate(RegionId::new(hottest.region_id))
                 && view.leader == Some(view.peer)
                 && let Some(key) = split_key(&view.region, [&last, &sample], &*self.kv)
             {

@@ -236,7 +236,7 @@ impl Member {
 fn led_regions(router: &Router) -> impl Iterator<Item = ReadDelegate> {
     let is_led =
         |view: &ReadDelegate| view.leader == Some(view.peer) && view.region.voters().count() > 1;
-    router.views().into_iter().filter(is_led)
+    router.delegates().into_iter().filter(is_led)
 }
 
 /// Asks the last of the peers to become leader, and the one before it if the command fails.

@@ -39,7 +39,7 @@ impl Copier {
     pub(crate) async fn copy(&self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
         let Some(mut new) = scheduler.records().await else { return Ok(()) };
         new.schedulers.clone_from(&self.schedulers);
-        let old = state::records_copy(&*self.kv)?.unwrap_or_default();
+        let old = state::metadata_copy(&*self.kv)?.unwrap_or_default();
         if new.timestamp < old.timestamp {
             return Err(NodeError::Failed(OUTDATED.to_owned()));
         }
@@ -47,7 +47,7 @@ impl Copier {
         let is_same = new == RecordsCopy { timestamp: new.timestamp, ..old };
         let durability = if is_same { Durability::Unsynced } else { Durability::Synced };
         let mut batch = WriteBatch::new();
-        batch.put(Cf::Local, keys::RECORDS_COPY, new.encode_to_vec());
+        batch.put(Cf::Local, keys::METADATA_COPY, new.encode_to_vec());
         Ok(self.kv.write(&batch, durability)?)
     }
 }

@@ -114,7 +114,7 @@ impl NodeStatus {
 impl StatusSource for NodeStatus {
     fn status(&self) -> String {
         let views =
-            self.membership().map(|membership| membership.router.views()).unwrap_or_default();
+            self.membership().map(|membership| membership.router.delegates()).unwrap_or_default();
         let leads = views.iter().filter(|view| view.leader == Some(view.peer)).count();
         let store = self.membership().map(|membership| {
             json!({

@@ -91,12 +91,14 @@ impl GcWorker {
         let router = self.storage.router();
         let safe_point = router.raise_safe_point(safe_point);
         if self.queue.is_empty() {
-            self.regions.retain(|id, _| router.view(*id).as_ref().is_some_and(is_led));
+            self.regions.retain(|id, _| router.delegate(*id).as_ref().is_some_and(is_led));
             let due = self.led().filter(|view| self.is_due(view, safe_point, now));
             self.queue = due.map(|view| view.region.region_id()).collect();
         }
         let Some(id) = self.queue.pop_front() else { return Ok(None) };
-        let Some(view) = router.view(id).filter(is_led) else { return Ok(Some(Duration::ZERO)) };
+        let Some(view) = router.delegate(id).filter(is_led) else {
+            return Ok(Some(Duration::ZERO));
+        };
         let stamp = stamp_of(&view);
         let progress = match self.regions.remove(&id) {
             Some(known) if known.stamp == stamp && !known.pass.is_finished => known,
@@ -153,7 +155,7 @@ impl GcWorker {
     }
 
     fn led(&self) -> impl Iterator<Item = ReadDelegate> + use<> {
-        self.storage.router().views().into_iter().filter(is_led)
+        self.storage.router().delegates().into_iter().filter(is_led)
     }
 
     /// Whether a pass over a region must begin or continue.

@@ -25,7 +25,7 @@ pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
     let living = states.filter(|local| local.state() == PeerState::Normal).map(|it| it.region);
     let installing = state::applying_states(kv)?.into_values().map(|marker| marker.region);
     let inventory = Inventory {
-        records: state::records_copy(kv)?,
+        records: state::metadata_copy(kv)?,
         regions: living.chain(installing).flatten().filter(|it| !it.is_uninitialized()).collect(),
         last_commit: last_commit(kv)?,
         safe_point: state::safe_point(kv)?,

@@ -1,4 +1,4 @@
-//! The log entries of a merge. `docs/merges.md` explains the protocol, and its invariants J1 to J5.
+//! The log entries of a merge. `docs/merges.md` explains the protocol.
 //!
 //! ```text
 //! source, the right region    Prepare ──► frozen ─────► Seal, or Rollback
@@ -22,7 +22,7 @@ use crate::{keys, state};
 pub(crate) const MERGING: RegionError = RegionError::Busy("the region is being merged");
 
 impl Applier {
-    /// Whether a merge forbids an entry. The source must not change at all (J2). The target keeps range and peers.
+    /// Whether a merge forbids an entry. The source must not change at all. The target keeps range and peers.
     pub(super) fn is_barred_by_merge(&self, entry: &Entry) -> bool {
         if self.region.merge.is_none() {
             return false;
@@ -71,12 +71,12 @@ impl Applier {
 
     /// Takes over from the state machine of the source, after Commit.
     pub(crate) fn absorb(&mut self, source: &Applier) {
-        assert!(source.region.is_frozen(), "J3: the source is frozen on every store");
-        assert_eq!(source.region.end_key, self.region.end_key, "J2: the source keeps its range");
+        assert!(source.region.is_frozen(), "the source is frozen on every store");
+        assert_eq!(source.region.end_key, self.region.end_key, "the source keeps its range");
         self.state.range_deletes += source.state.range_deletes;
     }
 
-    /// Returns the source, if a snapshot of this target shows that the merge is committed (J5).
+    /// Returns the source, if a snapshot of this target shows that the merge is committed.
     pub(crate) fn source_replaced_by(&self, snapshot: &Region) -> Option<RegionId> {
         self.region.accepted_source().filter(|_| snapshot.contains(&self.region.end_key))
     }
@@ -140,7 +140,7 @@ pub(crate) fn after_merge_step(
             return Err(RegionError::Rejected("the merge is in another stage"));
         }
     }
-    assert!(region.epoch().is_older_than(&epoch), "J1: each step changes the epoch");
+    assert!(region.epoch().is_older_than(&epoch), "each step changes the epoch");
     after.region_epoch = Some(epoch);
     Ok(after)
 }

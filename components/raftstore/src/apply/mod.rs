@@ -9,11 +9,11 @@
 //!
 //! Invariants:
 //!
-//! - A1: entries come one by one, without a gap.
-//! - A2: the applied index is written in the same batch as the changes that it covers.
-//! - A3: a batch that changes the state of a region is synced.
-//! - A4: each client of an entry gets its response after the batch is written.
-//! - A5: after a failure, the worker applies and writes nothing.
+//! - **In order:** entries come one by one, without a gap.
+//! - **Atomic apply:** the applied index is written in the same batch as the changes that it covers.
+//! - **Region state is synced:** a batch that changes the state of a region is synced.
+//! - **Write, then respond:** each client of an entry gets its response after the batch is written.
+//! - **Fail-stop:** after a failure, the worker applies and writes nothing.
 
 mod compact_log;
 mod conf_change;
@@ -140,17 +140,20 @@ impl Applier {
     ) -> Result<Executed> {
         assert!(!self.is_destroyed, "region {} is destroyed", self.region.id);
         let next = self.state.applied_index + 1;
-        assert_eq!(entry.index, next, "A1: region {} applies out of order", self.region.id);
+        assert_eq!(entry.index, next, "region {} applies out of order", self.region.id);
         let executed = self.execute(entry, kv, context)?;
         self.state.applied_index = entry.index;
         self.term = entry.term;
         Ok(executed)
     }
 
-    /// A2: puts the applied index into the batch.
+    /// Puts the applied index into the batch.
     pub(crate) fn save(&self, batch: &mut WriteBatch) {
         let truncated = self.state.truncated_state.unwrap_or_default().index;
-        assert!(truncated <= self.state.applied_index, "P1: {truncated} is cut and not applied");
+        assert!(
+            truncated <= self.state.applied_index,
+            "entry {truncated} is truncated but not applied"
+        );
         if !self.is_destroyed {
             state::put_apply_state(batch, self.region_id(), &self.state);
         }

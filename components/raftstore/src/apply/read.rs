@@ -24,7 +24,7 @@ pub(crate) fn encode_read(version: u64, keys: &[Bytes]) -> Bytes {
 }
 
 impl Applier {
-    /// Checks a read. The worker answers it from a snapshot, once all earlier entries are in the data.
+    /// Checks a read. The worker serves it from a snapshot, once all earlier entries are in the data.
     pub(super) fn read(&self, data: &[u8]) -> Result<Executed, RegionError> {
         let (version, mut keys) = entry::split_version(data).ok_or_else(malformed)?;
         self.check_version(version)?;

@@ -2,7 +2,7 @@
 //!
 //! *Propose:* the leader, with ids from the scheduler. *Apply:* every replica writes both parts in one batch. The left
 //! part keeps the id of the region. *Afterwards:* the raft thread creates the peer of the right part. On the store of
-//! the leader, this peer campaigns at once. The leader reports the region to the scheduler.
+//! the leader, this peer campaigns immediately. The leader reports the region to the scheduler.
 //!
 //! This store may already know the peer of the right part, because candidates on faster stores request votes before
 //! this store has applied the split. If that peer exists without data, it keeps its vote. If it has been removed

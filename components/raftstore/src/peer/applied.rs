@@ -19,7 +19,7 @@ pub(crate) enum StoreEffect {
     NewSplitRegion {
         /// The right part.
         right: Region,
-        /// Whether its peer campaigns at once, because this store's peer led the region before the split.
+        /// Whether its peer campaigns immediately, because this store's peer led the region before the split.
         campaigns: bool,
         /// Number of bytes written into the whole region, of which some may be in the right part.
         written: u64,
@@ -49,7 +49,7 @@ impl Peer {
                     self.node.storage_mut().set_region(region.clone());
                     self.node.storage_mut().forget_snapshot();
                     self.node.apply_conf_change(&change).map_err(at(self.region_id()))?;
-                    // It may rest on the promise of a removed member, which was longer than those of the others.
+                    // The lease may rest on a removed member, whose election timeout was longer than those of the others.
                     self.end_lease();
                     store_effects.push(StoreEffect::RegionChanged(region));
                 }

@@ -1,9 +1,9 @@
-//! When a peer may sleep. A sleeping peer gets no ticks, and handles everything else as usual, so Raft does not
-//! know of sleep. `docs/hibernation.md` explains the protocol, and its invariants H1 to H3.
+//! When a peer may hibernate. A hibernated peer gets no ticks, and handles everything else as usual, so Raft does not
+//! know of hibernation. `docs/hibernation.md` explains the protocol.
 //!
 //! ```text
-//!   leader    no commands ── heartbeat, sleep_index 7 ──┐        ┌──► all have agreed: sleeps
-//!   follower                       has applied entry 7 ─┴─ response, sleep_index 7; sleeps
+//!   leader    no commands ── heartbeat, sleep_index 7 ──┐        ┌──► all have agreed: hibernates
+//!   follower                       has applied entry 7 ─┴─ response, sleep_index 7; hibernates
 //! ```
 
 use std::collections::BTreeSet;
@@ -18,11 +18,11 @@ use super::{Peer, at, wants_vote};
 use crate::context::{Context, Outgoing};
 use crate::error::Result;
 
-/// What a peer needs to decide about its sleep. Times are ticks of the store.
+/// What a peer needs to decide about its hibernation. Times are ticks of the store.
 #[derive(Debug, Default)]
 pub(crate) struct HibernationState {
-    is_asleep: bool,
-    /// The last index of the log at which this leader offers to sleep, or this follower has agreed.
+    is_hibernated: bool,
+    /// The last index of the log at which this leader offers to hibernate, or this follower has agreed.
     index: Option<u64>,
     /// The followers that have agreed.
     agreed: BTreeSet<u64>,
@@ -53,12 +53,12 @@ impl HibernationState {
 
 impl Peer {
     pub(crate) fn is_hibernated(&self) -> bool {
-        self.hibernation.is_asleep
+        self.hibernation.is_hibernated
     }
 
     /// Returns the last index of the log if the peer hibernates, and nothing has woken it since the last tick.
     pub(super) fn hibernated_index(&self) -> Option<u64> {
-        self.hibernation.index.filter(|_| self.hibernation.is_asleep)
+        self.hibernation.index.filter(|_| self.hibernation.is_hibernated)
     }
 
     /// Returns the number of ticks that the peer has missed.
@@ -66,7 +66,7 @@ impl Peer {
         context.liveness.now().saturating_sub(self.hibernation.active_at)
     }
 
-    /// Ends the agreement to sleep. The caller marks the peer as changed.
+    /// Ends the agreement to hibernate. The caller marks the peer as changed.
     pub(crate) fn wake(&mut self) {
         self.hibernation.index = None;
         self.hibernation.agreed.clear();
@@ -91,7 +91,7 @@ impl Peer {
         is_idle.then(|| log.last_index())
     }
 
-    /// H2: whether the peer needs no ticks.
+    /// Returns whether the peer needs no ticks.
     pub(crate) fn may_hibernate(&self, context: &Context) -> bool {
         if self.hibernation.index.is_none() || self.hibernation.index != self.idle_index(context) {
             return false;
@@ -116,18 +116,18 @@ impl Peer {
 
     /// Records that the peer gets no more ticks.
     pub(crate) fn hibernate(&mut self, context: &Context, out: &mut Outgoing) {
-        if !std::mem::replace(&mut self.hibernation.is_asleep, true) {
-            util::mark!("a peer falls asleep");
+        if !std::mem::replace(&mut self.hibernation.is_hibernated, true) {
+            util::mark!("a peer hibernates");
             self.node.limit_cache(0);
             self.report(context, out);
         }
     }
 
-    /// Counts a tick of a peer that may not sleep.
+    /// Counts a tick of a peer that may not hibernate.
     pub(crate) fn tick_awake(&mut self, context: &Context, out: &mut Outgoing) -> Result<()> {
         let now = context.liveness.now();
         self.make_up_ticks(context, None)?;
-        self.hibernation.is_asleep = false;
+        self.hibernation.is_hibernated = false;
         self.hibernation.active_at = now + 1;
         self.tick(context, out)?;
         let Some(hibernate_after) = context.ticks.hibernate_after else { return Ok(()) };
@@ -141,7 +141,7 @@ impl Peer {
             self.wake();
             self.hibernation.index = index;
         }
-        // A follower on a silent store must agree again when the store returns.
+        // A follower on an unresponsive store must agree again when the store returns.
         for peer in &self.node.storage().region().peers {
             if !context.liveness.is_live(peer.store_id) {
                 self.hibernation.agreed.remove(&peer.id);
@@ -150,7 +150,7 @@ impl Peer {
         Ok(())
     }
 
-    /// H3: asks for heartbeats if they are overdue. A campaign would wake the leader too, but it could also
+    /// Asks for heartbeats if they are overdue. A campaign would wake the leader too, but it could also
     /// replace the leader.
     fn wake_leader(&mut self, context: &Context, out: &mut Outgoing) {
         let now = context.liveness.now();
@@ -183,7 +183,7 @@ impl Peer {
         Ok(())
     }
 
-    /// Makes or ends the agreement to sleep, before Raft handles a message.
+    /// Makes or ends the agreement to hibernate, before Raft handles a message.
     pub(crate) fn negotiate_hibernation(
         &mut self,
         context: &Context,
@@ -209,10 +209,10 @@ impl Peer {
         Ok(())
     }
 
-    /// Gives a follower the ticks that it has missed since its leader was last known to be alive, so that sleep
+    /// Gives a follower the ticks that it has missed since its leader was last known to be alive, so that hibernation
     /// does not delay an election. `leaderless` is a peer that has just shown that it does not lead.
     fn make_up_ticks(&mut self, context: &Context, leaderless: Option<u64>) -> Result<()> {
-        // H1: these ticks have really passed since the last promise to a leader.
+        // These ticks have really passed since this peer last supported a lease.
         let missed = self.hibernated_ticks(context).min(context.config.election_ticks.into());
         self.hibernation.active_at = context.liveness.now();
         if missed == 0 || self.is_leader() || !self.stage.takes_messages() {
@@ -221,7 +221,7 @@ impl Peer {
         let leader = self.leader().filter(|leader| Some(leader.id) != leaderless);
         let silent = leader.map_or(missed, |leader| context.liveness.silent_ticks(leader.store_id));
         for _ in 0..missed.min(silent) {
-            util::mark!("a follower makes up a tick after its sleep");
+            util::mark!("a follower makes up a tick after its hibernation");
             self.node.tick().map_err(at(self.region_id()))?;
         }
         Ok(())

@@ -26,7 +26,7 @@ impl Peer {
     }
 
     /// Replaces the log by the waiting snapshot, and requests the replacement of the data. The apply worker
-    /// has written the marker, and applies no more entries of the region.
+    /// has written the applying state, and applies no more entries of the region.
     pub(crate) fn on_applier_stopped(
         &mut self,
         applying: Box<ApplyingState>,
@@ -37,7 +37,7 @@ impl Peer {
         self.node.storage_mut().accept_snapshot(&ready, &applying, &mut out.batch);
         self.stage = Stage::Installing;
         out.unpersisted.add(self.region_id());
-        // The install removes the marker, without which a start could not replace the log.
+        // The install removes the applying state, without which a start could not replace the log.
         out.unpersisted.next.tasks.push(RegionTask::Install(applying));
         let messages = std::mem::take(&mut ready.messages);
         self.send_all(messages, &mut out.messages);
@@ -45,7 +45,7 @@ impl Peer {
     }
 
     /// Handles the end of an install. Returns the region if it is installed, and `None` if the files are
-    /// damaged.
+    /// corrupt.
     pub(crate) fn on_installed(&mut self, installed: bool, out: &mut Outgoing) -> Option<Region> {
         if !matches!(self.stage, Stage::Installing) {
             return None;
@@ -53,7 +53,7 @@ impl Peer {
         if !installed {
             error!(
                 self.log,
-                "the snapshot was damaged after it came; this replica must be replaced"
+                "the snapshot became corrupt after it arrived; this replica must be replaced"
             );
             self.stage = Stage::Broken;
             return None;
@@ -70,8 +70,8 @@ impl Peer {
 
     /// Returns the task that registers this peer at the apply worker.
     pub(crate) fn registration(&self) -> ApplyTask {
-        assert!(self.stage.is_active(), "E1: only an active peer applies entries");
-        assert!(self.storage().is_initialized(), "E1: an active peer has data");
+        assert!(self.stage.is_active(), "only an active peer applies entries");
+        assert!(self.storage().is_initialized(), "an active peer has data");
         let storage = self.storage();
         let state = storage.apply_state();
         ApplyTask::Register {

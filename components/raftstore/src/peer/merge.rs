@@ -61,8 +61,8 @@ pub(super) fn check_prepare(
     target: &Region,
 ) -> Result<(), RegionError> {
     apply::after_merge_step(source.region(), MergeStep::Prepare, target)?;
-    let here = context.router.view(target.region_id());
-    if target.merge.is_some() || here.is_none_or(|view| *view.region != *target) {
+    let here = context.router.delegate(target.region_id());
+    if target.merge.is_some() || here.is_none_or(|delegate| *delegate.region != *target) {
         return Err(RegionError::Busy("the target of the merge is changing"));
     }
     // No compaction in the log goes beyond the applied index, so these followers will need no snapshot.

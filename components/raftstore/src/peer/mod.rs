@@ -10,7 +10,7 @@
 //! | [`propose`] | proposing commands |
 //! | [`proposal_batch`] | writes that share a log entry |
 //! | [`proposals`] | the clients that wait for log entries |
-//! | [`ready`] | what a turn writes, sends and applies, and in which order |
+//! | [`ready`] | what an iteration writes, sends and applies, and in which order |
 //! | [`read`] | reads without a log entry, and leases |
 //! | [`applied`] | the effects of applied entries |
 //! | [`install`] | installing a snapshot |
@@ -28,9 +28,9 @@
 //!
 //! Invariants:
 //!
-//! - E1: a peer does only what its [`Stage`] allows, and only a leader executes commands.
-//! - E2: the term of a peer never decreases.
-//! - E3: only a leader that has applied an entry of its own term has a lease.
+//! - **Stages:** a peer does only what its [`Stage`] allows, and only a leader executes commands.
+//! - **Monotonic term:** the term of a peer never decreases.
+//! - **Lease:** only a leader that has applied an entry of its own term has a lease.
 
 pub(crate) mod admit;
 pub(crate) mod applied;
@@ -87,7 +87,7 @@ pub(crate) struct Peer {
     own: PeerRecord,
     pub(crate) node: RawNode<PeerStorage>,
     pub(crate) stage: Stage,
-    /// Writes of this turn that are not proposed yet.
+    /// Writes of this iteration that are not proposed yet.
     proposal_batch: Option<ProposalBatch>,
     proposals: Proposals,
     reads: Reads,
@@ -113,8 +113,8 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Creates a peer with this storage. `is_restarted` means that the peer may have promised a leader not to
-    /// vote, and does not know of the promise any more.
+    /// Creates a peer with this storage. `is_restarted` means that the peer may have supported a leader's
+    /// lease, and no longer knows until when it must not vote.
     pub(crate) fn new(
         context: &Context,
         own: PeerRecord,
@@ -124,12 +124,12 @@ impl Peer {
     ) -> Result<Self> {
         assert_eq!(own.store_id, context.store.get(), "a peer is on its own store");
         let has_region = !matches!(stage, Stage::Uninitialized);
-        assert_eq!(has_region, storage.is_initialized(), "E1: {stage:?} matches the storage");
+        assert_eq!(has_region, storage.is_initialized(), "{stage:?} matches the storage");
         let region = storage.region_id();
         let log = context.log.new(o!("region" => region.get(), "peer" => own.id));
         let others = storage.region().peers.iter().any(|peer| *peer != own);
-        let may_have_promised = is_restarted && (others || !storage.is_initialized());
-        let mut config = raft_config(context, own, &storage, may_have_promised);
+        let needs_vote_guard = is_restarted && (others || !storage.is_initialized());
+        let mut config = raft_config(context, own, &storage, needs_vote_guard);
         config.is_installing = matches!(stage, Stage::Installing);
         let lag = Lag::new(storage.applied_index());
         let node = RawNode::new(config, storage, log.clone()).map_err(at(region))?;
@@ -229,7 +229,7 @@ impl Peer {
 
     /// Passes a message to Raft, after the check that it is not outdated.
     pub(crate) fn step(&mut self, message: proto::eraftpb::Message) -> Result<()> {
-        assert!(self.stage.takes_messages(), "E1: a stopped peer handles no messages");
+        assert!(self.stage.takes_messages(), "a stopped peer handles no messages");
         let Ok(message) = raft::Message::try_from(message) else {
             util::mark!("a malformed raft message");
             return Ok(());
@@ -237,7 +237,7 @@ impl Peer {
         let from = message.from;
         let outcome = self.node.step(message);
         if self.node.raft().leader() == Some(from) {
-            self.periodic.heard_leader();
+            self.periodic.on_leader_message();
         }
         match outcome {
             // Only an error of our own disk is fatal. All other errors concern the message.
@@ -306,12 +306,17 @@ impl Peer {
             Some(_) | None => Arc::new(self.region().clone()),
         };
         if lease_until.is_some() {
-            assert!(self.is_leader(), "E3: only a leader has a lease");
-            assert_eq!(self.storage().applied_term(), term, "E3: earlier terms are applied");
+            assert!(self.is_leader(), "only a leader has a lease");
+            assert_eq!(
+                self.storage().applied_term(),
+                term,
+                "a lease needs an applied entry of the current term"
+            );
         }
-        let view = ReadDelegate { region, peer: self.own, term, leader, lease_until, settled_at };
-        context.router.publish(self.region_id(), view.clone());
-        self.published = Some(view);
+        let delegate =
+            ReadDelegate { region, peer: self.own, term, leader, lease_until, settled_at };
+        context.router.publish(self.region_id(), delegate.clone());
+        self.published = Some(delegate);
     }
 
     /// See [`ReadDelegate::settled_at`]. A change is published before the peer acknowledges a new entry.
@@ -379,7 +384,7 @@ fn raft_config(
     context: &Context,
     own: PeerRecord,
     storage: &PeerStorage,
-    may_have_promised: bool,
+    needs_vote_guard: bool,
 ) -> raft::Config {
     let config = &context.config;
     let seed =
@@ -392,7 +397,7 @@ fn raft_config(
         seed,
         pre_vote: true,
         check_quorum: true,
-        restart_wait_ticks: if may_have_promised
+        restart_wait_ticks: if needs_vote_guard
             && storage.last_index() + storage.hard_state().term > 0
         {
             context.restart_wait_ticks

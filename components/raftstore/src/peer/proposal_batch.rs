@@ -1,21 +1,21 @@
 //! Writes that share one log entry.
 //!
 //! One entry is encoded, logged, sent and decoded once, however many clients have written it. So a peer collects the
-//! writes that it admits in one turn. It proposes them at the end of the turn, or earlier, before a command that
+//! writes that it admits in one iteration. It proposes them at the end of the iteration, or earlier, before a command that
 //! must not overtake them:
 //!
 //! ```text
-//! put a   put b   split   put c        arrive in one turn
+//! put a   put b   split   put c        arrive in one iteration
 //! └── entry 7 ──┘ entry 8 └ entry 9    what the log has
 //! ```
 //!
 //! Invariants:
 //!
-//! - B1: all writes of a batch have the same header. An entry has one epoch, so all of its writes are applied, or
+//! - **One header:** all writes of a batch have the same header. An entry has one epoch, so all of its writes are applied, or
 //!   none.
-//! - B2: a read through the log has an entry of its own, because all clients of a batch get the same response.
-//! - B3: a batch is proposed in the term in which its writes were admitted, or never.
-//! - B4: a batch is proposed before any later entry or leader transfer.
+//! - **Reads are alone:** a read through the log has an entry of its own, because all clients of a batch get the same response.
+//! - **One term:** a batch is proposed in the term in which its writes were admitted, or never.
+//! - **No overtaking:** a batch is proposed before any later entry or leader transfer.
 
 use engine::WriteBatch;
 use util::clock::Instant;
@@ -30,9 +30,9 @@ const BYTES_MAX: usize = 256 << 10;
 /// Writes that are admitted, but not proposed yet.
 #[derive(Debug)]
 pub(crate) struct ProposalBatch {
-    /// B1: the header of every write.
+    /// The header of every write.
     pub(super) header: Header,
-    /// B3: the term in which the writes were admitted.
+    /// The term in which the writes were admitted.
     pub(super) term: u64,
     /// The changes of all writes.
     pub(super) changes: WriteBatch,

@@ -15,7 +15,7 @@ impl Proposals {
     /// Adds the clients that wait for an entry.
     pub(crate) fn push(&mut self, proposal: Proposal, since: Option<Instant>) {
         let last_term = self.0.back().map_or(0, |(last, _)| last.term);
-        assert!(last_term <= proposal.term, "E2: proposals are in the order of their terms");
+        assert!(last_term <= proposal.term, "proposals are in the order of their terms");
         self.forget_from(proposal.index);
         self.0.push_back((proposal, since));
     }

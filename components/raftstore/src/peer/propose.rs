@@ -1,6 +1,6 @@
 //! Proposing a command, so that it gets a log entry.
 //!
-//! Writes wait for other writes of the same turn: [`proposal_batch`](super::proposal_batch).
+//! Writes wait for other writes of the same iteration: [`proposal_batch`](super::proposal_batch).
 
 use bytes::Bytes;
 use engine::WriteBatch;
@@ -33,7 +33,7 @@ impl Peer {
         command: Command,
         reply: Reply<CommandResult>,
     ) {
-        assert!(self.is_leader(), "E1: only a leader executes commands");
+        assert!(self.is_leader(), "only a leader executes commands");
         assert_eq!(header.region, self.region_id(), "a command is routed to its own region");
         let proposed = match command {
             Command::Read => return self.read(reply),
@@ -59,7 +59,7 @@ impl Peer {
         self.wait_for(proposed, since, vec![reply]);
     }
 
-    /// Keeps the replies until the proposed entry is applied, or answers them with the reason why there is no entry.
+    /// Keeps the replies until the proposed entry is applied, or responds with the reason why there is no entry.
     fn wait_for(
         &mut self,
         proposed: Result<Position, RegionError>,
@@ -74,7 +74,7 @@ impl Peer {
         }
     }
 
-    /// Adds a write to the batch of this turn.
+    /// Adds a write to the batch of this iteration.
     fn batch_write(
         &mut self,
         context: &Context,
@@ -83,7 +83,11 @@ impl Peer {
         changes: WriteBatch,
         reply: Reply<CommandResult>,
     ) {
-        assert_eq!(header.epoch.version, self.region().epoch().version, "B1: the epoch is checked");
+        assert_eq!(
+            header.epoch.version,
+            self.region().epoch().version,
+            "a write is batched only in the epoch in which it was admitted"
+        );
         let term = self.term();
         let entry_bytes_max = context.config.entry_size_max.get();
         if let Some(batch) = &mut self.proposal_batch
@@ -97,7 +101,7 @@ impl Peer {
         self.proposal_batch = Some(ProposalBatch { header, term, changes, since, replies });
     }
 
-    /// Proposes the writes that this turn has collected.
+    /// Proposes the writes that this iteration has collected.
     pub(super) fn propose_batch(&mut self, context: &Context) {
         let Some(ProposalBatch { header, term, changes, since, replies }) =
             self.proposal_batch.take()
@@ -117,7 +121,7 @@ impl Peer {
     }
 
     fn propose(&mut self, context: &Context, data: Bytes) -> Result<Position, RegionError> {
-        assert!(self.proposal_batch.is_none(), "B4: no entry overtakes a write");
+        assert!(self.proposal_batch.is_none(), "no entry overtakes a write");
         if data.len() as u64 > context.config.entry_size_max.get() {
             return Err(RegionError::Rejected("the command is larger than entry-size-max"));
         }
@@ -130,7 +134,7 @@ impl Peer {
         header: &Header,
         admin: &Admin,
     ) -> Result<Position, RegionError> {
-        assert!(self.proposal_batch.is_none(), "B4: no admin command overtakes a write");
+        assert!(self.proposal_batch.is_none(), "no admin command overtakes a write");
         if let Admin::ChangePeer { change, peer } = admin {
             let replaces = self.voter_replaced_by(*change, *peer);
             return self.propose_change(context, header, *change, *peer, replaces);
@@ -202,13 +206,13 @@ impl Peer {
     }
 
     fn transfer(&mut self, context: &Context, to: PeerRecord) -> Result<(), RegionError> {
-        assert!(self.proposal_batch.is_none(), "B4: no leader transfer overtakes a write");
+        assert!(self.proposal_batch.is_none(), "no leader transfer overtakes a write");
         if to == self.own {
             return Ok(());
         }
         let status = self.node.status();
         let transferee = status.followers.iter().find(|follower| follower.id == to.id);
-        // A leader that has slept knows less than its store.
+        // A leader that has hibernated knows less than its store.
         if !context.liveness.is_live(to.store_id)
             || transferee.is_some_and(|transferee| !is_responsive(context, transferee))
         {
@@ -253,7 +257,7 @@ impl Peer {
     }
 }
 
-/// Whether a follower has answered this leader, and did so within the last two heartbeat intervals. The leader
+/// Whether a follower has responded to this leader, and did so within the last two heartbeat intervals. The leader
 /// proposes nothing during a transfer, so a transferee that is down would stop the region for an election timeout,
 /// at each attempt.
 pub(super) fn is_responsive(context: &Context, follower: &FollowerStatus) -> bool {
@@ -263,6 +267,6 @@ pub(super) fn is_responsive(context: &Context, follower: &FollowerStatus) -> boo
 /// Whether this store has, or had, or has heard of a region with this id. The scheduler never gives out an id twice,
 /// so a second region with the id is a mistake.
 fn is_known(context: &Context, id: RegionId) -> bool {
-    context.router.view(id).is_some()
+    context.router.delegate(id).is_some()
         || !matches!(state::region_state(&*context.engines.kv, id), Ok(None))
 }

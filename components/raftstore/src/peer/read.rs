@@ -1,11 +1,11 @@
 //! Reads without a log entry.
 //!
-//! A leader with a *lease* answers a read at once. Usually the [router](crate::router) does so, without the
-//! peer. A leader without a lease confirms its leadership by a round of heartbeats. All reads of a turn share
+//! A leader with a *lease* serves a read immediately. Usually the [router](crate::router) does so, without the
+//! peer. A leader without a lease confirms its leadership by a round of heartbeats. All reads of an iteration share
 //! one round.
 //!
-//! A peer answers a read only while it is leader in the term in which the read arrived. After that term,
-//! another leader may have answered a later read from an older state, and a client would see the data go back
+//! A peer serves a read only while it is leader in the term in which the read arrived. After that term,
+//! another leader may have served a later read from an older state, and a client would see the data go back
 //! in time.
 
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ use crate::message::{CommandResponse, CommandResult, RegionSnapshot};
 /// The waiting reads of a region.
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
-    /// Reads that arrived in this turn.
+    /// Reads that arrived in this iteration.
     arrived: Vec<Reply<CommandResult>>,
     /// Reads that wait for the confirmation, or for the applying of earlier entries.
     waiting: VecDeque<Batch>,
@@ -54,7 +54,7 @@ impl Reads {
     }
 }
 
-/// The times at which the unanswered rounds of heartbeats were sent.
+/// The times at which the unacknowledged rounds of heartbeats were sent.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     term: u64,
@@ -68,7 +68,7 @@ const ROUNDS_MAX: usize = 64;
 
 impl Leases {
     fn record(&mut self, term: u64, round: u64, sent: Instant) {
-        assert!(self.term <= term, "E2: rounds are in the order of their terms");
+        assert!(self.term <= term, "rounds are in the order of their terms");
         if self.term != term {
             *self = Leases { term, ..Leases::default() };
         }
@@ -100,7 +100,7 @@ impl Peer {
         self.reads.arrived.push(reply);
     }
 
-    /// Requests a confirmation of the leadership for the reads of this turn.
+    /// Requests a confirmation of the leadership for the reads of this iteration.
     pub(crate) fn request_read_index(&mut self) {
         if self.reads.arrived.is_empty() {
             return;
@@ -134,7 +134,7 @@ impl Peer {
         }
     }
 
-    /// Answers the confirmed reads whose earlier entries are applied.
+    /// Serves the confirmed reads whose earlier entries are applied.
     pub(crate) fn serve_reads(&mut self, context: &Context) -> crate::Result<()> {
         if self.reads.waiting.is_empty() {
             return Ok(());
@@ -156,9 +156,9 @@ impl Peer {
                 None => Arc::clone(snapshot.insert(context.engines.kv.snapshot()?)),
             };
             let region = Arc::new(self.region().clone());
-            let view = RegionSnapshot { region, term, snapshot };
+            let data = RegionSnapshot { region, term, snapshot };
             for reply in batch.replies {
-                reply.respond(CommandResult(Ok(CommandResponse::Read(view.clone()))));
+                reply.respond(CommandResult(Ok(CommandResponse::Read(data.clone()))));
             }
         }
         Ok(())
@@ -183,7 +183,7 @@ impl Peer {
     pub(crate) fn lease_until(&mut self, context: &Context) -> Option<Instant> {
         let lease = self.node.lease().filter(|_| !self.region().is_frozen());
         let has_applied_own = self.storage().applied_term() == self.term();
-        // The followers have promised this region not to elect another leader, but not the right part of a split.
+        // The lease does not cover the right part of a split, which may elect its own leader.
         let is_split = self.pending_split.is_some();
         if !context.config.lease_reads || !self.is_leader() || !has_applied_own || is_split {
             self.leases.until = None;
@@ -195,7 +195,7 @@ impl Peer {
             return None;
         };
         if let Some(sent) = self.leases.sent_at(lease.round) {
-            // The shortest promise of the followers counts, because stores may have different settings.
+            // The shortest lease that a follower has granted counts, because stores may have different settings.
             self.leases.until = Some(sent + Duration::from_micros(lease.duration));
         }
         self.leases.until

@@ -1,13 +1,13 @@
-//! Handling a Ready: what a turn writes, sends and applies, and in which order.
+//! Handling a Ready: what an iteration writes, sends and applies, and in which order.
 //!
 //! ```text
-//! 1. propose the writes of this turn     as one entry
+//! 1. propose the writes of this iteration     as one entry
 //! 2. end the lease, if necessary         before a message that transfers the leadership leaves
 //! 3. send `messages`                     they travel while the disk works
 //! 4. save entries, term and vote         into the next write, which all regions share
 //! 5. send `messages_after_persist`       when the disk has what they confirm
 //! 6. hand over committed entries         to the apply worker; Raft returns only those on this disk
-//! 7. answer confirmed reads              after the earlier entries are applied
+//! 7. serve confirmed reads              after the earlier entries are applied
 //! ```
 
 use raft::{Ready, Role, StateRole};
@@ -54,18 +54,21 @@ impl Peer {
         self.execute_ready(ready, out)?;
         debug_assert!(
             !must_sync || out.unpersisted.contains(region),
-            "T1: a region that has saved a Ready waits in `unpersisted` for the sync"
+            "a region that has saved a Ready waits in `unpersisted` for the sync"
         );
         self.serve_reads(context)?;
         Ok(self.node.has_ready())
     }
 
     /// Sends, saves and applies a Ready without a snapshot: steps 3 to 6. The function only adds to `out`; the raft
-    /// worker then sends and writes for all regions at once.
+    /// worker then sends and writes for all regions together.
     fn execute_ready(&mut self, mut ready: Ready, out: &mut Outgoing) -> Result<()> {
         let region = self.region_id();
         let messages = std::mem::take(&mut ready.messages);
-        debug_assert!(!messages.iter().any(|sent| sent.body.waits_for_disk()), "T1: sync first");
+        debug_assert!(
+            !messages.iter().any(|sent| sent.body.waits_for_disk()),
+            "a message that needs a sync must wait for it"
+        );
         self.send_all(messages, &mut out.messages);
         if self.node.storage_mut().save_ready_state(&ready, &mut out.batch) {
             out.unpersisted.add(region);
@@ -80,7 +83,7 @@ impl Peer {
         Ok(())
     }
 
-    /// T1: sends the votes and acknowledgements of a Ready, and tells Raft, as soon as the region's log is on disk.
+    /// Sends the votes and acknowledgements of a Ready, and tells Raft, as soon as the region's log is on disk.
     pub(super) fn confirm_when_persisted(
         &mut self,
         ready: &mut Ready,

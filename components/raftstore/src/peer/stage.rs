@@ -24,7 +24,7 @@ pub(crate) enum Stage {
     /// The snapshot is being installed. The peer votes and appends entries, but does not apply them. It does
     /// not campaign, because a leader without data could not serve its region.
     Installing,
-    /// The files of the snapshot were damaged after the peer had accepted them. The peer sends no messages,
+    /// The files of the snapshot were corrupt after the peer had accepted them. The peer sends no messages,
     /// and can only be removed.
     Broken,
     /// The apply worker is writing the tombstone.

@@ -30,9 +30,9 @@ const UNFLUSHED_BYTES_MAX: u64 = 1 << 30;
 #[derive(Debug)]
 pub(crate) struct PeerTicks {
     due: Schedule<PeerTick>,
-    /// Ticks since the last message from the leader. A peer may know a leader that is silent forever: a peer
+    /// Ticks since the last message from the leader. A peer may know a leader that is unresponsive forever: a peer
     /// that is not a member, as far as it knows, does not campaign.
-    leader_silent_ticks: u64,
+    leaderless_ticks: u64,
     /// An upper bound of the region's size, once it is known.
     size: Option<u64>,
     /// Bytes written since the peer was created, which may not be in files yet.
@@ -57,7 +57,7 @@ impl PeerTicks {
             .every_with_phase(ticks.region_heartbeat, phase, PeerTick::Report);
         PeerTicks {
             due,
-            leader_silent_ticks: 0,
+            leaderless_ticks: 0,
             size: None,
             written: 0,
             written_since: 0,
@@ -68,8 +68,8 @@ impl PeerTicks {
     }
 
     /// Records a message from the leader.
-    pub(crate) fn heard_leader(&mut self) {
-        self.leader_silent_ticks = 0;
+    pub(crate) fn on_leader_message(&mut self) {
+        self.leaderless_ticks = 0;
     }
 
     /// Counts bytes that were written into the data.
@@ -158,7 +158,7 @@ impl Peer {
         }
     }
 
-    /// Does one duty, if this peer is the leader.
+    /// Does one periodic task, if this peer is the leader.
     pub(crate) fn on_periodic_task(
         &mut self,
         task: PeerTick,
@@ -184,12 +184,12 @@ impl Peer {
     fn check_leader(&mut self, context: &Context, out: &mut Outgoing) {
         // Peers that have missed the end of a merge may still elect a leader.
         if self.is_leader() && !self.region().is_sealed() {
-            self.periodic.leader_silent_ticks = 0;
+            self.periodic.leaderless_ticks = 0;
             return;
         }
-        self.periodic.leader_silent_ticks += 1;
-        if self.periodic.leader_silent_ticks >= context.ticks.leader_missing {
-            self.periodic.leader_silent_ticks = 0;
+        self.periodic.leaderless_ticks += 1;
+        if self.periodic.leaderless_ticks >= context.ticks.leader_missing {
+            self.periodic.leaderless_ticks = 0;
             warn!(self.log, "no leader for long, asking the scheduler");
             let start = self.known_region().start_key.clone();
             out.scheduler.push(SchedulerTask::AskMembership(self.region_id(), start));
@@ -327,13 +327,13 @@ impl Peer {
     }
 
     /// Returns the members that have not responded for `leader-missing-period`. Their stores may still run: a
-    /// replica with a damaged snapshot is silent forever.
+    /// replica with a corrupt snapshot is unresponsive forever.
     fn down_peers(&self, context: &Context) -> Vec<PeerStats> {
         let tick = context.config.tick.get();
         let followers = self.node.status().followers.into_iter();
         let down = followers.filter_map(|follower| {
             let peer = self.find(follower.id)?;
-            // A sleeping leader counts no ticks, but its store does.
+            // A hibernated leader counts no ticks, but its store does.
             let ticks =
                 context.liveness.silent_ticks(peer.store_id).max(follower.silent_ticks.into());
             let down_seconds = (tick * u32::try_from(ticks).unwrap_or(u32::MAX)).as_secs();

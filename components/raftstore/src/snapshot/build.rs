@@ -45,16 +45,16 @@ pub fn build(
     Ok(data)
 }
 
-/// Returns the files of an earlier build, if they are undamaged.
+/// Returns the files of an earlier build, if they are intact.
 fn built_already(manager: &SnapManager, id: SnapId) -> Result<Option<Manifest>> {
     if !manager.exists(id.key, id.side) {
         return Ok(None);
     }
-    let hold = manager.hold(id)?;
-    match hold.check() {
-        Ok(()) => Ok(Some(hold.manifest().clone())),
-        // The damaged files are deleted at the end of this use, and the snapshot is built again.
-        Err(super::Error::Damaged { .. }) => Ok(None),
+    let guard = manager.guard(id)?;
+    match guard.check() {
+        Ok(()) => Ok(Some(guard.manifest().clone())),
+        // The corrupt files are deleted at the end of this use, and the snapshot is built again.
+        Err(super::Error::Corrupt { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }

@@ -23,11 +23,11 @@ pub const CHUNK_BYTES: usize = 1 << 20;
 
 /// A built snapshot that is being sent.
 ///
-/// It returns no more chunks after an error, or when everything is sent. If a file is damaged, the snapshot
+/// It returns no more chunks after an error, or when everything is sent. If a file is corrupt, the snapshot
 /// is not used again, and the next request builds a new one.
 #[derive(Debug)]
 pub struct Outgoing {
-    hold: SnapGuard,
+    guard: SnapGuard,
     chunk_bytes_max: usize,
     /// The index of the next file.
     next: usize,
@@ -53,9 +53,9 @@ impl Outgoing {
         data: &RaftSnapshotData,
         chunk_bytes_max: usize,
     ) -> Result<Self> {
-        let hold = manager.hold_to_send(key, &Manifest::announced(key, data)?)?;
+        let guard = manager.guard_to_send(key, &Manifest::announced(key, data)?)?;
         let chunk_bytes_max = chunk_bytes_max.max(1);
-        Ok(Outgoing { hold, chunk_bytes_max, next: 0, open: None, failed: false })
+        Ok(Outgoing { guard, chunk_bytes_max, next: 0, open: None, failed: false })
     }
 
     fn next_chunk(&mut self) -> Result<Option<Bytes>> {
@@ -66,13 +66,13 @@ impl Outgoing {
                 None => return Ok(None),
             },
         };
-        let path = self.hold.directory().path(self.hold.name(open.meta.cf));
+        let path = self.guard.directory().path(self.guard.name(open.meta.cf));
         let length = usize::try_from(open.left).unwrap_or(usize::MAX).min(self.chunk_bytes_max);
         assert!(length > 0, "a chunk is never empty, so the stream ends");
         let mut chunk = vec![0; length];
         open.file.read_exact(&mut chunk).map_err(|source| {
             if source.kind() == io::ErrorKind::UnexpectedEof {
-                return Error::damaged(&path, "it became shorter");
+                return Error::corrupt(&path, "it became shorter");
             }
             Error::unreadable(&path, &source)
         })?;
@@ -89,14 +89,14 @@ impl Outgoing {
 
     /// Opens the next file with content.
     fn open_next(&mut self) -> Result<Option<OpenFile>> {
-        let files = &self.hold.manifest().files()[self.next..];
+        let files = &self.guard.manifest().files()[self.next..];
         let Some(skipped) = files.iter().position(|file| file.size > 0) else { return Ok(None) };
         let meta = files[skipped];
         self.next += skipped + 1;
-        let name = self.hold.name(meta.cf);
-        let (file, size) = self.hold.directory().open_file(name)?;
-        // The checksum is known only when the file has been read. The size shows most damage earlier.
-        meta.check(&self.hold.directory().path(name), size, meta.checksum)?;
+        let name = self.guard.name(meta.cf);
+        let (file, size) = self.guard.directory().open_file(name)?;
+        // The checksum is known only when the file has been read. The size shows most corruption earlier.
+        meta.check(&self.guard.directory().path(name), size, meta.checksum)?;
         Ok(Some(OpenFile { meta, file, left: size, checksum: crc32fast::Hasher::new() }))
     }
 }
@@ -111,8 +111,8 @@ impl Iterator for Outgoing {
         let chunk = self.next_chunk();
         if let Err(error) = &chunk {
             self.failed = true;
-            if let Error::Damaged { .. } = error {
-                self.hold.mark_obsolete();
+            if let Error::Corrupt { .. } = error {
+                self.guard.mark_obsolete();
             }
         }
         chunk.transpose()
@@ -141,7 +141,7 @@ struct IncomingFile {
 
 impl Incoming {
     /// Begins to receive the snapshot `key`, which `data` announces. Returns `None` if the store already has
-    /// it and all its files are undamaged.
+    /// it and all its files are intact.
     ///
     /// A snapshot is received only once at a time; a second attempt is rejected as busy. Another snapshot with
     /// the same key is replaced, unless it is in use.
@@ -153,11 +153,11 @@ impl Incoming {
         let manifest = Manifest::announced(key, data)?;
         manager.check_fits(&manifest)?;
         let id = SnapId { key, side: Side::Received };
-        match manager.hold_exactly(id, &manifest).and_then(|hold| hold.check()) {
+        match manager.guard_exactly(id, &manifest).and_then(|guard| guard.check()) {
             Ok(()) => return Ok(None),
-            // The damaged snapshot is deleted with its last use. Another snapshot with this key must make
+            // The corrupt snapshot is deleted with its last use. Another snapshot with this key must make
             // room.
-            Err(Error::Damaged { .. } | Error::Missing { .. }) => manager.delete(key, id.side)?,
+            Err(Error::Corrupt { .. } | Error::Missing { .. }) => manager.delete(key, id.side)?,
             Err(error) => return Err(error),
         }
         let writing = manager.write(id, manifest.bytes())?;
@@ -179,7 +179,7 @@ impl Incoming {
             let path = self.writing.directory().path(self.writing.name(meta.cf));
             let written = self.file.as_ref().map_or(0, |file| file.written);
             let why = format!("{written} of {} bytes arrived", meta.size);
-            return Err(Error::damaged(&path, why));
+            return Err(Error::corrupt(&path, why));
         }
         if self.failed {
             return Err(Error::Invalid("more bytes than were announced".to_owned()));
@@ -199,7 +199,7 @@ impl Incoming {
                 Some(file) => file,
                 None => IncomingFile::create(&self.writing, meta)?,
             };
-            assert!(file.written < meta.size, "G3: a file gets only the announced bytes");
+            assert!(file.written < meta.size, "a file gets only the announced bytes");
             let room = usize::try_from(meta.size - file.written).unwrap_or(usize::MAX);
             let (now, later) = bytes.split_at(room.min(bytes.len()));
             let path = self.writing.directory().path(self.writing.name(meta.cf));

@@ -100,12 +100,12 @@ impl Directory {
         })
     }
 
-    /// Opens a file, and returns its size. A missing file counts as damage.
+    /// Opens a file, and returns its size. A missing file counts as corruption.
     pub(super) fn open_file(&self, name: FileName) -> Result<(File, u64)> {
         let path = self.path(name);
         let fail = |source: io::Error| {
             if source.kind() == io::ErrorKind::NotFound {
-                return Error::damaged(&path, "it is missing");
+                return Error::corrupt(&path, "it is missing");
             }
             if source.raw_os_error() == Some(EIO) {
                 return Error::unreadable(&path, &source);
@@ -122,7 +122,7 @@ impl Directory {
         let (file, size) = self.open_file(name)?;
         let path = self.path(name);
         if size > META_BYTES_MAX {
-            return Err(Error::damaged(&path, "it is too long for a list of files"));
+            return Err(Error::corrupt(&path, "it is too long for a list of files"));
         }
         let mut content = Vec::new();
         file.take(META_BYTES_MAX)

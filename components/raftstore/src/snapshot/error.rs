@@ -26,10 +26,10 @@ pub enum Error {
         id: SnapId,
     },
 
-    /// A file is damaged, incomplete or unreadable. It is deleted, and the sender must send the snapshot
+    /// A file is corrupt, incomplete or unreadable. It is deleted, and the sender must send the snapshot
     /// again.
-    #[error("damaged snapshot file {}: {why}", file.display())]
-    Damaged {
+    #[error("corrupt snapshot file {}: {why}", file.display())]
+    Corrupt {
         /// The file.
         file: PathBuf,
         /// What is wrong with the file.
@@ -63,22 +63,22 @@ impl Error {
     }
 
     /// Whether the snapshot is useless, so that the store must request another one. The store itself is not
-    /// damaged.
+    /// corrupt.
     pub fn is_unusable(&self) -> bool {
         match self {
-            Error::Missing { .. } | Error::Damaged { .. } | Error::Invalid(_) => true,
+            Error::Missing { .. } | Error::Corrupt { .. } | Error::Invalid(_) => true,
             Error::Busy { .. } | Error::Io { .. } | Error::Engine(_) => false,
         }
     }
 
-    pub(super) fn damaged(file: &Path, why: impl Into<String>) -> Self {
-        Error::Damaged { file: file.to_owned(), why: why.into() }
+    pub(super) fn corrupt(file: &Path, why: impl Into<String>) -> Self {
+        Error::Corrupt { file: file.to_owned(), why: why.into() }
     }
 
     /// Returns the error for an unreadable file. A bad sector costs only this snapshot, so the store
     /// continues.
     pub(super) fn unreadable(file: &Path, source: &io::Error) -> Self {
-        Self::damaged(file, format!("it cannot be read: {source}"))
+        Self::corrupt(file, format!("it cannot be read: {source}"))
     }
 
     pub(super) fn io(path: &Path, doing: &'static str, source: io::Error) -> Self {

@@ -23,19 +23,19 @@ pub fn ingest(
     key: SnapKey,
     data: &RaftSnapshotData,
 ) -> Result<()> {
-    let hold = verified(manager, key, data)?;
-    for file in hold.manifest().files().iter().filter(|file| file.size > 0) {
-        let name = hold.name(file.cf);
+    let guard = verified(manager, key, data)?;
+    for file in guard.manifest().files().iter().filter(|file| file.size > 0) {
+        let name = guard.name(file.cf);
         let link = name.in_phase(Phase::Ingest);
         // A failed attempt may have left this link.
-        hold.directory().remove(link)?;
-        engine.ingest(file.cf, &[hold.directory().link(name, link)?])?;
+        guard.directory().remove(link)?;
+        engine.ingest(file.cf, &[guard.directory().link(name, link)?])?;
     }
     Ok(())
 }
 
 fn verified(manager: &SnapManager, key: SnapKey, data: &RaftSnapshotData) -> Result<SnapGuard> {
-    let hold = manager.accept(key, data)?;
-    hold.check()?;
-    Ok(hold)
+    let guard = manager.accept(key, data)?;
+    guard.check()?;
+    Ok(guard)
 }

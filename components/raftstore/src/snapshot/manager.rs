@@ -52,8 +52,8 @@ impl SnapManager {
             match load_manifest(&directory, id, &complete) {
                 Ok(Some(manifest)) => registry.found(id, manifest),
                 Ok(None) => remove_files(&directory, id)?,
-                Err(error @ Error::Damaged { .. }) => {
-                    warn!(log, "damaged snapshot discarded"; "error" => error.to_string());
+                Err(error @ Error::Corrupt { .. }) => {
+                    warn!(log, "corrupt snapshot discarded"; "error" => error.to_string());
                     remove_files(&directory, id)?;
                 }
                 Err(error) => return Err(error),
@@ -68,7 +68,7 @@ impl SnapManager {
         self.registry().stage(SnapId { key, side })
     }
 
-    /// Whether a snapshot is complete and undamaged.
+    /// Whether a snapshot is complete and intact.
     pub fn exists(&self, key: SnapKey, side: Side) -> bool {
         self.registry().manifest(SnapId { key, side }).is_some()
     }
@@ -93,7 +93,7 @@ impl SnapManager {
     /// touches no file, so the raft thread may call it.
     pub fn accept(&self, key: SnapKey, data: &RaftSnapshotData) -> Result<SnapGuard> {
         let announced = Manifest::announced(key, data)?;
-        self.hold_exactly(SnapId { key, side: Side::Received }, &announced)
+        self.guard_exactly(SnapId { key, side: Side::Received }, &announced)
     }
 
     /// Keeps a built snapshot for followers that may request it.
@@ -124,7 +124,7 @@ impl SnapManager {
 
     /// Deletes received snapshots that were idle for longer than [`Limits::age`], and built snapshots that no
     /// leader keeps. Returns the number of deleted snapshots. The age counts from the first call that finds a
-    /// snapshot idle. After a restart it counts anew, because the clocks of two runs cannot be compared.
+    /// snapshot idle. After a restart it starts again, because the clocks of two runs cannot be compared.
     pub fn gc(&self, now: Instant) -> Result<usize> {
         let old = self.registry().begin_remove_old(now);
         // All snapshots are deleted before an error is returned, so that none remains in part.
@@ -133,18 +133,18 @@ impl SnapManager {
     }
 
     /// Adds a use of a complete snapshot.
-    pub(super) fn hold(&self, id: SnapId) -> Result<SnapGuard> {
+    pub(super) fn guard(&self, id: SnapId) -> Result<SnapGuard> {
         let manifest = self.registry().begin_read(id)?;
         Ok(SnapGuard { manager: self.clone(), id, manifest })
     }
 
-    /// The same, if the snapshot has exactly the announced files.
-    pub(super) fn hold_exactly(&self, id: SnapId, announced: &Manifest) -> Result<SnapGuard> {
-        self.hold(id)?.exactly(announced)
+    /// Like the function above, if the snapshot has exactly the announced files.
+    pub(super) fn guard_exactly(&self, id: SnapId, announced: &Manifest) -> Result<SnapGuard> {
+        self.guard(id)?.exactly(announced)
     }
 
-    /// The same, for sending. The number of snapshots that are being sent is limited.
-    pub(super) fn hold_to_send(&self, key: SnapKey, announced: &Manifest) -> Result<SnapGuard> {
+    /// Like the function above, for sending. The number of snapshots that are being sent is limited.
+    pub(super) fn guard_to_send(&self, key: SnapKey, announced: &Manifest) -> Result<SnapGuard> {
         let id = SnapId { key, side: Side::Built };
         let mut registry = self.registry();
         registry.check_sends()?;
@@ -192,13 +192,13 @@ impl SnapManager {
     pub(super) fn remove(&self, id: SnapId) -> Result<()> {
         let stage = self.stage(id.key, id.side);
         let is_unused = matches!(stage, Some(Stage::Building | Stage::Receiving | Stage::Removing));
-        assert!(is_unused, "G2: {id} is not removed in the stage {stage:?}");
+        assert!(is_unused, "{id} is not removed in the stage {stage:?}");
         let removed = remove_files(&self.shared.directory, id);
         self.registry().forget(id);
         removed
     }
 
-    /// The same, for callers that cannot handle an error. The next start deletes what remains.
+    /// Like the function above, for callers that cannot handle an error. The next start deletes what remains.
     fn discard(&self, id: SnapId) {
         if let Err(error) = self.remove(id) {
             warn!(self.shared.log, "snapshot not removed"; "error" => error.to_string());
@@ -234,11 +234,11 @@ impl SnapGuard {
         if *self.manifest == *announced { Ok(self) } else { Err(Error::Missing { id: self.id }) }
     }
 
-    /// Compares every file with the list. A damaged snapshot gets no new users, and is deleted with its last
+    /// Compares every file with the list. A corrupt snapshot gets no new users, and is deleted with its last
     /// use.
     pub(super) fn check(&self) -> Result<()> {
         let outcome = self.manifest.files().iter().try_for_each(|file| self.check_file(file));
-        if let Err(Error::Damaged { .. }) = outcome {
+        if let Err(Error::Corrupt { .. }) = outcome {
             self.mark_obsolete();
         }
         outcome
@@ -247,7 +247,7 @@ impl SnapGuard {
     /// Marks the snapshot as useless.
     pub(super) fn mark_obsolete(&self) {
         let complete = self.manager.registry().mark_obsolete(self.id);
-        assert!(complete, "G1: {} has a user, so it is complete", self.id);
+        assert!(complete, "{} has a user, so it is complete", self.id);
     }
 
     /// Returns the name of a column family's file.
@@ -328,7 +328,7 @@ impl Drop for Writing {
 }
 
 /// Returns the list of a snapshot in the directory, if the snapshot is complete. It is not if the list is
-/// missing. If the list exists but another file does not match it, the snapshot is damaged.
+/// missing. If the list exists but another file does not match it, the snapshot is corrupt.
 fn load_manifest(
     directory: &Directory,
     id: SnapId,
@@ -345,7 +345,7 @@ fn load_manifest(
         let listed = manifest.files().iter().find(|file| file.cf == cf).map_or(0, |file| file.size);
         if found != listed {
             let why = format!("it has {found} bytes instead of {listed}");
-            return Err(Error::damaged(&directory.path(name), why));
+            return Err(Error::corrupt(&directory.path(name), why));
         }
     }
     Ok(Some(manifest))

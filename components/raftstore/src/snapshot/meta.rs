@@ -35,11 +35,11 @@ impl FileMeta {
     pub(super) fn check(&self, path: &Path, size: u64, checksum: u32) -> Result<()> {
         if size != self.size {
             let why = format!("it has {size} bytes instead of {}", self.size);
-            return Err(Error::damaged(path, why));
+            return Err(Error::corrupt(path, why));
         }
         if checksum != self.checksum {
             let why = format!("its checksum is {checksum:08x} instead of {:08x}", self.checksum);
-            return Err(Error::damaged(path, why));
+            return Err(Error::corrupt(path, why));
         }
         Ok(())
     }
@@ -47,9 +47,9 @@ impl FileMeta {
 
 /// The files of a snapshot, in the order in which they are sent.
 ///
-/// F1: each column family is listed at most once, and only those with clients' data.
-/// F2: the total size fits into a `u64`.
-/// F3: an empty column family has the checksum of an empty file.
+/// - Each column family is listed at most once, and only those with clients' data.
+/// - The total size fits into a `u64`.
+/// - An empty column family has the checksum of an empty file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     files: Vec<FileMeta>,
@@ -57,16 +57,16 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Creates a list, if F1 to F3 hold.
+    /// Creates a list, if the files satisfy these rules.
     pub(super) fn new(files: Vec<FileMeta>) -> Result<Self> {
         let mut bytes = 0_u64;
         for (index, file) in files.iter().enumerate() {
             let listed = |other: &FileMeta| other.cf == file.cf;
             if !Cf::DATA.contains(&file.cf) || files[..index].iter().any(listed) {
-                return Err(invalid(format!("the family {} is out of place", file.cf)));
+                return Err(invalid(format!("the column family {} is out of place", file.cf)));
             }
             if file.size == 0 && file.checksum != 0 {
-                return Err(invalid(format!("the empty family {} has a checksum", file.cf)));
+                return Err(invalid(format!("the empty column family {} has a checksum", file.cf)));
             }
             bytes = bytes.checked_add(file.size).ok_or_else(|| invalid("sizes that overflow"))?;
         }
@@ -124,14 +124,14 @@ impl Manifest {
     /// Reads the content of the list's file.
     pub(super) fn decode(path: &Path, content: &[u8]) -> Result<Self> {
         let Some((message, &checksum)) = content.split_last_chunk() else {
-            return Err(Error::damaged(path, "it is cut short"));
+            return Err(Error::corrupt(path, "it is cut short"));
         };
         if crc32fast::hash(message) != u32::from_le_bytes(checksum) {
-            return Err(Error::damaged(path, "its checksum does not match"));
+            return Err(Error::corrupt(path, "its checksum does not match"));
         }
         let message = SnapshotMeta::decode(message)
-            .map_err(|error| Error::damaged(path, format!("it is no list of files: {error}")))?;
-        Self::parse(&message).map_err(|error| Error::damaged(path, error.to_string()))
+            .map_err(|error| Error::corrupt(path, format!("it is no list of files: {error}")))?;
+        Self::parse(&message).map_err(|error| Error::corrupt(path, error.to_string()))
     }
 
     /// Returns the list as a protobuf message.
@@ -150,7 +150,7 @@ impl Manifest {
             return Err(invalid(format!("{} families", message.cf_files.len())));
         }
         let file = |file: &SnapshotCfFile| {
-            let cf = Cf::from_name(&file.cf).ok_or_else(|| invalid("an unknown family"))?;
+            let cf = Cf::from_name(&file.cf).ok_or_else(|| invalid("an unknown column family"))?;
             Ok(FileMeta { cf, size: file.size, checksum: file.checksum })
         };
         Self::new(message.cf_files.iter().map(file).collect::<Result<_>>()?)

@@ -30,7 +30,7 @@
 //! - **All or nothing.** A snapshot exists when its list and all listed files are on disk. Its guard deletes an
 //!   incomplete one; after a crash, the next start does so.
 //! - **Every byte is checked.** The store compares checksums when it sends files, when it has received them, and right
-//!   before the engine ingests them. A damaged snapshot is deleted, and the sender builds another one.
+//!   before the engine ingests them. A corrupt snapshot is deleted, and the sender builds another one.
 //! - **An install can be repeated.** Engines move the files that they ingest. So they get a second link to each file,
 //!   and after a crash the whole install is repeated.
 //! - **A snapshot in use is not deleted.** Sending, receiving, checking and installing hold a guard. A store
@@ -58,13 +58,13 @@
 //! let data = snapshot::build(&*leader.0.snapshot()?, leader.0, region, key, leader.1)?;
 //! snapshot::transfer(leader.1, follower.1, key, &data)?;
 //!
-//! let hold = follower.1.accept(key, &data)?;
+//! let guard = follower.1.accept(key, &data)?;
 //! snapshot::verify(follower.1, key, &data)?;
 //! // Here the peer writes that it accepts the snapshot, and clears the range.
 //! snapshot::ingest(follower.0, follower.1, key, &data)?;
 //! // Here the peer writes that the region is installed.
 //! follower.1.retire(key, Side::Received)?;
-//! drop(hold); // The last use ends, and the files are deleted.
+//! drop(guard); // The last use ends, and the files are deleted.
 //! # Ok(())
 //! # }
 //! ```
@@ -72,7 +72,7 @@
 //! # What is left out
 //!
 //! The peer handles Raft's messages and the records of an install. The transport decides about the rate of chunks, and
-//! about the time for which a sender may be silent: it drops an [`Incoming`] that waits too long. This module does not
+//! about the time for which a sender may be unresponsive: it drops an [`Incoming`] that waits too long. This module does not
 //! check that the keys of a file are in the range of the region. It would have to read every key, and the sender is a
 //! store of this cluster, which has limited its scan to the range. Second links need a file system that supports them.
 

@@ -9,13 +9,13 @@
 //!        +---------------------- Removing <------------+  only without users
 //! ```
 //!
-//! G1: a snapshot that is being written or removed belongs to one guard, and has no users.
-//! G2: a snapshot that is in use, or that a leader keeps for followers, is not removed.
-//! G3: the store reserves space before it writes, so all snapshots together stay within the limit. Only snapshots
-//!     from before the start may exceed it.
-//! G4: a store always gets space again. Unneeded snapshots are deleted for others. A store builds a snapshot only
-//!     while its kept snapshots use less than half of the space; the rest is for incoming ones. Otherwise two stores
-//!     that are full of snapshots for each other would wait forever.
+//! - **One owner:** a snapshot that is being written or removed belongs to one guard, and has no users.
+//! - **No removal in use:** a snapshot that is in use, or that a leader keeps for followers, is not removed.
+//! - **Reserved space:** the store reserves space before it writes, so all snapshots together stay within the limit. Only snapshots
+//!   from before the start may exceed it.
+//! - **No deadlock on space:** a store always gets space again. Unneeded snapshots are deleted for others. A store builds a snapshot only
+//!   while its kept snapshots use less than half of the space; the rest is for incoming ones. Otherwise two stores
+//!   that are full of snapshots for each other would wait forever.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -90,7 +90,7 @@ struct Complete {
     number: u64,
     /// The time when the snapshot was first found without users.
     idle_since: Option<Instant>,
-    /// The snapshot is damaged or no longer needed. It gets no new users, and is deleted with its last use.
+    /// The snapshot is corrupt or no longer needed. It gets no new users, and is deleted with its last use.
     is_obsolete: bool,
 }
 
@@ -167,7 +167,7 @@ impl Registry {
 
     /// Changes the space that is reserved for a snapshot.
     pub(super) fn resize(&mut self, id: SnapId, bytes: u64) -> Result<()> {
-        assert!(matches!(self.entry(id).state, State::Writing), "G1: only its writer resizes {id}");
+        assert!(matches!(self.entry(id).state, State::Writing), "only its writer resizes {id}");
         let before = self.entry(id).bytes;
         self.check_room(before, bytes)?;
         self.entry(id).bytes = bytes;
@@ -178,8 +178,8 @@ impl Registry {
     pub(super) fn complete(&mut self, id: SnapId, manifest: Manifest) {
         let completed = self.completed(manifest);
         let entry = self.entry(id);
-        assert!(matches!(entry.state, State::Writing), "G1: {id} is completed only by its writer");
-        assert!(completed.bytes <= entry.bytes, "G3: {id} is larger than its reserved space");
+        assert!(matches!(entry.state, State::Writing), "{id} is completed only by its writer");
+        assert!(completed.bytes <= entry.bytes, "{id} is larger than its reserved space");
         *entry = completed;
     }
 
@@ -275,9 +275,9 @@ impl Registry {
     pub(super) fn end_read(&mut self, id: SnapId) -> bool {
         let entry = self.entry(id);
         let State::Complete(complete) = &mut entry.state else {
-            unreachable!("G2: {id} went away under a user")
+            unreachable!("{id} went away under a user")
         };
-        assert!(complete.users > 0, "G2: {id} has fewer users than guards");
+        assert!(complete.users > 0, "{id} has fewer users than guards");
         complete.users -= 1;
         let remove = complete.is_obsolete && complete.users == 0;
         if remove {
@@ -325,11 +325,11 @@ impl Registry {
     pub(super) fn forget(&mut self, id: SnapId) {
         let entry = self.entries.remove(&id);
         let complete = matches!(entry, Some(Entry { state: State::Complete(_), .. }) | None);
-        assert!(!complete, "G1: {id} leaves the registry only through its guard");
+        assert!(!complete, "{id} leaves the registry only through its guard");
     }
 
     fn entry(&mut self, id: SnapId) -> &mut Entry {
-        self.entries.get_mut(&id).expect("G1: a guard keeps its snapshot in the registry")
+        self.entries.get_mut(&id).expect("a guard keeps its snapshot in the registry")
     }
 
     fn check_room(&self, before: u64, after: u64) -> Result<()> {

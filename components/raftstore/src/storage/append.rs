@@ -13,10 +13,13 @@ impl PeerStorage {
     /// Adds the entries and the hard state of a Ready to `batch`. Returns whether it has added anything.
     /// A new commit index alone is not written, because the leader sends it again.
     pub(crate) fn save_ready_state(&mut self, ready: &Ready, batch: &mut WriteBatch) -> bool {
-        assert!(ready.snapshot.is_none(), "a snapshot is saved only after its install marker");
-        debug_assert!(ready.entries.is_sorted_by(|a, b| a.index + 1 == b.index), "P2: no gap");
+        assert!(ready.snapshot.is_none(), "a snapshot is saved only after its applying state");
+        debug_assert!(
+            ready.entries.is_sorted_by(|a, b| a.index + 1 == b.index),
+            "the entries of a Ready must be consecutive"
+        );
         if !ready.must_sync {
-            assert!(ready.entries.is_empty(), "P2: every new entry is written");
+            assert!(ready.entries.is_empty(), "every new entry is written");
             return false;
         }
         let mut after = self.append(&ready.entries, batch);

@@ -7,9 +7,9 @@
 //!
 //! Invariants:
 //!
-//! - P1: `truncated <= applied <= last`.
-//! - P2: the raft engine contains, after its pending writes, every entry after `truncated` up to `last`.
-//! - P3: no entry and no snapshot changes the id of the region.
+//! - **Ordered indexes:** `truncated <= applied <= last`.
+//! - **No gap:** the raft engine contains, after its pending writes, every entry after `truncated` up to `last`.
+//! - **Fixed id:** no entry and no snapshot changes the id of the region.
 
 mod append;
 mod snapshot;
@@ -52,7 +52,7 @@ impl PeerStorage {
         Self::load_with(engines, region, saved)
     }
 
-    /// The same, with a raft state that may not be on disk yet.
+    /// Like the function above, with a raft state that may not be on disk yet.
     pub(crate) fn load_with(
         engines: Engines,
         region: Region,
@@ -145,7 +145,7 @@ impl PeerStorage {
 
     /// Replaces the region, after the change is on disk.
     pub(crate) fn set_region(&mut self, region: Region) {
-        assert_eq!(region.id, self.region.id, "P3: a region keeps its id");
+        assert_eq!(region.id, self.region.id, "a region keeps its id");
         self.region = region;
     }
 
@@ -181,15 +181,21 @@ impl PeerStorage {
 
     /// Sets the applied index, after the changes are written.
     pub(crate) fn set_applied(&mut self, index: u64, term: u64) {
-        assert!(index >= self.apply_state.applied_index, "P1: applied goes from {index} back");
-        assert!(index <= self.raft_state.last_index, "P1: {index} is applied and not in the log");
+        assert!(
+            index >= self.apply_state.applied_index,
+            "the applied index must not go back to {index}"
+        );
+        assert!(index <= self.raft_state.last_index, "{index} is applied and not in the log");
         self.apply_state.applied_index = index;
         self.applied_term = term;
     }
 
     /// Sets the start of the log, after it is written.
     pub(crate) fn set_truncated(&mut self, index: u64, term: u64) {
-        assert!(index <= self.apply_state.applied_index, "P1: {index} is cut and not applied");
+        assert!(
+            index <= self.apply_state.applied_index,
+            "entry {index} is truncated but not applied"
+        );
         self.apply_state.truncated_state = Some(RaftTruncatedState { index, term });
     }
 
@@ -253,7 +259,7 @@ impl Storage for PeerStorage {
         for index in low..high {
             let found = is_valid.then(|| keys::index_of_entry(cursor.key())).flatten();
             if found != Some(index) {
-                return Err(Self::failed(format!("P2: entry {index} is not in the log")));
+                return Err(Self::failed(format!("entry {index} is not in the log")));
             }
             let value = Bytes::copy_from_slice(cursor.value());
             bytes += value.len() as u64;

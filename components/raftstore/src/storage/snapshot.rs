@@ -7,11 +7,11 @@
 //!
 //! ```text
 //! 1. sync the files and their directory                by the receiver of the files
-//! 2. write the marker                                  kv engine, synced, by the apply worker
+//! 2. write the applying state                                  kv engine, synced, by the apply worker
 //! 3. replace the log                                   raft engine, synced, in one batch
 //! 4. Raft may acknowledge the snapshot
 //! 5. clear the old data, ingest the files              kv engine, one column family after the other
-//! 6. write the states, remove the marker               kv engine, synced, in one batch
+//! 6. write the states, remove the applying state               kv engine, synced, in one batch
 //! 7. delete the files
 //! ```
 //!
@@ -97,7 +97,7 @@ impl PeerStorage {
         });
     }
 
-    /// Drops the built snapshot, which is damaged or shows an old state of the region.
+    /// Drops the built snapshot, which is corrupt or shows an old state of the region.
     pub(crate) fn forget_snapshot(&mut self) {
         self.snapshot.built = None;
     }
@@ -117,7 +117,7 @@ impl PeerStorage {
         }
     }
 
-    /// Returns the marker of step 2 for the snapshot of `ready`, without the range to clear. The range may
+    /// Returns the applying state of step 2 for the snapshot of `ready`, without the range to clear. The range may
     /// still change while earlier entries are being applied.
     pub(crate) fn applying_state(&self, ready: &Ready) -> ApplyingState {
         let snapshot = ready.snapshot.clone().unwrap_or_default();
@@ -161,7 +161,7 @@ impl PeerStorage {
         assert_eq!(
             applying.region.as_ref().map(Region::region_id),
             Some(id),
-            "P3: the same region"
+            "a snapshot must be of this region"
         );
         let raft_state = applying.raft_state.unwrap_or_default();
         state::clear_raft(batch, id);
@@ -180,11 +180,11 @@ impl PeerStorage {
         self.snapshot = SnapshotRequest::default();
     }
 
-    /// Creates the storage of a region whose marker was found at the start. Executes step 3 if that is not
+    /// Creates the storage of a region whose applying state was found at the start. Executes step 3 if that is not
     /// done yet. The caller continues with step 5.
     pub(crate) fn recover(engines: engine::Engines, applying: &ApplyingState) -> Result<Self> {
         let (Some(region), Some(snapshot)) = (&applying.region, &applying.snapshot) else {
-            return Err(Error::corrupt("install marker", 0, "it has no region or no snapshot"));
+            return Err(Error::corrupt("applying state", 0, "it has no region or no snapshot"));
         };
         let id = region.region_id();
         let base: Option<RaftTruncatedState> =
@@ -221,7 +221,7 @@ pub(crate) fn cleared_by(old: Option<&Region>, region: &Region) -> Reservation {
     Reservation { start, end: end.clone() }
 }
 
-/// Keeps a term and a vote that are newer than those of the marker.
+/// Keeps a term and a vote that are newer than those of the applying state.
 fn merge_hard_state(applying: &mut ApplyingState, saved: Option<RaftLocalState>) {
     let saved = saved.and_then(|saved| saved.hard_state).unwrap_or_default();
     if let Some(state) = &mut applying.raft_state {

@@ -1,4 +1,4 @@
-//! Writes that arrive in the same turn share an entry, and each client gets its own response.
+//! Writes that arrive in the same iteration share an entry, and each client gets its own response.
 
 use proto::RegionId;
 use proto::eraftpb::{Message, MessageType};

@@ -72,7 +72,7 @@ pub(crate) struct Cluster {
     pub(crate) scheduler: TestScheduler,
     pub(crate) records: Capture,
     pub(crate) plan: Option<Plan>,
-    /// Whether the files of snapshots are damaged in transit.
+    /// Whether the files of snapshots are corrupt in transit.
     pub(crate) spoils_snapshots: bool,
     _dir: TempDir,
 }
@@ -253,7 +253,7 @@ impl Cluster {
             let leader = cluster.leader(region);
             let applied_own = |id| {
                 let process = cluster.process(id)?;
-                process.router.view(region)?.lease_until
+                process.router.delegate(region)?.lease_until
             };
             leader.and_then(applied_own).is_some()
         });
@@ -277,7 +277,7 @@ impl Cluster {
 
     /// Returns the header of a client that knows the region as this store does.
     pub(crate) fn header(&self, store: u64, region: RegionId) -> Header {
-        let view = self.process(store).expect("the store runs").router.view(region);
+        let view = self.process(store).expect("the store runs").router.delegate(region);
         let (peer, epoch) = match view {
             Some(view) => (Some(view.peer), view.region.epoch()),
             None => (None, RegionEpoch::default()),
@@ -320,7 +320,7 @@ impl Cluster {
     /// Returns the region that contains a key, and the store of its leader.
     pub(crate) fn holder(&self, key: &str) -> Option<(u64, RegionId)> {
         let regions = self.machines.values().filter_map(|machine| machine.process.as_ref());
-        let views = regions.flat_map(|process| process.router.views());
+        let views = regions.flat_map(|process| process.router.delegates());
         let holding = views.filter(|view| {
             view.region.region_epoch.is_some() && view.region.contains(key.as_bytes())
         });

@@ -47,7 +47,7 @@ fn there_is_one_majority_after_two_changes_of_the_peers_and_a_crash_of_who_appli
     assert!(leads(&cluster, 3) || leads(&cluster, 4), "the other two are the majority");
 }
 
-/// Store 3 gets a snapshot, and in the same turn the entries after it. Returns their commit index.
+/// Store 3 gets a snapshot, and in the same iteration the entries after it. Returns their commit index.
 fn snapshot_with_entries(cluster: &mut Cluster) -> u64 {
     cluster.at(3).holds_region = true;
     cluster.net.heal();

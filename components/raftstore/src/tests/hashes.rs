@@ -28,7 +28,7 @@ fn replicas_have_the_same_hash_at_the_same_entry_whatever_is_written_meanwhile()
     assert!(before.iter().all(|hash| hash.is_some_and(|hash| hash.index == first)), "{before:?}");
     assert!(before.windows(2).all(|pair| pair[0] == pair[1]), "{before:?}");
 
-    // Store 3 applies many entries at once, and continues after the entry with the request.
+    // Store 3 applies many entries immediately, and continues after the entry with the request.
     cluster.at(3).holds_apply = true;
     cluster.put("a", "2");
     let (second, _) = hashes(&mut cluster);

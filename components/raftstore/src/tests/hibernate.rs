@@ -24,7 +24,7 @@ fn wait_for_hibernation(cluster: &mut Cluster, stores: &[u64]) {
     cluster.tick_until("sleep", |cluster| stores.iter().all(|store| awake(cluster, *store) == 0));
 }
 
-/// Returns three stores with a region that has slept for a while. Store 1 leads it.
+/// Returns three stores with a region that has hibernated for a while. Store 1 leads it.
 fn hibernated(config: Config) -> Cluster {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
@@ -52,7 +52,7 @@ fn a_sleeping_region_sends_nothing_and_answers_without_a_tick() {
         cluster.tick(20);
     }
     assert_eq!(term(&cluster, 1), before);
-    assert_eq!(mark::hits("a peer falls asleep"), 6, "three peers, twice");
+    assert_eq!(mark::hits("a peer hibernates"), 6, "three peers, twice");
 }
 
 #[test]
@@ -97,9 +97,9 @@ fn sleep_does_not_delay_an_election() {
     cluster.isolate(1);
     cluster.tick(2 * hibernating().election_ticks);
     assert!(term(&cluster, 2) > before);
-    assert_eq!(mark::hits("a store falls silent"), 4, "both ends of two connections");
+    assert_eq!(mark::hits("a store becomes unresponsive"), 4, "both ends of two connections");
     assert!(mark::hits("a peer wakes without a request") > 0);
-    assert!(mark::hits("a follower makes up a tick after its sleep") > 0);
+    assert!(mark::hits("a follower makes up a tick after its hibernation") > 0);
     wait_for_hibernation(&mut cluster, &[2, 3]);
 }
 
@@ -130,7 +130,7 @@ fn a_restart_that_no_store_notices_wakes_the_region() {
 #[test]
 fn a_region_sleeps_without_an_absent_follower_and_wakes_at_its_return() {
     let mut cluster = hibernated(hibernating());
-    // The follower still hears pings, so it sleeps through all of this.
+    // The follower still hears pings, so it hibernates through all of this.
     cluster.net.cut(3, 1);
     cluster.net.lose(|message| message.region_id != 0 && to_store(message) == 3);
     cluster.put("a", "2");
@@ -139,7 +139,7 @@ fn a_region_sleeps_without_an_absent_follower_and_wakes_at_its_return() {
     mark::reset();
     cluster.net.heal();
     cluster.converge(FIRST);
-    assert_eq!(mark::hits("a silent store returns"), 1);
+    assert_eq!(mark::hits("an unresponsive store returns"), 1);
 }
 
 #[test]
@@ -173,14 +173,14 @@ fn many_regions_wake_in_turn_and_one_with_a_request_first() {
     cluster.tick(30);
     cluster.restart(2, 1);
     let header = cluster.header(2, RegionId::new(last));
-    assert!(awake(&cluster, 2) <= WAKE_MAX, "a store starts with sleeping peers");
+    assert!(awake(&cluster, 2) <= WAKE_MAX, "a store starts with hibernated peers");
     wait_for_hibernation(&mut cluster, &[1, 2, 3]);
     cluster.tick(20);
     assert!(cluster.process(2).unwrap().router.is_caught_up());
 
     cluster.isolate(1);
     cluster.ask(2, header, Command::Read).unwrap().unwrap_err();
-    cluster.tick_until("a silent store", |cluster| awake(cluster, 2) > 1);
+    cluster.tick_until("an unresponsive store", |cluster| awake(cluster, 2) > 1);
     assert_eq!(awake(&cluster, 2), WAKE_MAX + 1);
     assert!(!cluster.process(2).unwrap().raft.hibernated().contains(&header.region));
     cluster.tick_until("new leaders", |cluster| {

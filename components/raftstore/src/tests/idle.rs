@@ -35,9 +35,9 @@ fn followers_learn_the_commit_of_a_write_later_and_that_of_a_split_at_once() {
 fn a_peer_is_settled_only_if_it_has_applied_what_it_has_acknowledged() {
     let mut cluster = deferring();
     let router = cluster.process(2).unwrap().router.clone();
-    let is_settled = || router.read_settled(&router.view(FIRST).unwrap()).is_some();
+    let is_settled = || router.read_settled(&router.delegate(FIRST).unwrap()).is_some();
     assert!(is_settled());
-    let old = router.view(FIRST).unwrap();
+    let old = router.delegate(FIRST).unwrap();
     cluster.put("a", "1");
     assert!(!is_settled());
     cluster.tick(2);

@@ -23,7 +23,7 @@ fn has_lease(cluster: &Cluster, store: u64) -> bool {
 }
 
 fn lease(cluster: &Cluster, store: u64) -> Option<util::clock::Instant> {
-    cluster.process(store).unwrap().router.view(FIRST)?.lease_until
+    cluster.process(store).unwrap().router.delegate(FIRST)?.lease_until
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn a_lease_serves_reads_and_ends_by_itself() {
     assert_eq!(get_from(&view, "a").as_deref(), Some("1"));
     assert_eq!(view.term, cluster.status(1, FIRST).unwrap().term);
     assert!(!has_lease(&cluster, 2), "a follower has none");
-    // The clock advances while the process is stopped, as when a machine sleeps.
+    // The clock advances while the process is stopped, as when a machine hibernates.
     cluster.world.clock.advance_steady(cluster.world.config.lease());
     assert!(!has_lease(&cluster, 1));
     cluster.tick(3);
@@ -98,7 +98,7 @@ fn a_promise_outlives_a_change_of_settings() {
     cluster.put("a", "1");
     cluster.restart(2, 1);
     assert_eq!(waits(&cluster), 5);
-    assert_eq!(mark::hits("promises of other settings are kept after a restart"), 2);
+    assert_eq!(mark::hits("the vote guard of earlier settings is kept after a restart"), 2);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_lease_ends_before_leadership_is_handed_over() {
     cluster.put("a", "1");
     cluster.tick(2);
     assert!(has_lease(&cluster, 1));
-    // The transferee has the complete log, so the leader sends timeout-now at once. This message is late.
+    // The transferee has the complete log, so the leader sends timeout-now immediately. This message is late.
     cluster.net.lose(|message| kind(message) == Some(MessageType::MsgTimeoutNow));
     cluster.net.sent();
     assert!(cluster.admin(1, FIRST, Admin::TransferLeader { to: peer(2) }).unwrap().is_ok());
@@ -178,7 +178,7 @@ fn old_rounds_renew_nothing() {
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     cluster.tick(4);
-    // From now on, the responses to heartbeats are late, and arrive all at once.
+    // From now on, the responses to heartbeats are late, and arrive all immediately.
     cluster.net.sent();
     let late = |message: &proto::raft_serverpb::RaftMessage| {
         kind(message) == Some(MessageType::MsgHeartbeatResponse)
@@ -208,7 +208,7 @@ fn a_reader_looks_twice() {
     cluster.tick(2);
     let router = cluster.process(1).unwrap().router.clone();
     let header = cluster.header(1, FIRST);
-    let old = router.view(FIRST).unwrap();
+    let old = router.delegate(FIRST).unwrap();
     // The view changes between the two checks, while the engine takes its snapshot.
     let with_epoch = |view: &mut ReadDelegate, change: fn(&mut RegionEpoch)| {
         change(Arc::make_mut(&mut view.region).region_epoch.as_mut().unwrap());

@@ -46,7 +46,7 @@ fn a_new_member_needs_one_snapshot_however_long_that_takes_under_writes() {
         cluster.change(FIRST, AddNode, peer(3));
         write_for(&mut cluster, 30);
         if slow == 1 {
-            // The snapshot was built at once, and only its report is late.
+            // The snapshot was built immediately, and only its report is late.
             assert!(log_length(&cluster, 1) > 20, "{}", cluster.show());
         }
         cluster.at(slow).holds_region = false;

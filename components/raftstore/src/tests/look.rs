@@ -31,7 +31,8 @@ impl Cluster {
     pub(crate) fn leader(&self, region: RegionId) -> Option<u64> {
         let mut best = None;
         for (id, machine) in &self.machines {
-            let Some(view) = machine.process.as_ref().and_then(|p| p.router.view(region)) else {
+            let Some(view) = machine.process.as_ref().and_then(|p| p.router.delegate(region))
+            else {
                 continue;
             };
             let leads = machine.stopped.is_none() && view.leader == Some(view.peer);
@@ -45,7 +46,7 @@ impl Cluster {
     /// Returns a region as a store knows it.
     pub(crate) fn region(&self, store: u64, region: RegionId) -> Region {
         let process = self.process(store).expect("the store runs");
-        process.router.view(region).map(|view| (*view.region).clone()).unwrap_or_default()
+        process.router.delegate(region).map(|view| (*view.region).clone()).unwrap_or_default()
     }
 
     /// Returns the applied index and the epoch of a region on a store, if the store has its data.

@@ -1,4 +1,4 @@
-//! Every command gets exactly one answer, and the response is true.
+//! Every command gets exactly one response, and the response is true.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

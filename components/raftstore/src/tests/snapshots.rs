@@ -133,7 +133,7 @@ fn a_snapshot_that_nobody_has_time_to_check_is_looked_at_when_it_comes_again() {
     cluster.converge(FIRST);
 }
 
-/// A snapshot is damaged after the store has accepted it and before its install, optionally with a restart in
+/// A snapshot is corrupt after the store has accepted it and before its install, optionally with a restart in
 /// between.
 pub(super) fn broken_at_rest(restarts: bool) -> Cluster {
     let mut cluster =

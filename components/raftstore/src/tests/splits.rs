@@ -79,7 +79,7 @@ fn the_right_part_of_a_split_is_not_made_where_it_was_removed_already() {
 }
 
 /// Returns a region on stores 1 to 3, and a vote request for the right part of a pending split. Store 3 got
-/// the request while it had no regions yet, and has answered it.
+/// the request while it had no regions yet, and has responded to it.
 pub(crate) fn called_before_its_split() -> (Cluster, RaftMessage) {
     let mut cluster = Cluster::new(3, &[1, 2], quiet());
     cluster.lead(FIRST, 1);

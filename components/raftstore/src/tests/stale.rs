@@ -292,7 +292,7 @@ fn a_peer_whose_successor_is_called_makes_room_for_it() {
     cluster.change(FIRST, RemoveNode, peer(3));
     let next = Peer { id: 33, store_id: 3 };
     cluster.change(FIRST, AddNode, next);
-    // It hears of both changes at once, from peers that know only the newer peer.
+    // It hears of both changes immediately, from peers that know only the newer peer.
     cluster.net.heal();
     cluster.converge(FIRST);
     assert_eq!(cluster.status(3, FIRST).unwrap().id, 33);

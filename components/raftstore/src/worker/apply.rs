@@ -108,7 +108,7 @@ impl ApplyWorker {
         std::mem::replace(&mut self.completions, completions)
     }
 
-    /// Executes a task, and takes the replies that will be answered after the next write.
+    /// Executes a task, and takes the replies that get their responses after the next write.
     fn do_task(&mut self, task: &mut ApplyTask) -> Result<()> {
         match task {
             ApplyTask::Register { peer, region, state, term } => {
@@ -176,7 +176,7 @@ impl ApplyWorker {
             }
             if let Some(source) = absorbed {
                 // No later entry of the source may overwrite its tombstone.
-                let source = self.appliers.remove(&source).expect("J4: the store has the source");
+                let source = self.appliers.remove(&source).expect("the store has the source");
                 self.appliers.entry(region).and_modify(|target| target.absorb(&source));
             }
             if self.context.batch.size_bytes() > BATCH_BYTES_MAX || is_hashed {
@@ -184,14 +184,14 @@ impl ApplyWorker {
             }
             if is_hashed && let Some(applier) = self.appliers.get(&region) {
                 let region = Arc::new(applier.region().clone());
-                let view =
+                let data =
                     RegionSnapshot { region, term: entry.term, snapshot: self.kv.snapshot()? };
-                self.report(Completion::HashWanted { index: entry.index, view });
+                self.report(Completion::HashWanted { index: entry.index, data });
             }
         }
         assert!(
             proposals.next().is_none(),
-            "A4: `Proposals::take_through` returns only proposals whose index and term an entry has"
+            "`Proposals::take_through` returns only proposals whose index and term an entry has"
         );
         Ok(())
     }
@@ -201,7 +201,7 @@ impl ApplyWorker {
         self.appliers.get(&region).is_some_and(|applier| applier.applied().1 < entry.term)
     }
 
-    /// Applies no more entries of a region, and writes the install marker of the snapshot that will replace its data.
+    /// Applies no more entries of a region, and writes the applying state of the snapshot that will replace its data.
     fn stop(
         &mut self,
         region: RegionId,
@@ -216,11 +216,11 @@ impl ApplyWorker {
             return Ok(());
         }
         let Some(new_region) = &applying.region else {
-            return Err(Error::corrupt("install marker", region.get(), "it has no region"));
+            return Err(Error::corrupt("applying state", region.get(), "it has no region"));
         };
-        assert_eq!(new_region.region_id(), region, "P3: a snapshot is of its own region");
+        assert_eq!(new_region.region_id(), region, "a snapshot is of its own region");
         let cleared = cleared_by(applier.as_ref().map(Applier::region), new_region);
-        // J4: the source of a merge ends in the batch after which its target can no longer apply Commit.
+        // The source of a merge ends in the batch after which its target can no longer apply Commit.
         let source = applier.and_then(|target| target.source_replaced_by(new_region));
         let source = source.and_then(|id| self.appliers.remove(&id)).map(Applier::into_tombstone);
         applying.clear_start = cleared.start;
@@ -251,15 +251,15 @@ impl ApplyWorker {
         Ok(())
     }
 
-    /// Writes the batch, reports it to the raft thread, and answers the clients.
+    /// Writes the batch, reports it to the raft thread, and responds to the clients.
     fn write(&mut self) -> Result<()> {
         if self.touched.is_empty() {
-            assert!(self.context.batch.is_empty(), "A2: changes have an applied index");
-            assert!(self.waiting.is_empty(), "A4: clients wait only for a batch");
+            assert!(self.context.batch.is_empty(), "changes have an applied index");
+            assert!(self.waiting.is_empty(), "clients wait only for a batch");
             return Ok(());
         }
         let batch = &mut self.context.batch;
-        // GC1: readers learn of the safe point before the deletes are written.
+        // Readers learn of the safe point before the deletes are written.
         let raised = std::mem::take(&mut self.context.safe_point);
         self.router.raise_safe_point(raised);
         safe_point::raise(&*self.kv, batch, raised)?;
@@ -272,7 +272,7 @@ impl ApplyWorker {
             let bytes_deleted = std::mem::take(&mut applier.bytes_deleted);
             for effect in &effects {
                 let is_log_only = matches!(effect, Effect::LogTruncated { .. });
-                assert!(is_log_only || self.context.must_sync, "A3: {effect:?} needs a sync");
+                assert!(is_log_only || self.context.must_sync, "{effect:?} needs a sync");
             }
             if applier.is_destroyed() {
                 self.appliers.remove(&region);
@@ -293,12 +293,12 @@ impl ApplyWorker {
         // The report comes before the responses: when a client has its response, the peer must know the result.
         self.report(Completion::Applied(reports));
         self.respond_to_all()?;
-        self.metrics.answered(written);
+        self.metrics.responded(written);
         Ok(())
     }
 
     fn respond_to_all(&mut self) -> Result<()> {
-        assert!(self.context.batch.is_empty(), "A4: the write comes before the responses");
+        assert!(self.context.batch.is_empty(), "the write comes before the responses");
         let snapshot = self.has_reads.then(|| self.kv.snapshot()).transpose()?;
         self.has_reads = false;
         for (replies, response) in self.waiting.drain(..) {
@@ -326,7 +326,7 @@ impl ApplyWorker {
 
     /// Does some work, and never anything again if it fails.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) {
-        assert!(!self.has_failed, "A5: a failed worker does nothing");
+        assert!(!self.has_failed, "a failed worker does nothing");
         self.steps.advance();
         let done = catch_unwind(AssertUnwindSafe(|| work(self)));
         self.steps.advance();

@@ -1,7 +1,7 @@
 //! The memory and the disk space for log entries: all regions of a store share them.
 //!
 //! Each region has limits of its own, but a store has thousands of regions. If a store returns after a while, the leaders
-//! of all its regions send it their entries at the same time. So once a tick, each region that needs memory gets an equal
+//! of all its regions send it their entries at the same time. So once per tick, each region that needs memory gets an equal
 //! share of the store's.
 
 use std::collections::BTreeMap;

@@ -26,7 +26,7 @@ impl LogWrite {
         LogWrite { engine, batch, completions: context.completions.clone() }
     }
 
-    /// Writes and syncs, and reports the result to the next turn. After an error the store must stop.
+    /// Writes and syncs, and reports the result to the next iteration. After an error the store must stop.
     pub fn execute(self) -> Result<()> {
         let result = self.write();
         let report = match &result {

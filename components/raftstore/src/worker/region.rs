@@ -102,10 +102,10 @@ impl RegionWorker {
                 *known = end.max(*known);
             }
             RegionTask::CheckSize { region, written } => self.check_size(&region, written),
-            RegionTask::Hash { index, view } => {
-                let region = view.region.region_id();
-                // A hash is computed to find damaged data, so an error does not stop the store.
-                let hash = hash::of(&*view.snapshot, &view.region).inspect_err(|error| {
+            RegionTask::Hash { index, data } => {
+                let region = data.region.region_id();
+                // A hash is computed to find corrupt data, so an error does not stop the store.
+                let hash = hash::of(&*data.snapshot, &data.region).inspect_err(|error| {
                     error!(self.log, "the data of a region cannot be read";
                         "region" => region.get(), "error" => %error);
                 });
@@ -123,12 +123,12 @@ impl RegionWorker {
 
     /// Builds a snapshot of the applied state. Returns `None` if the region has no data, or is removed.
     fn build(&self, id: RegionId) -> Result<Option<(Snapshot, Offer)>> {
-        let view = self.engines.kv.snapshot()?;
-        let Some((region, applied)) = load_applied_region(&*view, id)? else { return Ok(None) };
+        let data = self.engines.kv.snapshot()?;
+        let Some((region, applied)) = load_applied_region(&*data, id)? else { return Ok(None) };
         let Some(term) = self.term_of(id, &applied)? else { return Ok(None) };
         let key = SnapKey { region: id.get(), term, index: applied.applied_index };
         debug!(self.log, "building a snapshot"; "region" => id.get(), "index" => key.index);
-        let mut data = snapshot::build(&*view, &*self.engines.kv, &region, key, &self.snapshots)?;
+        let mut data = snapshot::build(&*data, &*self.engines.kv, &region, key, &self.snapshots)?;
         data.safe_point = state::safe_point(&*self.engines.kv)?;
         let offer = self.snapshots.offer(key)?;
         let members = region.conf_state();
@@ -189,7 +189,7 @@ impl RegionWorker {
         let region = applying.region.clone().unwrap_or_default();
         let key = SnapKey { region: region.id, term: snapshot.term(), index: snapshot.index() };
         let data = RaftSnapshotData::decode(snapshot.data)
-            .map_err(|error| Error::corrupt("install marker", region.id, error.to_string()))?;
+            .map_err(|error| Error::corrupt("applying state", region.id, error.to_string()))?;
         snapshot::verify(&self.snapshots, key, &data)?;
         let mut batch = WriteBatch::new();
         state::clear_data(&mut batch, &applying.clear_start, &applying.clear_end);
@@ -287,15 +287,15 @@ impl Runner for RegionWorker {
 /// Returns a region with its apply state, both from one snapshot of the engine, if the region exists and has
 /// data.
 fn load_applied_region(
-    view: &dyn EngineSnapshot,
+    data: &dyn EngineSnapshot,
     id: RegionId,
 ) -> Result<Option<(Region, RaftApplyState)>> {
     let damaged = |record| {
         move |error: prost::DecodeError| Error::corrupt(record, id.get(), error.to_string())
     };
-    let Some(bytes) = view.get(Cf::Local, &keys::region_state(id))? else { return Ok(None) };
+    let Some(bytes) = data.get(Cf::Local, &keys::region_state(id))? else { return Ok(None) };
     let state = RegionLocalState::decode(bytes).map_err(damaged("region state"))?;
-    let Some(bytes) = view.get(Cf::Local, &keys::apply_state(id))? else { return Ok(None) };
+    let Some(bytes) = data.get(Cf::Local, &keys::apply_state(id))? else { return Ok(None) };
     let applied = RaftApplyState::decode(bytes).map_err(damaged("apply state"))?;
     let region = state::region_of(&state);
     let is_alive = !state::is_tombstone(&state) && !region.is_uninitialized();

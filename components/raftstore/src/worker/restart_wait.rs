@@ -21,18 +21,18 @@ impl RestartWait {
         let config = &context.config;
         let tick = config.tick.get();
         let own = config.election_timeout();
-        let known = state::promise(&*context.engines.raft)?;
+        let known = state::vote_guard(&*context.engines.raft)?;
         let longest = known.max(own);
         let ticks = longest.as_nanos().div_ceil(tick.as_nanos());
         context.restart_wait_ticks = u32::try_from(ticks).unwrap_or(u32::MAX);
         let mut old_ticks_left = 0;
         if longest > own {
-            util::mark!("promises of other settings are kept after a restart");
+            util::mark!("the vote guard of earlier settings is kept after a restart");
             old_ticks_left = context.restart_wait_ticks;
         }
         if longest != known {
             let mut batch = WriteBatch::new();
-            state::put_promise(&mut batch, longest);
+            state::put_vote_guard(&mut batch, longest);
             context.engines.raft.write(&batch, Durability::Synced)?;
         }
         Ok(RestartWait { old_ticks_left })
@@ -45,7 +45,7 @@ impl RestartWait {
             if self.old_ticks_left == 0 {
                 context.restart_wait_ticks = context.config.election_ticks;
                 let own = context.config.election_timeout();
-                state::put_promise(&mut out.batch, own);
+                state::put_vote_guard(&mut out.batch, own);
             }
         }
     }

@@ -49,7 +49,7 @@ pub(super) struct SlowDisk {
     is_almost_full: bool,
     /// Other stores that are slow or almost full. If all are, leaders stay where they are.
     slow_stores: BTreeSet<u64>,
-    /// The regions with a recent transfer. One that fails stops writes, so the next one must not follow at once.
+    /// The regions with a recent transfer. One that fails stops writes, so the next one must not follow immediately.
     transferred: BTreeSet<RegionId>,
     transferred_ticks: u32,
 }
@@ -61,7 +61,7 @@ impl SlowDisk {
         let DiskSteps { log, apply } = &context.disk_steps;
         self.update_score(log.running(), apply.running(), context.config.election_ticks);
         match (was_slow, self.is_slow) {
-            (false, true) => warn!(context.log, "a disk is slow, the store gives its leaders away"),
+            (false, true) => warn!(context.log, "a disk is slow, the store evicts its leaders"),
             (true, false) => info!(context.log, "the disks are fast again"),
             (false, false) | (true, true) => {}
         }

@@ -1,6 +1,6 @@
-//! The periodic work of sleeping leaders, at a cost that does not grow with their number.
+//! The periodic work of hibernated leaders, at a cost that does not grow with their number.
 //!
-//! A sleeping leader gets no ticks. Instead, a cursor for each duty goes round all leaders once in the duty's period.
+//! A hibernated leader gets no ticks. Instead, a cursor for each periodic task goes round all leaders once in the task's period.
 //! A cursor visits only so many leaders in a tick, so on a store with very many of them a lap takes longer. A visit
 //! wakes a region only if the leader proposes something.
 

@@ -107,7 +107,7 @@ impl Service {
     fn check_space(&self, context: &Context) -> Result<(), NoSpace> {
         let router = self.store.as_ref().map(|store| &store.router);
         self.disk.admit(router.map(|router| router.store().get()), || {
-            let view = router?.view(RegionId::new(context.region_id))?;
+            let view = router?.delegate(RegionId::new(context.region_id))?;
             // A follower must respond with the leader.
             (view.leader == Some(view.peer)).then_some(view.region)
         })

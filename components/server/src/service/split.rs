@@ -28,7 +28,7 @@ impl Service {
     ) -> Result<SplitRegionResponse, CallError> {
         let mut context = context(request.context);
         let mut keys = request.split_keys;
-        let view = self.store()?.router.view(RegionId::new(context.region_id));
+        let view = self.store()?.router.delegate(RegionId::new(context.region_id));
         let view = view.ok_or(RegionError::NotFound { region: context.region_id })?;
         if !request.split_key.is_empty() {
             keys.push(request.split_key);

@@ -109,7 +109,8 @@ impl StoreHandle {
     }
 
     fn has_no_space_for(&self, envelope: &RaftMessage, disk: &Disk) -> bool {
-        let region = || Some(self.router.view(proto::RegionId::new(envelope.region_id))?.region);
+        let region =
+            || Some(self.router.delegate(proto::RegionId::new(envelope.region_id))?.region);
         let own = self.router.store().get();
         envelope.message.as_ref().is_some_and(|message| disk.drops(own, message, region))
     }

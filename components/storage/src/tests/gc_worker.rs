@@ -136,7 +136,7 @@ fn a_page_that_was_rejected_is_repeated() {
     for (kind, ts) in [(Put, 10), (Put, 20), (Delete, 30)] {
         bench.commit(1, kind, ts);
     }
-    let region = bench.router.views().remove(0).region;
+    let region = bench.router.delegates().remove(0).region;
     let header = Header { region: region.region_id(), peer: None, epoch: region.epoch(), term: 0 };
     for _ in 0..raftstore::Config::default().inbox_size {
         bench.router.command(header, Command::Read, Reply::from_fn(|_: CommandResult| ()));

@@ -146,7 +146,7 @@ pub(super) fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
 }
 
 pub(super) fn context(storage: &Replicated) -> Context {
-    let view = storage.router().view(REGION).unwrap();
+    let view = storage.router().delegate(REGION).unwrap();
     assert_eq!(view.leader, Some(view.peer), "a group of one elects itself");
     Context {
         region_id: REGION.get(),

@@ -99,7 +99,7 @@ fn states(running: &Running) -> [bool; STATES.len()] {
     let has = |wanted: &[Stage]| files.iter().any(|stage| wanted.contains(stage));
     others.push(has(&[Stage::Building, Stage::Built, Stage::Sending]));
     others.extend([has(&[Stage::Receiving]), has(&[Stage::Received]), has(&[Stage::Installing])]);
-    let views = router.views();
+    let views = router.delegates();
     others.push(views.iter().any(|view| view.lease_until.is_some()));
     let statuses = raft.idle().map(RaftWorker::statuses).unwrap_or_default();
     others.push(statuses.iter().any(|(_, _, status)| status.applied < status.committed));

@@ -246,7 +246,8 @@ impl Simulation {
 
     fn leases(&mut self, store: u64) -> Vec<ReadDelegate> {
         let now = self.world.clock_of(store);
-        let mut views = self.world.router(store).map(raftstore::Router::views).unwrap_or_default();
+        let mut views =
+            self.world.router(store).map(raftstore::Router::delegates).unwrap_or_default();
         views.retain(|view| view.lease_until.is_some_and(|until| now < until));
         views
     }
@@ -308,6 +309,6 @@ impl Simulation {
 
     /// Returns the published state of a region on a store.
     pub(super) fn view(&self, store: u64, region: RegionId) -> Option<ReadDelegate> {
-        self.world.router(store)?.view(region)
+        self.world.router(store)?.delegate(region)
     }
 }

@@ -1,4 +1,4 @@
-//! Damaged files are found before an engine reads them. The damaged snapshot is deleted, and the store
+//! Corrupt files are found before an engine reads them. The corrupt snapshot is deleted, and the store
 //! continues.
 
 use engine::{Cf, Engine, Layout, Memory};
@@ -12,7 +12,7 @@ use crate::snapshot::{
     Error, Incoming, Manifest, Outgoing, Side, SnapId, SnapManager, Stage, ingest, transfer, verify,
 };
 
-/// Returns damaged versions of a file: shortened, extended, and with changed bytes.
+/// Returns corrupt versions of a file: shortened, extended, and with changed bytes.
 fn damages(content: &[u8]) -> Vec<Vec<u8>> {
     let cuts = (0..content.len()).map(|length| content[..length].to_vec());
     let longer = [0, 0xff].map(|byte| [content, &[byte]].concat());
@@ -33,16 +33,16 @@ fn every_damage_to_a_received_file_is_found_before_it_is_ingested() {
     let target = Memory::new(Layout::Kv);
     let mut tried = 0;
     for (name, content) in whole.iter().filter(|(name, _)| name.contains(".sst")) {
-        for damaged in damages(content) {
+        for corrupt in damages(content) {
             lay_out(&dir, &whole);
             let running = manager(&dir);
-            std::fs::write(dir.join(name), damaged).unwrap();
+            std::fs::write(dir.join(name), corrupt).unwrap();
             let error = if tried % 2 == 0 {
                 verify(&running, KEY, &pair.data).unwrap_err()
             } else {
                 ingest(&target, &running, KEY, &pair.data).unwrap_err()
             };
-            assert!(matches!(error, Error::Damaged { .. }) && error.is_unusable(), "{error}");
+            assert!(matches!(error, Error::Corrupt { .. }) && error.is_unusable(), "{error}");
             assert!(error.to_string().contains(name), "{error}");
             assert!(!running.exists(KEY, Side::Received) && names(&dir).is_empty());
             tried += 1;
@@ -65,9 +65,9 @@ fn a_start_discards_a_snapshot_whose_files_are_not_as_listed() {
         cases.push(without);
     }
     let meta = "gen_7_6_120.meta";
-    for damaged in damages(&whole[meta]) {
+    for corrupt in damages(&whole[meta]) {
         let mut with = whole.clone();
-        with.insert(meta.to_owned(), damaged);
+        with.insert(meta.to_owned(), corrupt);
         cases.push(with);
     }
     let data = "gen_7_6_120_write.sst";
@@ -97,7 +97,7 @@ fn a_list_of_files_that_cannot_be_read_is_damaged_and_keeps_no_store_from_starti
     // The file can be opened, but reading its first page fails as for a bad sector.
     std::os::unix::fs::symlink("/proc/self/mem", directory.path(name)).unwrap();
     let error = directory.read_meta(name).unwrap_err();
-    assert!(matches!(error, Error::Damaged { .. }), "{error}");
+    assert!(matches!(error, Error::Corrupt { .. }), "{error}");
 }
 
 #[test]
@@ -133,15 +133,15 @@ fn a_built_snapshot_that_was_damaged_is_built_again() {
     let dir = pair.sender.dir();
     let whole = files(dir);
     let name = "gen_7_6_120_default.sst";
-    for damaged in damages(&whole[name]) {
-        std::fs::write(dir.join(name), damaged).unwrap();
+    for corrupt in damages(&whole[name]) {
+        std::fs::write(dir.join(name), corrupt).unwrap();
         let outgoing = Outgoing::open(&pair.sender, KEY, &pair.data, 16).unwrap();
         let outcome: Vec<_> = outgoing.collect();
-        assert!(matches!(outcome.last(), Some(Err(Error::Damaged { .. }))), "{outcome:?}");
+        assert!(matches!(outcome.last(), Some(Err(Error::Corrupt { .. }))), "{outcome:?}");
         assert!(!pair.sender.exists(KEY, Side::Built) && names(dir).is_empty());
         assert_eq!(build_all(&pair.engine, &pair.sender), pair.data);
 
-        // A build that finds the damaged file builds the snapshot again.
+        // A build that finds the corrupt file builds the snapshot again.
         std::fs::write(dir.join(name), b"junk").unwrap();
         assert_eq!(build_all(&pair.engine, &pair.sender), pair.data);
         assert_eq!(files(dir), whole);
@@ -173,7 +173,7 @@ fn a_received_snapshot_is_checked_before_it_stands_for_another_reception() {
     content[3] ^= 1;
     std::fs::write(&path, content).unwrap();
     let incoming = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap();
-    assert!(incoming.is_some(), "the damaged one counts for nothing");
+    assert!(incoming.is_some(), "the corrupt one counts for nothing");
     drop(incoming);
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     verify(&pair.receiver, KEY, &pair.data).unwrap();
@@ -195,10 +195,10 @@ fn another_snapshot_of_the_same_name_is_not_mistaken_for_this_one() {
     missing(Outgoing::open(&first.sender, KEY, &second.data, 16).map(drop));
 
     // Another snapshot with the same key is rejected during the install, and accepted afterwards.
-    let hold = to.accept(KEY, &first.data).unwrap();
+    let guard = to.accept(KEY, &first.data).unwrap();
     assert!(Incoming::open(to, KEY, &second.data).unwrap_err().is_busy());
     verify(to, KEY, &first.data).unwrap();
-    drop(hold);
+    drop(guard);
     transfer(&second.sender, to, KEY, &second.data).unwrap();
     verify(to, KEY, &second.data).unwrap();
     missing(verify(to, KEY, &first.data));
@@ -245,10 +245,10 @@ fn descriptions_that_make_no_sense_are_rejected_with_a_reason() {
     };
     let many: Vec<_> = (0..10_000).map(|_| ("lock", 1, 1)).collect();
     let cases = [
-        (announcement(&[("local", 1, 1)]), "unknown family"),
-        (announcement(&[("", 1, 1)]), "unknown family"),
-        (announcement(&[("../../etc/passwd", 1, 1)]), "unknown family"),
-        (announcement(&[("lock\0", 1, 1)]), "unknown family"),
+        (announcement(&[("local", 1, 1)]), "unknown column family"),
+        (announcement(&[("", 1, 1)]), "unknown column family"),
+        (announcement(&[("../../etc/passwd", 1, 1)]), "unknown column family"),
+        (announcement(&[("lock\0", 1, 1)]), "unknown column family"),
         (announcement(&[("lock", 1, 1), ("lock", 1, 1)]), "out of place"),
         (announcement(&[("lock", 0, 1)]), "has a checksum"),
         (announcement(&[("lock", u64::MAX, 1), ("write", 2, 1)]), "overflow"),

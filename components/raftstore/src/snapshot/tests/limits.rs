@@ -111,7 +111,7 @@ fn a_build_stops_as_soon_as_its_space_is_used_up() {
     let engine = engine_with(&pairs);
     let first = FirstCf(engine.snapshot().unwrap());
     let rejected = build(&first, &engine, &region(b"", b""), KEY, &manager).unwrap_err();
-    assert!(rejected.is_busy(), "it does not come to the second family: {rejected}");
+    assert!(rejected.is_busy(), "it does not come to the second column family: {rejected}");
     assert_eq!((manager.bytes(), names(manager.dir())), (0, vec![]));
 
     let third = region(b"", &[20]);
@@ -186,13 +186,13 @@ fn what_nobody_uses_goes_when_it_is_old() {
     let manager = &pair.receiver;
     assert_eq!(manager.gc(clock.now()).unwrap(), 0, "the age counts from here");
     clock.advance(ROOMY.age / 2);
-    let hold = manager.accept(KEY, &pair.data).unwrap();
+    let guard = manager.accept(KEY, &pair.data).unwrap();
     for _ in 0..3 {
         clock.advance(ROOMY.age * 2);
         assert_eq!(manager.gc(clock.now()).unwrap(), 0, "it is in use");
     }
     assert!(manager.delete(KEY, Side::Received).unwrap_err().is_busy());
-    drop(hold);
+    drop(guard);
     assert_eq!(manager.gc(clock.now()).unwrap(), 0, "it was in use until now");
     clock.advance(ROOMY.age.saturating_sub(Duration::from_nanos(1)));
     assert_eq!(manager.gc(clock.now()).unwrap(), 0);

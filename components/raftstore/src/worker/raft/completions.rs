@@ -36,9 +36,9 @@ impl RaftWorker {
                     util::mark!("a peer that was removed twice");
                 }
             }
-            Completion::HashWanted { index, view } => {
+            Completion::HashWanted { index, data } => {
                 if self.dispatcher.begin_hash() {
-                    self.out.region.push(RegionTask::Hash { index, view });
+                    self.out.region.push(RegionTask::Hash { index, data });
                 } else {
                     util::mark!("a hash is requested while another is computed");
                 }
@@ -127,13 +127,13 @@ impl RaftWorker {
             return Ok(());
         }
         // If the peer existed without data, its votes are saved. But it may also have responded to a
-        // leader's heartbeat, which promises not to vote for a while, and the new peer does not remember
+        // leader's heartbeat, which forbids it to vote for a while, and the new peer does not remember
         // that. So it waits like a restarted peer. A peer that has responded to any message has written its
         // term, so it has a raft state, also after a restart.
         let saved = self.inherit_raft_state(id)?;
-        let has_promised = saved.is_some();
+        let needs_vote_guard = saved.is_some();
         let storage = PeerStorage::load_with(self.context.engines.clone(), right.clone(), saved)?;
-        let mut peer = Peer::new(&self.context, own, storage, Stage::Active, has_promised)?;
+        let mut peer = Peer::new(&self.context, own, storage, Stage::Active, needs_vote_guard)?;
         peer.set_written_before_split(written);
         self.out.apply.push(peer.registration());
         if campaigns {

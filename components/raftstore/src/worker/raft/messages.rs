@@ -189,7 +189,7 @@ impl RaftWorker {
         if to.store_id != self.context.store.get() || from.store_id == 0 {
             return Ok(false);
         }
-        self.context.liveness.heard(from.store_id);
+        self.context.liveness.on_message(from.store_id);
         self.slow_disk.on_message(from.store_id, envelope.is_from_slow_store);
         match envelope.signal() {
             Signal::NoSignal => return Ok(false),

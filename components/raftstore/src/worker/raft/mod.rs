@@ -114,7 +114,7 @@ impl RaftWorker {
         self.phase == Phase::Stopping
     }
 
-    /// Handles all waiting messages, and executes the effects. `now` must be a time before the turn. After an
+    /// Handles all waiting messages, and executes the effects. `now` must be a time before the iteration. After an
     /// error the store must stop, because it can no longer persist its state.
     pub fn turn(&mut self, now: Instant) -> Result<()> {
         self.out.now = now;
@@ -272,7 +272,7 @@ impl RaftWorker {
         Some(LogWrite::new(&self.context, std::mem::take(&mut self.out.batch)))
     }
 
-    /// Completes the next write at once, for drivers whose disks take no time. Returns whether there was one.
+    /// Completes the next write immediately, for drivers whose disks take no time. Returns whether there was one.
     pub fn write_log(&mut self) -> Result<bool> {
         let Some(write) = self.take_write() else { return Ok(false) };
         write.write()?;

@@ -119,7 +119,7 @@ impl Workload {
                 // All stores that believe to be the leader, also if they no longer are.
                 let mut leaders = Vec::new();
                 for store in world.stores() {
-                    let views = world.router(store).map(raftstore::Router::views);
+                    let views = world.router(store).map(raftstore::Router::delegates);
                     leaders.extend(views.into_iter().flatten().filter(|view| {
                         view.region.contains(key) && view.leader == Some(view.peer)
                     }));
