@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Kill stores, transfer leaders or split regions in the meantime. Transfers may then take longer, and a few
-//! may have an unknown outcome, but the total never changes. The program checks it every second, and fails if
+//! may have an unknown outcome, but the total never changes. The example checks it every second, and fails if
 //! it is wrong.
 
 use std::error::Error;
@@ -19,7 +19,7 @@ use util::Rng;
 use util::clock::{Clock as _, SystemClock};
 
 const ACCOUNTS: u64 = 100;
-const EACH: u64 = 1000;
+const INITIAL_BALANCE: u64 = 1000;
 
 /// The results of the transfers.
 #[derive(Default)]
@@ -38,10 +38,10 @@ fn amount(value: Option<&[u8]>) -> Result<u64, Box<dyn Error + Send + Sync>> {
     Ok(text.parse()?)
 }
 
-async fn found(client: &Client) -> tinykv_client::Result<()> {
+async fn create_accounts(client: &Client) -> tinykv_client::Result<()> {
     let mut txn = client.begin().await?;
     for number in 0..ACCOUNTS {
-        txn.put(account(number), EACH.to_string())?;
+        txn.put(account(number), INITIAL_BALANCE.to_string())?;
     }
     txn.commit().await?.settled().await;
     Ok(())
@@ -60,7 +60,7 @@ async fn transfer(client: &Client, rng: &mut Rng) -> Result<(), Box<dyn Error + 
     Ok(())
 }
 
-async fn tell(
+async fn run_teller(
     client: Client,
     mut rng: Rng,
     counts: Arc<Counts>,
@@ -85,8 +85,12 @@ async fn check(client: &Client) -> Result<(), Box<dyn Error + Send + Sync>> {
     for (_, value) in &pairs {
         total += amount(Some(value))?;
     }
-    let expected = ACCOUNTS * EACH;
-    if total == expected { Ok(()) } else { Err(format!("{total} in place of {expected}").into()) }
+    let expected = ACCOUNTS * INITIAL_BALANCE;
+    if total == expected {
+        Ok(())
+    } else {
+        Err(format!("the total is {total}, expected {expected}").into())
+    }
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -96,13 +100,13 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     let checks: u64 = arguments.next().as_deref().unwrap_or("10").parse()?;
     let tellers: u64 = arguments.next().as_deref().unwrap_or("8").parse()?;
     let client = Client::connect(&address).await?;
-    found(&client).await?;
+    create_accounts(&client).await?;
 
     let counts = Arc::new(Counts::default());
     let mut tasks = tokio::task::JoinSet::new();
     let seed = SystemClock.wall().as_secs();
     for teller in 0..tellers {
-        tasks.spawn(tell(client.clone(), Rng::new(seed + teller), Arc::clone(&counts)));
+        tasks.spawn(run_teller(client.clone(), Rng::new(seed + teller), Arc::clone(&counts)));
     }
     for number in 1..=checks {
         // Waits for the next check.
@@ -115,7 +119,7 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
             [&counts.done, &counts.begun_again, &counts.unknown].map(|count| count.load(Relaxed));
         writeln!(
             std::io::stdout(),
-            "check {number:3}   {done} transfers, {again} begun again, {unknown} unknown; the total is right"
+            "check {number:3}   {done} transfers, {again} retried, {unknown} unknown; the total is right"
         )?;
     }
     Ok(())

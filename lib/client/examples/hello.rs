@@ -1,4 +1,4 @@
-//! A first program: writes two keys, reads one, and lists them all.
+//! A minimal example: writes two keys, reads one, and lists them all.
 //!
 //! Start a cluster with `make playground`, and then run this from another shell:
 //!
@@ -6,7 +6,7 @@
 //! cargo run -p tinykv-client --example hello
 //! ```
 
-#![expect(clippy::print_stdout, reason = "a first program prints")]
+#![expect(clippy::print_stdout, reason = "an example prints its results")]
 
 use tinykv_client::Client;
 

@@ -1,7 +1,7 @@
-//! The addresses of the stores, which outlast an outage of the scheduler.
+//! A cache of store addresses, which keeps working while the scheduler is down.
 //!
-//! A store may restart elsewhere, so the client asks the scheduler before it connects. But it waits only briefly if it
-//! knows an earlier address, and it learns the addresses of a region's followers before it needs them.
+//! A store may restart at a new address, so the client asks the scheduler before it connects. If an address is cached,
+//! it waits only briefly for the response. It also prefetches the addresses of a region's followers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::scheduler::SchedulerClient;
 
-/// How long a connection waits for the scheduler if an earlier address is known. A later response serves the next one.
+/// How long to wait for the scheduler if an address is cached. A late response still updates the cache.
 const REFRESH_WAIT: Duration = Duration::from_millis(250);
 
 /// The cache. Clones share it.
@@ -36,7 +36,7 @@ impl Addresses {
         Addresses { scheduler, known: Arc::default() }
     }
 
-    /// Returns the address of a store: the present one, or else the last known one.
+    /// Returns the address of a store: the current one, or else the last known one.
     pub(crate) async fn get(&self, id: u64) -> Result<String, Failure> {
         if self.cached(id).is_some()
             && let Some(refresh) = self.refresh(id)
@@ -49,7 +49,7 @@ impl Addresses {
         }
     }
 
-    /// Begins to ask for the unknown addresses of a region's stores.
+    /// Starts to fetch the missing addresses of a region's stores.
     pub(crate) fn prefetch(&self, region: &Region) {
         for peer in region.peers.iter().filter(|peer| self.cached(peer.store_id).is_none()) {
             self.refresh(peer.store_id);

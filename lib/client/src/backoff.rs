@@ -1,7 +1,7 @@
 //! Exponential backoff with jitter.
 //!
-//! All clients of a store that restarts fail at the same time. With equal pauses they would also return at
-//! the same time. So the client waits for a random time between half of the pause and all of it. Each reason
+//! When a store restarts, all its clients fail at the same time, and with equal delays they would also retry at the
+//! same time. So the client waits for a random time between half of the delay and all of it. Each reason
 //! has its own counter: a long wait for a lock says nothing about the duration of an election.
 
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(crate) enum Reason {
     Conflict,
 }
 
-/// Returns the first and the longest pause in milliseconds.
+/// Returns the initial and the maximum delay in milliseconds.
 const fn bounds(reason: Reason) -> (u64, u64) {
     match reason {
         Reason::Moved => (1, 10),
@@ -40,7 +40,7 @@ const fn bounds(reason: Reason) -> (u64, u64) {
 /// The number of variants of `Reason`.
 const REASONS: usize = 6;
 
-/// The pauses of one operation.
+/// The backoff state of one operation.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
     counts: [u32; REASONS],
@@ -48,18 +48,18 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Returns a backoff that starts with the first pause.
+    /// Returns a backoff that starts at the initial delays.
     pub(crate) fn new(rng: Rng) -> Self {
         Backoff { counts: [0; REASONS], rng }
     }
 
-    /// Returns the next pause.
+    /// Returns the next delay.
     pub(crate) fn pause(&mut self, reason: Reason) -> Duration {
         let (first, longest) = bounds(reason);
         let count = &mut self.counts[reason as usize];
         let whole = first.saturating_mul(1 << (*count).min(20)).min(longest);
         *count += 1;
-        // Microseconds, so that also the shortest pauses differ.
+        // In microseconds, so that even the shortest delays have jitter.
         let half = whole * 500;
         let whole = whole * 1000;
         Duration::from_micros(self.rng.range(half..whole + 1))
@@ -67,7 +67,7 @@ impl Backoff {
 
     /// Resets the counters after a response of a region, because the next region may be another one. The
     /// counter for locks remains: a request that finds a lock also gets a response.
-    pub(crate) fn answered(&mut self) {
+    pub(crate) fn on_response(&mut self) {
         let lock = self.counts[Reason::Lock as usize];
         self.reset();
         self.counts[Reason::Lock as usize] = lock;
@@ -93,7 +93,7 @@ mod tests {
     ];
 
     #[test]
-    fn pauses_double_up_to_their_limit_with_jitter() {
+    fn delay_doubles_up_to_the_cap_with_jitter() {
         for reason in ALL {
             let (first, longest) = bounds(reason);
             let mut backoff = Backoff::new(Rng::new(1));
@@ -108,12 +108,12 @@ mod tests {
     }
 
     #[test]
-    fn a_response_resets_all_pauses_but_those_for_locks() {
+    fn response_resets_backoff_except_for_locks() {
         let mut backoff = Backoff::new(Rng::new(1));
         for reason in ALL {
             (0..12).for_each(|_| assert!(!backoff.pause(reason).is_zero()));
         }
-        backoff.answered();
+        backoff.on_response();
         for reason in ALL {
             let (_, longest) = bounds(reason);
             let is_long = backoff.pause(reason) >= Duration::from_millis(longest / 2);

@@ -1,6 +1,6 @@
 //! Sends the requests to one store in batches, over one stream of `BatchCommands`.
 //!
-//! A unary call costs more than the small read or write in it. So callers put their requests into a queue, and a
+//! A unary RPC costs more than the small read or write in it. So callers put their requests into a queue, and a
 //! task sends everything in the queue as one message. New requests collect in the meantime:
 //!
 //! ```text
@@ -11,13 +11,13 @@
 //!          a, c ◄── [1, 3] ◄────────────────────────────────────┘
 //! ```
 //!
-//! For a caller there is no difference to a unary call. The response or the status is the same, and if the stream
-//! breaks, the error says as much about the request as the error of a broken call would:
+//! Callers see no difference from a unary RPC. The response or the status is the same, and a broken stream says as
+//! much about the request as a failed unary RPC would:
 //!
 //! | event | requests that were sent | requests in the queue |
 //! |---|---|---|
 //! | the client cannot connect | not executed | not executed |
-//! | the store does not support the stream | sent again as unary calls | sent as unary calls, like all later ones |
+//! | the store does not support the stream | sent again as unary RPCs | sent as unary RPCs, like all later ones |
 //! | the stream breaks | **unknown** | not executed |
 //! | the store is stopping | executed | not executed |
 //!
@@ -41,22 +41,22 @@ use crate::failure::{Failure, is_marked_not_done};
 /// Size of the queue. Callers wait while it is full.
 const QUEUE_MAX: usize = 1024;
 
-/// Maximum number of requests without a response. Further requests stay in the queue.
+/// Maximum number of requests in flight. Further requests stay in the queue.
 const IN_FLIGHT_MAX: usize = 1024;
 
 /// Maximum number of requests in a message.
 const REQUESTS_MAX: usize = 256;
 
-/// A message gets no more requests once it has so many bytes. The last request may exceed the limit: the largest
-/// one has eight mebibytes, and a store accepts ten.
+/// Soft limit on the size of a message. The last request may exceed it: the largest request is 8 MiB, and a store
+/// accepts 10 MiB.
 const BYTES_MAX: usize = 1 << 20;
 
 /// Why a request has no response.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum BatchError {
-    /// A unary call would have failed in the same way.
+    /// A unary RPC would have failed in the same way.
     Failed(Failure),
-    /// The store does not support the stream, and has not executed the request. The caller sends a unary call.
+    /// The store does not support the stream, and has not executed the request. The caller sends a unary RPC.
     Unsupported,
 }
 
@@ -110,7 +110,7 @@ impl Batches {
 /// Sends the requests of the queue, and returns the responses to the callers.
 struct Task {
     queue: mpsc::Receiver<Queued>,
-    /// The callers of the requests without a response, by the id of the request.
+    /// The callers of the requests in flight, by request id.
     in_flight: BTreeMap<u64, Caller>,
     next_id: u64,
     is_supported: Arc<AtomicBool>,
@@ -120,8 +120,8 @@ struct Task {
 enum End {
     /// All callers are gone.
     Done,
-    /// The stream broke. The store may have executed the requests in flight, whatever the reason says: it is about
-    /// the stream, and not about them.
+    /// The stream broke. The store may have executed the requests in flight: the reason describes the stream, not the
+    /// requests.
     Broken(String),
 }
 
@@ -169,7 +169,7 @@ impl Task {
                     Ok(Some(message)) => {
                         let is_closing = message.is_closing;
                         if let Err(id) = self.receive(message) {
-                            return End::Broken(format!("a response to {id}, which was not asked"));
+                            return End::Broken(format!("a response to unknown request {id}"));
                         }
                         is_closing
                     }

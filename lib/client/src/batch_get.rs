@@ -1,4 +1,4 @@
-//! Reads several keys at once, with one request for up to [`KEYS_MAX`] keys of a region.
+//! Batch gets, with one request for up to [`KEYS_MAX`] keys of a region.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ const KEYS_MAX: usize = 256;
 
 const NAME: &str = "batch get";
 
-/// Checks keys, and returns each of them once, in key order.
+/// Validates, sorts and deduplicates keys.
 fn sorted(keys: impl IntoIterator<Item = impl IntoBytes>) -> Result<Vec<Bytes>> {
     let keys: BTreeSet<Bytes> = keys.into_iter().map(IntoBytes::into_bytes).collect();
     keys.iter().try_for_each(|key| check_key(key)).map_err(|cause| Error::unsent(NAME, cause))?;

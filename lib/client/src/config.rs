@@ -16,12 +16,12 @@ use util::clock::SystemClock;
 pub struct Config {
     /// Timeout to connect to a server.
     pub connect: Duration,
-    /// Timeout of one attempt of a call to the scheduler.
+    /// Timeout of one attempt of a request to the scheduler.
     pub scheduler_attempt: Duration,
-    /// Timeout of all attempts of a call to the scheduler, including the search for the leader.
+    /// Timeout of all attempts of a request to the scheduler, including the search for the leader.
     pub scheduler_total: Duration,
-    /// Timeout of one attempt of a call to a store. It has to be longer than an election, because a store
-    /// answers some calls only after the election.
+    /// Timeout of one attempt of a request to a store. It has to be longer than an election, because a store
+    /// responds to some requests only after the election.
     pub store_attempt: Duration,
     /// Timeout of all attempts of a read, a raw write, a lock or a prewrite, including the wait for locks.
     pub operation_total: Duration,
@@ -34,17 +34,17 @@ pub struct Config {
     /// Maximum number of attempts of an operation.
     pub attempts_max: u32,
     /// Whether concurrent requests to one store share messages on a stream, if the store supports it. `false`
-    /// sends each request as a unary call, which costs more on both sides. The guarantees are the same.
+    /// sends each request as a unary RPC, which costs more on both sides. The guarantees are the same.
     pub batched: bool,
-    /// Whether long transactions hold the safe point. A hold outlives its program by up to 30 seconds.
+    /// Whether long transactions register a service safe point. It outlives the application by up to 30 seconds.
     pub holds_safe_point: bool,
     /// The certificates, if the cluster requires encryption.
     pub security: Security,
 }
 
 impl Config {
-    /// Encrypts all connections, and shows a certificate to schedulers and stores. Each path is a PEM file: the
-    /// trusted authorities, the certificate of this program, and its key. The client uses new files without a restart.
+    /// Enables TLS with a client certificate. Each path is a PEM file: the trusted CAs, the application's certificate,
+    /// and its private key. The client reloads changed files.
     pub fn with_certificates(
         self,
         ca: impl AsRef<Path>,
@@ -62,8 +62,8 @@ impl Config {
         Ok(Config { security, ..self })
     }
 
-    /// Encrypts all connections, and shows a token to schedulers and stores. Both paths are files: the trusted
-    /// authorities, and the token that `tinykv-ctl token create` has printed. The client uses new files without a restart.
+    /// Enables TLS and authenticates with a token. Both paths are files: the trusted CAs, and the token that
+    /// `tinykv-ctl token create` printed. The client reloads changed files.
     pub fn with_token(
         self,
         ca: impl AsRef<Path>,

@@ -1,4 +1,4 @@
-//! Deletes a range of keys, region by region. Each region has a time limit of its own.
+//! Deletes a range of keys, region by region. Each region has its own timeout.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ const NAME: &str = "delete a range";
 
 impl Client {
     /// Deletes the transactional keys from `start` to `end`, exclusive. An empty `end` stands for the end of the key
-    /// space. What is committed after the call has begun may remain.
+    /// space. Writes that commit after the delete has started may remain.
     ///
-    /// **This is no transaction, and it also removes history**: older snapshots miss the keys, too. After any error, a
-    /// part of the range may be deleted. A running backup fails, and the next one is full.
+    /// **This is not a transaction, and it also removes old versions**: older snapshots lose the keys, too. After any
+    /// error, part of the range may be deleted. A running backup fails, and the next one is a full backup.
     pub async fn delete_range(&self, start: impl IntoBytes, end: impl IntoBytes) -> Result<()> {
         let start = start.into_bytes();
         let end = end.into_bytes();
@@ -26,7 +26,7 @@ impl Client {
         self.delete_unlocked_range(start, end, version).await
     }
 
-    /// The second half of [`delete_range`](Self::delete_range), for stores. `version` is the result of the first half.
+    /// The second step of [`delete_range`](Self::delete_range), for stores. `version` is the result of the first step.
     #[doc(hidden)]
     pub async fn delete_unlocked_range(
         &self,
@@ -51,10 +51,10 @@ impl Client {
         }
     }
 
-    /// Resolves the locks in the range, and those in any region whose primary key is in the range. Without the record
-    /// of its primary key, the rest of a committed transaction would be rolled back.
+    /// Resolves the locks in the range, and those in any region whose primary key is in the range. Without the commit
+    /// record of its primary key, the rest of a committed transaction would be rolled back.
     ///
-    /// Returns the timestamp up to which no such lock is left. With `force`, it rolls living transactions back instead of
+    /// Returns the timestamp up to which no such lock is left. With `force`, it rolls live transactions back instead of
     /// waiting for them.
     #[doc(hidden)]
     pub async fn unlock_range(&self, first: Bytes, end: Bytes, force: bool) -> Result<u64> {
@@ -93,7 +93,7 @@ impl Client {
 impl Raw {
     /// Deletes the keys from `start` to `end`, exclusive. An empty `end` stands for the end of the key space.
     ///
-    /// After any error, a part of the range may be deleted. A running backup fails, and the next one is full.
+    /// After any error, part of the range may be deleted. A running backup fails, and the next one is a full backup.
     pub async fn delete_range(&self, start: impl IntoBytes, end: impl IntoBytes) -> Result<()> {
         let start_key = start.into_bytes();
         let end_key = end.into_bytes();

@@ -1,7 +1,7 @@
 //! Connects to schedulers and stores. Stores also use it to connect to other stores.
 //!
 //! The scheduler has its own code for an external etcd (`scheduler::endpoints`), because etcd closes
-//! connections that send keepalive pings without a call in progress.
+//! connections that send keepalive pings without an RPC in flight.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::config::Config;
 
-/// The client sends a ping on an idle connection, and closes the connection if the server does not answer. A
+/// The client sends a ping on an idle connection, and closes the connection if the server does not respond. A
 /// machine that lost its power does not close its connections.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How many bytes the server may send on a stream or connection before the client has read them.
+/// The HTTP/2 flow control window of a stream and of a connection.
 const WINDOW_BYTES: u32 = 8 << 20;
 
 /// Maximum number of addresses in a list.
@@ -34,7 +34,7 @@ pub enum DialError {
     /// The list of addresses is too long.
     #[error("there are {0} addresses, the limit is {ADDRESSES_MAX}")]
     TooManyAddresses(usize),
-    /// The server did not answer in time.
+    /// The server did not respond in time.
     #[error("no connection within {0:?}")]
     Timeout(Duration),
     /// The transport failed. The text includes the sources of its error.
@@ -52,7 +52,7 @@ pub(crate) fn urls<'a>(
     let mut urls = Vec::new();
     for part in parts.filter(|part| !part.is_empty()) {
         if part.starts_with("https://") && !encrypts {
-            let reason = "encryption needs an authority, a certificate and a key";
+            let reason = "TLS needs a CA, a certificate and a key";
             return Err(DialError::Address(part.to_owned(), reason.to_owned()));
         }
         let url = url(part)?;
@@ -92,7 +92,7 @@ pub type Connection = Bearer<Channel>;
 /// The future of a connection. It is boxed, so that the code of the transport is compiled only in this crate.
 type DialFuture<'a> = Pin<Box<dyn Future<Output = Result<Connection, DialError>> + Send + 'a>>;
 
-/// Connects as the settings say. If the connection breaks later, the next call connects again.
+/// Connects with the given settings. If the connection breaks later, the next request reconnects.
 pub(crate) fn dial<'a>(url: &'a str, config: &'a Config) -> DialFuture<'a> {
     Box::pin(connect(url, config.connect, KEEPALIVE_INTERVAL, &config.security))
 }
@@ -145,10 +145,7 @@ mod tests {
             (&["http://localhost:2379/"], Ok(vec!["http://localhost:2379"])),
             (&["a:1,b:2", " a:1 "], Ok(vec!["http://a:1", "http://b:2"])),
             (&["[::1]:2379"], Ok(vec!["http://[::1]:2379"])),
-            (
-                &["https://a:1"],
-                Err("https://a:1: encryption needs an authority, a certificate and a key"),
-            ),
+            (&["https://a:1"], Err("https://a:1: TLS needs a CA, a certificate and a key")),
             (&["ftp://a:1"], Err("ftp://a:1: ftp is not http")),
             (&["localhost"], Err("localhost: the port is missing, as in localhost:2379")),
             (&["", ","], Err("there is no address")),

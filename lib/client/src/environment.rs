@@ -1,7 +1,7 @@
 //! What a client needs from outside: timers, tasks, the scheduler and the stores.
 //!
-//! Transactions have no other effects. So the simulation runs the code that programs run, with its own time and its
-//! own network.
+//! Transactions have no other side effects. So the simulation runs the same code as applications do, with a simulated
+//! clock and network.
 //!
 //! ```text
 //!   transact, commit, resolve, retries, region cache
@@ -26,7 +26,7 @@ use crate::scheduler::SchedulerClient;
 use crate::stores::{Stores, Stub};
 use crate::timestamp::Timestamp;
 
-/// The effects of a client. Programs use [`Network`], which is the default.
+/// The side effects of a client. Applications use [`Network`], which is the default.
 pub trait Environment: Send + Sync + 'static {
     /// Waits for this long.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
@@ -43,7 +43,7 @@ pub trait Environment: Send + Sync + 'static {
         key: &[u8],
     ) -> impl Future<Output = Result<Option<(Region, Option<Peer>)>>> + Send;
 
-    /// Does what [`SchedulerClient::hold_safe_point`] does.
+    /// See [`SchedulerClient::hold_safe_point`].
     fn hold_safe_point(
         &self,
         name: &str,
@@ -51,7 +51,7 @@ pub trait Environment: Send + Sync + 'static {
         period: Duration,
     ) -> impl Future<Output = Result<Timestamp>> + Send;
 
-    /// Sends a request once, to the peer of the context. The call ends also if no response arrives.
+    /// Sends a request once, to the peer of the context. Times out if no response arrives.
     fn call<R: Rpc>(
         &self,
         request: &R,
@@ -75,7 +75,7 @@ impl Network {
         Network { scheduler, stores, store_attempt: config.store_attempt }
     }
 
-    /// Calls a store once, for a request that is not for a region.
+    /// Sends a store-level request (one without a region) once.
     pub(crate) async fn call_store<T, F>(
         &self,
         store: u64,
@@ -106,7 +106,7 @@ impl Environment for Network {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // If a program drops a transaction outside its runtime, the locks expire.
+        // If an application drops a transaction outside its runtime, the locks expire.
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(task);
         }
@@ -117,7 +117,7 @@ impl Environment for Network {
     }
 
     async fn region(&self, key: &[u8]) -> Result<Option<(Region, Option<Peer>)>> {
-        // This call is rare, and would be a large part of the future of every request.
+        // This RPC is rare. Boxing it keeps the future of every request small.
         let found = Box::pin(self.scheduler.region(key)).await?;
         if let Some(found) = &found {
             self.stores.addresses.prefetch(&found.region);

@@ -6,8 +6,8 @@
 //! | [`is_undetermined`](Error::is_undetermined) | the write succeeded, failed, or may still succeed | read the key |
 //! | neither | nothing was written, and the same request will always fail | change the request |
 //!
-//! The client never reports an undetermined outcome as a failure. A program that takes it for a failure and
-//! repeats a transfer may transfer the money twice.
+//! The client never reports an undetermined outcome as a failure. An application that treats it as one and retries a
+//! transfer may transfer the money twice.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -30,7 +30,7 @@ pub struct Error {
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
-    /// No attempt succeeded within the time limit. Nothing was written.
+    /// No attempt succeeded before the deadline. Nothing was written.
     #[error("no attempt succeeded in time")]
     Exhausted,
 
@@ -51,7 +51,7 @@ pub enum Cause {
         key: Bytes,
     },
 
-    /// Transactions waited for each other's locks, and a store has ended this one.
+    /// Transactions waited for each other's locks, and a store has aborted this one.
     #[error(
         "deadlock: the transaction {victim} waited for the key \"{}\" of the transaction {holder}, \
          and is the victim; run it again",
@@ -70,7 +70,7 @@ pub enum Cause {
     #[error("the transaction was rolled back: {0}")]
     RolledBack(String),
 
-    /// The program ended its transaction with [`Error::abort`].
+    /// The application aborted its transaction with [`Error::abort`].
     #[error("{0}")]
     Aborted(String),
 
@@ -102,9 +102,9 @@ pub enum Cause {
     #[error("rejected: {0}")]
     Rejected(String),
 
-    /// A record on a store is damaged. The last attempt names both.
-    #[error("the data is damaged")]
-    Damaged,
+    /// A record on a store is corrupt. The last attempt names the record and the store.
+    #[error("the data is corrupt")]
+    Corrupt,
 
     /// The client rejected the request, and has not sent it.
     #[error("invalid: {0}")]
@@ -137,7 +137,7 @@ impl Error {
         Error::new(operation, cause, Attempts::default())
     }
 
-    /// Returns an error with which a program ends its own [transaction](crate::Client::transact). The
+    /// Returns an error with which an application aborts its own [transaction](crate::Client::transact). The
     /// transaction writes nothing.
     pub fn abort(why: impl fmt::Display) -> Self {
         Error::unsent("commit", Cause::Aborted(why.to_string()))
@@ -171,7 +171,7 @@ impl Error {
             | Cause::NotFound(_)
             | Cause::ForeignCluster(_)
             | Cause::Rejected(_)
-            | Cause::Damaged
+            | Cause::Corrupt
             | Cause::Invalid(_)
             | Cause::Malformed(_) => false,
         }
@@ -192,7 +192,7 @@ impl fmt::Display for Error {
     }
 }
 
-/// The same sentence as `Display`, because Rust prints `Debug` if `main` returns the error or `unwrap`
+/// The same text as `Display`, because Rust prints `Debug` if `main` returns the error or `unwrap`
 /// panics.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -212,7 +212,7 @@ pub struct Attempts {
 /// A failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// The server that the client called.
+    /// The server that the request was sent to.
     pub target: String,
     /// How the attempt failed.
     pub outcome: String,
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cause_is_retryable_undetermined_or_final_and_says_so_once() {
+    fn causes_are_classified_and_displayed() {
         let text = || "why".to_owned();
         let conflict = Conflict {
             started_at: Timestamp::new(1),
@@ -286,7 +286,7 @@ mod tests {
             (Cause::NotFound(text()), (false, false)),
             (Cause::ForeignCluster(text()), (false, false)),
             (Cause::Rejected(text()), (false, false)),
-            (Cause::Damaged, (false, false)),
+            (Cause::Corrupt, (false, false)),
             (Cause::Invalid(text()), (false, false)),
             (Cause::Malformed(text()), (false, false)),
         ];

@@ -1,8 +1,8 @@
-//! The table of failures: what each failure of an attempt says about the request, and what the client does.
+//! Error classification: what each failure of an attempt says about the request, and what the client does.
 //!
 //! A store reports failures in its responses. This file decodes what `respond.rs` of the server encodes.
 //!
-//! | failure | executed? | update of the caches | pause before the next attempt |
+//! | failure | executed? | update of the caches | backoff |
 //! |---|---|---|---|
 //! | `not_leader`, with the leader | no | sets the leader | 1 to 10 ms |
 //! | `not_leader`, without | no | selects the next peer | 2 to 500 ms |
@@ -13,12 +13,12 @@
 //! | `stale_command`, or for a commit the status `ABORTED` | **unknown** | none | 2 to 500 ms |
 //! | `store_not_match` | no | reconnects | 20 ms to 2 s |
 //! | a region error with only a message: busy | no | none | 2 to 500 ms |
-//! | a status with the mark [`NOT_DONE`](proto::NOT_DONE): the store has no memory for the request | no | none | 2 to 500 ms |
+//! | a status marked [`NOT_DONE`](proto::NOT_DONE): the store has no memory for the request | no | none | 2 to 500 ms |
 //! | connection refused, or no address while the scheduler is unreachable | no | reconnects, selects the next peer | 20 ms to 2 s |
 //! | broken connection, timeout, or a status for an internal error | **unknown** | reconnects, selects the next peer | 20 ms to 2 s |
 //! | the scheduler does not know the region or the store | no | looks the region up again | 20 ms to 1 s |
 //! | a status for an invalid request | no | none | no further attempt |
-//! | a status for a damaged record | **unknown** | none | no further attempt |
+//! | a status for a corrupt record | **unknown** | none | no further attempt |
 //!
 //! The outcome is *unknown* if the store could have executed the request, or could still execute it. If the
 //! connection broke, the request may have arrived. A status code alone proves nothing: HTTP/2 itself uses
@@ -49,7 +49,7 @@ pub enum Failure {
         leader: Option<Peer>,
     },
     /// The store has no peer of the region.
-    #[error("the region is not there")]
+    #[error("the store has no peer of the region")]
     RegionNotFound,
     /// The key is outside the region.
     #[error("the key is not in the region")]
@@ -64,7 +64,7 @@ pub enum Failure {
     #[error("the outcome of the command is unknown")]
     StaleCommand,
     /// Another store uses this address.
-    #[error("another store answered")]
+    #[error("another store responded")]
     StoreNotMatch,
     /// The limit on requests is reached.
     #[error("{0}")]
@@ -83,7 +83,7 @@ pub enum Failure {
     Rejected(String),
     /// The store cannot read a record that the request needs.
     #[error("{0}")]
-    Damaged(String),
+    Corrupt(String),
 }
 
 /// What is known about a request after a failed attempt.
@@ -166,7 +166,7 @@ impl Failure {
             | Code::ResourceExhausted
             | Code::Ok => Failure::NoResponse(text),
             Code::Aborted => Failure::StaleCommand,
-            Code::DataLoss => Failure::Damaged(text),
+            Code::DataLoss => Failure::Corrupt(text),
             Code::InvalidArgument
             | Code::NotFound
             | Code::AlreadyExists
@@ -178,7 +178,7 @@ impl Failure {
         }
     }
 
-    /// Returns the failure for the form that a gRPC status has in a batch.
+    /// Returns the failure for a gRPC status that was encoded in a batch response.
     pub fn from_batch(failure: &tikvpb::Failure) -> Self {
         let code = i32::try_from(failure.code).map_or(Code::Unknown, Code::from);
         Failure::from_status(&Status::new(code, failure.message.clone()))
@@ -192,7 +192,7 @@ impl Failure {
     /// Returns what is known about the request.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Failure::StaleCommand | Failure::NoResponse(_) | Failure::Damaged(_) => {
+            Failure::StaleCommand | Failure::NoResponse(_) | Failure::Corrupt(_) => {
                 Outcome::Unknown
             }
             Failure::NotLeader { .. }
@@ -224,11 +224,11 @@ impl Failure {
             Failure::StaleCommand
             | Failure::Busy(_)
             | Failure::Rejected(_)
-            | Failure::Damaged(_) => CacheUpdate::Nothing,
+            | Failure::Corrupt(_) => CacheUpdate::Nothing,
         }
     }
 
-    /// Returns the reason for the pause before the next attempt, or `None` if there is no further attempt.
+    /// Returns the backoff reason, or `None` if the request must not be retried.
     pub(crate) fn pause(&self) -> Option<Reason> {
         match self {
             Failure::NotLeader { leader: Some(_) } => Some(Reason::Moved),
@@ -242,7 +242,7 @@ impl Failure {
                 Some(Reason::Store)
             }
             Failure::NotLocated(_) => Some(Reason::Scheduler),
-            Failure::Rejected(_) | Failure::Damaged(_) => None,
+            Failure::Rejected(_) | Failure::Corrupt(_) => None,
         }
     }
 }
@@ -259,7 +259,7 @@ fn was_not_sent(status: &Status) -> bool {
     false
 }
 
-/// Returns whether the store itself says that it has not executed the call.
+/// Returns whether the store itself says that it has not executed the request.
 pub(crate) fn is_marked_not_done(status: &Status) -> bool {
     status.metadata().contains_key(proto::NOT_DONE)
 }
@@ -303,11 +303,11 @@ impl KeyFailure {
         if !error.abort.is_empty() {
             return KeyFailure::Final(Cause::Rejected(error.abort));
         }
-        KeyFailure::Final(Cause::Malformed("an error that says nothing".to_owned()))
+        KeyFailure::Final(Cause::Malformed("an empty key error".to_owned()))
     }
 }
 
-/// Returns the locks that have stopped a request. Fails if there is any other error.
+/// Returns the locks that blocked a request. Fails if there is any other error.
 pub(crate) fn locks_of(errors: Vec<KeyError>) -> Result<Vec<LockInfo>, Cause> {
     let lock = |error| match KeyFailure::from_key_error(error) {
         KeyFailure::Locked(lock) => Ok(lock),
@@ -316,7 +316,7 @@ pub(crate) fn locks_of(errors: Vec<KeyError>) -> Result<Vec<LockInfo>, Cause> {
     errors.into_iter().map(lock).collect()
 }
 
-/// Checks the response to a request that no lock can stop.
+/// Checks the response to a request that no lock can block.
 pub(crate) fn check_key_error(error: Option<Box<KeyError>>) -> Result<(), Cause> {
     match error.map(|error| KeyFailure::from_key_error(*error)) {
         None => Ok(()),
@@ -368,7 +368,7 @@ mod tests {
                 Failure::NotLocated(why()),
                 (NotDone, CacheUpdate::ForgetRegion, Some(Reason::Scheduler)),
             ),
-            (Failure::Damaged(why()), (Unknown, CacheUpdate::Nothing, None)),
+            (Failure::Corrupt(why()), (Unknown, CacheUpdate::Nothing, None)),
             (Failure::Rejected(why()), (NotDone, CacheUpdate::Nothing, None)),
         ];
         for (failure, expected) in cases {
@@ -385,7 +385,7 @@ mod tests {
             let kind: fn(String) -> Failure = if Code::from(code) == Code::Aborted {
                 |_| Failure::StaleCommand
             } else if Code::from(code) == Code::DataLoss {
-                Failure::Damaged
+                Failure::Corrupt
             } else if rejected.contains(&code) {
                 Failure::Rejected
             } else {

@@ -1,7 +1,7 @@
 //! The client library for raw and transactional access to a cluster.
 //!
-//! Regions move between the stores of a cluster, stores restart, and leaders change. The client hides this: for a
-//! program, the cluster is a map from keys to values.
+//! Regions move between the stores of a cluster, stores restart, and leaders change. The client hides this: for an
+//! application, the cluster is a map from keys to values.
 //!
 //! ```no_run
 //! # async fn example() -> tinykv_client::Result<()> {
@@ -23,7 +23,7 @@
 //! This is a transaction, which writes everything or nothing. If another transaction writes the same keys at the same
 //! time, the client runs the function again. [`Client::begin`] returns a transaction without this loop.
 //!
-//! Raw calls have no transactions, and cost less:
+//! The raw API has no transactions, and costs less:
 //!
 //! ```no_run
 //! # async fn example(client: tinykv_client::Client) -> tinykv_client::Result<()> {
@@ -47,7 +47,7 @@
 //!          /   |    \
 //!   regions  stores  scheduler    finds regions and stores                   [region_cache, stores, scheduler]
 //!              |  \  /
-//!           batch  dial           streams of batches; connections
+//!           batch  dial           batch streams; connections
 //! ```
 //!
 //! Transactions reach timers, tasks and the cluster only through an [`Environment`], which the simulation replaces.
@@ -57,12 +57,12 @@
 //! - An operation ends within the timeouts of its [`Config`], with a result or an [`Error`] that lists the attempts.
 //! - An error says whether nothing was written, or the outcome is unknown. See [`error`] for what to do then.
 //! - One table defines the reaction to each failure of a store: [`failure`]. It is the same for batches and for unary
-//!   calls ([`Config::batched`]).
+//!   RPCs ([`Config::batched`]).
 //! - All caches and queues are bounded.
 //!
-//! # Left out
+//! # Not supported
 //!
-//! Reads from followers.
+//! Follower reads.
 
 mod addresses;
 pub mod admin;
@@ -124,7 +124,7 @@ impl Client {
         Client::connect_with(addresses, Config::default()).await
     }
 
-    /// Connects with other settings than the default ones.
+    /// Connects with custom settings.
     pub async fn connect_with(addresses: &str, config: Config) -> Result<Self> {
         let clock = Arc::new(SystemClock);
         let rng = Rng::new(clock.seed());
@@ -176,14 +176,14 @@ impl<E: Environment> Client<E> {
         self.begin_with(Options::default()).await
     }
 
-    /// Starts a transaction with other options than the default ones.
+    /// Starts a transaction with custom options.
     pub async fn begin_with(&self, options: Options) -> Result<Transaction<E>> {
         let start = self.requests.environment.timestamp().await?;
         Ok(Transaction::new(&self.requests, start, options))
     }
 
-    /// Returns the data at a timestamp of the scheduler, which must not be older than the safe point. Unlike a transaction, a
-    /// snapshot does not [hold](SchedulerClient::hold_safe_point) the safe point.
+    /// Returns a snapshot at a timestamp of the scheduler, which must not be older than the safe point. Unlike a
+    /// transaction, a snapshot registers no [service safe point](SchedulerClient::hold_safe_point).
     pub fn snapshot(&self, version: Timestamp) -> Snapshot<E> {
         Snapshot::new(Arc::clone(&self.requests), version)
     }

@@ -46,7 +46,7 @@ impl PagedScan {
         PagedScan { start, end, is_reverse: direction == Direction::Reverse, page, is_done: false }
     }
 
-    /// Returns the size of the next page if the caller wants so many pairs, or `None` at the end.
+    /// Returns the size of the next page if the caller wants `wanted` pairs, or `None` at the end.
     pub(crate) fn page_size(&self, wanted: usize) -> Option<u32> {
         let is_done = self.is_done || wanted == 0 || !is_before_end(&self.start, &self.end);
         (!is_done).then(|| u32::try_from(wanted).unwrap_or(self.page).min(self.page))
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_page_continues_after_its_last_key_and_others_at_the_next_region() {
+    fn scan_advances_by_key_or_by_region() {
         let key = |text: &'static str| Bytes::from_static(text.as_bytes());
         let mut scan = PagedScan::new(Direction::Forward, (key("a"), key("m")), 2);
         assert_eq!(
@@ -107,17 +107,17 @@ mod tests {
         scan.advance(Some(&key("d")), false, &key("f"));
         assert_eq!((scan.start.as_ref(), scan.page_size(6)), (&b"f"[..], Some(2)));
         scan.advance(None, false, &key("m"));
-        assert_eq!(scan.page_size(6), None, "the end is not in the range");
+        assert_eq!(scan.page_size(6), None, "the end is exclusive");
 
         let mut scan = PagedScan::new(Direction::Forward, (key("a"), key("")), 10);
         assert_eq!((scan.shrink(9), scan.page_size(9)), (true, Some(2)));
         assert_eq!((scan.shrink(2), scan.page_size(9)), (true, Some(1)));
-        assert!(!scan.shrink(1), "it is not the size");
+        assert!(!scan.shrink(1), "a single pair always fits");
         assert_eq!(scan.into_page(Vec::new()).next, Some(key("a")));
 
         let mut scan = PagedScan::new(Direction::Forward, (key(""), key("")), 2);
         scan.advance(None, false, &key(""));
-        assert_eq!(scan.page_size(6), None, "there is no region behind the last");
+        assert_eq!(scan.page_size(6), None, "there is no region after the last");
         assert_eq!(scan.into_page(Vec::new()), Page::default());
     }
 }

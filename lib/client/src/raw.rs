@@ -1,14 +1,14 @@
 //! Raw keys and values, without transactions.
 //!
-//! If the outcome of a raw write is unknown, the client returns this error and does not repeat the write,
-//! because a repetition could overwrite a newer write:
+//! If the outcome of a raw write is unknown, the client returns this error and does not retry, because a retry could
+//! overwrite a newer write:
 //!
 //! ```text
 //!   this client      put k=1 ──► (response lost)              put k=1 again: overwrites k=2
 //!   another client                               put k=2 ──► ok
 //! ```
 //!
-//! The client repeats a write that was certainly not executed, for example because the store was not the
+//! The client retries a write that was certainly not executed, for example because the store was not the
 //! leader.
 
 use std::sync::Arc;
@@ -79,8 +79,8 @@ impl Raw {
         self.requests.run("put", put).await
     }
 
-    /// Writes pairs, with one request for consecutive keys of a region. So sorted keys are fastest. After any error, some
-    /// of the pairs may be written.
+    /// Writes pairs, with one request for consecutive keys of a region. So sorted keys are fastest. After any error,
+    /// some of the pairs may be written.
     pub async fn batch_put(&self, pairs: &[(Bytes, Bytes)]) -> Result<()> {
         let put = async |operation: &mut Operation| {
             for (key, value) in pairs {
@@ -148,7 +148,7 @@ impl Raw {
         self.requests.run("compare and swap", swap).await
     }
 
-    /// Deletes a key. It succeeds also if the key does not exist.
+    /// Deletes a key. It succeeds even if the key does not exist.
     pub async fn delete(&self, key: impl IntoBytes) -> Result<()> {
         let key = key.into_bytes();
         let delete = async |operation: &mut Operation| {
@@ -171,7 +171,7 @@ impl Raw {
         self.scan_in(Direction::Forward, start, end, limit).await
     }
 
-    /// Does what [`scan`](Self::scan) does, in either direction.
+    /// Like [`scan`](Self::scan), in either direction.
     pub async fn scan_in(
         &self,
         direction: Direction,
@@ -192,7 +192,7 @@ impl Raw {
     }
 
     /// Returns the first pairs from `start` to `end`, exclusive, as one response of a store contains them: at most
-    /// `limit` pairs, and at most 64 MiB. Each page has a time limit of its own, so this also reads ranges that are too
+    /// `limit` pairs, and at most 64 MiB. Each page has its own timeout, so this also reads ranges that are too
     /// large for [`scan`](Self::scan).
     pub async fn scan_page(
         &self,
@@ -203,7 +203,7 @@ impl Raw {
         self.scan_page_in(Direction::Forward, start, end, limit).await
     }
 
-    /// Does what [`scan_page`](Self::scan_page) does, in either direction.
+    /// Like [`scan_page`](Self::scan_page), in either direction.
     pub async fn scan_page_in(
         &self,
         direction: Direction,

@@ -7,16 +7,16 @@
 //! ```text
 //!   start ""          "g"                "m"            ""  end
 //!     |--- region 2 ---|                  |--- region 4 ---|
-//!          peer 7 on store 1                   peer 9 on store 3: the peer to call
+//!          peer 7 on store 1                   peer 9 on store 3: the target peer
 //! ```
 //!
-//! Entries never overlap (C1): a new region removes those that overlap with it. A region with an older epoch
-//! does not replace a newer entry of the same region (C2).
+//! - **No overlap:** entries never overlap. A new region evicts those that overlap with it.
+//! - **Monotonic epochs:** a region with an older epoch does not replace a newer entry of the same region.
 //!
 //! An entry that has failed becomes *suspect*, and the next request asks the scheduler. The entry stays until a better
 //! one arrives, because it may still work while the scheduler is unreachable.
 //!
-//! Keys have the encoding in which regions order them.
+//! Keys are in region key encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -34,7 +34,7 @@ const REGIONS_MAX: usize = 100_000;
 pub(crate) struct Route {
     /// The region.
     pub(crate) region: Arc<Region>,
-    /// The peer to call, which is probably the leader.
+    /// The target peer, which is probably the leader.
     pub(crate) peer: Peer,
 }
 
@@ -57,10 +57,10 @@ struct Entry {
     region: Arc<Region>,
     /// The peers of `region`, and the leaders that stores have named since.
     peers: Vec<Peer>,
-    /// The index of the peer to call.
+    /// The index of the target peer.
     peer_index: usize,
     /// The stores of the peers that have failed to respond since the region was cached.
-    silent: BTreeSet<u64>,
+    unresponsive: BTreeSet<u64>,
     is_suspect: bool,
 }
 
@@ -75,12 +75,12 @@ impl RegionCache {
         self.known().at(key).is_some()
     }
 
-    /// Trusts the region of a key again, because the scheduler has no better one. Selects its next peer.
+    /// Clears the suspect flag of a key's region, because the scheduler has no better entry. Selects its next peer.
     pub(crate) fn reinstate(&self, key: &[u8]) -> Option<Route> {
         let mut known = self.known();
         let entry = known.at(key)?;
         if std::mem::take(&mut entry.is_suspect) {
-            entry.silent.clear();
+            entry.unresponsive.clear();
             entry.peer_index = (entry.peer_index + 1) % entry.peers.len();
         }
         Some(entry.route())
@@ -110,8 +110,8 @@ impl RegionCache {
         }
     }
 
-    /// Sets the leader of a region, even if it has joined since the region was cached. Reads and writes do not depend on
-    /// the membership, so they need no help from the scheduler.
+    /// Sets the leader of a region, even if it has joined since the region was cached. Reads and writes do not depend
+    /// on the membership, so they need no help from the scheduler.
     pub(crate) fn set_leader(&self, route: &Route, leader: &Peer) {
         let mut known = self.known();
         let Some(entry) = known.entry(route) else { return };
@@ -125,8 +125,8 @@ impl RegionCache {
         }
     }
 
-    /// Selects the next peer, unless another caller has already changed the peer. Suspects a region that had only one
-    /// peer when it was cached, because it may have more peers now.
+    /// Selects the next peer, unless another caller has already changed the peer. Marks a region with only one cached
+    /// peer as suspect, because it may have more peers now.
     pub(crate) fn next_peer(&self, route: &Route) {
         let mut known = self.known();
         match known.entry(route) {
@@ -138,18 +138,18 @@ impl RegionCache {
         }
     }
 
-    /// Notes that a peer does not respond. Suspects the region when this has happened to all its peers: the region may
-    /// have moved, and then no store is left to say so.
-    pub(crate) fn note_silence(&self, route: &Route) {
+    /// Records that a peer is unresponsive. Once all peers are, marks the region as suspect: it may have moved, and
+    /// then no store is left to report that.
+    pub(crate) fn mark_unresponsive(&self, route: &Route) {
         let mut known = self.known();
         let Some(entry) = known.entry(route) else { return };
-        entry.silent.insert(route.peer.store_id);
-        if entry.silent.len() >= entry.peers.len() {
+        entry.unresponsive.insert(route.peer.store_id);
+        if entry.unresponsive.len() >= entry.peers.len() {
             entry.is_suspect = true;
         }
     }
 
-    /// Suspects a region, unless it is newer than the route.
+    /// Marks a region as suspect, unless it is newer than the route.
     pub(crate) fn suspect(&self, route: &Route) {
         if let Some(entry) = self.known().entry(route) {
             entry.is_suspect = true;
@@ -172,7 +172,7 @@ impl Known {
     /// Returns the entry of a route, unless the region has changed since.
     fn entry(&mut self, route: &Route) -> Option<&mut Entry> {
         let start = self.starts.get(&route.region.id)?;
-        let entry = self.entries.get_mut(start).expect("C1: every start has its entry");
+        let entry = self.entries.get_mut(start).expect("every start key must have an entry");
         (entry.region.region_epoch == route.region.region_epoch).then_some(entry)
     }
 
@@ -182,7 +182,7 @@ impl Known {
             && !self.entries[start].is_suspect
             && is_older(region, &self.entries[start].region)
         {
-            return; // C2
+            return; // Never replace a newer epoch.
         }
         if self.entries.len() >= REGIONS_MAX {
             (self.entries, self.starts) = Default::default();
@@ -221,7 +221,7 @@ impl Entry {
             peers: region.peers.clone(),
             region: Arc::new(region),
             peer_index,
-            silent: BTreeSet::new(),
+            unresponsive: BTreeSet::new(),
             is_suspect: false,
         }
     }
@@ -282,25 +282,25 @@ mod tests {
             assert_eq!(at(&cache, key).map(|(id, _)| id), Some(id));
         }
         cache.insert(region(2, "", "", 1), None);
-        assert_eq!(at(&cache, "g"), Some((3, 3)), "C2: an older description");
+        assert_eq!(at(&cache, "g"), Some((3, 3)), "an older epoch must be ignored");
         cache.insert(region(5, "f", "n", 3), None);
         assert_eq!((at(&cache, "a"), at(&cache, "f"), at(&cache, "z")), (None, Some((5, 1)), None));
         assert!(cache.insert(Region { peers: Vec::new(), ..region(6, "", "", 9) }, None).is_none());
     }
 
     #[test]
-    fn a_region_is_suspect_when_all_its_peers_are_silent() {
+    fn region_is_suspect_when_all_peers_are_unresponsive() {
         let cache = RegionCache::default();
         cache.insert(region(2, "", "", 1), None);
         for _ in 0..3 {
             let route = cache.find(b"a").expect("a peer has not been tried");
-            cache.note_silence(&route);
-            cache.note_silence(&route);
+            cache.mark_unresponsive(&route);
+            cache.mark_unresponsive(&route);
             cache.next_peer(&route);
         }
         assert_eq!(at(&cache, "a"), None);
         assert!(cache.reinstate(b"a").is_some());
-        cache.note_silence(&cache.find(b"a").unwrap());
+        cache.mark_unresponsive(&cache.find(b"a").unwrap());
         assert!(at(&cache, "a").is_some(), "the other peers get another chance");
     }
 

@@ -1,18 +1,18 @@
-//! Sends requests to regions: finds the region of a key, calls its leader, and tries again after a failure.
+//! Sends requests to regions: locates the region of a key, sends to its leader, and retries after a failure.
 //!
 //! ```text
 //!            ┌───────────────────────────────────────────────┐
-//!            v                                               │ pause
+//!            v                                               │ backoff
 //!   key -> locate -> attempt -> failure? -> update the caches ┘
-//!          cache,    one call,     │
+//!          cache,    one RPC,      │
 //!          scheduler one timeout   └ no: return the response
 //! ```
 //!
 //! The table in [`failure`](crate::failure) defines the reaction to each failure. This module contains what all
-//! operations share: the limits on time and attempts, the list of attempts, and the handling of unknown outcomes.
-//! The [`Effect`] of a request decides about the latter:
+//! operations share: the deadline, the attempt limit, the list of attempts, and the handling of unknown outcomes.
+//! The latter depends on the [`Effect`] of a request:
 //!
-//! | request | repeated after an unknown outcome? | if the outcome stays unknown |
+//! | request | retried after an unknown outcome? | if the outcome stays unknown |
 //! |---|---|---|
 //! | reads | yes | no effect |
 //! | lock, heartbeat, prewrite, rollback, status check, lock resolution, commit of secondary keys | yes, they are idempotent | other clients find the outcome |
@@ -43,8 +43,8 @@ use crate::rpc::Rpc;
 use crate::txn::lease::Leases;
 use crate::txn::outcomes::TxnOutcomes;
 
-/// How long an operation first waits for the scheduler if it has a suspect route. The wait doubles each time, in case the
-/// scheduler is only slow.
+/// How long an operation first waits for the scheduler if it has a suspect route. The wait doubles each time, in case
+/// the scheduler is only slow.
 const SCHEDULER_WAIT: Duration = Duration::from_millis(250);
 
 /// One operation of a caller, with all its attempts.
@@ -62,7 +62,7 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Returns the time limit for all attempts together.
+    /// Returns the timeout for all attempts together.
     pub(crate) fn total(&self) -> Duration {
         self.total
     }
@@ -77,7 +77,7 @@ impl Operation {
         self.attempts.add(target, failure.to_string());
     }
 
-    /// Returns the pause before the next attempt. Fails if the limit on attempts is reached.
+    /// Returns the backoff delay before the next attempt. Fails if the attempt limit is reached.
     pub(crate) fn next_pause(&mut self, reason: Reason) -> Result<Duration, Cause> {
         if self.attempts.count() >= self.attempts_max {
             return Err(Cause::Exhausted);
@@ -90,7 +90,7 @@ impl Operation {
         self.is_unknown || self.is_in_flight
     }
 
-    /// Notes such a request.
+    /// Records that the outcome is unknown.
     pub(crate) fn set_unknown(&mut self) {
         self.is_unknown = true;
     }
@@ -119,7 +119,7 @@ impl Operation {
     }
 }
 
-/// What all operations of a client share.
+/// The state that all operations of a client share.
 pub(crate) struct Requests<E = Network> {
     pub(crate) environment: Arc<E>,
     pub(crate) config: Config,
@@ -130,10 +130,10 @@ pub(crate) struct Requests<E = Network> {
     rng: Mutex<Rng>,
 }
 
-/// What follows after a failed attempt.
+/// What to do after a failed attempt.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Next {
-    /// Another attempt, after a pause for this reason.
+    /// Retry, after a backoff for this reason.
     Retry(Reason),
     /// The operation fails.
     Fail(Cause),
@@ -171,7 +171,7 @@ impl<E: Environment> Requests<E> {
         }
     }
 
-    /// Runs an operation with the default time limit.
+    /// Runs an operation with the default timeout.
     pub(crate) async fn run<T>(
         &self,
         name: &'static str,
@@ -182,7 +182,8 @@ impl<E: Environment> Requests<E> {
         operation.finish(result)
     }
 
-    /// Returns the result of `work`, or `None` after `limit`. The caller pins it, so that it takes its memory only once.
+    /// Returns the result of `work`, or `None` after `limit`. The caller pins it, so that the future is not stored
+    /// twice.
     pub(crate) async fn within<F: Future>(
         &self,
         limit: Duration,
@@ -218,7 +219,7 @@ impl<E: Environment> Requests<E> {
             operation.set_in_flight(false);
             match attempt {
                 Ok(response) => {
-                    operation.backoff.answered();
+                    operation.backoff.on_response();
                     return Ok((response, route.region));
                 }
                 Err(failure) => self.recover::<R>(operation, &route, &failure).await?,
@@ -226,7 +227,7 @@ impl<E: Environment> Requests<E> {
         }
     }
 
-    /// Sends a read that was made for this region. After `None`, the caller locates the region again.
+    /// Sends a read that was built for this region. After `None`, the caller locates the region again.
     pub(crate) async fn try_read<R: Rpc>(
         &self,
         operation: &mut Operation,
@@ -235,7 +236,7 @@ impl<E: Environment> Requests<E> {
     ) -> Result<Option<R::Response>, Cause> {
         let failure = match self.attempt(route, request).await {
             Ok(response) => {
-                operation.backoff.answered();
+                operation.backoff.on_response();
                 return Ok(Some(response));
             }
             Err(failure) => failure,
@@ -244,7 +245,7 @@ impl<E: Environment> Requests<E> {
         Ok(None)
     }
 
-    /// Handles a failed attempt, and waits before the next one. Fails if there is none.
+    /// Handles a failed attempt and backs off. Fails if the request must not be retried.
     pub(crate) async fn recover<R: Rpc>(
         &self,
         operation: &mut Operation,
@@ -257,7 +258,7 @@ impl<E: Environment> Requests<E> {
         }
     }
 
-    /// Records a failed attempt, updates the caches, and returns what follows.
+    /// Records a failed attempt, updates the caches, and returns what to do next.
     pub(crate) fn handle_failure<R: Rpc>(
         &self,
         operation: &mut Operation,
@@ -274,12 +275,12 @@ impl<E: Environment> Requests<E> {
         }
         match failure.pause() {
             Some(reason) => Next::Retry(reason),
-            None if matches!(failure, Failure::Damaged(_)) => Next::Fail(Cause::Damaged),
+            None if matches!(failure, Failure::Corrupt(_)) => Next::Fail(Cause::Corrupt),
             None => Next::Fail(Cause::Rejected(failure.to_string())),
         }
     }
 
-    /// Returns the region of a key and the peer to call, from the cache or from the scheduler.
+    /// Returns the region of a key and the target peer, from the cache or from the scheduler.
     pub(crate) async fn locate(
         &self,
         operation: &mut Operation,
@@ -297,9 +298,9 @@ impl<E: Environment> Requests<E> {
                     }
                 }
                 Some(Ok(Some((region, _)))) => {
-                    format!("region {} does not have the key", region.id)
+                    format!("region {} does not contain the key", region.id)
                 }
-                Some(Ok(None)) => "no region is known there".to_owned(),
+                Some(Ok(None)) => "no known region contains the key".to_owned(),
                 Some(Err(error)) if error.is_retryable() => error.to_string(),
                 Some(Err(error)) => return Err(error.cause().clone()),
                 None => {
@@ -315,7 +316,7 @@ impl<E: Environment> Requests<E> {
         }
     }
 
-    /// Asks the scheduler for the region of a key. Returns `None` if it takes long, and a suspect route is left to try.
+    /// Asks the scheduler for the region of a key. Returns `None` if that is slow and there is a suspect route to try.
     async fn look_up(
         &self,
         operation: &Operation,
@@ -379,7 +380,7 @@ impl<E: Environment> Requests<E> {
             CacheUpdate::ForgetStore => self.environment.forget_store(route.peer.store_id),
             CacheUpdate::ForgetStoreAndNextPeer => {
                 self.environment.forget_store(route.peer.store_id);
-                self.regions.note_silence(route);
+                self.regions.mark_unresponsive(route);
                 self.regions.next_peer(route);
             }
         }
@@ -400,7 +401,7 @@ pub(crate) fn check_write(operation: &mut Operation, text: String) -> Result<(),
     check_error(text)
 }
 
-/// The limits of stores.
+/// The size limits that stores enforce.
 const KEY_BYTES_MAX: usize = 8 << 10;
 const VALUE_BYTES_MAX: usize = 6 << 20;
 

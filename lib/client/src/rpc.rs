@@ -1,4 +1,4 @@
-//! The requests that a client sends to regions, in a batch or as unary calls.
+//! The requests that a client sends to regions, in a batch or as unary RPCs.
 
 use proto::calls::Effect;
 use proto::eraftpb::ConfChangeType;
@@ -22,24 +22,24 @@ use crate::stores::Stub;
 pub trait Rpc: Clone + Send + Sync + 'static {
     /// The response to the request.
     type Response: Send;
-    /// Whether the client may repeat the request.
+    /// Whether the client may retry the request.
     const EFFECT: Effect;
 
     /// Addresses the request to a region.
     fn set_context(&mut self, context: Context);
 
-    /// Sends the request as a unary call.
+    /// Sends the request as a unary RPC.
     fn send(
         self,
         stub: &Stub,
     ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send;
 
-    /// Returns the form that the request has in a batch, if it can be in one.
+    /// Converts the request for a batch, if it can be batched.
     fn into_batch(self) -> Option<AnyRequest> {
         None
     }
 
-    /// Returns the response to this type of request, if it is one.
+    /// Extracts the response from a batch response, if it has the right type.
     fn from_batch(_: AnyResponse) -> Option<Self::Response> {
         None
     }
@@ -139,14 +139,14 @@ pub(crate) async fn exchange<R: Rpc>(
     {
         match batches.send(request).await {
             Ok(response) => {
-                let wrong_type = || Failure::NoResponse("a response to another call".to_owned());
+                let wrong_type = || Failure::NoResponse("a response of the wrong type".to_owned());
                 return R::from_batch(response).ok_or_else(wrong_type);
             }
             Err(BatchError::Failed(failure)) => return Err(failure),
             Err(BatchError::Unsupported) => {}
         }
     }
-    // A unary call would be the largest part of the future of every request.
+    // Boxing the unary RPC keeps the future of every request small.
     let response = Box::pin(with_context().send(stub)).await;
     response.map(Response::into_inner).map_err(|status| Failure::from_status(&status))
 }

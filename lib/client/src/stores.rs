@@ -28,12 +28,12 @@ pub struct Stub {
     pub(crate) tikv: TikvClient,
     /// Administration and backups.
     pub(crate) ext: TinyKvExtClient,
-    /// The stream of batches, which starts with the first request. `None` if the settings disable batches.
+    /// The batch stream, which starts with the first request. `None` if the settings disable batches.
     batches: Option<OnceLock<Batches>>,
 }
 
 impl Stub {
-    /// Returns the stream of batches, if the settings and the store allow it.
+    /// Returns the batch stream, if the settings and the store allow it.
     pub(crate) fn batches(&self) -> Option<&Batches> {
         let stream = self.batches.as_ref()?;
         let batches = stream.get_or_init(|| Batches::start(self.tikv.clone()));

@@ -10,7 +10,7 @@ const LOGICAL_MAX: u64 = (1 << LOGICAL_BITS) - 1;
 
 /// A timestamp of the scheduler. Each timestamp is unique in the cluster.
 ///
-/// The upper 46 bits are the physical part: milliseconds since 1970. The lower 18 bits are the logical part:
+/// The upper 46 bits are the physical part: milliseconds since the Unix epoch. The lower 18 bits are the logical part:
 /// a counter within the millisecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(u64);
@@ -37,7 +37,7 @@ impl Timestamp {
         is_in_range.then_some(Timestamp((physical << LOGICAL_BITS) | logical))
     }
 
-    /// Returns the physical part: milliseconds since 1970.
+    /// Returns the physical part: milliseconds since the Unix epoch.
     pub const fn physical_ms(self) -> u64 {
         self.0 >> LOGICAL_BITS
     }

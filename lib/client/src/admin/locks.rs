@@ -1,4 +1,4 @@
-//! The calls with which the scheduler resolves old locks before it advances the safe point. All keys are user keys.
+//! The RPCs that the scheduler uses to resolve old locks before it advances the safe point. All keys are user keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +20,15 @@ use crate::txn::{encode, first_key};
 /// Maximum number of locks in a response.
 const PAGE: u32 = 256;
 
-/// How long a store may take for a page of its replicas.
+/// Timeout for one page of a store's replicas.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The name of these calls in errors.
+/// The name of these operations in errors.
 const OPERATION: &str = "resolve old locks";
 
 impl Admin {
     /// Returns the replicas of a store that have applied their whole log and have no lock, ordered by region id. The
-    /// list ends early if the store does not answer.
+    /// list ends early if the store does not respond.
     pub async fn list_lock_free(&self, store: u64) -> Vec<LockFreeReplica> {
         let mut replicas = Vec::new();
         let mut start_id = 0;

@@ -1,6 +1,6 @@
 //! Administration of regions and stores.
 //!
-//! A change of a region is a command to its leader, as the scheduler's commands are. If the scheduler changes
+//! A region change is an admin command to its leader, like the scheduler's own commands. If the scheduler changes
 //! the region at the same time, the command fails, and the client sends it again with the new epoch. The
 //! scheduler may later undo a change: it removes surplus peers, and transfers leaders to balance the stores.
 //!
@@ -30,12 +30,12 @@ use crate::failure::Failure;
 use crate::request::{Operation, Requests, check_error};
 use crate::rpc::ChangePeer;
 
-/// Counts the events in which a cluster has lost keys without a record for each key.
+/// Counters of the events that remove keys without leaving a tombstone for each key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Losses {
-    /// A number that each `tinykv-ctl recover` raises; zero if there was none.
+    /// Raised by each `tinykv-ctl recover`; zero if there was none.
     pub recovery: u64,
-    /// A number that each delete of a range raises. Only a recovery can lower it.
+    /// Raised by each range delete. Only a recovery can lower it.
     pub range_deletes: u64,
 }
 
@@ -50,8 +50,8 @@ impl Admin {
         Admin { requests }
     }
 
-    /// Splits a region at a key, which has the encoding in which regions order keys. Returns the left and the
-    /// right part. A region with transactional data is split at the nearest encoded key.
+    /// Splits a region at a key, given in region key encoding. Returns the left and the right region. A region with
+    /// transactional data is split at the nearest encoded key.
     pub async fn split(&self, key: impl Into<Bytes>) -> Result<Vec<Region>> {
         let key = key.into();
         let split = async |operation: &mut Operation| {
@@ -139,11 +139,11 @@ impl Admin {
         self.requests.run(name, attempt).await
     }
 
-    /// Asks the leader of every region for the losses so far. The scheduler learns of a recovery only later.
+    /// Collects the [`Losses`] from every region's leader, because the scheduler learns of a recovery only later.
     pub async fn losses(&self) -> Result<Losses> {
         let mut losses = Losses::default();
         let mut start = Bytes::new();
-        // The sum before each region that is counted.
+        // For each region counted so far, the sum before it was added.
         let mut sums = BTreeMap::new();
         loop {
             let count = async |operation: &mut Operation| {
@@ -153,7 +153,7 @@ impl Admin {
                 Ok((response.range_deletes, region))
             };
             let (count, region) = self.requests.run("look for lost keys", count).await?;
-            // After a merge, a region comes a second time, and its count includes the earlier one.
+            // After a merge, a region is visited twice, and its second count includes the first.
             let before = *sums.entry(region.id).or_insert(losses.range_deletes);
             losses.range_deletes = before + count;
             losses.recovery = region.epoch().generation().max(losses.recovery);
@@ -164,10 +164,14 @@ impl Admin {
         }
     }
 
-    /// Lets every replica of a region compute a hash of its data at the same log entry, and returns the hashes.
+    /// Makes every replica of a region compute a hash of its data at the same log entry, and returns the hashes.
     /// Replicas with equal hashes have equal data. `start` is the region's start key, as regions encode it. This
-    /// function skips the stores in `silent`, and adds the stores that do not respond.
-    pub async fn hash_replicas(&self, start: &[u8], silent: &mut BTreeSet<u64>) -> Result<Hashed> {
+    /// function skips the stores in `unresponsive`, and adds the stores that do not respond.
+    pub async fn hash_replicas(
+        &self,
+        start: &[u8],
+        unresponsive: &mut BTreeSet<u64>,
+    ) -> Result<Hashed> {
         let hash = async |operation: &mut Operation| {
             let request = ComputeHashRequest { context: None };
             let (response, region) = self.requests.send(operation, start, &request).await?;
@@ -183,14 +187,14 @@ impl Admin {
                 let mut is_complete = true;
                 for (peer, hash) in replicas.iter_mut().filter(|(_, hash)| hash.is_none()) {
                     let store = peer.store_id;
-                    if silent.contains(&store) || lacking.contains(&store) {
+                    if unresponsive.contains(&store) || lacking.contains(&store) {
                         continue;
                     }
                     match self.try_region_state(store, region.id).await {
                         Ok(state) if state.hash_index == index => *hash = Some(state.hash),
                         Ok(_) | Err(Failure::Busy(_)) => is_complete = false,
                         Err(Failure::RegionNotFound) => drop(lacking.insert(store)),
-                        Err(_) => drop(silent.insert(store)),
+                        Err(_) => drop(unresponsive.insert(store)),
                     }
                 }
                 if is_complete || self.requests.clock.now() > until {
@@ -202,14 +206,14 @@ impl Admin {
         self.requests.run("compare the replicas", hash).await
     }
 
-    /// Returns the state of a region on one store. The client tries only once, because it also reports that a
-    /// store does not respond.
+    /// Returns the state of a region on one store. Does not retry, because callers also use it to detect an
+    /// unresponsive store.
     pub async fn region_state(&self, store: u64, region: u64) -> Result<RegionStateResponse> {
         let state = self.try_region_state(store, region).await;
-        state.map_err(|failure| error("look at the region", at(store), &failure))
+        state.map_err(|failure| error("get the region state", at(store), &failure))
     }
 
-    /// Returns whether a store responds, whatever it says. The client tries only once.
+    /// Returns whether a store responds, even with an error. The client tries only once.
     pub async fn responds(&self, store: u64) -> bool {
         match self.try_region_state(store, NO_REGION).await {
             Err(Failure::Unreachable(_) | Failure::NoResponse(_) | Failure::NotLocated(_)) => false,
@@ -223,8 +227,8 @@ impl Admin {
             .await
     }
 
-    /// Returns the same with the messages that the store has sent to other stores, after the one with the number
-    /// `after`. The store begins to keep them when it is asked for the first time.
+    /// Like [`raft_state`](Self::raft_state), and also returns the sent Raft messages with sequence numbers above
+    /// `after`. The store starts recording messages at the first such request.
     pub async fn raft_messages(
         &self,
         store: u64,
@@ -249,7 +253,7 @@ impl Admin {
             None => Ok(state),
             Some(error) => Err(Failure::from_region_error(*error)),
         });
-        state.map_err(|failure| error("look at the peer", at(store), &failure))
+        state.map_err(|failure| error("get the Raft state", at(store), &failure))
     }
 
     /// Returns how many reads and writes a store has executed since it started. The client tries only once.
@@ -257,7 +261,7 @@ impl Admin {
         let ask = self.requests.environment.call_store(store, |mut stub| async move {
             stub.ext.store_load(StoreLoadRequest {}).await
         });
-        ask.await.map_err(|failure| error("ask for the load", at(store), &failure))
+        ask.await.map_err(|failure| error("get the store load", at(store), &failure))
     }
 
     async fn try_region_state(
@@ -289,10 +293,10 @@ pub struct Hashed {
     pub replicas: Vec<(Peer, Option<u64>)>,
 }
 
-/// The id that no region has.
+/// An invalid region id.
 const NO_REGION: u64 = 0;
 
-/// How often the client checks for the new leader before it sends the command again.
+/// How many times the client checks for the new leader before it sends the command again.
 const CHECKS: u32 = 8;
 
 fn at(store: u64) -> String {
@@ -305,7 +309,7 @@ fn error(operation: &'static str, target: impl Into<String>, failure: &Failure) 
     attempts.add(target, failure.to_string());
     let cause = match failure {
         Failure::RegionNotFound => Cause::NotFound(failure.to_string()),
-        Failure::Damaged(_) => Cause::Damaged,
+        Failure::Corrupt(_) => Cause::Corrupt,
         Failure::Rejected(text) => Cause::Rejected(text.clone()),
         Failure::NotLeader { .. }
         | Failure::KeyNotInRegion

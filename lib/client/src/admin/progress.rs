@@ -1,4 +1,4 @@
-//! The requests with which tools find out whether stores and replicas make progress. The client tries each only once.
+//! RPCs that check whether stores and replicas make progress. None is retried.
 
 use proto::tinykvext::{ListReplicasRequest, ListReplicasResponse, ProbeRequest, ProbeResponse};
 

@@ -21,7 +21,7 @@ impl Admin {
         Ok(listed.settings)
     }
 
-    /// Changes a setting of the server at an address, until the server ends. The client tries only once.
+    /// Changes a setting of the server at an address, until it restarts. The client tries only once.
     pub async fn change_setting(&self, address: &str, name: &str, value: &str) -> Result<()> {
         let request = ChangeSettingRequest { name: name.to_owned(), value: value.to_owned() };
         let change = async |mut client: SettingsClient| client.change_setting(request).await;

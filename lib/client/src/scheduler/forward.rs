@@ -1,7 +1,7 @@
-//! Sends calls of other programs to the leader of the schedulers, as bytes.
+//! Forwards the RPCs of other clients to the scheduler leader, without decoding them.
 //!
-//! A proxy uses this module. The other program repeats its calls itself, so this module sends each call once. A call
-//! that fails as unavailable makes the client search for the leader again before the next call.
+//! This module is for a proxy. The original client does its own retries, so each request is sent once. After a request
+//! fails with `UNAVAILABLE`, the leader is looked up again.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::dial::with_sources;
 const UNAVAILABLE: &str = "14";
 
 impl SchedulerClient {
-    /// Sends a call to the leader, and returns its response unchanged. A call that cannot be sent gets the status
+    /// Sends a request to the leader, and returns its response unchanged. A request that cannot be sent gets the status
     /// `UNAVAILABLE`.
     pub async fn forward(&self, call: Request<Body>) -> Response<Body> {
         let leader = match self.members.leader().await {

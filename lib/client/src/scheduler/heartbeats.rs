@@ -1,6 +1,6 @@
 //! The stream of region heartbeats.
 //!
-//! The scheduler's responses are not answers to single heartbeats: the scheduler sends the next step of an
+//! The scheduler's responses do not correspond to individual heartbeats: the scheduler sends the next step of an
 //! operator whenever there is one. So a caller puts its heartbeat into a queue, and a handler receives all
 //! responses.
 //!
@@ -26,7 +26,7 @@ const QUEUE_MAX: usize = 4096;
 /// Maximum number of heartbeats between the queue and the transport.
 const STREAM_MAX: usize = 64;
 
-const OPERATION: &str = "report regions";
+const OPERATION: &str = "send region heartbeats";
 
 /// Sends region heartbeats. The stream ends when the last clone is dropped.
 #[derive(Clone)]
@@ -72,7 +72,7 @@ enum End {
 }
 
 impl<H: FnMut(Result<RegionHeartbeatResponse>) + Send> Task<H> {
-    /// Opens a new stream after each one that broke, and tells the handler.
+    /// Reopens the stream whenever it breaks, and reports the error to the handler.
     async fn run(mut self) {
         while let End::Broken(target, reason) = self.run_stream().await {
             let is_foreign = is_foreign(&reason);
@@ -114,7 +114,7 @@ impl<H: FnMut(Result<RegionHeartbeatResponse>) + Send> Task<H> {
         let mut responses = match timeout(self.members.config().scheduler_attempt, opened).await {
             Ok(Ok(responses)) => responses.into_inner(),
             Ok(Err(status)) => return broken(describe(&status)),
-            Err(_) => return broken("no stream in time".to_owned()),
+            Err(_) => return broken("opening the stream timed out".to_owned()),
         };
         loop {
             // A heartbeat leaves the queue only when the stream has room for it.

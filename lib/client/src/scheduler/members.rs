@@ -1,8 +1,8 @@
 //! Finds the leader of the schedulers.
 //!
-//! Every scheduler knows the members and their leader, but only the leader serves the other calls. The client
-//! asks the addresses of its settings one after the other until it finds a leader. It keeps this leader until
-//! a call fails. Then it searches again, first at the addresses that the members have reported, because
+//! Every scheduler knows the members and their leader, but only the leader serves the other RPCs. The client
+//! asks the configured addresses one after the other until it finds a leader. It keeps this leader until
+//! a request fails. Then it searches again, first at the addresses that the members have reported, because
 //! members may change.
 //!
 //! The first response contains the cluster id. Every later request contains this id, and the client rejects
@@ -28,15 +28,15 @@ const MEMBERS_MAX: usize = 64;
 /// The leader.
 #[derive(Clone)]
 pub(crate) struct Leader {
-    /// What calls go through.
+    /// The stub of the scheduler service.
     pub(crate) stub: Stub,
-    /// What calls of the second service go through.
+    /// The stub of the extension service.
     pub(crate) extension: SchedulerExtClient,
-    /// The connection of both, for calls of `pdpb.PD` and those that are forwarded as bytes.
+    /// The connection of both stubs, also used for `pdpb.PD` and for forwarded requests.
     pub(crate) channel: Connection,
     /// The header of all requests.
     pub(crate) header: Option<RequestHeader>,
-    /// Where it is.
+    /// The leader's URL.
     pub(crate) url: String,
     /// Distinguishes this leader from earlier ones.
     number: u64,
@@ -46,7 +46,7 @@ pub(crate) struct Leader {
 pub(crate) struct Members {
     config: Config,
     cluster: OnceLock<u64>,
-    /// The addresses of the settings. The client keeps them, because the addresses that members report may be
+    /// The configured addresses. The client keeps them, because the addresses that members report may be
     /// valid only on their own machine.
     initial: Vec<String>,
     /// The addresses that the members report.
@@ -65,7 +65,7 @@ struct Known {
 pub(crate) enum AttemptError {
     /// Another attempt may succeed. The fields are the scheduler's address and the error.
     Again(String, String),
-    /// The call fails.
+    /// The request must not be retried.
     Final(Cause),
 }
 
@@ -76,7 +76,7 @@ impl Members {
         Members { config, cluster: OnceLock::new(), initial, advertised, known }
     }
 
-    /// Returns the same members without a connection, and with another timeout for calls.
+    /// Returns the same members without a connection, and with another request timeout.
     pub(crate) fn unconnected(&self, scheduler_total: Duration) -> Self {
         Members {
             config: Config { scheduler_total, ..self.config.clone() },
@@ -97,7 +97,7 @@ impl Members {
         self.cluster.get().copied()
     }
 
-    /// Returns the leader, and searches it if necessary.
+    /// Returns the leader, and looks it up if necessary.
     pub(crate) async fn leader(&self) -> Result<Leader, AttemptError> {
         let mut known = self.known.lock().await;
         if let Some(leader) = &known.leader {
@@ -119,7 +119,7 @@ impl Members {
         Err(last)
     }
 
-    /// Forgets a leader after a failed call, unless another caller has already found a new one.
+    /// Forgets a leader after a failed request, unless another caller has already found a new one.
     pub(crate) async fn forget(&self, leader: &Leader) {
         let mut known = self.known.lock().await;
         if known.leader.as_ref().is_some_and(|known| known.number == leader.number) {

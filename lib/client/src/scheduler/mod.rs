@@ -1,33 +1,33 @@
 //! The client of the scheduler, for stores, clients and tools.
 //!
 //! There may be several schedulers, of which one is the leader. [`SchedulerClient`] finds the leader. If a
-//! call fails, it searches again and repeats the call until the timeout.
+//! request fails, it looks the leader up again and retries until the timeout.
 //!
-//! All calls may be repeated: reads change nothing, a newer heartbeat replaces an older one, the safe point
+//! All RPCs are safe to retry: reads change nothing, a newer heartbeat replaces an older one, the safe point
 //! only rises, and an id that was lost is never used. The exception is
-//! [`bootstrap`](SchedulerClient::bootstrap), which handles a repetition. So no error of this module is
+//! [`bootstrap`](SchedulerClient::bootstrap), which handles a retry itself. So no error of this module is
 //! undetermined.
 //!
 //! | response | reaction |
 //! |---|---|
 //! | without an error | returns it |
 //! | with an error in its header | returns the error |
-//! | status `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED`, `UNKNOWN`, `INTERNAL` or `RESOURCE_EXHAUSTED`, or a timeout | searches the leader, and tries again after a pause |
+//! | status `UNAVAILABLE`, `DEADLINE_EXCEEDED`, `CANCELLED`, `UNKNOWN`, `INTERNAL` or `RESOURCE_EXHAUSTED`, or a timeout | looks up the leader, and retries with backoff |
 //! | status `FAILED_PRECONDITION` with `mismatch cluster id` | returns an error: the scheduler belongs to another cluster |
 //! | status `NOT_FOUND` | returns an error: the object does not exist |
 //! | another status | returns an error: the scheduler rejected the request |
 //!
-//! Two calls are streams: timestamps, which all callers of a process share, and [region
+//! Two RPCs are streams: timestamps, which all callers of a process share, and [region
 //! heartbeats](self::heartbeats).
 
-mod calls;
 mod forward;
 pub mod heartbeats;
-mod holds;
 mod members;
+mod safe_points;
 mod stores;
 mod timestamps;
 mod tokens;
+mod unary;
 mod waits;
 
 use std::sync::Arc;
@@ -68,7 +68,7 @@ pub struct RegionAndLeader {
 
 impl SchedulerClient {
     /// Connects to the leader of the schedulers at these addresses, such as `127.0.0.1:2379` or
-    /// `http://127.0.0.1:2379`. An address may also be a list with commas. Tries until the timeout of a call.
+    /// `http://127.0.0.1:2379`. An address may also be a list with commas. Retries until the timeout.
     ///
     /// The caller must be inside an async runtime, because the client spawns a task.
     pub async fn connect(addresses: &[&str], config: Config, rng: Rng) -> Result<Self> {
@@ -88,8 +88,8 @@ impl SchedulerClient {
         }
     }
 
-    /// Returns a client of the same cluster whose connection belongs to the caller's async runtime, and whose calls
-    /// take at most `limit`. It connects at its first call.
+    /// Returns a client of the same cluster whose connection belongs to the caller's async runtime, and whose requests
+    /// take at most `limit`. It connects lazily.
     #[must_use]
     pub fn with_own_connection(&self, limit: Duration) -> Self {
         let members = Arc::new(self.members.unconnected(limit));
@@ -144,7 +144,7 @@ impl SchedulerClient {
         }
     }
 
-    /// Makes a call of the original service, and repeats it until the timeout.
+    /// Sends an RPC of the `schedulerpb` service, and retries until the timeout.
     async fn call<T, F>(
         &self,
         operation: &'static str,
@@ -157,7 +157,7 @@ impl SchedulerClient {
         self.call_leader(operation, |leader| send(leader.stub, leader.header)).await
     }
 
-    /// Makes a call to the leader, and repeats it until the timeout.
+    /// Sends an RPC to the leader, and retries until the timeout.
     async fn call_leader<T, F>(
         &self,
         operation: &'static str,
@@ -195,9 +195,9 @@ impl SchedulerClient {
         let reason =
             match timeout(self.members.config().scheduler_attempt, send(leader.clone())).await {
                 Ok(Ok(response)) => {
-                    let answer = response.into_inner();
-                    return match header_error(answer.header()) {
-                        None => Ok(answer),
+                    let body = response.into_inner();
+                    return match header_error(body.header()) {
+                        None => Ok(body),
                         Some(cause) => Err(AttemptError::Final(cause)),
                     };
                 }
@@ -234,7 +234,7 @@ fn header_error(header: Option<&ResponseHeader>) -> Option<Cause> {
     }
 }
 
-/// Returns the error of the call if another attempt is useless.
+/// Returns the error if the status is not retryable.
 fn final_cause(status: &Status) -> Option<Cause> {
     let message = status.message().to_owned();
     match status.code() {
@@ -259,7 +259,7 @@ fn final_cause(status: &Status) -> Option<Cause> {
     }
 }
 
-/// Returns whether the scheduler has rejected the cluster id. It has no other sign than this text.
+/// Returns whether the scheduler has rejected the cluster id. Only the message text shows this.
 fn is_foreign(message: &str) -> bool {
     message.contains("mismatch cluster id")
 }
@@ -295,7 +295,7 @@ mod tests {
         let rejected = Some(Cause::Rejected("why".to_owned()));
         assert_eq!(of(ErrorType::Unknown), rejected);
         assert_eq!(of(ErrorType::IncompatibleVersion), rejected);
-        assert_eq!(header_error(Some(&header(99))), rejected, "one that is not known yet");
+        assert_eq!(header_error(Some(&header(99))), rejected, "an unknown error type");
     }
 
     /// Checks all status codes.

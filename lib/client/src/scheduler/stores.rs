@@ -1,4 +1,4 @@
-//! The life of the stores: the calls of the scheduler's second service.
+//! The store lifecycle RPCs of the scheduler's extension service.
 
 use proto::schedulerpb::ResponseHeader;
 use proto::tinykvext::{
@@ -40,7 +40,7 @@ impl SchedulerClient {
         Ok(self.list_stores(0).await?.stores)
     }
 
-    /// Returns what the scheduler knows of a store, and what stands in the way of its removal or its stop.
+    /// Returns the status of a store, including what blocks removing or stopping it.
     pub async fn store_status(&self, id: u64) -> Result<Option<StoreStatus>> {
         // Zero stands for all stores.
         if id == 0 {
@@ -53,7 +53,7 @@ impl SchedulerClient {
         }
     }
 
-    /// Changes what a store is used for. The scheduler rejects a change that could cost a region its majority.
+    /// Changes the state of a store. The scheduler rejects a change that could cost a region its quorum.
     pub async fn change_store(&self, id: u64, change: StoreChange) -> Result<()> {
         let changed = self.call_leader("change a store", |mut leader| async move {
             let header = leader.header;
@@ -64,7 +64,7 @@ impl SchedulerClient {
         changed.await.map(drop)
     }
 
-    /// Starts to move a peer of a region from one store to another. [`operator`](Self::operator) shows how far it is.
+    /// Starts to move a peer of a region from one store to another. [`operator`](Self::operator) shows the progress.
     pub async fn move_peer(&self, region: u64, from: u64, to: u64) -> Result<()> {
         let moved = self.call_leader("move a peer", |mut leader| async move {
             let header = leader.header;
@@ -75,7 +75,7 @@ impl SchedulerClient {
         moved.await.map(drop)
     }
 
-    /// Starts to merge a region into its left neighbour. [`operator`](Self::operator) shows how far it is.
+    /// Starts to merge a region into its left neighbour. [`operator`](Self::operator) shows the progress.
     pub async fn merge_region(&self, region: u64) -> Result<()> {
         let started = self.call_leader("merge a region", |mut leader| async move {
             let request = MergeRegionRequest { header: leader.header, region_id: region };

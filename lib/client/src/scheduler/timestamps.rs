@@ -144,7 +144,7 @@ impl Task {
         let limit = self.members.config().scheduler_attempt;
         let last = match timeout(limit, stream.exchange(count)).await {
             Ok(Ok(last)) if last.get() - u64::from(count - 1) > self.latest.get() => Ok(last),
-            Ok(Ok(_)) => Err("time went back".to_owned()),
+            Ok(Ok(_)) => Err("the timestamp went backwards".to_owned()),
             Ok(Err(status)) => Err(describe(&status)),
             Err(_) => Err("no timestamp in time".to_owned()),
         };
@@ -175,7 +175,7 @@ impl Task {
                 return Ok(Stream { leader, requests, responses: responses.into_inner() });
             }
             Ok(Err(status)) => describe(&status),
-            Err(_) => "no stream in time".to_owned(),
+            Err(_) => "opening the stream timed out".to_owned(),
         };
         self.members.forget(&leader).await;
         Err(AttemptError::Again(leader.url, reason))
@@ -192,8 +192,9 @@ impl Stream {
             .map_err(|_| Status::unavailable("the stream is closed"))?;
         let response = self.responses.message().await?;
         let response = response.ok_or_else(|| Status::unavailable("the stream has ended"))?;
-        last_of(&response, count)
-            .ok_or_else(|| Status::internal(format!("{response:?} is no response to {count}")))
+        last_of(&response, count).ok_or_else(|| {
+            Status::internal(format!("invalid response for {count} timestamps: {response:?}"))
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The tokens of people and programs without certificates.
+//! Bearer tokens, for users and applications without client certificates.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::{HasHeader, SchedulerClient};
 use crate::error::Result;
 
-/// The time from one request for the tokens to the next.
+/// How often a server refreshes the tokens.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 impl HasHeader for ListTokensResponse {
@@ -30,7 +30,7 @@ impl HasHeader for PutTokenResponse {
 }
 
 impl SchedulerClient {
-    /// Returns the tokens that have not ended. A viewer gets empty hashes.
+    /// Returns the tokens that have not expired. A viewer gets empty hashes.
     pub async fn tokens(&self) -> Result<Vec<Token>> {
         let listed = self.call_leader("list tokens", |mut leader| async move {
             leader.extension.list_tokens(ListTokensRequest { header: leader.header }).await
@@ -38,8 +38,8 @@ impl SchedulerClient {
         Ok(listed.await?.tokens)
     }
 
-    /// Keeps the tokens up to date that a server accepts. If the scheduler does not answer, the known tokens stay valid
-    /// until they end.
+    /// Keeps a server's set of accepted tokens up to date. If the scheduler does not respond, the known tokens stay
+    /// valid until they expire.
     pub async fn follow_tokens(&self, security: &Security, log: &Logger) -> Infallible {
         let mut has_failed = false;
         loop {
@@ -64,7 +64,7 @@ impl SchedulerClient {
         }
     }
 
-    /// Adds a token, or changes the end of a known one. A name has one token at a time.
+    /// Adds a token, or changes the expiry of a known one. A name has one token at a time.
     pub async fn put_token(&self, token: &Token) -> Result<()> {
         let added = self.call_leader("change a token", |mut leader| async move {
             let request = PutTokenRequest { header: leader.header, token: Some(token.clone()) };

@@ -1,4 +1,4 @@
-//! The call with which stores find deadlocks.
+//! The RPC that stores use for distributed deadlock detection.
 
 use proto::schedulerpb::ResponseHeader;
 use proto::tinykvext::{ExchangeWaitsRequest, ExchangeWaitsResponse, WaitFor};
@@ -13,7 +13,7 @@ impl HasHeader for ExchangeWaitsResponse {
 }
 
 impl SchedulerClient {
-    /// Reports which transactions wait for locks at a store, and returns the waits at the other stores.
+    /// Reports the wait-for edges of a store, and returns those of the other stores.
     pub async fn exchange_waits(&self, store_id: u64, waits: &[WaitFor]) -> Result<Vec<WaitFor>> {
         let sent = self.call_leader("look for deadlocks", |mut leader| async move {
             let request =

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_sees_its_own_writes_over_what_it_reads() {
+    fn buffered_writes_overlay_the_snapshot() {
         let mut buffer = Buffer::default();
         assert!(buffer.is_empty());
         for (key, write) in [
@@ -113,7 +113,7 @@ mod tests {
             buffer.write(bytes(key), write);
         }
         let last = Write::Put(bytes("3"));
-        assert_eq!(buffer.get(b"b"), Some(&last), "the last one, and it is no mere lock");
+        assert_eq!(buffer.get(b"b"), Some(&last), "a lock must not replace the last write");
         assert_eq!((buffer.get(b"c"), buffer.get(b"e")), (Some(&Write::Delete), None));
         let read = [("a", "1"), ("c", "1"), ("d", "1")];
         let read = read.map(|(key, value)| (bytes(key), bytes(value))).to_vec();

@@ -19,10 +19,10 @@ pub struct ChangesPage {
 }
 
 impl Snapshot {
-    /// Returns the keys from `start` to `end`, exclusive, that were written or deleted after `since`, as one response of
-    /// a store contains them. An empty `end` stands for the end of the key space.
+    /// Returns the keys from `start` to `end`, exclusive, that were written or deleted after `since`, as one response
+    /// of a store contains them. An empty `end` stands for the end of the key space.
     ///
-    /// Stores reject the call if the safe point is after `since`, because garbage collection forgets deleted keys.
+    /// Stores reject the request if the safe point is after `since`, because GC removes delete records.
     pub async fn changes_page(
         &self,
         since: Timestamp,

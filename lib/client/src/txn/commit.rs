@@ -13,9 +13,9 @@
 //! does not know whether the commit of the primary succeeded, it returns [`Cause::Undetermined`], and rolls
 //! nothing back.
 //!
-//! A lost response alone does not cause this error. The commit is idempotent, and the response to a
-//! repetition is final: the primary is committed, or it was rolled back. The outcome is undetermined only if
-//! no repetition gets a response within the time limit.
+//! A lost response alone does not cause this error. The commit is idempotent, and the response to a retry is final:
+//! the primary is committed, or it was rolled back. The outcome is undetermined only if no retry gets a response
+//! before the deadline.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -51,8 +51,8 @@ impl Committed {
         self.at
     }
 
-    /// Waits until the secondary keys are committed. Programs need not call it: a client that finds a
-    /// remaining lock commits the key. Before the end of a process, it saves other clients this work.
+    /// Waits until the secondary keys are committed. This is optional: a client that finds a remaining lock commits
+    /// the key. Calling it before the process exits saves other clients this work.
     pub async fn settled(self) {
         if let Some(secondaries) = self.secondaries {
             // An error means that the runtime has stopped and aborted the task.
@@ -126,14 +126,14 @@ impl<E: Environment> Committer<E> {
         let start_ts = self.prewrite.start.ts;
         let done = async {
             phase::run(&self.requests, &mut operation, &self.prewrite, mutations).await?;
-            operation.rename("take the timestamp of a commit");
+            operation.rename("get the commit timestamp");
             let taken = self.requests.environment.timestamp().await;
             let commit_ts = taken.map_err(|error| {
                 operation.record_failure("the scheduler", &error);
                 error.cause().clone()
             })?;
             if commit_ts <= start_ts {
-                let text = format!("time went back from {start_ts} to {commit_ts}");
+                let text = format!("the timestamp went backwards from {start_ts} to {commit_ts}");
                 return Err(Cause::Malformed(text));
             }
             Ok(commit_ts)

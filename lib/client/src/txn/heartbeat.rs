@@ -1,7 +1,7 @@
 //! Keeps the locks of a transaction alive.
 //!
-//! A lock expires three seconds after its request, so a client that crashes does not stop others for long. A living
-//! client extends the lock of the primary key once a second. Other clients check only this lock.
+//! A lock expires three seconds after its request, so a client that crashes does not block others for long. A live
+//! client extends the TTL of the primary lock every second. Other clients check only this lock.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::environment::Environment;
 use crate::request::Requests;
 use crate::timestamp::Timestamp;
 
-/// How long a lock lives after its request or the last heartbeat.
+/// The TTL of a lock, counted from its request or the last heartbeat.
 const TTL_MS: u64 = 3000;
 
-/// The pause between two heartbeats.
+/// The heartbeat interval.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// The start of a transaction, from which the time to live of its locks counts.
@@ -42,7 +42,7 @@ impl Start {
         self.age_ms().saturating_add(TTL_MS)
     }
 
-    /// Estimates the physical part of the scheduler's present timestamp.
+    /// Estimates the physical part of the scheduler's current timestamp.
     pub(super) fn now_ms(&self) -> u64 {
         self.age_ms().saturating_add(self.ts.physical_ms())
     }
@@ -83,7 +83,7 @@ async fn beat<E: Environment>(requests: Arc<Requests<E>>, start: Start, primary:
         };
         let mut operation = requests.operation("extend a lock", PERIOD);
         // A missing lock is no reason to stop: the prewrite may still write it. Most transactions end before their
-        // first heartbeat, so only this call allocates the memory for a request.
+        // first heartbeat, so the request future is boxed and allocated only here.
         let _ = Box::pin(requests.send(&mut operation, &encode(&primary), &request)).await;
     }
 }

@@ -1,9 +1,9 @@
-//! Keeps the garbage collection away from open transactions.
+//! Protects open transactions from garbage collection.
 //!
-//! A client has at most one hold of the safe point, just before its oldest transaction. A task looks at the open
-//! transactions once a second, and holds only those that it sees twice. So short transactions cost no call.
+//! A client has at most one service safe point, just before its oldest transaction. A task checks the open
+//! transactions every second, and protects only those that it sees twice. So short transactions cost no RPC.
 //!
-//! No transaction depends on the hold for its correctness: stores reject reads and prewrites below the safe point.
+//! Correctness does not depend on this: stores reject reads and prewrites below the safe point.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -13,16 +13,16 @@ use crate::environment::Environment;
 use crate::request::Requests;
 use crate::timestamp::Timestamp;
 
-/// The start of the names of the holds for open transactions.
+/// The name prefix of the service safe points for open transactions.
 pub const LEASE_PREFIX: &str = "transaction-";
 
-/// How often the task looks at the open transactions.
+/// How often the task checks the open transactions.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How long a hold lasts after its process has ended.
+/// The TTL of the service safe point.
 const LEASE: Duration = Duration::from_secs(30);
 
-/// The number of ticks after which a hold is renewed.
+/// The number of ticks after which the service safe point is renewed.
 const RENEWAL: u64 = 10;
 
 /// The open transactions of a client.
@@ -36,7 +36,7 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    /// Returns the timestamp to hold. Transactions that the safe point has reached cannot be saved any more.
+    /// Returns the timestamp to protect. Skips transactions that the safe point has already reached.
     fn tick(&mut self, safe_point: u64) -> Option<u64> {
         let newest = self.open.last_key_value().map_or(0, |(start, _)| *start);
         let seen = std::mem::replace(&mut self.seen, newest);
@@ -74,7 +74,7 @@ impl<E> Drop for Lease<E> {
     }
 }
 
-/// Moves, renews and ends the hold, until the client is dropped. No other client has the timestamp `id`.
+/// Advances, renews and removes the service safe point until the client is dropped. `id` is a unique timestamp.
 async fn hold<E: Environment>(requests: Weak<Requests<E>>, environment: Arc<E>, id: u64) {
     let name = format!("{LEASE_PREFIX}{id}");
     let mut held = None;
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_transaction_that_lasts_for_a_tick_is_held() {
+    fn only_long_transactions_get_a_service_safe_point() {
         let mut leases = Leases::default();
         let mut tick = |open: &[u64], safe_point| {
             leases.open = open.iter().map(|start| (*start, 1)).collect();
@@ -113,7 +113,7 @@ mod tests {
         };
         assert_eq!([tick(&[10], 0), tick(&[20, 30], 0)], [None, None]);
         assert_eq!(tick(&[20, 30], 0), Some(19));
-        assert_eq!(tick(&[20, 30], 20), Some(29), "the oldest one is lost");
+        assert_eq!(tick(&[20, 30], 20), Some(29), "the safe point has reached the oldest one");
         assert_eq!(tick(&[40], 20), None);
     }
 }

@@ -21,7 +21,7 @@
 //! ```text
 //!   Transaction = Snapshot (snapshot)  reads at the start timestamp
 //!               + Buffer   (buffer)    writes until the commit
-//!               + Lease    (lease)     keeps the garbage collection away
+//!               + Lease    (lease)     protects it from GC
 //!               + Locks    (pessimistic, heartbeat)   locks before the commit
 //!       commit -> one_phase            one request, if all keys are in one region
 //!              -> phase                prewrite, commit, rollback, region by region
@@ -29,9 +29,9 @@
 //!       transact                       runs a transaction again after a conflict, with locks
 //! ```
 //!
-//! # Left out
+//! # Not supported
 //!
-//! Async commit, locks on ranges, and requests that lock several keys at once.
+//! Async commit, range locks, and pessimistic lock requests with several keys.
 
 mod buffer;
 mod changes;
@@ -70,7 +70,7 @@ use crate::paged_scan::{Direction, Page};
 use crate::request::{Requests, after, check_key, check_value};
 use crate::timestamp::Timestamp;
 
-/// Returns a key in the encoding in which regions order transactional keys.
+/// Returns a transactional key in region key encoding (memcomparable).
 pub(crate) fn encode(key: &[u8]) -> Bytes {
     let mut encoded = Vec::with_capacity(key.len() + key.len() / 8 + 9);
     codec::bytes::encode(&mut encoded, key);
@@ -89,8 +89,8 @@ pub struct Options {
     /// If the transaction writes, it also [locks](Transaction::lock) the keys of its gets and the rows of its scans.
     /// This prevents write skew, except through keys that others *add* to a scanned range.
     pub serializable: bool,
-    /// The commit has two phases also within one region. This is slower, but after an unknown outcome, a read is
-    /// enough to decide it.
+    /// Uses two-phase commit even within one region. This is slower, but after an unknown outcome, a read is enough to
+    /// decide it.
     pub two_phase: bool,
 }
 
@@ -100,7 +100,7 @@ pub struct Transaction<E: Environment = Network> {
     snapshot: Snapshot<E>,
     buffer: Buffer,
     locks: Locks<E>,
-    /// Whether the program has seen the snapshot, which then cannot move any more.
+    /// Whether the application has read from the snapshot, which then cannot advance any more.
     has_read: AtomicBool,
     /// The keys that a serializable transaction has read.
     reads: Mutex<BTreeSet<Bytes>>,
@@ -175,7 +175,7 @@ impl<E: Environment> Transaction<E> {
         self.scan_in(Direction::Forward, start, end, limit).await
     }
 
-    /// Does what [`scan`](Self::scan) does, in either direction.
+    /// Like [`scan`](Self::scan), in either direction.
     pub async fn scan_in(
         &self,
         direction: Direction,
@@ -208,7 +208,7 @@ impl<E: Environment> Transaction<E> {
         self.scan_page_in(Direction::Forward, start, end, limit).await
     }
 
-    /// Does what [`scan_page`](Self::scan_page) does, in either direction.
+    /// Like [`scan_page`](Self::scan_page), in either direction.
     pub async fn scan_page_in(
         &self,
         direction: Direction,
@@ -302,7 +302,7 @@ impl<E: Environment> Transaction<E> {
             self.buffer.write(key.clone(), Write::Lock);
         }
         let (sender, receiver) = oneshot::channel();
-        // The separate task releases the locks also if the caller stops waiting.
+        // The separate task releases the locks even if the caller stops waiting.
         Arc::clone(&self.snapshot.requests.environment).spawn(async move {
             let _ = sender.send(commit::run(&mut self).await);
         });

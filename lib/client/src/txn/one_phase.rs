@@ -1,7 +1,7 @@
-//! The one-phase commit: if all keys fit into one prewrite, the store commits them at once.
+//! The one-phase commit: if all keys fit into one prewrite, the store commits them in the same request.
 //!
-//! This request decides the outcome. After an attempt without a response, the client repeats it, and the store finds
-//! the earlier commit. But if the repetition *fails*, that says nothing about the first attempt:
+//! This request decides the outcome. After an attempt without a response, the client retries, and the store finds the
+//! earlier commit. But if the retry *fails*, that says nothing about the first attempt:
 //!
 //! ```text
 //!   attempt 1 ──────────── delayed ─────────────────────────► would commit
@@ -23,12 +23,12 @@ use crate::failure::{Outcome, locks_of};
 use crate::request::Operation;
 use crate::timestamp::Timestamp;
 
-/// How far a commit has come.
+/// The progress of a commit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     /// Nothing is written, because the keys need several requests.
     Nothing,
-    /// The store has only locked the keys, for example because it does not reach the scheduler.
+    /// The store has only locked the keys, for example because it cannot reach the scheduler.
     Prewritten,
     Committed(Timestamp),
 }
@@ -74,7 +74,7 @@ impl<E: Environment> Committer<E> {
                 }
                 return Ok(Progress::Nothing);
             }
-            // A store declines only if the request has a limit for the timestamp.
+            // A store falls back to two-phase commit only if the request sets `max_commit_ts`.
             let request = PrewriteRequest {
                 try_one_pc: true,
                 max_commit_ts: u64::MAX,

@@ -3,7 +3,7 @@
 //! ```text
 //!   start 10     lock k ──► waits behind another transaction, which commits k at 14
 //!                       ◄── the lock, the value, "committed at 14"
-//!   snapshot 14  nothing was read at 10, so the snapshot moves; this needs no call to the scheduler
+//!   snapshot 14  nothing was read at 10, so the snapshot moves; this needs no request to the scheduler
 //!   prewrite k   "I know k up to 14"
 //! ```
 //!
@@ -57,7 +57,7 @@ pub(super) struct Locks<E: Environment> {
 }
 
 impl<E: Environment> Transaction<E> {
-    /// Locks a key as [`lock_keys`](Self::lock_keys) does, and returns its *newest* value, also if the snapshot has an
+    /// Locks a key as [`lock_keys`](Self::lock_keys) does, and returns its *newest* value, even if the snapshot has an
     /// older one. Later gets of the key return this value as well; scans continue to read the snapshot.
     ///
     /// A newer value is a conflict, as for `lock_keys`, only if the transaction is serializable or has written the key.
@@ -131,7 +131,7 @@ impl<E: Environment> Locks<E> {
     /// Fails if the transaction has not received a lock that it has asked for.
     pub(super) fn check(&self, operation: &'static str) -> Result<()> {
         if self.is_incomplete {
-            let why = "it did not get a lock; begin another transaction".to_owned();
+            let why = "a lock request failed; begin a new transaction".to_owned();
             return Err(Error::unsent(operation, Cause::RolledBack(why)));
         }
         Ok(())
@@ -191,7 +191,7 @@ impl<E: Environment> Locks<E> {
             if let Err(Cause::Deadlock { victim, .. }) = &mut locks {
                 *victim = self.start.ts;
             }
-            // The store has waited, so the client needs no pause.
+            // The store has waited, so the client needs no backoff.
             self.requests.resolve_ended(operation, locks?).await?;
         }
     }

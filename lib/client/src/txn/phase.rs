@@ -13,7 +13,7 @@
 //!   the store                      rolls the transaction back
 //! ```
 //!
-//! TinySQL's readers could roll back a transaction again and again in this way.
+//! Otherwise TinySQL's readers could roll back a transaction repeatedly.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -51,8 +51,8 @@ const KEY_BYTES: usize = 64;
 /// Maximum number of concurrent requests of a phase.
 const CONCURRENCY: usize = 16;
 
-/// Returns how many of the first pairs fit into one request; at least one, if there is any. A transaction that writes so
-/// many sorted pairs into one region commits in one phase.
+/// Returns how many of the first pairs fit into one request; at least one, if there is any. A transaction that writes
+/// at most that many sorted pairs into one region commits in one phase.
 pub fn batch_len(pairs: &[(Bytes, Bytes)]) -> usize {
     let Some((primary, _)) = pairs.first() else { return 0 };
     let mut bytes = 0;
@@ -104,7 +104,7 @@ pub(super) struct Commit {
     pub(super) commit_ts: u64,
 }
 
-/// Rolls keys back, also if their prewrite arrives later.
+/// Rolls keys back, even if their prewrite arrives later.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rollback {
     pub(super) start_ts: u64,
@@ -132,7 +132,7 @@ impl Phase for Prewrite {
         item.key == self.primary
     }
 
-    /// Stores cannot see a deadlock in which a client waits. So a prewrite waits only for older prewrites. A
+    /// The deadlock detector cannot see waits on the client side. So a prewrite waits only for older prewrites. A
     /// pessimistic lock is worth a status check only if it may have expired.
     fn check_wait(&self, locks: &[LockInfo]) -> Result<(), Cause> {
         let wins = |lock: &&LockInfo| {

@@ -1,7 +1,7 @@
 //! Resolves the locks of other transactions.
 //!
 //! A lock shows that a transaction has started to write the key, and names the transaction's primary key. Only the
-//! state of the primary key decides about the transaction, so a client that finds a lock checks it:
+//! state of the primary key decides the outcome, so a client that finds a lock checks it:
 //!
 //! ```text
 //!   found          lock y = (start 10, primary x)
@@ -59,7 +59,7 @@ pub(super) fn locked(lock: &LockInfo) -> Cause {
 }
 
 impl<E: Environment> Requests<E> {
-    /// Resolves the locks of transactions that have ended, and waits a little if some have not. Fails at a living
+    /// Resolves the locks of transactions that have ended, and backs off if some have not. Fails at a live
     /// pessimistic lock, because its transaction may wait for the caller.
     pub(crate) async fn resolve(
         &self,
@@ -122,7 +122,7 @@ impl<E: Environment> Requests<E> {
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
             current_ts: now.get(),
-            // TiKV's clients prewrite all regions at once, so the primary lock may still be on its way.
+            // TiKV's clients prewrite all regions concurrently, so the primary's prewrite may still be in flight.
             rollback_if_not_exist: left(lock.lock_ttl).is_zero(),
             resolving_pessimistic_lock: is_pessimistic(lock),
             ..CheckTxnStatusRequest::default()

@@ -84,7 +84,7 @@ impl<E: Environment> Snapshot<E> {
         self.scan_in(Direction::Forward, start, end, limit).await
     }
 
-    /// Does what [`scan`](Self::scan) does, in either direction.
+    /// Like [`scan`](Self::scan), in either direction.
     pub async fn scan_in(
         &self,
         direction: Direction,
@@ -105,7 +105,7 @@ impl<E: Environment> Snapshot<E> {
     }
 
     /// Returns the first pairs from `start` to `end`, exclusive, as one response of a store contains them: at most
-    /// `limit` pairs, and at most 64 MiB. Each page has a time limit of its own, so this also reads ranges that are too
+    /// `limit` pairs, and at most 64 MiB. Each page has its own timeout, so this also reads ranges that are too
     /// large for [`scan`](Self::scan).
     pub async fn scan_page(
         &self,
@@ -116,7 +116,7 @@ impl<E: Environment> Snapshot<E> {
         self.scan_page_in(Direction::Forward, start, end, limit).await
     }
 
-    /// Does what [`scan_page`](Self::scan_page) does, in either direction.
+    /// Like [`scan_page`](Self::scan_page), in either direction.
     pub async fn scan_page_in(
         &self,
         direction: Direction,
@@ -149,7 +149,7 @@ impl<E: Environment> Snapshot<E> {
         let (mut start_key, end_key) = scan.request_keys();
         let reverse = scan.is_reverse;
         if reverse && !ends_within(&encode(&start_key), &route.region.end_key) {
-            // No key names a raw boundary. The empty one stands for the end of the region.
+            // A raw boundary cannot be expressed as a user key. The empty key stands for the end of the region.
             start_key.clear();
         }
         let version = self.version.get();
@@ -219,7 +219,7 @@ impl<E: Environment> Snapshot<E> {
     }
 }
 
-/// Returns whether the store rejected the page. The response has no other field for this error than its pairs.
+/// Returns whether the store rejected the page. The response reports this error only inside its pairs.
 pub(crate) fn is_rejected(page: &[KvPair]) -> bool {
     let rejection =
         |pair: &KvPair| pair.error.as_ref().is_some_and(|error| !error.abort.is_empty());

@@ -1,9 +1,9 @@
 //! Runs a transaction again after a conflict.
 //!
 //! If two transactions write the same key, the second one has computed its writes from outdated reads. Only
-//! the program can compute them again. So the program passes a function, and the client runs it again with
+//! the application can recompute them. So the application passes a function, and the client runs it again with
 //! new reads until the commit succeeds. The next run first [locks](super::pessimistic) the key of the
-//! conflict, so it waits for its turn at the store, and does not lose again.
+//! conflict, so it queues for the lock at the store, and does not conflict on that key again.
 //!
 //! The function is an `AsyncFnOnce` with `Clone` instead of an `AsyncFn`: the compiler cannot prove that the
 //! future of an `AsyncFn` with borrowed data is `Send`.
@@ -60,7 +60,7 @@ impl<E: Environment> Client<E> {
         self.transact_with(Options::default(), work).await
     }
 
-    /// Does the same as [`transact`](Self::transact), with other options than the default ones.
+    /// Like [`transact`](Self::transact), with custom options.
     pub async fn transact_with<T>(
         &self,
         options: Options,
@@ -81,7 +81,7 @@ impl<E: Environment> Client<E> {
             }
             let key = contested_key(&error).filter(|_| contested.len() < KEYS_MAX);
             if !key.is_some_and(|key| contested.insert(key)) {
-                // No further lock makes the next run more likely to succeed.
+                // There is no new key to lock in advance, so back off.
                 environment.sleep(backoff.pause(Reason::Conflict)).await;
             }
         }
@@ -104,7 +104,7 @@ impl<E: Environment> Client<E> {
     }
 }
 
-/// Returns the key that a transaction has lost to another one.
+/// Returns the key on which a transaction conflicted.
 fn contested_key(error: &Error) -> Option<Bytes> {
     if let Cause::Locked { key, .. } | Cause::Deadlock { key, .. } = error.cause() {
         return Some(key.clone());

@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tinykv_client::{Client, Error};
 use util::Rng;
 
-use crate::world::World;
+use crate::mock_cluster::MockCluster;
 
 const ACCOUNTS: u64 = 20;
-const EACH: u64 = 100;
+const INITIAL_BALANCE: u64 = 100;
 const TELLERS: u64 = 6;
 const TRANSFERS: u64 = 25;
 
-const CALM: &str = "nothing goes wrong yet";
+const NO_FAULTS: &str = "no faults are injected yet";
 
 fn account(number: u64) -> String {
     format!("a{number:02}")
@@ -25,12 +25,12 @@ fn amount(value: &[u8]) -> u64 {
     text.parse().expect("and numbers")
 }
 
-async fn found(client: &Client) {
-    let mut founding = client.begin().await.expect(CALM);
+async fn create_accounts(client: &Client) {
+    let mut founding = client.begin().await.expect(NO_FAULTS);
     for number in 0..ACCOUNTS {
-        founding.put(account(number), EACH.to_string()).expect(CALM);
+        founding.put(account(number), INITIAL_BALANCE.to_string()).expect(NO_FAULTS);
     }
-    founding.commit().await.expect(CALM);
+    founding.commit().await.expect(NO_FAULTS);
 }
 
 /// Transfers a small amount between two accounts, and writes a record. At the end, the records show which
@@ -54,10 +54,10 @@ async fn transfer(client: &Client, rng: &mut Rng, record: &str) -> Result<bool, 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_total_never_changes() {
-    let world = World::start(3).await;
-    let client = world.client().await;
-    found(&client).await;
-    world.state().chaos = 12;
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
+    create_accounts(&client).await;
+    cluster.state().chaos = 12;
 
     let again = Arc::new(AtomicU64::new(0));
     let mut tellers = Vec::new();
@@ -88,13 +88,17 @@ async fn the_total_never_changes() {
             done
         }));
     }
-    let mut looks = 0;
+    let mut snapshots = 0;
     while tellers.iter().any(|teller| !teller.is_finished()) {
         let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
         let pairs = snapshot.scan("a", "b", 100).await.unwrap();
         let total: u64 = pairs.iter().map(|(_, value)| amount(value)).sum();
-        assert_eq!((pairs.len() as u64, total), (ACCOUNTS, ACCOUNTS * EACH), "{pairs:?}");
-        looks += 1;
+        assert_eq!(
+            (pairs.len() as u64, total),
+            (ACCOUNTS, ACCOUNTS * INITIAL_BALANCE),
+            "{pairs:?}"
+        );
+        snapshots += 1;
     }
     let mut acknowledged = 0;
     for teller in tellers {
@@ -105,8 +109,8 @@ async fn the_total_never_changes() {
         }
     }
     // The run had enough snapshots, transfers and failures.
-    assert!(looks > 3 && acknowledged > TELLERS * TRANSFERS / 2, "{looks} {acknowledged}");
+    assert!(snapshots > 3 && acknowledged > TELLERS * TRANSFERS / 2, "{snapshots} {acknowledged}");
     assert!(again.load(Ordering::Relaxed) > 0, "there were conflicts");
-    assert!(world.state().regions.len() > 3, "regions were split");
-    assert!(world.count("kv_check_txn_status") > 0, "a client found a lock");
+    assert!(cluster.state().regions.len() > 3, "regions were split");
+    assert!(cluster.count("kv_check_txn_status") > 0, "a client found a lock");
 }

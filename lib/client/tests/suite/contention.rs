@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use util::Rng;
 
-use crate::world::World;
+use crate::mock_cluster::MockCluster;
 
 const COUNTER: &str = "counter";
 
@@ -19,7 +19,7 @@ fn number(value: Option<&Bytes>) -> u64 {
 
 async fn count(client: &Client) -> u64 {
     let now = client.scheduler().timestamp().await.expect("the scheduler responds");
-    let value = client.snapshot(now).get(COUNTER).await.expect("reads are repeated");
+    let value = client.snapshot(now).get(COUNTER).await.expect("reads are retried");
     number(value.as_ref())
 }
 
@@ -32,8 +32,8 @@ async fn next(txn: &mut Transaction) -> tinykv_client::Result<u64> {
 
 #[tokio::test]
 async fn callers_that_change_one_key_wait_for_its_lock() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let mut callers = JoinSet::new();
     for _ in 0..64 {
         let client = client.clone();
@@ -42,16 +42,16 @@ async fn callers_that_change_one_key_wait_for_its_lock() {
     let mut numbers = callers.join_all().await;
     numbers.sort_unstable();
     assert!(numbers.into_iter().eq(1..=64));
-    let prewrites = world.count("kv_prewrite");
+    let prewrites = cluster.count("kv_prewrite");
     assert!(prewrites < 128, "{prewrites} prewrites for 64 transactions");
-    assert_eq!(world.count("kv_get"), 64, "the value comes with the lock");
-    assert_eq!(world.count("kv_commit") + world.count("kv_batch_rollback"), 0);
+    assert_eq!(cluster.count("kv_get"), 64, "the value comes with the lock");
+    assert_eq!(cluster.count("kv_commit") + cluster.count("kv_batch_rollback"), 0);
 }
 
 #[tokio::test]
-async fn who_waits_for_ever_in_its_function_stops_nobody_else() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+async fn stuck_transaction_does_not_block_others() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let mut callers = JoinSet::new();
     for caller in 0..20 {
         let client = client.clone();
@@ -72,12 +72,12 @@ async fn who_waits_for_ever_in_its_function_stops_nobody_else() {
     assert!(numbers.into_iter().eq(1..=19), "all but one");
 }
 
-/// The counter and `x` only grow. So if all see them change in the same order, their pairs of values grow as well.
+/// The counter and `x` only grow. So if all readers see the same order of changes, their pairs of values grow too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everybody_sees_changes_in_the_same_order() {
-    let world = World::start(1).await;
-    let client = world.client().await;
-    let other = world.client().await;
+async fn readers_see_changes_in_the_same_order() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    let other = cluster.client().await;
     let mut callers = JoinSet::new();
     for caller in 0..24 {
         let client = client.clone();
@@ -115,10 +115,10 @@ async fn everybody_sees_changes_in_the_same_order() {
     assert!(pairs.windows(2).all(|pair| pair[0].1 <= pair[1].1), "{pairs:?}");
 }
 
-/// What became of a call.
+/// The outcome of a `visit`.
 enum Outcome {
     Taken(u64),
-    /// The function did not like the number.
+    /// The function rejected the number.
     Rejected,
     Unknown,
 }
@@ -161,11 +161,11 @@ async fn visit(client: &Client, name: &str, rng: &mut Rng) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_number_is_taken_once_whatever_happens() {
-    let world = World::start(3).await;
+async fn counter_values_are_unique_under_faults() {
+    let cluster = MockCluster::start(3).await;
     // The clients stand for two processes.
-    let clients = [world.client().await, world.client().await];
-    world.state().chaos = 40;
+    let clients = [cluster.client().await, cluster.client().await];
+    cluster.state().chaos = 40;
     let mut callers = JoinSet::new();
     for caller in 0..24 {
         let client = clients[caller % 2].clone();
@@ -181,7 +181,7 @@ async fn each_number_is_taken_once_whatever_happens() {
         });
     }
     let outcomes: Vec<_> = callers.join_all().await.into_iter().flatten().collect();
-    world.state().chaos = 0;
+    cluster.state().chaos = 0;
     let client = &clients[0];
     let snapshot = client.snapshot(client.scheduler().timestamp().await.unwrap());
     let written = snapshot.scan("n", "o", 1000).await.unwrap();

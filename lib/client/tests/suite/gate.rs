@@ -13,9 +13,9 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// Returns a closed gate, which closes all connections at once.
+    /// Returns a closed gate, which closes all connections immediately.
     pub(crate) async fn new() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let addr = listener.local_addr().expect("it is bound");
         let (target, watching) = watch::channel(None);
         tokio::spawn(async move {

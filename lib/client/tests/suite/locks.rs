@@ -4,19 +4,19 @@ use tinykv_client::error::Cause;
 use tinykv_client::{Client, Options};
 
 use crate::eventually;
+use crate::mock_cluster::MockCluster;
 use crate::services::encode;
 use crate::txn::{no_lock_is_left, read, write};
-use crate::world::World;
 
-async fn start() -> (World, Client) {
-    let world = World::start(1).await;
-    let client = world.client().await;
-    (world, client)
+async fn start() -> (MockCluster, Client) {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    (cluster, client)
 }
 
 #[tokio::test]
-async fn a_waiter_gets_the_new_value_and_a_snapshot_that_fits_it() {
-    let (world, client) = start().await;
+async fn lock_waiter_gets_new_value_and_advanced_snapshot() {
+    let (cluster, client) = start().await;
     let mut holder = client.begin().await.unwrap();
     let mut waiter = client.begin().await.unwrap();
     assert_eq!(holder.get_for_update("k").await.unwrap(), None);
@@ -25,18 +25,18 @@ async fn a_waiter_gets_the_new_value_and_a_snapshot_that_fits_it() {
     let (locked, committed) = tokio::join!(waiter.lock_keys(["k"]), holder.commit());
     locked.unwrap();
     assert_eq!(Some(waiter.version()), committed.unwrap().at());
-    assert_eq!((waiter.get("k").await.unwrap(), world.count("kv_get")), (Some("1".into()), 0));
+    assert_eq!((waiter.get("k").await.unwrap(), cluster.count("kv_get")), (Some("1".into()), 0));
     assert_eq!(waiter.get("other").await.unwrap(), Some("1".into()));
     waiter.put("k", "2").unwrap();
     waiter.commit().await.unwrap();
     assert_eq!(read(&client, "k").await, Some("2".into()));
-    assert_eq!(world.count("kv_pessimistic_rollback"), 0);
+    assert_eq!(cluster.count("kv_pessimistic_rollback"), 0);
 }
 
 #[tokio::test]
-async fn a_lock_after_a_read_does_not_excuse_a_change() {
+async fn lock_after_read_still_detects_conflict() {
     for has_written in [false, true] {
-        let (world, client) = start().await;
+        let (cluster, client) = start().await;
         let mut txn = client.begin().await.unwrap();
         assert_eq!(txn.get("k").await.unwrap(), None);
         write(&client, &[("j", "1"), ("k", "1")]).await;
@@ -49,68 +49,68 @@ async fn a_lock_after_a_read_does_not_excuse_a_change() {
             txn.lock_keys(["k"]).await.unwrap_err()
         };
         assert!(matches!(error.cause(), Cause::Conflict(_)), "{error}");
-        no_lock_is_left(&world).await;
+        no_lock_is_left(&cluster).await;
         assert!(matches!(txn.commit().await.unwrap_err().cause(), Cause::RolledBack(_)));
     }
 }
 
 #[tokio::test]
-async fn a_lock_that_was_lost_and_taken_again_does_not_excuse_a_change() {
-    let (world, client) = start().await;
+async fn reacquired_lock_still_detects_conflict() {
+    let (cluster, client) = start().await;
     let mut txn = client.begin().await.unwrap();
     txn.get_for_update("k").await.unwrap();
-    let lost = std::mem::take(&mut world.state().model.pessimistic);
+    let lost = std::mem::take(&mut cluster.state().model.pessimistic);
     write(&client, &[("k", "theirs")]).await;
-    world.state().model.pessimistic = lost;
+    cluster.state().model.pessimistic = lost;
     assert!(matches!(txn.commit().await.unwrap_err().cause(), Cause::Conflict(_)));
-    no_lock_is_left(&world).await;
+    no_lock_is_left(&cluster).await;
 }
 
 #[tokio::test]
-async fn a_commit_does_not_wait_for_a_pessimistic_lock_and_a_drop_releases_it() {
-    let (world, client) = start().await;
+async fn commit_fails_fast_on_pessimistic_lock_until_it_is_dropped() {
+    let (cluster, client) = start().await;
     let mut holder = client.begin().await.unwrap();
     holder.lock_keys(["a", "k"]).await.unwrap();
     // Only the primary lock gets heartbeats, so the other one may look expired.
     for (ttl, checks) in [(60_000, 0), (0, 1)] {
-        world.state().model.pessimistic.get_mut(&b"k"[..]).unwrap().lock_ttl = ttl;
+        cluster.state().model.pessimistic.get_mut(&b"k"[..]).unwrap().lock_ttl = ttl;
         let mut txn = client.begin().await.unwrap();
         txn.put("k", "1").unwrap();
         let locked = Cause::Locked { holder: holder.start(), key: "k".into() };
         assert_eq!(*txn.commit().await.unwrap_err().cause(), locked);
-        assert_eq!(world.count("kv_check_txn_status"), checks);
+        assert_eq!(cluster.count("kv_check_txn_status"), checks);
     }
     drop(holder);
-    no_lock_is_left(&world).await;
-    assert_eq!(world.count("kv_batch_rollback"), 0, "a rejected commit has written nothing");
+    no_lock_is_left(&cluster).await;
+    assert_eq!(cluster.count("kv_batch_rollback"), 0, "a rejected commit has written nothing");
 }
 
 #[tokio::test]
-async fn heartbeats_extend_the_primary_lock_and_expired_locks_go_together() {
-    let (world, client) = start().await;
+async fn heartbeats_extend_primary_and_expired_locks_are_removed_together() {
+    let (cluster, client) = start().await;
     let mut holder = client.begin().await.unwrap();
     holder.lock_keys(["a", "b", "c"]).await.unwrap();
-    let ttl = async || world.state().model.pessimistic[&b"a"[..]].lock_ttl;
+    let ttl = async || cluster.state().model.pessimistic[&b"a"[..]].lock_ttl;
     eventually(ttl, |&ttl| ttl >= 4000).await;
-    for lock in world.state().model.pessimistic.values_mut() {
+    for lock in cluster.state().model.pessimistic.values_mut() {
         lock.lock_ttl = 0;
     }
     write(&client, &[("b", "1")]).await;
-    assert_eq!(world.state().model.locks(), 0);
+    assert_eq!(cluster.state().model.locks(), 0);
     assert!(holder.commit().await.unwrap_err().is_retryable());
 }
 
 #[tokio::test]
-async fn the_first_locked_key_is_the_primary_of_two_phases() {
-    let world = World::start(2).await;
-    world.split(encode(b"m"));
-    world.lead(&encode(b"m"), 2);
-    let mut txn = world.client().await.begin().await.unwrap();
+async fn first_locked_key_is_the_primary() {
+    let cluster = MockCluster::start(2).await;
+    cluster.split(encode(b"m"));
+    cluster.lead(&encode(b"m"), 2);
+    let mut txn = cluster.client().await.begin().await.unwrap();
     txn.lock_keys(["z"]).await.unwrap();
     txn.put("a", "1").unwrap();
     txn.commit().await.unwrap().settled().await;
-    assert_eq!([world.asked("kv_prewrite"), world.asked("kv_commit")], [[2, 1], [2, 1]]);
-    assert_eq!(world.state().model.locks(), 0);
+    assert_eq!([cluster.asked("kv_prewrite"), cluster.asked("kv_commit")], [[2, 1], [2, 1]]);
+    assert_eq!(cluster.state().model.locks(), 0);
 }
 
 #[tokio::test]
@@ -118,7 +118,7 @@ async fn a_serializable_transaction_fails_if_a_key_that_it_has_read_changes() {
     // A missing key, a row of a scan, a row of a page, and a phantom.
     for (key, is_read) in [("g", true), ("s1", true), ("p1", true), ("s2", false)] {
         for serializable in [false, true] {
-            let (_world, client) = start().await;
+            let (_cluster, client) = start().await;
             write(&client, &[("p1", "1"), ("s1", "1")]).await;
             let options = Options { serializable, ..Options::default() };
             let mut txn = client.begin_with(options).await.unwrap();

@@ -5,18 +5,18 @@
 //! - [`table`]: every row of the table of failures.
 //! - [`raw`], [`txn`], [`reads`], [`one_phase`], [`locks`], [`transact`], [`contention`]: the guarantees of the
 //!   interfaces.
-//! - [`batch`]: the stream of batches. The other tests use it as well, because it is the default.
+//! - [`batch`]: the batch stream. The other tests use it as well, because it is the default.
 //! - [`bank`]: many concurrent transactions with random failures.
 //!
-//! All but the first use a [`world`]: a simulated cluster with real sockets ([`services`], [`streams`]), a
+//! All but the first use a [`mock_cluster`] with real sockets ([`services`], [`streams`]), a
 //! simple model of the storage ([`model`]), and failures that the test chooses.
 
 mod gate;
+mod mock_cluster;
 mod model;
 mod real;
 mod services;
 mod streams;
-mod world;
 
 mod bank;
 mod batch;
@@ -44,8 +44,7 @@ pub(crate) fn config() -> Config {
     }
 }
 
-/// Repeats a call until its result fits. The test waits only for the result; the pause leaves CPU time for
-/// the servers.
+/// Polls until the result satisfies the predicate. The sleep only leaves CPU time for the servers.
 pub(crate) async fn eventually<T, F>(mut ask: impl FnMut() -> F, fits: impl Fn(&T) -> bool) -> T
 where
     F: Future<Output = T>,
@@ -60,5 +59,5 @@ where
         last = Some(response);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    panic!("it never came to fit: {last:?}");
+    panic!("the condition never held: {last:?}");
 }

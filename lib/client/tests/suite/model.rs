@@ -37,7 +37,7 @@ pub(crate) struct Model {
     /// Gets before this timestamp are rejected.
     pub(crate) safe_point: u64,
     pub(crate) declines_one_phase: bool,
-    /// The error of each compare-and-swap, which is executed all the same.
+    /// The error that each compare-and-swap returns, although it is executed.
     pub(crate) swap_error: String,
     /// The range of the region that serves the current request, encoded.
     pub(crate) region: (Bytes, Bytes),
@@ -245,7 +245,7 @@ impl Model {
         PrewriteResponse { errors, one_pc_commit_ts, ..PrewriteResponse::default() }
     }
 
-    /// Returns the timestamp up to which commits are no conflict for a key of a prewrite.
+    /// Returns the timestamp up to which commits do not conflict for a key of a prewrite.
     fn known(&self, request: &PrewriteRequest, index: usize) -> u64 {
         let lock = self.pessimistic.get(&request.mutations[index].key);
         if lock.is_none_or(|lock| lock.lock_version != request.start_version)
@@ -342,7 +342,7 @@ impl Model {
             return CommitResponse { region_error: None, error: Some(Box::new(error)) };
         }
         for key in &request.keys {
-            let row = self.rows.get_mut(key).expect("it was looked at");
+            let row = self.rows.get_mut(key).expect("the row was checked above");
             row.finish(start, Some(request.commit_version));
         }
         CommitResponse::default()

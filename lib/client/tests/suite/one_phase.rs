@@ -5,9 +5,9 @@ use tinykv_client::{Client, Committed, Config, Result};
 use tonic::Code;
 
 use crate::eventually;
+use crate::mock_cluster::{Fault, MockCluster};
 use crate::services::encode;
 use crate::txn::read;
-use crate::world::{Fault, World};
 
 async fn commit(client: Client) -> Result<Committed> {
     let mut txn = client.begin().await?;
@@ -21,14 +21,14 @@ const NO_RESPONSE: [(Fault, bool); 2] =
     [(Fault::LoseResponse, true), (Fault::Fail(Code::Unavailable), false)];
 
 #[tokio::test]
-async fn a_transaction_in_one_region_is_one_request_unless_the_store_declines() {
+async fn single_region_uses_one_phase_or_falls_back() {
     for declines in [false, true] {
-        let world = World::start(1).await;
-        let client = world.client().await;
-        world.state().model.declines_one_phase = declines;
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client().await;
+        cluster.state().model.declines_one_phase = declines;
         commit(client.clone()).await.unwrap();
         assert_eq!(
-            (world.count("kv_prewrite"), world.count("kv_commit")),
+            (cluster.count("kv_prewrite"), cluster.count("kv_commit")),
             (1, usize::from(declines))
         );
         assert_eq!(read(&client, "z").await, Some("1".into()));
@@ -36,16 +36,19 @@ async fn a_transaction_in_one_region_is_one_request_unless_the_store_declines() 
 }
 
 #[tokio::test]
-async fn a_repetition_that_fails_does_not_hide_the_first_attempt() {
+async fn failed_retry_does_not_hide_the_first_attempt() {
     for (fault, is_done) in NO_RESPONSE {
-        let world = World::start(1).await;
-        let client = world.client().await;
-        world.fault("kv_prewrite", fault);
-        world.fault("kv_prewrite", Fault::Fail(Code::InvalidArgument));
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client().await;
+        cluster.fault("kv_prewrite", fault);
+        cluster.fault("kv_prewrite", Fault::Fail(Code::InvalidArgument));
         let outcome =
             commit(client.clone()).await.map(drop).map_err(|error| error.is_undetermined());
         assert_eq!(outcome, if is_done { Ok(()) } else { Err(false) });
-        assert!(world.state().model.latest_start("a") > 0, "a record stops a late attempt");
+        assert!(
+            cluster.state().model.latest_start("a") > 0,
+            "a rollback record rejects a late attempt"
+        );
         assert_eq!(read(&client, "z").await.is_some(), is_done);
     }
 }
@@ -53,30 +56,30 @@ async fn a_repetition_that_fails_does_not_hide_the_first_attempt() {
 #[tokio::test]
 async fn a_split_between_two_attempts_does_not_commit_twice() {
     for (fault, is_done) in NO_RESPONSE {
-        let world = World::start(1).await;
-        let client = world.client().await;
-        world.fault("kv_prewrite", fault);
-        world.fault("kv_prewrite", Fault::Hold);
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client().await;
+        cluster.fault("kv_prewrite", fault);
+        cluster.fault("kv_prewrite", Fault::Hold);
         let committing = tokio::spawn(commit(client.clone()));
-        eventually(async || world.count("kv_prewrite"), |&count| count == 2).await;
-        world.split(encode(b"m"));
-        world.release();
+        eventually(async || cluster.count("kv_prewrite"), |&count| count == 2).await;
+        cluster.split(encode(b"m"));
+        cluster.release();
         let outcome = committing.await.unwrap().map(drop).map_err(|error| error.is_retryable());
         assert_eq!(outcome, if is_done { Ok(()) } else { Err(true) });
-        assert_eq!((read(&client, "z").await.is_some(), world.count("kv_commit")), (is_done, 0));
+        assert_eq!((read(&client, "z").await.is_some(), cluster.count("kv_commit")), (is_done, 0));
     }
 }
 
 #[tokio::test]
 async fn the_outcome_is_unknown_without_a_status_or_below_the_safe_point() {
     for is_collected in [false, true] {
-        let world = World::start(1).await;
-        let client = world.client_with(Config { attempts_max: 1, ..crate::config() }).await;
-        world.fault("kv_prewrite", Fault::Fail(Code::Unavailable));
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client_with(Config { attempts_max: 1, ..crate::config() }).await;
+        cluster.fault("kv_prewrite", Fault::Fail(Code::Unavailable));
         if is_collected {
-            world.state().model.safe_point = u64::MAX;
+            cluster.state().model.safe_point = u64::MAX;
         } else {
-            world.fault("kv_check_txn_status", Fault::LoseResponse);
+            cluster.fault("kv_check_txn_status", Fault::LoseResponse);
         }
         assert_eq!(*commit(client).await.unwrap_err().cause(), Cause::Undetermined);
     }

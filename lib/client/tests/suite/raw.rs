@@ -1,15 +1,15 @@
-//! The guarantees of raw calls.
+//! The guarantees of the raw API.
 
 use bytes::Bytes;
 use tinykv_client::Swap;
 use tinykv_client::error::Cause;
 
-use crate::world::{Fault, World};
+use crate::mock_cluster::{Fault, MockCluster};
 
 #[tokio::test]
 async fn puts_and_deletes_take_effect() {
-    let world = World::start(1).await;
-    let raw = world.client().await.raw();
+    let cluster = MockCluster::start(1).await;
+    let raw = cluster.client().await.raw();
     assert_eq!(raw.get("k").await.unwrap(), None);
     raw.put("k", "v").await.unwrap();
     raw.put("empty", "").await.unwrap();
@@ -21,15 +21,15 @@ async fn puts_and_deletes_take_effect() {
 }
 
 #[tokio::test]
-async fn a_scan_crosses_regions_and_ends_where_it_should() {
-    let world = World::start(3).await;
-    let raw = world.client().await.raw();
+async fn scan_crosses_regions_and_respects_bounds() {
+    let cluster = MockCluster::start(3).await;
+    let raw = cluster.client().await.raw();
     for number in 0..30 {
         raw.put(format!("k{number:02}"), number.to_string()).await.unwrap();
     }
     for (key, store) in [("k05", 2), ("k10", 3), ("k10x", 1), ("k20", 2)] {
-        world.split(key.into());
-        world.lead(key.as_bytes(), store);
+        cluster.split(key.into());
+        cluster.lead(key.as_bytes(), store);
     }
     let cases = [
         ("", "", 100, 0..30),
@@ -61,25 +61,25 @@ async fn a_scan_crosses_regions_and_ends_where_it_should() {
 
 #[tokio::test]
 async fn a_scan_of_large_values_reduces_its_page_size() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     for number in 0..20 {
         client.raw().put(format!("k{number:02}"), vec![b'v'; 6000]).await.unwrap();
     }
-    world.state().model.response_bytes = Some(20_000);
+    cluster.state().model.response_bytes = Some(20_000);
     assert_eq!(client.raw().scan_prefix("k", 100).await.unwrap().len(), 20);
     assert_eq!(client.raw().scan_prefix("k1", 100).await.unwrap().len(), 10);
 
     // A single pair always fits into a response, so the client stops here.
-    world.state().model.response_bytes = Some(10);
+    cluster.state().model.response_bytes = Some(10);
     let error = client.raw().scan("", "", 100).await.unwrap_err();
     assert!(matches!(error.cause(), Cause::Rejected(_)), "{error}");
 }
 
 #[tokio::test]
 async fn invalid_requests_are_not_sent() {
-    let world = World::start(1).await;
-    let raw = world.client().await.raw();
+    let cluster = MockCluster::start(1).await;
+    let raw = cluster.client().await.raw();
     let rejected = [
         raw.put("", "v").await,
         raw.put(vec![b'k'; 8193], "v").await,
@@ -92,23 +92,24 @@ async fn invalid_requests_are_not_sent() {
         assert!(matches!(error.cause(), Cause::Invalid(_)), "{error}");
         assert!(!error.is_retryable() && !error.is_undetermined());
     }
-    assert!(world.state().calls.is_empty());
+    assert!(cluster.state().calls.is_empty());
 }
 
 #[tokio::test]
-async fn a_swap_reports_what_it_found_and_is_never_repeated() {
-    let world = World::start(1).await;
-    let raw = world.client().await.raw();
+async fn compare_and_swap_returns_current_value_and_is_not_retried() {
+    let cluster = MockCluster::start(1).await;
+    let raw = cluster.client().await.raw();
     let swap = |old: Option<&'static str>, new: &'static str| {
         raw.compare_and_swap("k", old.map(Bytes::from), new)
     };
     assert_eq!(swap(Some(""), "1").await.unwrap(), Swap::Found(None));
     assert_eq!(swap(None, "").await.unwrap(), Swap::Done);
     assert_eq!(swap(None, "1").await.unwrap(), Swap::Found(Some(Bytes::new())));
-    world.fault("raw_compare_and_swap", Fault::LoseResponse);
+    cluster.fault("raw_compare_and_swap", Fault::LoseResponse);
     assert!(swap(Some(""), "1").await.unwrap_err().is_undetermined());
-    world.state().model.swap_error = format!("{}: the leader has changed", proto::OUTCOME_UNKNOWN);
+    cluster.state().model.swap_error =
+        format!("{}: the leader has changed", proto::OUTCOME_UNKNOWN);
     assert!(swap(Some("1"), "2").await.unwrap_err().is_undetermined());
-    assert_eq!(world.count("raw_compare_and_swap"), 5);
+    assert_eq!(cluster.count("raw_compare_and_swap"), 5);
     assert_eq!(raw.get("k").await.unwrap(), Some("2".into()));
 }

@@ -7,16 +7,16 @@ use proto::tikvpb::{Mutation, PrewriteRequest};
 use tinykv_client::Direction::Reverse;
 use tinykv_client::{Client, Options};
 
+use crate::mock_cluster::MockCluster;
 use crate::services::encode;
 use crate::txn::write;
-use crate::world::World;
 
 const KEYS: [&str; 8] = ["a", "b", "c", "m", "m\0", "user0000", "user000015", "z"];
 
 /// Starts a cluster with keys of both kinds and an expired lock. The client does not know the boundaries yet.
-async fn start() -> (World, Client) {
-    let world = World::start(1).await;
-    let client = world.client().await;
+async fn start() -> (MockCluster, Client) {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     for key in KEYS {
         client.raw().put(key, key).await.expect("nothing fails");
     }
@@ -27,14 +27,14 @@ async fn start() -> (World, Client) {
         start_version: at.get() + 1,
         ..PrewriteRequest::default()
     };
-    assert!(world.state().model.kv_prewrite(&abandoned).errors.is_empty());
-    world.split(encode(b"z"));
+    assert!(cluster.state().model.kv_prewrite(&abandoned).errors.is_empty());
+    cluster.split(encode(b"z"));
     for boundary in
         [&b"\0"[..], b"l\xff\xff", b"m", b"m\0", b"user00001", b"user00002", b"\xff\xff"]
     {
-        world.split(Bytes::copy_from_slice(boundary));
+        cluster.split(Bytes::copy_from_slice(boundary));
     }
-    (world, client)
+    (cluster, client)
 }
 
 fn keys(pairs: Vec<(Bytes, Bytes)>) -> Vec<Bytes> {
@@ -43,11 +43,11 @@ fn keys(pairs: Vec<(Bytes, Bytes)>) -> Vec<Bytes> {
 
 #[tokio::test]
 async fn a_reverse_scan_returns_the_last_keys_of_any_range() {
-    let (world, client) = start().await;
+    let (cluster, client) = start().await;
     let raw = client.raw();
     let txn = client.begin().await.unwrap();
     // Two pairs fit into a response.
-    world.state().model.response_bytes = Some(170);
+    cluster.state().model.response_bytes = Some(170);
     for (start, limit) in [("", 100), ("", 2), ("b", 100), ("m", 100)] {
         for end in ["", "n"].into_iter().chain(KEYS) {
             let is_inside = |key: &&str| *key >= start && (end.is_empty() || *key < end);
@@ -61,7 +61,7 @@ async fn a_reverse_scan_returns_the_last_keys_of_any_range() {
 
 #[tokio::test]
 async fn a_reverse_scan_shows_the_writes_of_its_transaction() {
-    let (_world, client) = start().await;
+    let (_cluster, client) = start().await;
     let mut txn = client.begin().await.unwrap();
     for (added, deleted) in [("0", "z"), ("bb", "m"), ("n", "user000015")] {
         txn.put(added, "new").unwrap();
@@ -84,20 +84,20 @@ async fn a_reverse_scan_shows_the_writes_of_its_transaction() {
 
 #[tokio::test]
 async fn a_batch_get_returns_what_single_gets_would() {
-    let (world, client) = start().await;
+    let (cluster, client) = start().await;
     let options = Options { serializable: true, ..Options::default() };
     let raw = client.raw();
     let mut txn = client.begin_with(options).await.unwrap();
     let asked: Vec<_> = ["z", "missing"].into_iter().chain(KEYS).collect();
     let mut expected = BTreeMap::from(KEYS.map(|key| (Bytes::from(key), Bytes::from(key))));
     for response_bytes in [Some(100), None] {
-        world.state().model.response_bytes = response_bytes;
+        cluster.state().model.response_bytes = response_bytes;
         assert_eq!(txn.batch_get(asked.clone()).await.unwrap(), expected);
         assert_eq!(raw.batch_get(asked.clone()).await.unwrap(), expected);
     }
-    world.state().calls.clear();
+    cluster.state().calls.clear();
     txn.batch_get(["a", "b", "c"]).await.unwrap();
-    assert_eq!((world.count("kv_batch_get"), world.count("kv_get")), (1, 0));
+    assert_eq!((cluster.count("kv_batch_get"), cluster.count("kv_get")), (1, 0));
 
     txn.put("a", "new").unwrap();
     txn.delete("c").unwrap();

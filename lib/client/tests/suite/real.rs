@@ -52,6 +52,8 @@ impl Scheduler {
 
     pub(crate) async fn client_with(&self, config: Config) -> SchedulerClient {
         let addr = self.gate.addr().to_string();
-        SchedulerClient::connect(&[&addr], config, Rng::new(1)).await.expect("it is there")
+        SchedulerClient::connect(&[&addr], config, Rng::new(1))
+            .await
+            .expect("the scheduler is running")
     }
 }

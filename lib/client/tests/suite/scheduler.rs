@@ -37,7 +37,7 @@ fn report(region: Region) -> RegionHeartbeatRequest {
 }
 
 #[tokio::test]
-async fn one_store_bootstraps_the_cluster_and_may_repeat_the_call() {
+async fn bootstrap_is_exclusive_and_idempotent() {
     let scheduler = Scheduler::start().await;
     let client = scheduler.client().await;
     assert!(!client.is_bootstrapped().await.unwrap());
@@ -47,7 +47,7 @@ async fn one_store_bootstraps_the_cluster_and_may_repeat_the_call() {
 
     assert!(client.bootstrap(&store(1)).await.unwrap());
     assert!(client.is_bootstrapped().await.unwrap());
-    assert!(client.bootstrap(&store(1)).await.unwrap(), "it was this store, before");
+    assert!(client.bootstrap(&store(1)).await.unwrap(), "this store bootstrapped it earlier");
     assert!(!client.bootstrap(&store(2)).await.unwrap(), "another store was first");
 
     let (members, leader) = client.members().await.unwrap();
@@ -98,7 +98,7 @@ async fn stores_regions_and_the_safe_point_are_stored() {
     assert_eq!(client.gc_safe_point().await.unwrap(), Timestamp::new(0));
     let raise = |number| client.update_gc_safe_point(Timestamp::new(number));
     assert_eq!(raise(100).await.unwrap(), Timestamp::new(100));
-    assert_eq!(raise(50).await.unwrap(), Timestamp::new(100), "it never falls");
+    assert_eq!(raise(50).await.unwrap(), Timestamp::new(100), "the safe point never decreases");
     assert_eq!(client.gc_safe_point().await.unwrap(), Timestamp::new(100));
 }
 
@@ -148,7 +148,7 @@ async fn a_broken_network_only_delays_calls_and_streams() {
         tokio::spawn(async move { (client.timestamp().await, client.alloc_id().await) })
     };
     eventually(|| async { *broken.lock() }, |&count| count > 1).await;
-    assert!(!waiting.is_finished(), "no scheduler answers");
+    assert!(!waiting.is_finished(), "no scheduler responds");
     scheduler.gate.open(target);
     let (second, id) = waiting.await.unwrap();
     assert!(second.unwrap() > first && id.unwrap() > 0);

@@ -12,18 +12,18 @@ use tokio::sync::mpsc;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::mock_cluster::{Arrival, MockCluster};
 use crate::streams::{self, Messages};
-use crate::world::{Arrival, World};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
 pub(crate) struct StoreService {
-    pub(crate) world: World,
+    pub(crate) cluster: MockCluster,
     pub(crate) id: u64,
 }
 
-/// Returns a key in the encoding in which regions order transactional keys.
+/// Returns a transactional key in region key encoding.
 pub(crate) fn encode(key: &[u8]) -> Bytes {
     let mut encoded = Vec::new();
     codec::bytes::encode(&mut encoded, key);
@@ -41,13 +41,13 @@ trait Modelled {
         &[]
     }
 
-    /// Returns whether the store waits for a better response.
+    /// Returns whether the store waits for a lock instead of sending this response.
     fn waits(&self) -> bool {
         false
     }
 }
 
-/// Implements the calls. Each row has the keys of the request that must be in the region.
+/// Implements the RPCs. Each row has the keys of the request that must be in the region.
 macro_rules! arms {
     ($service:ident { $($name:ident($request:ty) -> $response:ty: |$it:ident| $keys:expr;)+ }
         $($absent:ident($input:ty) -> $output:ty;)*) => {
@@ -60,21 +60,21 @@ macro_rules! arms {
                 request: Request<Streaming<tikvpb::BatchCommandsRequest>>,
             ) -> RpcResult<Messages> {
                 let opened = streams::open(self, request.into_inner());
-                opened.map(Response::new).ok_or_else(|| Status::unimplemented("not here"))
+                opened.map(Response::new).ok_or_else(|| Status::unimplemented("not supported by the mock"))
             }
 
             $(async fn $name(&self, request: Request<$request>) -> RpcResult<$response> {
                 let $it = request.into_inner();
                 let keys: Vec<Bytes> = $keys;
                 let arrived =
-                    self.world.arrive(stringify!($name), self.id, $it.context.as_ref(), &keys);
+                    self.cluster.arrive(stringify!($name), self.id, $it.context.as_ref(), &keys);
                 let mut response = <$response>::default();
                 match arrived.await? {
                     Arrival::Rejected(error) => response.region_error = Some(error),
                     Arrival::Serve { region, loses_response } => {
                         for _ in 0..100 {
                             response = {
-                                let mut state = self.world.state();
+                                let mut state = self.cluster.state();
                                 state.latest += 1;
                                 state.model.now = state.latest;
                                 state.model.region = region.clone();
@@ -97,7 +97,7 @@ macro_rules! arms {
             })+
 
             $(async fn $absent(&self, _: Request<$input>) -> RpcResult<$output> {
-                Err(Status::unimplemented("not here"))
+                Err(Status::unimplemented("not supported by the mock"))
             })*
         }
     };
@@ -181,7 +181,7 @@ impl Modelled for kvrpcpb::RawPutResponse {}
 impl Modelled for kvrpcpb::RawDeleteResponse {}
 
 pub(crate) struct SchedulerService {
-    pub(crate) world: World,
+    pub(crate) cluster: MockCluster,
 }
 
 impl SchedulerService {
@@ -192,7 +192,7 @@ impl SchedulerService {
 
 const HEADER: Option<ResponseHeader> = Some(ResponseHeader { cluster_id: 42, error: None });
 
-/// Implements calls that the tests do not use.
+/// Stubs out the RPCs that the tests do not use.
 macro_rules! absent {
     ($($name:ident($request:ident) -> $response:ident;)+) => {
         #[tonic::async_trait]
@@ -205,7 +205,7 @@ macro_rules! absent {
                 &self,
                 _: Request<pd::GetMembersRequest>,
             ) -> RpcResult<pd::GetMembersResponse> {
-                let url = format!("http://{}", self.world.address());
+                let url = format!("http://{}", self.cluster.address());
                 let me = Member { client_urls: vec![url], ..Member::default() };
                 Ok(Response::new(pd::GetMembersResponse {
                     header: HEADER,
@@ -220,12 +220,12 @@ macro_rules! absent {
                 request: Request<Streaming<pd::TsoRequest>>,
             ) -> RpcResult<Self::TsoStream> {
                 let mut requests = request.into_inner();
-                let world = self.world.clone();
+                let cluster = self.cluster.clone();
                 let (sender, receiver) = mpsc::channel(1);
                 tokio::spawn(async move {
                     while let Ok(Some(request)) = requests.message().await {
                         let count = request.count;
-                        let timestamp = Some(world.timestamps(count));
+                        let timestamp = Some(cluster.timestamps(count));
                         let response = pd::TsoResponse { header: HEADER, count, timestamp };
                         if sender.send(Ok(response)).await.is_err() {
                             return;
@@ -239,13 +239,13 @@ macro_rules! absent {
                 &self,
                 request: Request<pd::GetRegionRequest>,
             ) -> RpcResult<pd::GetRegionResponse> {
-                let mut state = self.world.state();
+                let mut state = self.cluster.state();
                 state.calls.push(("get_region", 0));
                 let found = state.scheduler_region(&request.get_ref().region_key);
-                let leader = found.as_ref().and_then(|led| {
-                    led.region.peers.iter().find(|peer| peer.store_id == led.leader).copied()
+                let leader = found.as_ref().and_then(|region_mut| {
+                    region_mut.region.peers.iter().find(|peer| peer.store_id == region_mut.leader).copied()
                 });
-                let region = found.map(|led| led.region);
+                let region = found.map(|region_mut| region_mut.region);
                 Ok(Response::new(pd::GetRegionResponse {
                     header: HEADER,
                     region,
@@ -259,7 +259,7 @@ macro_rules! absent {
                 request: Request<pd::GetStoreRequest>,
             ) -> RpcResult<pd::GetStoreResponse> {
                 let id = request.get_ref().store_id;
-                let mut state = self.world.state();
+                let mut state = self.cluster.state();
                 state.calls.push(("get_store", id));
                 let store = state.stores.iter().find(|store| store.id == id).cloned();
                 Ok(Response::new(pd::GetStoreResponse { header: HEADER, store, stats: None }))
@@ -269,11 +269,11 @@ macro_rules! absent {
                 &self,
                 _: Request<Streaming<pd::RegionHeartbeatRequest>>,
             ) -> RpcResult<Self::RegionHeartbeatStream> {
-                Err(Status::unimplemented("not here"))
+                Err(Status::unimplemented("not supported by the mock"))
             }
 
             $(async fn $name(&self, _: Request<pd::$request>) -> RpcResult<pd::$response> {
-                Err(Status::unimplemented("not here"))
+                Err(Status::unimplemented("not supported by the mock"))
             })+
         }
     };

@@ -1,4 +1,4 @@
-//! The streams of batches of the simulated stores. Each request has the same handler as a unary call.
+//! The batch streams of the simulated stores. Each request has the same handler as a unary RPC.
 
 use std::sync::Arc;
 
@@ -20,12 +20,12 @@ use crate::services::StoreService;
 pub(crate) enum Ending {
     /// With an error for a broken connection.
     Broken,
-    /// With a status that would mean for a unary call that it was not executed.
+    /// With a status that would mean for a unary RPC that it was not executed.
     Rejected,
     /// Because the stores are stopping.
     Closing,
     /// After a response to a request that does not exist.
-    Nonsense,
+    UnknownId,
 }
 
 type Message = Result<BatchCommandsResponse, Status>;
@@ -69,42 +69,42 @@ async fn serve(
 }
 
 /// Serves a stream.
-async fn talk(
+async fn serve_stream(
     service: Arc<StoreService>,
     mut requests: Streaming<BatchCommandsRequest>,
-    answers: Sender<Message>,
+    responses: Sender<Message>,
 ) {
-    let mut endings = service.world.endings();
+    let mut endings = service.cluster.endings();
     let mut running = JoinSet::new();
     loop {
         tokio::select! {
             message = requests.message() => {
                 let Ok(Some(batch)) = message else { break };
-                service.world.state().calls.push(("message", service.id));
+                service.cluster.state().calls.push(("message", service.id));
                 for (id, request) in batch.request_ids.into_iter().zip(batch.requests) {
-                    running.spawn(serve(Arc::clone(&service), id, request, answers.clone()));
+                    running.spawn(serve(Arc::clone(&service), id, request, responses.clone()));
                 }
             }
             ending = endings.recv() => {
-                let message = match ending.expect("the world goes on") {
+                let message = match ending.expect("the cluster is running") {
                     Ending::Broken => {
-                        let _ = answers.send(Err(Status::unavailable("the stream broke"))).await;
+                        let _ = responses.send(Err(Status::unavailable("the stream broke"))).await;
                         return;
                     }
                     Ending::Rejected => {
-                        let _ = answers.send(Err(Status::invalid_argument("no batch"))).await;
+                        let _ = responses.send(Err(Status::invalid_argument("no batch"))).await;
                         return;
                     }
                     Ending::Closing => {
                         BatchCommandsResponse { is_closing: true, ..Default::default() }
                     }
-                    Ending::Nonsense => BatchCommandsResponse {
+                    Ending::UnknownId => BatchCommandsResponse {
                         responses: vec![BatchedResponse { response: None }],
                         request_ids: vec![u64::MAX],
                         is_closing: false,
                     },
                 };
-                let _ = answers.send(Ok(message)).await;
+                let _ = responses.send(Ok(message)).await;
             }
         }
     }
@@ -116,11 +116,11 @@ pub(crate) fn open(
     service: &StoreService,
     requests: Streaming<BatchCommandsRequest>,
 ) -> Option<Messages> {
-    service.world.state().calls.push(("batch", service.id));
-    if service.world.state().has_no_streams {
+    service.cluster.state().calls.push(("batch", service.id));
+    if service.cluster.state().has_no_streams {
         return None;
     }
     let (responses, receiver) = mpsc::channel(64);
-    tokio::spawn(talk(Arc::new(service.clone()), requests, responses));
+    tokio::spawn(serve_stream(Arc::new(service.clone()), requests, responses));
     Some(ReceiverStream::new(receiver))
 }

@@ -1,5 +1,5 @@
-//! Every row of the table of failures: the result for the caller, the store that the client calls next, and
-//! the client's calls to the scheduler. All rows are checked with batches and with unary calls.
+//! Every row of the table of failures: the result for the caller, the store that the client tries next, and the
+//! client's requests to the scheduler. All rows are checked with batches and with unary RPCs.
 
 use proto::errorpb;
 use proto::metapb::Peer;
@@ -7,7 +7,7 @@ use tinykv_client::error::Cause;
 use tinykv_client::{Client, Config, Error};
 use tonic::Code;
 
-use crate::world::{Fault, World, impatient, soon_tired};
+use crate::mock_cluster::{Fault, MockCluster, few_attempts, short_timeouts};
 
 /// The result for the caller.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -31,7 +31,7 @@ fn outcome<T>(result: &Result<T, Error>) -> Outcome {
     }
 }
 
-/// A failure of one request; the results of a read and of a write; the stores that the read calls; the number
+/// A failure of one request; the results of a read and of a write; the stores that the read is sent to; the number
 /// of regions and stores that it then gets from the scheduler.
 struct Row {
     fault: Fault,
@@ -84,56 +84,56 @@ fn rows() -> Vec<Row> {
         row(reject(errorpb::Error { message, ..empty() }), (Done, Done), &[1, 1], 0, 0),
         row(Fault::LoseResponse, (Done, Undetermined), &[1, 2, 1], 0, 2),
         row(Fault::Fail(Code::Internal), (Done, Undetermined), &[1, 2, 1], 0, 2),
-        row(Fault::Silence, (Done, Undetermined), &[1, 2, 1], 0, 2),
+        row(Fault::NoResponse, (Done, Undetermined), &[1, 2, 1], 0, 2),
         row(Fault::Fail(Code::InvalidArgument), (Rejected, Rejected), &[1], 0, 0),
     ]
 }
 
-/// Returns all rows, for unary calls and for batches.
+/// Returns all rows, for unary RPCs and for batches.
 fn rows_both_ways() -> impl Iterator<Item = (Row, bool)> {
     let calls = rows().into_iter().map(|row| (row, false));
     calls.chain(rows().into_iter().map(|row| (row, true)))
 }
 
 /// Returns a client that has the region in its cache.
-async fn warm(batched: bool) -> (World, Client) {
-    let world = World::start(3).await;
-    let client = world.client_with(Config { batched, ..impatient() }).await;
+async fn warm(batched: bool) -> (MockCluster, Client) {
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client_with(Config { batched, ..short_timeouts() }).await;
     client.raw().put("k", "before").await.expect("nothing is wrong yet");
-    world.state().calls.clear();
-    (world, client)
+    cluster.state().calls.clear();
+    (cluster, client)
 }
 
 #[tokio::test]
 async fn reads_follow_the_table_of_failures() {
     for (row, batched) in rows_both_ways() {
-        let (world, client) = warm(batched).await;
-        world.fault("raw_get", row.fault.clone());
+        let (cluster, client) = warm(batched).await;
+        cluster.fault("raw_get", row.fault.clone());
         let read = client.raw().get("k").await;
         let what = format!("{:?}, batched: {batched}", row.fault);
         assert_eq!(outcome(&read), row.read, "{what}");
         if let Ok(value) = read {
             assert_eq!(value, Some("before".into()));
         }
-        assert_eq!(world.asked("raw_get"), row.asked, "{what}");
-        assert_eq!(world.count("get_region"), row.regions, "{what}");
-        assert_eq!(world.count("get_store"), row.stores, "{what}");
-        assert_eq!(world.count("message") > 0, batched, "{what}");
+        assert_eq!(cluster.asked("raw_get"), row.asked, "{what}");
+        assert_eq!(cluster.count("get_region"), row.regions, "{what}");
+        assert_eq!(cluster.count("get_store"), row.stores, "{what}");
+        assert_eq!(cluster.count("message") > 0, batched, "{what}");
     }
 }
 
 #[tokio::test]
-async fn a_raw_write_is_repeated_only_if_it_was_not_executed() {
+async fn raw_write_is_retried_only_if_not_executed() {
     for (row, batched) in rows_both_ways() {
         for (call, value) in [("raw_put", Some("after")), ("raw_delete", None)] {
-            let (world, client) = warm(batched).await;
-            world.fault(call, row.fault.clone());
+            let (cluster, client) = warm(batched).await;
+            cluster.fault(call, row.fault.clone());
             let written = match value {
                 Some(value) => client.raw().put("k", value).await,
                 None => client.raw().delete("other").await,
             };
             assert_eq!(outcome(&written), row.write, "{call} {:?} {batched}", row.fault);
-            let times = world.asked(call).len();
+            let times = cluster.asked(call).len();
             let is_repeated = row.write == Done;
             assert_eq!(times > 1, is_repeated, "{call} {:?} {batched}: {times} times", row.fault);
         }
@@ -143,51 +143,52 @@ async fn a_raw_write_is_repeated_only_if_it_was_not_executed() {
 /// The next tests cover the rows that need a change of the cluster.
 #[tokio::test]
 async fn the_client_learns_about_a_split_from_the_error() {
-    let (world, client) = warm(true).await;
-    world.split("g".into());
+    let (cluster, client) = warm(true).await;
+    cluster.split("g".into());
     assert_eq!(client.raw().get("k").await.unwrap(), Some("before".into()));
     client.raw().put("a", "1").await.unwrap();
-    assert_eq!((world.asked("raw_get"), world.asked("raw_put")), (vec![1, 1], vec![1]));
-    assert_eq!(world.count("get_region"), 0, "the store has returned both parts");
+    assert_eq!((cluster.asked("raw_get"), cluster.asked("raw_put")), (vec![1, 1], vec![1]));
+    assert_eq!(cluster.count("get_region"), 0, "the store has returned both parts");
 }
 
 #[tokio::test]
-async fn after_a_rejected_connection_the_client_tries_another_peer() {
-    let world = World::start(3).await;
-    world.freeze_belief();
-    world.lead(b"", 2);
-    let address = std::mem::replace(&mut world.state().stores[0].address, "127.0.0.1:1".to_owned());
-    let client = world.client_with(soon_tired()).await;
+async fn connection_refused_tries_another_peer() {
+    let cluster = MockCluster::start(3).await;
+    cluster.freeze_scheduler_regions();
+    cluster.lead(b"", 2);
+    let address =
+        std::mem::replace(&mut cluster.state().stores[0].address, "127.0.0.1:1".to_owned());
+    let client = cluster.client_with(few_attempts()).await;
     client.raw().put("k", "v").await.unwrap();
-    assert_eq!(world.asked("raw_put"), [2]);
+    assert_eq!(cluster.asked("raw_put"), [2]);
 
     // No store listens: the operation fails within the limit on attempts, and nothing was written.
-    world.lead(b"", 1);
+    cluster.lead(b"", 1);
     let error = client.raw().put("k", "w").await.unwrap_err();
     assert_eq!(*error.cause(), Cause::Exhausted, "{error}");
     assert!(error.is_retryable() && error.attempts().count() > 2, "{error}");
 
     // The store has another address now.
-    world.state().stores[0].address = address;
+    cluster.state().stores[0].address = address;
     client.raw().put("k", "x").await.unwrap();
     assert_eq!(client.raw().get("k").await.unwrap(), Some("x".into()));
 }
 
 #[tokio::test]
 async fn an_outdated_store_does_not_change_the_cache() {
-    let (world, client) = warm(true).await;
-    world.split("g".into());
+    let (cluster, client) = warm(true).await;
+    cluster.split("g".into());
     client.raw().get("k").await.unwrap();
     let behind = {
-        let state = world.state();
+        let state = cluster.state();
         let mut region = state.regions[0].region.clone();
         region.end_key = bytes::Bytes::new();
         region.region_epoch.as_mut().unwrap().version -= 1;
         errorpb::EpochNotMatch { current_regions: vec![region] }
     };
-    world.state().calls.clear();
+    cluster.state().calls.clear();
     let error = errorpb::Error { epoch_not_match: Some(behind), ..errorpb::Error::default() };
-    world.fault("raw_get", Fault::Reject(error.into()));
+    cluster.fault("raw_get", Fault::Reject(error.into()));
     client.raw().get("a").await.unwrap();
-    assert_eq!((world.asked("raw_get"), world.count("get_region")), (vec![1, 1], 0));
+    assert_eq!((cluster.asked("raw_get"), cluster.count("get_region")), (vec![1, 1], 0));
 }

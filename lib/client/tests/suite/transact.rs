@@ -8,7 +8,7 @@ use tinykv_client::error::Cause;
 use tinykv_client::{Client, Config, Error};
 use tokio::task::JoinSet;
 
-use crate::world::{Fault, World, impatient};
+use crate::mock_cluster::{Fault, MockCluster, short_timeouts};
 
 /// Increments a counter, as in `docs/client.md`.
 async fn visit(client: &Client, runs: &AtomicUsize) -> tinykv_client::Result<u64> {
@@ -28,8 +28,8 @@ async fn visit(client: &Client, runs: &AtomicUsize) -> tinykv_client::Result<u64
 #[tokio::test]
 async fn many_transactions_that_change_one_key_all_succeed() {
     const VISITORS: usize = 64;
-    let world = World::start(1).await;
-    let client = world.client().await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let runs = std::sync::Arc::new(AtomicUsize::new(0));
     let mut visitors = JoinSet::new();
     for _ in 0..VISITORS {
@@ -47,8 +47,8 @@ async fn many_transactions_that_change_one_key_all_succeed() {
 
 #[tokio::test]
 async fn after_a_conflict_the_function_runs_with_new_reads() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let runs = AtomicUsize::new(0);
     let seen = client
         .transact(async |txn| {
@@ -68,8 +68,8 @@ async fn after_a_conflict_the_function_runs_with_new_reads() {
 
 #[tokio::test]
 async fn an_error_of_the_function_aborts_the_transaction() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let paid = client.transact(async |txn| {
         txn.put("balance", "-5")?;
         Err::<(), _>(Error::abort("there is not enough money"))
@@ -82,9 +82,9 @@ async fn an_error_of_the_function_aborts_the_transaction() {
 
 #[tokio::test]
 async fn after_the_timeout_transact_returns_the_last_error() {
-    let world = World::start(1).await;
+    let cluster = MockCluster::start(1).await;
     let config = Config { transact_total: Duration::ZERO, ..crate::config() };
-    let client = world.client_with(config).await;
+    let client = cluster.client_with(config).await;
     let slow = client.transact(async |txn| {
         let mut faster = client.begin().await?;
         faster.put("k", "theirs")?;
@@ -97,24 +97,24 @@ async fn after_the_timeout_transact_returns_the_last_error() {
 
 /// After two phases, a read of a key that the transaction wrote is final.
 #[tokio::test]
-async fn an_undetermined_transaction_is_not_repeated_and_a_read_reveals_its_outcome() {
-    for (fault, is_done) in [(Fault::LoseResponse, true), (Fault::Silence, false)] {
-        let world = World::start(1).await;
-        let client = world.client_with(impatient()).await;
+async fn undetermined_transaction_is_not_retried() {
+    for (fault, is_done) in [(Fault::LoseResponse, true), (Fault::NoResponse, false)] {
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client_with(short_timeouts()).await;
         let runs = AtomicUsize::new(0);
-        world.state().model.declines_one_phase = true;
-        (0..1000).for_each(|_| world.fault("kv_commit", fault.clone()));
+        cluster.state().model.declines_one_phase = true;
+        (0..1000).for_each(|_| cluster.fault("kv_commit", fault.clone()));
         let start = client.scheduler().timestamp().await.unwrap();
         let error = visit(&client, &runs).await.unwrap_err();
         assert!(error.is_undetermined(), "{error}");
-        assert_eq!(runs.into_inner(), 1, "to do it again could do it twice");
+        assert_eq!(runs.into_inner(), 1, "a retry could apply it twice");
 
-        world.state().faults.clear();
+        cluster.state().faults.clear();
         let seen = client.begin().await.unwrap().get("visits").await.unwrap();
         assert_eq!(seen.is_some(), is_done);
         // The commit request arrives late.
         let late = client.scheduler().timestamp().await.unwrap();
-        let locked = world.state().model.latest_start("visits");
+        let locked = cluster.state().model.latest_start("visits");
         assert!(locked > start.get());
         let commit = CommitRequest {
             start_version: locked,
@@ -122,7 +122,7 @@ async fn an_undetermined_transaction_is_not_repeated_and_a_read_reveals_its_outc
             commit_version: late.get(),
             ..CommitRequest::default()
         };
-        let response = world.state().model.kv_commit(&commit);
+        let response = cluster.state().model.kv_commit(&commit);
         assert_eq!(response.error.is_none(), is_done);
         assert_eq!(client.begin().await.unwrap().get("visits").await.unwrap(), seen);
     }

@@ -10,30 +10,30 @@ use tinykv_client::error::Cause;
 use tinykv_client::{Client, Options, Timestamp};
 
 use crate::eventually;
+use crate::mock_cluster::{Fault, MockCluster, few_attempts, short_timeouts};
 use crate::services::encode;
-use crate::world::{Fault, World, impatient, soon_tired};
 
-const CALM: &str = "what goes wrong is over";
+const NO_FAULTS: &str = "no faults are pending";
 
 const TWO_PHASE: Options = Options { serializable: false, two_phase: true };
 
 pub(crate) async fn write(client: &Client, pairs: &[(&str, &str)]) -> Timestamp {
-    let mut txn = client.begin().await.expect(CALM);
+    let mut txn = client.begin().await.expect(NO_FAULTS);
     for (key, value) in pairs {
-        txn.put(key.to_string(), value.to_string()).expect(CALM);
+        txn.put(key.to_string(), value.to_string()).expect(NO_FAULTS);
     }
-    let committed = txn.commit().await.expect(CALM);
+    let committed = txn.commit().await.expect(NO_FAULTS);
     let at = committed.at().expect("it wrote something");
     committed.settled().await;
     at
 }
 
 pub(crate) async fn read(client: &Client, key: &str) -> Option<Bytes> {
-    client.begin().await.expect(CALM).get(key.to_string()).await.expect(CALM)
+    client.begin().await.expect(NO_FAULTS).get(key.to_string()).await.expect(NO_FAULTS)
 }
 
-pub(crate) async fn no_lock_is_left(world: &World) {
-    eventually(|| async { world.state().model.locks() }, |&locks| locks == 0).await;
+pub(crate) async fn no_lock_is_left(cluster: &MockCluster) {
+    eventually(|| async { cluster.state().model.locks() }, |&locks| locks == 0).await;
 }
 
 fn busy() -> Fault {
@@ -42,9 +42,9 @@ fn busy() -> Fault {
 }
 
 #[tokio::test]
-async fn a_transaction_sees_its_start_and_itself_and_others_see_it_from_its_commit_on() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+async fn snapshot_isolation_with_read_your_writes() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let before = write(&client, &[("a", "1"), ("b", "1"), ("c", "")]).await;
 
     let mut txn = client.begin().await.unwrap();
@@ -85,8 +85,8 @@ async fn a_transaction_sees_its_start_and_itself_and_others_see_it_from_its_comm
 
 #[tokio::test]
 async fn the_second_of_two_writers_gets_a_conflict() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let mut first = client.begin().await.unwrap();
     let mut second = client.begin().await.unwrap();
     first.put("a", "1").unwrap();
@@ -97,7 +97,7 @@ async fn the_second_of_two_writers_gets_a_conflict() {
     let Cause::Conflict(conflict) = error.cause() else { panic!("{error}") };
     assert_eq!((conflict.committed_at, &conflict.key[..]), (at, &b"a"[..]));
     assert!(error.is_retryable() && !error.is_undetermined());
-    no_lock_is_left(&world).await;
+    no_lock_is_left(&cluster).await;
     assert_eq!((read(&client, "a").await, read(&client, "b").await), (Some("1".into()), None));
 
     // A key that is only locked also causes a conflict.
@@ -111,23 +111,23 @@ async fn the_second_of_two_writers_gets_a_conflict() {
 }
 
 #[tokio::test]
-async fn a_transaction_over_many_regions_is_one_and_leaves_no_locks() {
-    let world = World::start(3).await;
-    let client = world.client().await;
+async fn multi_region_commit_is_atomic_and_leaves_no_locks() {
+    let cluster = MockCluster::start(3).await;
+    let client = cluster.client().await;
     let key = |number: u32| format!("k{number:03}");
     let mut txn = client.begin().await.unwrap();
     for number in 0..600 {
         txn.put(key(number), vec![b'v'; 2000]).unwrap();
     }
     for (number, store) in [(50, 2), (100, 3), (101, 1), (400, 2)] {
-        world.split(encode(key(number).as_bytes()));
-        world.lead(&encode(key(number).as_bytes()), store);
+        cluster.split(encode(key(number).as_bytes()));
+        cluster.lead(&encode(key(number).as_bytes()), store);
     }
     let start = txn.start();
     let committed = txn.commit().await.unwrap();
     committed.settled().await;
-    assert_eq!(world.state().model.locks(), 0);
-    assert!(world.count("kv_prewrite") > 6, "by region, and by size");
+    assert_eq!(cluster.state().model.locks(), 0);
+    assert!(cluster.count("kv_prewrite") > 6, "by region, and by size");
     let pairs = client.begin().await.unwrap().scan("", "", 1000).await.unwrap();
     assert_eq!(pairs.len(), 600);
     assert!(pairs.is_sorted_by(|a, b| a.0 < b.0));
@@ -138,50 +138,50 @@ async fn a_transaction_over_many_regions_is_one_and_leaves_no_locks() {
 
 #[tokio::test]
 async fn readers_do_not_roll_back_a_transaction_during_its_prewrite() {
-    let world = World::start(2).await;
-    world.split(encode(b"m"));
-    world.lead(&encode(b"m"), 2);
-    let client = world.client().await;
+    let cluster = MockCluster::start(2).await;
+    cluster.split(encode(b"m"));
+    cluster.lead(&encode(b"m"), 2);
+    let client = cluster.client().await;
     let mut txn = client.begin().await.unwrap();
     txn.put("a", "1").unwrap();
     txn.put("z", "1").unwrap();
     // The prewrite of the primary waits.
-    world.fault("kv_prewrite", Fault::Hold);
+    cluster.fault("kv_prewrite", Fault::Hold);
     let committing = tokio::spawn(txn.commit());
-    eventually(async || world.count("kv_prewrite"), |&count| count > 0).await;
+    eventually(async || cluster.count("kv_prewrite"), |&count| count > 0).await;
     assert_eq!(read(&client, "z").await, None);
-    world.release();
+    cluster.release();
     committing.await.unwrap().unwrap().settled().await;
     assert_eq!(read(&client, "z").await, Some("1".into()));
-    assert_eq!(world.asked("kv_prewrite"), [1, 2], "the primary is locked before the others");
-    assert_eq!(world.count("kv_check_txn_status"), 0, "no status check was necessary");
+    assert_eq!(cluster.asked("kv_prewrite"), [1, 2], "the primary is locked before the others");
+    assert_eq!(cluster.count("kv_check_txn_status"), 0, "no status check was necessary");
 }
 
 #[tokio::test]
-async fn a_transaction_with_a_long_primary_and_many_other_keys_fits_into_its_requests() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+async fn prewrite_batch_size_counts_the_primary_key() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let mut txn = client.begin().await.unwrap();
     txn.put(vec![b'a'; 8 << 10], "1").unwrap();
     (0..3000).for_each(|number| txn.delete(format!("b{number}")).unwrap());
     txn.commit().await.unwrap().settled().await;
-    assert_eq!(world.state().model.locks(), 0);
+    assert_eq!(cluster.state().model.locks(), 0);
 }
 
 #[tokio::test]
 async fn a_scan_of_large_rows_reduces_its_page_size() {
-    let world = World::start(1).await;
-    let client = world.client().await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
     let mut txn = client.begin().await.unwrap();
     (0..20).for_each(|number| txn.put(format!("k{number:02}"), vec![b'v'; 6000]).unwrap());
     txn.commit().await.unwrap();
-    world.state().model.response_bytes = Some(20_000);
+    cluster.state().model.response_bytes = Some(20_000);
     let pairs = client.begin().await.unwrap().scan_prefix("k", 100).await.unwrap();
     assert_eq!(pairs.len(), 20);
 }
 
 /// Leaves the locks of a client that crashed during a commit: `a` is the primary, `b` a secondary key.
-fn die(world: &World, start: Timestamp, ttl: u64, committed_at: Option<Timestamp>) {
+fn leave_locks(cluster: &MockCluster, start: Timestamp, ttl: u64, committed_at: Option<Timestamp>) {
     let mutation = |key: &'static str| Mutation {
         op: Op::Put.into(),
         key: key.into(),
@@ -195,7 +195,7 @@ fn die(world: &World, start: Timestamp, ttl: u64, committed_at: Option<Timestamp
         lock_ttl: ttl,
         ..PrewriteRequest::default()
     };
-    let mut state = world.state();
+    let mut state = cluster.state();
     assert!(state.model.kv_prewrite(&prewrite).errors.is_empty());
     if let Some(at) = committed_at {
         let commit = CommitRequest {
@@ -213,34 +213,34 @@ async fn locks_of_a_crashed_client_follow_their_primary() {
     // The time to live, whether the primary is committed, and what a reader sees.
     for (ttl, is_committed, seen) in [(1, false, None), (1, true, Some("dead")), (300, false, None)]
     {
-        let world = World::start(2).await;
-        world.split(encode(b"b"));
-        world.lead(&encode(b"b"), 2);
-        let client = world.client().await;
+        let cluster = MockCluster::start(2).await;
+        cluster.split(encode(b"b"));
+        cluster.lead(&encode(b"b"), 2);
+        let client = cluster.client().await;
         let start = client.scheduler().timestamp().await.unwrap();
         let at = client.scheduler().timestamp().await;
-        die(&world, start, ttl, is_committed.then_some(at.unwrap()));
+        leave_locks(&cluster, start, ttl, is_committed.then_some(at.unwrap()));
         let older = client.snapshot(Timestamp::new(start.get() - 1));
         assert_eq!(older.get("b").await.unwrap(), None);
-        assert_eq!(world.count("kv_check_txn_status"), 0, "the lock is newer than the snapshot");
+        assert_eq!(cluster.count("kv_check_txn_status"), 0, "the lock is newer than the snapshot");
 
         let seen = seen.map(Bytes::from);
         assert_eq!(read(&client, "b").await, seen, "{ttl} {is_committed}");
         let pairs = client.begin().await.unwrap().scan("", "", 10).await.unwrap();
         assert_eq!(pairs.len(), if is_committed { 2 } else { 0 });
         assert_eq!(read(&client, "a").await, seen);
-        assert_eq!(world.state().model.locks(), 0);
-        let asked = world.count("kv_check_txn_status");
-        assert!(if ttl == 1 { asked <= 2 } else { asked > 1 }, "{asked}: ends are remembered");
+        assert_eq!(cluster.state().model.locks(), 0);
+        let asked = cluster.count("kv_check_txn_status");
+        assert!(if ttl == 1 { asked <= 2 } else { asked > 1 }, "{asked}: outcomes are cached");
     }
 }
 
 #[tokio::test]
 async fn a_writer_waits_for_the_locks_of_a_live_transaction() {
-    let world = World::start(1).await;
-    let client = world.client_with(impatient()).await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client_with(short_timeouts()).await;
     let start = client.scheduler().timestamp().await.unwrap();
-    die(&world, start, 60_000, None);
+    leave_locks(&cluster, start, 60_000, None);
     let mut txn = client.begin().await.unwrap();
     txn.put("b", "mine").unwrap();
     let error = txn.commit().await.unwrap_err();
@@ -253,18 +253,18 @@ async fn a_writer_waits_for_the_locks_of_a_live_transaction() {
         keys: vec!["a".into(), "b".into()],
         ..BatchRollbackRequest::default()
     };
-    world.state().model.kv_batch_rollback(&rollback);
+    cluster.state().model.kv_batch_rollback(&rollback);
     write(&client, &[("b", "mine")]).await;
     assert_eq!(read(&client, "b").await, Some("mine".into()));
 }
 
 #[tokio::test]
 async fn a_writer_does_not_wait_for_a_younger_transaction() {
-    let world = World::start(1).await;
-    let client = world.client_with(soon_tired()).await;
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client_with(few_attempts()).await;
     let mut txn = client.begin().await.unwrap();
     let holder = client.scheduler().timestamp().await.unwrap();
-    die(&world, holder, 60_000, None);
+    leave_locks(&cluster, holder, 60_000, None);
     txn.put("b", "mine").unwrap();
     assert_eq!(*txn.commit().await.unwrap_err().cause(), Cause::Locked { holder, key: "b".into() });
 }
@@ -272,8 +272,8 @@ async fn a_writer_does_not_wait_for_a_younger_transaction() {
 #[tokio::test]
 async fn a_missing_primary_lock_may_arrive_until_the_other_lock_expires() {
     for (lock_ttl, locks) in [(60_000, 1), (0, 0)] {
-        let world = World::start(1).await;
-        let client = world.client_with(soon_tired()).await;
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client_with(few_attempts()).await;
         let prewrite = PrewriteRequest {
             mutations: vec![Mutation { key: "b".into(), ..Mutation::default() }],
             primary_lock: "a".into(),
@@ -281,17 +281,17 @@ async fn a_missing_primary_lock_may_arrive_until_the_other_lock_expires() {
             lock_ttl,
             ..PrewriteRequest::default()
         };
-        world.state().model.kv_prewrite(&prewrite);
+        cluster.state().model.kv_prewrite(&prewrite);
         let read = client.begin().await.unwrap().get("b").await;
-        assert_eq!((read.is_ok(), world.state().model.locks()), (locks == 0, locks));
+        assert_eq!((read.is_ok(), cluster.state().model.locks()), (locks == 0, locks));
     }
 }
 
-/// One question for each attempt, and not one for each lock, which would soon use up all attempts.
+/// One status check per attempt. One per lock would soon use up all attempts.
 #[tokio::test]
-async fn many_locks_of_a_live_transaction_are_one_obstacle() {
-    let world = World::start(1).await;
-    let client = world.client_with(impatient()).await;
+async fn locks_of_one_transaction_share_a_status_check() {
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client_with(short_timeouts()).await;
     let keys: Vec<Bytes> = (0..600).map(|key| format!("k{key}").into()).collect();
     let put = |key: &Bytes| Mutation {
         op: Op::Put.into(),
@@ -306,34 +306,35 @@ async fn many_locks_of_a_live_transaction_are_one_obstacle() {
         lock_ttl: 60_000,
         ..PrewriteRequest::default()
     };
-    assert!(world.state().model.kv_prewrite(&prewrite).errors.is_empty());
+    assert!(cluster.state().model.kv_prewrite(&prewrite).errors.is_empty());
     let mut txn = client.begin().await.unwrap();
     for key in &keys {
         txn.put(key.clone(), "mine").unwrap();
     }
     let error = txn.commit().await.unwrap_err();
     assert_eq!(*error.cause(), Cause::Exhausted, "{error}");
-    let asked = world.count("kv_check_txn_status");
+    let asked = cluster.count("kv_check_txn_status");
     assert!((1..100).contains(&asked), "{asked}");
 }
 
 #[tokio::test]
-async fn a_commit_without_a_response_is_repeated() {
+async fn commit_without_response_is_retried() {
     let stale = || {
         let stale_command = Some(errorpb::StaleCommand {});
         let error = errorpb::Error { stale_command, ..errorpb::Error::default() };
         Fault::Reject(error.into())
     };
-    for fault in [Fault::LoseResponse, stale(), Fault::Fail(tonic::Code::Internal), Fault::Silence]
+    for fault in
+        [Fault::LoseResponse, stale(), Fault::Fail(tonic::Code::Internal), Fault::NoResponse]
     {
         for (call, declines) in [("kv_prewrite", false), ("kv_prewrite", true), ("kv_commit", true)]
         {
-            let world = World::start(2).await;
-            let client = world.client_with(impatient()).await;
-            world.state().model.declines_one_phase = declines;
-            world.fault(call, fault.clone());
+            let cluster = MockCluster::start(2).await;
+            let client = cluster.client_with(short_timeouts()).await;
+            cluster.state().model.declines_one_phase = declines;
+            cluster.fault(call, fault.clone());
             write(&client, &[("a", "1"), ("b", "1")]).await;
-            assert!(world.count(call) > 1, "{call} {fault:?}");
+            assert!(cluster.count(call) > 1, "{call} {fault:?}");
             assert_eq!(read(&client, "b").await, Some("1".into()), "{call} {fault:?}");
         }
     }
@@ -341,51 +342,55 @@ async fn a_commit_without_a_response_is_repeated() {
 
 #[tokio::test]
 async fn a_commit_that_never_gets_a_response_is_undetermined() {
-    for (fault, is_done) in [(Fault::LoseResponse, true), (Fault::Silence, false)] {
-        let world = World::start(1).await;
-        let client = world.client_with(impatient()).await;
-        (0..1000).for_each(|_| world.fault("kv_commit", fault.clone()));
+    for (fault, is_done) in [(Fault::LoseResponse, true), (Fault::NoResponse, false)] {
+        let cluster = MockCluster::start(1).await;
+        let client = cluster.client_with(short_timeouts()).await;
+        (0..1000).for_each(|_| cluster.fault("kv_commit", fault.clone()));
         let mut txn = client.begin_with(TWO_PHASE).await.unwrap();
         txn.put("a", "1").unwrap();
         let error = txn.commit().await.unwrap_err();
         assert!(error.is_undetermined() && !error.is_retryable(), "{error}");
-        assert_eq!(world.count("kv_batch_rollback"), 0, "who does not know leaves it alone");
-        let locks = world.state().model.locks();
+        assert_eq!(
+            cluster.count("kv_batch_rollback"),
+            0,
+            "an unknown outcome must not be rolled back"
+        );
+        let locks = cluster.state().model.locks();
         assert_eq!(locks == 0, is_done, "{fault:?}");
     }
 }
 
 #[tokio::test]
 async fn a_commit_that_was_not_executed_is_rolled_back_and_retryable() {
-    let world = World::start(1).await;
-    let client = world.client_with(soon_tired()).await;
-    (0..1000).for_each(|_| world.fault("kv_commit", busy()));
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client_with(few_attempts()).await;
+    (0..1000).for_each(|_| cluster.fault("kv_commit", busy()));
     let mut txn = client.begin_with(TWO_PHASE).await.unwrap();
     txn.put("a", "1").unwrap();
     let error = txn.commit().await.unwrap_err();
     assert_eq!(*error.cause(), Cause::Exhausted, "{error}");
     assert!(error.is_retryable());
-    no_lock_is_left(&world).await;
-    assert!(world.count("kv_batch_rollback") > 0);
-    world.state().faults.clear();
+    no_lock_is_left(&cluster).await;
+    assert!(cluster.count("kv_batch_rollback") > 0);
+    cluster.state().faults.clear();
     assert_eq!(read(&client, "a").await, None);
 }
 
 #[tokio::test]
 async fn a_transaction_that_was_rolled_back_is_not_undetermined() {
-    let world = World::start(1).await;
-    let client = world.client().await;
-    world.fault("kv_commit", Fault::Fail(tonic::Code::Unavailable));
-    (0..1000).for_each(|_| world.fault("kv_commit", busy()));
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    cluster.fault("kv_commit", Fault::Fail(tonic::Code::Unavailable));
+    (0..1000).for_each(|_| cluster.fault("kv_commit", busy()));
     let mut txn = client.begin_with(TWO_PHASE).await.unwrap();
     txn.put("a", "1").unwrap();
     let start_version = txn.start().get();
     let committing = tokio::spawn(txn.commit());
-    eventually(|| async { world.count("kv_commit") }, |&count| count > 1).await;
+    eventually(|| async { cluster.count("kv_commit") }, |&count| count > 1).await;
     let keys = vec![Bytes::from("a")];
     let rollback = BatchRollbackRequest { context: None, start_version, keys };
-    world.state().model.kv_batch_rollback(&rollback);
-    world.state().faults.clear();
+    cluster.state().model.kv_batch_rollback(&rollback);
+    cluster.state().faults.clear();
     let error = committing.await.unwrap().unwrap_err();
     assert!(matches!(error.cause(), Cause::RolledBack(_)), "{error}");
     assert!(error.is_retryable() && !error.is_undetermined());
@@ -393,22 +398,22 @@ async fn a_transaction_that_was_rolled_back_is_not_undetermined() {
 
 #[tokio::test]
 async fn a_commit_continues_without_its_caller() {
-    let world = World::start(1).await;
-    let client = world.client().await;
-    world.fault("kv_prewrite", busy());
+    let cluster = MockCluster::start(1).await;
+    let client = cluster.client().await;
+    cluster.fault("kv_prewrite", busy());
     let mut txn = client.begin().await.unwrap();
     txn.put("a", "1").unwrap();
     let given_up = tokio::time::timeout(Duration::ZERO, txn.commit()).await;
     assert!(given_up.is_err());
     let written = || async { read(&client, "a").await };
     eventually(written, Option::is_some).await;
-    no_lock_is_left(&world).await;
+    no_lock_is_left(&cluster).await;
 }
 
 #[tokio::test]
 async fn invalid_writes_are_rejected_before_they_are_buffered() {
-    let world = World::start(1).await;
-    let mut txn = world.client().await.begin().await.unwrap();
+    let cluster = MockCluster::start(1).await;
+    let mut txn = cluster.client().await.begin().await.unwrap();
     let rejected = [
         txn.put("", "v"),
         txn.put("k", vec![0; (6 << 20) + 1]),
@@ -420,5 +425,5 @@ async fn invalid_writes_are_rejected_before_they_are_buffered() {
         assert!(matches!(error.cause(), Cause::Invalid(_)), "{error}");
     }
     txn.commit().await.unwrap();
-    assert_eq!(world.count("kv_prewrite"), 0);
+    assert_eq!(cluster.count("kv_prewrite"), 0);
 }

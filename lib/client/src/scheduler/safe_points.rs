@@ -1,4 +1,4 @@
-//! The safe point, and its holds.
+//! The GC safe point, and service safe points (`Hold` on the wire).
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl HasHeader for GcStatusResponse {
 }
 
 impl SchedulerClient {
-    /// Reports how far a store has collected, and returns the safe point.
+    /// Reports a store's GC progress, and returns the safe point.
     pub async fn gc_heartbeat(&self, stats: GcStats) -> Result<Timestamp> {
         let sent = self.call_leader("read the safe point", |mut leader| async move {
             let request = GcHeartbeatRequest { header: leader.header, stats: Some(stats) };
@@ -54,42 +54,42 @@ impl SchedulerClient {
         Ok(Timestamp::new(sent.await?.safe_point))
     }
 
-    /// Returns the safe point, what holds it, and how far the stores have collected.
+    /// Returns the safe point, what blocks it, and the GC progress of the stores.
     pub async fn gc_status(&self) -> Result<GcStatusResponse> {
-        let asked = self.call_leader("look at the garbage collection", |mut leader| async move {
+        let asked = self.call_leader("get the GC status", |mut leader| async move {
             leader.extension.gc_status(GcStatusRequest { header: leader.header }).await
         });
         asked.await
     }
 
-    /// Returns the holds of all clients, the one with the oldest timestamp first.
+    /// Returns the service safe points of all clients, oldest timestamp first.
     pub async fn holds(&self) -> Result<Vec<Hold>> {
-        let listed = self.call_leader("list holds", |mut leader| async move {
+        let listed = self.call_leader("list service safe points", |mut leader| async move {
             leader.extension.list_holds(ListHoldsRequest { header: leader.header }).await
         });
         Ok(listed.await?.holds)
     }
 
-    /// Ends the holds with this name, of any owner. Only an administrator may do this.
+    /// Removes the service safe points with this name, of any owner. Only an administrator may do this.
     pub async fn release_hold(&self, name: &str) -> Result<()> {
-        let released = self.call_leader("release a hold", |mut leader| async move {
+        let released = self.call_leader("remove a service safe point", |mut leader| async move {
             let request = ReleaseHoldRequest { header: leader.header, name: name.to_owned() };
             leader.extension.release_hold(request).await
         });
         released.await.map(drop)
     }
 
-    /// Keeps the safe point from passing a timestamp for a while, at most a week, so that reads at this timestamp stay
-    /// possible. The call replaces the caller's own hold with this name. Zero ends that hold.
+    /// Registers a service safe point with a TTL of at most a week, so that reads at this timestamp stay possible. It
+    /// replaces the caller's own service safe point with this name. Zero removes it.
     ///
-    /// Returns the safe point. If it is after the timestamp, the call came too late, and holds nothing.
+    /// Returns the GC safe point. If that is after the timestamp, the request came too late and has no effect.
     pub async fn hold_safe_point(
         &self,
         name: &str,
         at: Timestamp,
         period: Duration,
     ) -> Result<Timestamp> {
-        let held = self.call_leader("hold the safe point", |leader| async move {
+        let held = self.call_leader("set a service safe point", |leader| async move {
             let request = UpdateServiceGcSafePointRequest {
                 header: leader.header,
                 service_id: name.to_owned().into(),

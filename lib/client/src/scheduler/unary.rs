@@ -1,4 +1,4 @@
-//! The unary calls of the scheduler.
+//! The unary RPCs of the scheduler.
 
 use proto::metapb::{self, Region, Store};
 use proto::schedulerpb::{
@@ -35,7 +35,7 @@ responses! {
     UpdateGcSafePointResponse,
 }
 
-/// Makes a call: its name in error messages, the method of the stub, and the request without its header.
+/// Sends an RPC. The arguments are its name in error messages, the stub method, and the request without its header.
 macro_rules! call {
     ($client:expr, $name:expr, $stub:ident, $request:ident { $($field:ident : $value:expr),* }) => {
         $client.call($name, |mut stub, header| {
@@ -68,7 +68,7 @@ impl SchedulerClient {
     pub async fn is_bootstrapped(&self) -> Result<bool> {
         let asked = call!(
             self,
-            "ask for the cluster's founding",
+            "check whether the cluster is bootstrapped",
             is_bootstrapped,
             IsBootstrappedRequest {}
         );
@@ -79,11 +79,11 @@ impl SchedulerClient {
     /// earlier.
     ///
     /// A store calls this before [`put_store`](Self::put_store). So if the cluster is already bootstrapped
-    /// and contains the store, an earlier call of the store has succeeded, and its response was lost.
+    /// and contains the store, an earlier request of the store has succeeded, and its response was lost.
     pub async fn bootstrap(&self, store: &Store) -> Result<bool> {
         let asked = call!(
             self,
-            "found the cluster",
+            "bootstrap the cluster",
             bootstrap,
             BootstrapRequest { store: Some(store.clone()) }
         );
@@ -100,7 +100,7 @@ impl SchedulerClient {
     pub async fn cluster_config(&self) -> Result<metapb::Cluster> {
         const NAME: &str = "read the cluster's settings";
         let asked = call!(self, NAME, get_cluster_config, GetClusterConfigRequest {});
-        asked.await?.cluster.ok_or_else(|| malformed(NAME, "there are none"))
+        asked.await?.cluster.ok_or_else(|| malformed(NAME, "the settings are missing"))
     }
 
     /// Changes the settings of the cluster.
@@ -114,13 +114,14 @@ impl SchedulerClient {
         asked.await.map(drop)
     }
 
-    /// Returns the safe point, or a higher one that was requested. [`gc_status`](Self::gc_status) has the one in effect.
+    /// Returns the safe point, or a higher one that was requested. [`gc_status`](Self::gc_status) has the one in
+    /// effect.
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {
         let asked = call!(self, "read the safe point", get_gc_safe_point, GetGcSafePointRequest {});
         Ok(Timestamp::new(asked.await?.safe_point))
     }
 
-    /// Asks for a round of garbage collection up to this safe point. Returns the highest request that holds have allowed.
+    /// Requests a GC round up to this safe point. Returns the highest requested value that service safe points allowed.
     pub async fn update_gc_safe_point(&self, safe_point: Timestamp) -> Result<Timestamp> {
         let asked = call!(
             self,
@@ -170,7 +171,7 @@ impl SchedulerClient {
     pub async fn store_heartbeat(&self, stats: &StoreStats) -> Result<()> {
         let asked = call!(
             self,
-            "report the store",
+            "send the store heartbeat",
             store_heartbeat,
             StoreHeartbeatRequest { stats: Some(stats.clone()) }
         );
@@ -178,7 +179,7 @@ impl SchedulerClient {
     }
 }
 
-/// Regions. Keys have the encoding in which regions order them.
+/// Regions. Keys are in region key encoding.
 impl SchedulerClient {
     /// Returns the region that contains a key.
     pub async fn region(&self, key: &[u8]) -> Result<Option<RegionAndLeader>> {
@@ -227,7 +228,7 @@ impl SchedulerClient {
         );
         let response = asked.await?;
         if response.regions.len() != response.leaders.len() {
-            return Err(malformed("list regions", "there are not as many leaders as regions"));
+            return Err(malformed("list regions", "the numbers of leaders and regions differ"));
         }
         let pairs = response.regions.into_iter().zip(response.leaders);
         let pair = |(region, leader): (Region, metapb::Peer)| RegionAndLeader {
@@ -239,11 +240,11 @@ impl SchedulerClient {
 
     /// Returns the ids for the right part of a split: one for the region, and one for each peer.
     pub async fn ask_split(&self, region: &Region) -> Result<(u64, Vec<u64>)> {
-        const NAME: &str = "ask for the ids of a split";
+        const NAME: &str = "allocate ids for a split";
         let asked = call!(self, NAME, ask_split, AskSplitRequest { region: Some(region.clone()) });
         let response = asked.await?;
         if response.new_region_id == 0 || response.new_peer_ids.len() != region.peers.len() {
-            return Err(malformed(NAME, "there is not one id for each"));
+            return Err(malformed(NAME, "the number of ids is wrong"));
         }
         Ok((response.new_region_id, response.new_peer_ids))
     }

@@ -1,8 +1,8 @@
-//! A simulated cluster in the process of the test, with real sockets. All stores share the data in a
+//! A mock cluster in the process of the test, with real sockets. All stores share the data in a
 //! [`Model`].
 //!
 //! The stores check requests as real ones do: the leader, the epoch, and the range of the keys. A test
-//! transfers leaders, splits regions, and chooses how the next calls fail.
+//! transfers leaders, splits regions, and chooses how the next requests fail.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,24 +26,24 @@ use util::clock::{Clock, SystemClock};
 use crate::model::Model;
 use crate::streams::Ending;
 
-/// How a call fails.
+/// How a request fails.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     /// The response has this region error.
     Reject(Box<errorpb::Error>),
-    /// The call ends with this status, and is not executed.
+    /// The request ends with this status, and is not executed.
     Fail(Code),
-    /// The call is executed, and its response is lost.
+    /// The request is executed, and its response is lost.
     LoseResponse,
-    /// The call is not executed, and gets no response.
-    Silence,
-    /// The call waits for [`World::release`].
+    /// The request is not executed, and gets no response.
+    NoResponse,
+    /// The request waits for [`MockCluster::release`].
     Hold,
 }
 
 /// A region and the store of its leader.
 #[derive(Clone, Debug)]
-pub(crate) struct Led {
+pub(crate) struct RegionWithLeader {
     pub(crate) region: Region,
     pub(crate) leader: u64,
 }
@@ -51,18 +51,18 @@ pub(crate) struct Led {
 /// The state of the cluster.
 #[derive(Default)]
 pub(crate) struct State {
-    pub(crate) regions: Vec<Led>,
+    pub(crate) regions: Vec<RegionWithLeader>,
     /// The regions that the scheduler returns; `None` for the current ones.
-    pub(crate) belief: Option<Vec<Led>>,
+    pub(crate) stale_regions: Option<Vec<RegionWithLeader>>,
     pub(crate) stores: Vec<Store>,
     pub(crate) model: Model,
-    /// The failures of the next calls, by the name of the call.
+    /// The failures of the next requests, by the name of the request.
     pub(crate) faults: BTreeMap<&'static str, VecDeque<Fault>>,
-    /// All calls, by name and store.
+    /// All requests, by name and store.
     pub(crate) calls: Vec<(&'static str, u64)>,
-    /// One of so many calls has a random failure; zero disables them.
+    /// One in this many requests fails at random; zero disables that.
     pub(crate) chaos: u64,
-    /// Whether the stores do not support streams of batches.
+    /// Whether the stores do not support batch streams.
     pub(crate) has_no_streams: bool,
     rng: Option<Rng>,
     /// The newest timestamp.
@@ -72,31 +72,31 @@ pub(crate) struct State {
 
 /// The cluster.
 #[derive(Clone)]
-pub(crate) struct World {
+pub(crate) struct MockCluster {
     state: Arc<Mutex<State>>,
     address: String,
     released: watch::Sender<bool>,
     endings: broadcast::Sender<Ending>,
 }
 
-impl World {
+impl MockCluster {
     /// Starts a cluster with one region, which has a peer on every store. The first store leads it.
     pub(crate) async fn start(stores: u64) -> Self {
-        let scheduler = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
+        let scheduler = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let address = scheduler.local_addr().expect("it is bound").to_string();
         let released = watch::Sender::new(false);
         let endings = broadcast::Sender::new(4);
-        let world = World { state: Arc::default(), address, released, endings };
+        let cluster = MockCluster { state: Arc::default(), address, released, endings };
         for id in 1..=stores {
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("there are ports");
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
             let address = listener.local_addr().expect("it is bound").to_string();
-            world.state().stores.push(Store { id, address, ..Store::default() });
-            let service = crate::services::StoreService { world: world.clone(), id };
+            cluster.state().stores.push(Store { id, address, ..Store::default() });
+            let service = crate::services::StoreService { cluster: cluster.clone(), id };
             let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
             let server = Server::builder().add_service(TikvServer::new(service));
             tokio::spawn(server.serve_with_incoming(incoming));
         }
-        let service = crate::services::SchedulerService { world: world.clone() };
+        let service = crate::services::SchedulerService { cluster: cluster.clone() };
         let incoming = TcpIncoming::from(scheduler).with_nodelay(Some(true));
         let server = Server::builder().add_service(service.into_server());
         tokio::spawn(server.serve_with_incoming(incoming));
@@ -104,12 +104,12 @@ impl World {
         let region_epoch = Some(RegionEpoch { conf_ver: 1, version: 1 });
         let region = Region { id: 1, region_epoch, peers, ..Region::default() };
         {
-            let mut state = world.state();
-            state.regions.push(Led { region, leader: 1 });
+            let mut state = cluster.state();
+            state.regions.push(RegionWithLeader { region, leader: 1 });
             state.next_id = 2;
             state.rng = Some(Rng::new(1));
         }
-        world
+        cluster
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -128,21 +128,21 @@ impl World {
         let rng = Rng::new(7);
         let address = [self.address()];
         let connected = SchedulerClient::connect(&address, config.clone(), rng.fork("a"));
-        let scheduler = connected.await.expect("it is there");
+        let scheduler = connected.await.expect("the scheduler is running");
         Client::new(scheduler, config, Arc::new(SystemClock), rng)
     }
 
-    /// Adds a failure for a later call of this name.
+    /// Adds a failure for a later request of this name.
     pub(crate) fn fault(&self, call: &'static str, fault: Fault) {
         self.state().faults.entry(call).or_default().push_back(fault);
     }
 
-    /// Returns the number of calls of this name.
+    /// Returns the number of requests of this name.
     pub(crate) fn count(&self, call: &str) -> usize {
         self.state().calls.iter().filter(|(name, _)| *name == call).count()
     }
 
-    /// Returns the stores that were called, in order.
+    /// Returns the stores that received this RPC, in order.
     pub(crate) fn asked(&self, call: &str) -> Vec<u64> {
         let state = self.state();
         state.calls.iter().filter(|(name, _)| *name == call).map(|(_, store)| *store).collect()
@@ -155,23 +155,23 @@ impl World {
 
     /// Transfers the leader of a region to another store.
     pub(crate) fn lead(&self, key: &[u8], store: u64) {
-        self.state().led(key).leader = store;
+        self.state().region_mut(key).leader = store;
     }
 
-    /// Lets the scheduler return the current regions from now on, also after they have changed.
-    pub(crate) fn freeze_belief(&self) {
+    /// Freezes the scheduler's region metadata, so that it becomes stale after later changes.
+    pub(crate) fn freeze_scheduler_regions(&self) {
         let mut state = self.state();
-        state.belief = Some(state.regions.clone());
+        state.stale_regions = Some(state.regions.clone());
     }
 
-    /// Lets all waiting calls continue.
+    /// Lets all waiting requests continue.
     pub(crate) fn release(&self) {
         self.released.send_replace(true);
     }
 
     /// Ends all open streams.
     pub(crate) fn end_streams(&self, ending: Ending) {
-        self.endings.send(ending).expect("there are some");
+        self.endings.send(ending).expect("a stream is open");
     }
 
     /// Returns a receiver for the ends of streams.
@@ -179,7 +179,7 @@ impl World {
         self.endings.subscribe()
     }
 
-    /// Handles the arrival of a call. Returns whether to serve it.
+    /// Handles the arrival of a request. Returns whether to serve it.
     pub(crate) async fn arrive(
         &self,
         call: &'static str,
@@ -197,11 +197,11 @@ impl World {
         };
         let loses_response = match fault {
             Some(Fault::Reject(error)) => return Ok(Arrival::Rejected(error)),
-            Some(Fault::Fail(code)) => return Err(Status::new(code, "the test wants a failure")),
-            Some(Fault::Silence) => std::future::pending().await,
+            Some(Fault::Fail(code)) => return Err(Status::new(code, "injected failure")),
+            Some(Fault::NoResponse) => std::future::pending().await,
             Some(Fault::Hold) => {
                 let mut released = self.released.subscribe();
-                released.wait_for(|released| *released).await.expect("the world goes on");
+                released.wait_for(|released| *released).await.expect("the cluster is running");
                 false
             }
             Some(Fault::LoseResponse) => true,
@@ -226,10 +226,10 @@ impl World {
     }
 }
 
-/// What the store does with a call.
+/// What the store does with a request.
 pub(crate) enum Arrival {
     Rejected(Box<errorpb::Error>),
-    /// Serves the call within this encoded range.
+    /// Serves the request within this encoded range.
     Serve {
         region: (Bytes, Bytes),
         loses_response: bool,
@@ -237,15 +237,15 @@ pub(crate) enum Arrival {
 }
 
 impl State {
-    fn led(&mut self, key: &[u8]) -> &mut Led {
-        let has = |led: &&mut Led| led.region.contains(key);
+    fn region_mut(&mut self, key: &[u8]) -> &mut RegionWithLeader {
+        let has = |region_mut: &&mut RegionWithLeader| region_mut.region.contains(key);
         self.regions.iter_mut().find(has).expect("regions cover everything")
     }
 
     pub(crate) fn split(&mut self, key: Bytes) {
         let id = self.next_id;
         self.next_id += 1;
-        let left = self.led(&key);
+        let left = self.region_mut(&key);
         if left.region.start_key == key {
             return;
         }
@@ -257,7 +257,7 @@ impl State {
         }
         left.region.end_key = key;
         for region in [&mut left.region, &mut right.region] {
-            region.region_epoch.as_mut().expect("ours have one").version += 1;
+            region.region_epoch.as_mut().expect("every region has an epoch").version += 1;
         }
         self.regions.push(right);
     }
@@ -288,7 +288,7 @@ impl State {
             _ => {
                 let mut at = Vec::new();
                 codec::bytes::encode(&mut at, key.as_bytes());
-                self.led(&at).leader = leader;
+                self.region_mut(&at).leader = leader;
             }
         }
         None
@@ -303,37 +303,45 @@ impl State {
     ) -> Result<(Bytes, Bytes), Box<errorpb::Error>> {
         let empty = errorpb::Error::default();
         let context = context.expect("the client names the region");
-        let Some(led) = self.regions.iter().find(|led| led.region.id == context.region_id) else {
+        let Some(region_mut) =
+            self.regions.iter().find(|region_mut| region_mut.region.id == context.region_id)
+        else {
             let missing = errorpb::RegionNotFound { region_id: context.region_id };
             return Err(errorpb::Error { region_not_found: Some(missing), ..empty }.into());
         };
-        if led.leader != store {
-            let leader = led.region.peers.iter().find(|peer| peer.store_id == led.leader).copied();
-            let not_leader = errorpb::NotLeader { region_id: led.region.id, leader };
+        if region_mut.leader != store {
+            let leader = region_mut
+                .region
+                .peers
+                .iter()
+                .find(|peer| peer.store_id == region_mut.leader)
+                .copied();
+            let not_leader = errorpb::NotLeader { region_id: region_mut.region.id, leader };
             return Err(errorpb::Error { not_leader: Some(not_leader), ..empty }.into());
         }
-        if led.region.region_epoch != context.region_epoch {
-            let current_regions = self.regions.iter().map(|led| led.region.clone()).collect();
+        if region_mut.region.region_epoch != context.region_epoch {
+            let current_regions =
+                self.regions.iter().map(|region_mut| region_mut.region.clone()).collect();
             let epoch_not_match = Some(errorpb::EpochNotMatch { current_regions });
             return Err(errorpb::Error { epoch_not_match, ..empty }.into());
         }
-        if !keys.iter().all(|key| led.region.contains(key)) {
+        if !keys.iter().all(|key| region_mut.region.contains(key)) {
             let outside =
-                errorpb::KeyNotInRegion { region_id: led.region.id, ..Default::default() };
+                errorpb::KeyNotInRegion { region_id: region_mut.region.id, ..Default::default() };
             return Err(errorpb::Error { key_not_in_region: Some(outside), ..empty }.into());
         }
-        Ok((led.region.start_key.clone(), led.region.end_key.clone()))
+        Ok((region_mut.region.start_key.clone(), region_mut.region.end_key.clone()))
     }
 
     /// Returns the region that the scheduler knows for a key.
-    pub(crate) fn scheduler_region(&self, key: &[u8]) -> Option<Led> {
-        let believed = self.belief.as_ref().unwrap_or(&self.regions);
-        believed.iter().find(|led| led.region.contains(key)).cloned()
+    pub(crate) fn scheduler_region(&self, key: &[u8]) -> Option<RegionWithLeader> {
+        let believed = self.stale_regions.as_ref().unwrap_or(&self.regions);
+        believed.iter().find(|region_mut| region_mut.region.contains(key)).cloned()
     }
 }
 
 /// Returns short timeouts, for tests that wait for them.
-pub(crate) fn impatient() -> Config {
+pub(crate) fn short_timeouts() -> Config {
     Config {
         store_attempt: Duration::from_secs(1),
         operation_total: Duration::from_secs(3),
@@ -343,6 +351,6 @@ pub(crate) fn impatient() -> Config {
 }
 
 /// Returns a low limit on attempts, for tests that must not time out during an attempt.
-pub(crate) fn soon_tired() -> Config {
+pub(crate) fn few_attempts() -> Config {
     Config { attempts_max: 12, ..crate::config() }
 }
