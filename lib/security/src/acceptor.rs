@@ -1,4 +1,4 @@
-//! Accepts connections, and finds out who is at the other end.
+//! Accepts connections, and authenticates the other end.
 //!
 //! The first byte of a client tells whether it speaks TLS. What happens then depends on the settings of the server:
 //!
@@ -41,16 +41,16 @@ const REJECTION_MAX: Duration = Duration::from_secs(1);
 /// The first byte of a client that speaks TLS.
 const TLS_HANDSHAKE: u8 = 22;
 
-/// Who is at the other end of a connection. Clones belong to the same connection.
+/// The remote end of a connection. Clones belong to the same connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
     address: SocketAddr,
-    shown: Arc<Shown>,
+    shown: Arc<Presented>,
 }
 
-/// The credentials that a client has shown.
+/// The credentials that a client has presented.
 #[derive(Debug, Default)]
-struct Shown {
+struct Presented {
     identity: OnceLock<Identity>,
     has_token: AtomicBool,
 }
@@ -71,7 +71,7 @@ impl Peer {
         self.shown.has_token.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the other end has a role, or has shown a valid token.
+    /// Whether the other end has a role, or has presented a valid token.
     pub fn is_identified(&self) -> bool {
         self.identity().is_some_and(|identity| !identity.roles().is_empty())
             || self.shown.has_token.load(Ordering::Relaxed)
@@ -83,7 +83,7 @@ impl Peer {
 pub(crate) enum Port {
     /// gRPC. Every client needs a certificate or a token.
     Grpc,
-    /// Pages over HTTP/1.1. A client without a certificate is anonymous.
+    /// HTTP/1.1. A client without a certificate is anonymous.
     Pages,
 }
 
@@ -101,20 +101,20 @@ impl Acceptor {
         Acceptor { security, port, handshake_max: HANDSHAKE_MAX, log }
     }
 
-    /// Ends connections whose handshake takes longer than this. The default is 10 seconds.
+    /// Sets the handshake timeout. The default is 10 seconds.
     #[must_use]
     pub fn within(self, handshake_max: Duration) -> Self {
         Acceptor { handshake_max, ..self }
     }
 
-    /// Accepts a connection. Returns at once; the handshake begins with the first read or write.
+    /// Accepts a connection. Returns immediately; the handshake begins with the first read or write.
     pub fn accept(&self, stream: TcpStream, address: SocketAddr) -> Accepted {
         let peer = Peer { address, shown: Arc::default() };
         let opening = Box::pin(open(self.clone(), stream, peer.clone()));
         Accepted { peer, state: State::Opening(opening) }
     }
 
-    /// Makes the handshake with a client that has sent something.
+    /// Performs the TLS handshake with a client that has sent its first bytes.
     async fn handshake(&self, stream: TcpStream, first: &[u8]) -> Result<Authenticated, Rejected> {
         let is_tls = first.first() == Some(&TLS_HANDSHAKE);
         let Some(credentials) = self.security.credentials() else {
@@ -140,14 +140,14 @@ impl Acceptor {
             return Err(Rejected { stream, response: Vec::new(), reason });
         };
         let config = match self.port {
-            // While nobody has a token, unknown clients do not get past the handshake.
+            // While no token exists, clients without a certificate fail the handshake.
             Port::Grpc if !self.security.expects_tokens() => &ports.grpc,
             Port::Grpc => &ports.grpc_with_tokens,
             Port::Pages => &ports.pages,
         };
         let acceptor = TlsAcceptor::from(Arc::clone(config));
         let accepted = acceptor.accept(stream).into_fallible().await;
-        // The alert with the reason has left already.
+        // The TLS alert with the reason has been sent already.
         let (stream, reason) = match accepted {
             Ok(stream) => {
                 let owner = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
@@ -174,12 +174,12 @@ struct Rejected {
 
 /// Opens a connection, or rejects it with one line in the log.
 async fn open(acceptor: Acceptor, stream: TcpStream, peer: Peer) -> io::Result<Stream> {
-    // Small messages leave at once. Otherwise each step of a handshake waits for the delayed acknowledgement of the
-    // previous one, which is 40 milliseconds.
+    // Disables Nagle's algorithm. Otherwise each step of a handshake waits 40 ms for the delayed ACK of the previous
+    // one.
     stream.set_nodelay(true)?;
     let deadline = Instant::now() + acceptor.handshake_max;
     let mut first = [0; 3];
-    // A connection over which nothing comes is not worth a line: load balancers make them to see the port.
+    // A connection that sends nothing is not logged: load balancers open them as health checks.
     let peeked = timeout_at(deadline, stream.peek(&mut first)).await;
     let count = peeked.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     if count == 0 {
@@ -214,7 +214,7 @@ async fn send_and_close(stream: &mut TcpStream, response: &[u8]) -> io::Result<(
     Ok(())
 }
 
-/// A connection that was accepted. Its first read or write makes the handshake.
+/// A connection that was accepted. Its first read or write performs the handshake.
 pub struct Accepted {
     peer: Peer,
     state: State,
@@ -227,7 +227,7 @@ enum State {
 }
 
 impl Accepted {
-    /// Who is at the other end.
+    /// The remote end.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
@@ -272,7 +272,7 @@ impl AsyncWrite for Accepted {
         ready!(self.poll_open(context))?.poll_write_vectored(context, buffers)
     }
 
-    /// Both kinds of connections take several buffers at once.
+    /// Both plain and TLS streams support vectored writes.
     fn is_write_vectored(&self) -> bool {
         true
     }

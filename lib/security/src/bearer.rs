@@ -1,12 +1,12 @@
-//! What a token adds to calls, at both ends.
+//! Bearer tokens on RPCs, at both ends.
 //!
 //! ```text
-//!   client:  Bearer ──── adds the token to each call
-//!   server:  Watched ─── ends the requests of a call when its token has ended, and a little later the responses
+//!   client:  Bearer ──── adds the token to each RPC
+//!   server:  Watched ─── fails the request stream when the token expires, and a little later the response stream
 //! ```
 //!
-//! A stream may be open for days. Without the second part, whoever opened one could continue after the token was
-//! revoked. The responses have more time, so that the client learns what became of its last requests.
+//! A stream may be open for days. Without the server part, it would outlive the revocation of its token. Responses
+//! get a grace period, so that the client learns the outcome of its last requests.
 
 use std::error::Error;
 use std::io;
@@ -22,13 +22,13 @@ use tower::Service;
 
 use crate::Security;
 
-/// How often a server checks the token of a call that has not ended.
+/// How often a server rechecks the token of an open RPC.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
-/// How many checks longer than the requests the responses last.
-const NOTICE: u32 = 3;
+/// The grace period of responses, as a number of checks.
+const GRACE_CHECKS: u32 = 3;
 
-/// A connection of a client, which shows the token of its process, if there is one.
+/// A client connection that sends the token of its process, if there is one.
 #[derive(Clone, Debug)]
 pub struct Bearer<S> {
     connection: S,
@@ -36,7 +36,7 @@ pub struct Bearer<S> {
 }
 
 impl<S> Bearer<S> {
-    /// Shows the token of `security` with each call over a connection.
+    /// Sends the token of `security` with each RPC over a connection.
     pub fn new(connection: S, security: &Security) -> Self {
         Bearer { connection, security: security.clone() }
     }
@@ -59,7 +59,7 @@ impl<S: Service<http::Request<B>>, B> Service<http::Request<B>> for Bearer<S> {
     }
 }
 
-/// A token on which a call depends.
+/// The token that authorized an RPC.
 #[derive(Clone, Debug)]
 pub(crate) struct Permission {
     pub(crate) security: Security,
@@ -67,7 +67,7 @@ pub(crate) struct Permission {
     pub(crate) hash: Vec<u8>,
 }
 
-/// A body that may depend on a token. It then fails when the token has ended.
+/// A body that fails once its token, if it has one, has expired or was revoked.
 #[derive(Debug)]
 pub struct Watched<B> {
     body: B,
@@ -114,7 +114,7 @@ where
                     continue;
                 }
                 let Some(left) = notice.checked_sub(1) else {
-                    let reason = "the token has ended, or was revoked";
+                    let reason = "the token has expired, or was revoked";
                     let error = io::Error::new(io::ErrorKind::PermissionDenied, reason);
                     return Poll::Ready(Some(Err(error.into())));
                 };
@@ -134,22 +134,22 @@ where
 }
 
 pin_project! {
-    /// A call in progress, whose response may depend on a token.
+    /// An RPC in progress, whose response may depend on a token.
     #[derive(Debug)]
-    pub struct Calling<F> {
+    pub struct ResponseFuture<F> {
         #[pin]
         future: F,
         permission: Option<Permission>,
     }
 }
 
-impl<F> Calling<F> {
+impl<F> ResponseFuture<F> {
     pub(crate) fn new(future: F, permission: Option<Permission>) -> Self {
-        Calling { future, permission }
+        ResponseFuture { future, permission }
     }
 }
 
-impl<F, R, E> Future for Calling<F>
+impl<F, R, E> Future for ResponseFuture<F>
 where
     F: Future<Output = Result<http::Response<R>, E>>,
 {
@@ -159,6 +159,6 @@ where
         let this = self.project();
         let response = ready!(this.future.poll(context))?;
         let permission = this.permission.take();
-        Poll::Ready(Ok(response.map(|body| Watched::new(body, permission, NOTICE))))
+        Poll::Ready(Ok(response.map(|body| Watched::new(body, permission, GRACE_CHECKS))))
     }
 }

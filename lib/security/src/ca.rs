@@ -1,21 +1,21 @@
-//! Makes the certificates of a cluster: the functions behind `tinykv-ctl cert`.
+//! Issues the certificates of a cluster: the functions behind `tinykv-ctl cert`.
 //!
-//! An authority is a directory:
+//! A certificate CA (CA) is a directory:
 //!
 //! ```text
-//! ca.pem                  certificate of the authority; every process of the cluster gets a copy
+//! ca.pem                  certificate of the CA; every process of the cluster gets a copy
 //! ca-key.pem              its key, which signs certificates; keep it offline
 //! store-10.0.0.1.pem      certificate of a store or a scheduler, and beside it
 //! store-10.0.0.1-key.pem  its key
-//! admin-ada.pem, ...      the same for people and programs, by their role
-//! issued.pem              all certificates that were ever made, the oldest first
-//! revoked.pem             the certificates that no longer count, once there is one
+//! admin-ada.pem, ...      the same for users and applications, by their role
+//! issued.pem              all certificates that were ever issued, the oldest first
+//! revoked.pem             the certificate revocation lists (CRLs), after the first revocation
 //! ```
 //!
-//! Making a certificate again replaces its files. Only the owner of the files can read the keys.
+//! Reissuing a certificate replaces its files. Only the owner of the files can read the keys.
 //!
 //! Every certificate that the processes accept can be revoked. So the directory keeps replaced certificates, and
-//! `ca-key.pem` keeps the key of a previous authority for as long as `ca.pem` contains this authority.
+//! `ca-key.pem` keeps the key of a previous CA for as long as `ca.pem` contains this CA.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -42,7 +42,7 @@ use crate::credentials::CredentialsError;
 use crate::identity::Role;
 use crate::rules::unit;
 
-/// The names of the files of an authority.
+/// The names of the files of a CA.
 const CA: &str = "ca.pem";
 const CA_KEY: &str = "ca-key.pem";
 const ISSUED: &str = "issued.pem";
@@ -50,30 +50,30 @@ const REVOKED: &str = "revoked.pem";
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// How long certificates are valid. Replacing an authority touches every process, so it lasts longer.
-const AUTHORITY_PERIOD: Duration = Duration::from_hours(24 * 3650);
-const CERTIFICATE_PERIOD: Duration = Duration::from_hours(24 * 365);
+/// How long certificates are valid. Replacing a CA touches every process, so it lasts longer.
+const CA_VALIDITY: Duration = Duration::from_hours(24 * 3650);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_hours(24 * 365);
 
 /// Certificates are backdated by this duration, for machines whose clocks are behind.
-const CLOCK_DIFFERENCE_MAX: Duration = DAY;
+const CLOCK_SKEW_MAX: Duration = DAY;
 
-/// The longest name of a cluster that the standard for certificates permits.
+/// The maximum length of an organisation name in X.509.
 const CLUSTER_NAME_MAX: usize = 64;
 
 /// Unix file modes.
 const BY_OWNER: u32 = 0o600;
 const BY_ALL: u32 = 0o644;
 
-/// An authority that signs certificates.
+/// A CA that signs certificates.
 pub struct CertificateAuthority {
     directory: PathBuf,
-    /// The cluster whose name new certificates get.
+    /// The cluster name in new certificates.
     cluster: String,
     own: Certificate,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// The files of a certificate that was made.
+/// The files of an issued certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFiles {
     /// The certificate, for `security.certificate`.
@@ -101,16 +101,15 @@ fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
-/// Makes a certificate valid from shortly before a time until another.
+/// Sets the validity period, backdated for clock skew.
 fn set_validity(params: &mut CertificateParams, begins: Duration, ends: Duration) {
     let start = date_time_ymd(1970, 1, 1);
-    params.not_before = start + begins.saturating_sub(CLOCK_DIFFERENCE_MAX);
+    params.not_before = start + begins.saturating_sub(CLOCK_SKEW_MAX);
     params.not_after = start + ends;
 }
 
 impl CertificateAuthority {
-    /// Makes an authority for a cluster of this name, in a directory without one. `now` is the time since the beginning
-    /// of 1970.
+    /// Creates a CA for a cluster of this name, in a directory without one. `now` is the time since the Unix epoch.
     pub fn create(
         directory: &Path,
         cluster: &str,
@@ -120,7 +119,7 @@ impl CertificateAuthority {
         let path = directory.join(CA_KEY);
         if path.exists() {
             return Err(CredentialsError(format!(
-                "there is an authority in {} already; choose another directory, or replace it with \
+                "there is a CA in {} already; choose another directory, or replace it with \
                  tinykv-ctl cert rotate",
                 directory.display()
             )));
@@ -130,8 +129,8 @@ impl CertificateAuthority {
         Self::write(directory, cluster, now, "")
     }
 
-    /// Replaces the key and the certificate of an authority. The processes trust the previous authority, too, until
-    /// [`CertificateAuthority::retire_previous`]; so first copy `ca.pem` to all of them, and then make all certificates again.
+    /// Replaces the key and the certificate of a CA. The processes also trust the previous CA until
+    /// [`CertificateAuthority::retire_previous`]; so first copy `ca.pem` to all of them, then reissue all certificates.
     pub fn rotate(self, now: Duration) -> Result<Self, CredentialsError> {
         let path = self.directory.join(CA);
         let previous = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
@@ -139,7 +138,7 @@ impl CertificateAuthority {
         Self::write(&self.directory, cluster, now, &previous)
     }
 
-    /// Removes the previous authorities from `ca.pem`. Processes that receive this file reject their certificates.
+    /// Removes the previous CAs from `ca.pem`. Processes that receive this file reject their certificates.
     pub fn retire_previous(&self) -> Result<(), CredentialsError> {
         let path = self.directory.join(CA);
         let text = fs::read_to_string(&path).map_err(|error| failed(&path, &error))?;
@@ -155,16 +154,16 @@ impl CertificateAuthority {
     ) -> Result<Self, CredentialsError> {
         let key = new_key().map_err(|error| failed(directory, &error))?;
         let mut params = CertificateParams::default();
-        // Each authority has another name. Otherwise a certificate of the previous one would seem to be forged, and
-        // not foreign.
+        // Each CA has a distinct name. Otherwise a certificate of the previous CA would fail with a bad signature
+        // instead of an unknown issuer.
         let mut name = format!("{cluster} ");
         for byte in params.key_identifier(&key).iter().take(4) {
-            write!(name, "{byte:02x}").expect("a string takes all text");
+            write!(name, "{byte:02x}").expect("writing to a string cannot fail");
         }
         params.distinguished_name = subject(cluster, None, &name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        set_validity(&mut params, now, now + AUTHORITY_PERIOD);
+        set_validity(&mut params, now, now + CA_VALIDITY);
         let own = params.self_signed(&key).map_err(|error| failed(directory, &error))?;
         let keys = directory.join(CA_KEY);
         write(&keys, &format!("{}{}", key.serialize_pem(), read_or_empty(&keys)?), BY_OWNER)?;
@@ -172,12 +171,12 @@ impl CertificateAuthority {
         Self::open(directory)
     }
 
-    /// Opens the authority in a directory.
+    /// Opens the CA in a directory.
     pub fn open(directory: &Path) -> Result<Self, CredentialsError> {
         Self::with_certificate(directory, &certificates(&directory.join(CA))?[0])
     }
 
-    /// Opens one of the authorities in `ca.pem`.
+    /// Opens one of the CAs in `ca.pem`.
     fn with_certificate(
         directory: &Path,
         der: &CertificateDer<'_>,
@@ -206,15 +205,15 @@ impl CertificateAuthority {
         })
     }
 
-    /// The same authority, which makes certificates for another cluster from here on. Each of the two clusters rejects
+    /// The same CA, which makes certificates for another cluster from here on. Each of the two clusters rejects
     /// the certificates of the other one.
     pub fn of_cluster(self, cluster: &str) -> Result<Self, CredentialsError> {
         check_cluster(cluster)?;
         Ok(CertificateAuthority { cluster: cluster.to_owned(), ..self })
     }
 
-    /// Makes a certificate for a store or a scheduler, which others reach under these names and addresses. Programs on
-    /// its own machine reach it as `localhost`, too.
+    /// Issues a certificate for a store or a scheduler, valid for these host names and IP addresses, and for
+    /// `localhost`.
     pub fn store(
         &self,
         hosts: &[String],
@@ -223,8 +222,7 @@ impl CertificateAuthority {
         self.server(Role::Store, hosts, now)
     }
 
-    /// Makes a certificate for a gateway, which others reach under these names and addresses. It may read and write
-    /// data, as a client.
+    /// Issues a certificate for a gateway, valid for these host names and IP addresses. It has the role `client`.
     pub fn gateway(
         &self,
         hosts: &[String],
@@ -257,7 +255,7 @@ impl CertificateAuthority {
         self.issue(params, role, name, now)
     }
 
-    /// Makes a certificate for a person or a program.
+    /// Issues a certificate for a user or an application.
     pub fn client(
         &self,
         name: &str,
@@ -290,7 +288,7 @@ impl CertificateAuthority {
         params.distinguished_name = subject(&self.cluster, Some(role), name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        set_validity(&mut params, now, (now + CERTIFICATE_PERIOD).min(self.own.ends));
+        set_validity(&mut params, now, (now + CERTIFICATE_VALIDITY).min(self.own.ends));
 
         let rejected = |error: rcgen::Error| failed(&self.directory, &error);
         let key = new_key().map_err(rejected)?;
@@ -319,7 +317,7 @@ impl CertificateAuthority {
             text.clear();
         }
         text += new;
-        // Commands that run at the same time would lose certificates if each replaced the file.
+        // Appends, because concurrent commands would lose certificates if each replaced the file.
         let append = || {
             let mut issued =
                 OpenOptions::new().append(true).create(true).mode(BY_ALL).open(&path)?;
@@ -334,13 +332,13 @@ impl CertificateAuthority {
         let (named, mut all) = self.history(file)?;
         all.push(named);
         let revoked = self.revoke_all(&all, now)?;
-        revoked.ok_or_else(|| failed(file, &"it is a certificate of another authority"))
+        revoked.ok_or_else(|| failed(file, &"it is a certificate of another CA"))
     }
 
     /// Revokes the certificates that the one in a file has replaced. This one stays valid.
     pub fn revoke_replaced(&self, file: &Path, now: Duration) -> Result<Revoked, CredentialsError> {
         let (_, replaced) = self.history(file)?;
-        let reason = "the authority knows no earlier certificate with this role and name; to revoke \
+        let reason = "the CA knows no earlier certificate with this role and name; to revoke \
                       this one, leave out --replaced";
         self.revoke_all(&replaced, now)?.ok_or_else(|| failed(file, &reason))
     }
@@ -350,7 +348,7 @@ impl CertificateAuthority {
         let malformed = || failed(file, &"it is malformed");
         let named = Certificate::read(&certificates(file)?[0]).ok_or_else(malformed)?;
         let issued = read_or_empty(&self.directory.join(ISSUED))?;
-        // An interrupted command may leave half a certificate, whose key nobody has received.
+        // An interrupted command may leave half a certificate, whose key was never written.
         let mut earlier: Vec<Certificate> = blocks(&issued)
             .filter_map(|block| CertificateDer::from_pem_slice(block.as_bytes()).ok())
             .filter_map(|der| Certificate::read(&der))
@@ -360,7 +358,7 @@ impl CertificateAuthority {
         Ok((named, earlier))
     }
 
-    /// Lets each authority in `ca.pem` revoke its part of the certificates. Returns `None` if none has a part.
+    /// Revokes each certificate with the CA in `ca.pem` that issued it. Returns `None` if no CA issued any.
     fn revoke_all(
         &self,
         all: &[Certificate],
@@ -374,18 +372,18 @@ impl CertificateAuthority {
             if serials.is_empty() {
                 continue;
             }
-            let authority = Self::with_certificate(&self.directory, &der).map_err(|error| {
+            let ca = Self::with_certificate(&self.directory, &der).map_err(|error| {
                 CredentialsError(format!(
-                    "{error}; tinykv-ctl cert rotate --finish ends all certificates of this authority"
+                    "{error}; tinykv-ctl cert rotate --finish invalidates all certificates of this CA"
                 ))
             })?;
             count += serials.len();
-            authority.extend_list(serials, now)?;
+            ca.extend_list(serials, now)?;
         }
         Ok((count > 0).then(|| Revoked { list: self.directory.join(REVOKED), count }))
     }
 
-    /// Adds serial numbers, each with the time of its revocation, to the list of this authority.
+    /// Adds serial numbers, each with the time of its revocation, to the list of this CA.
     fn extend_list(
         &self,
         mut all: BTreeMap<Vec<u8>, Duration>,
@@ -393,7 +391,7 @@ impl CertificateAuthority {
     ) -> Result<(), CredentialsError> {
         let path = self.directory.join(REVOKED);
         let text = read_or_empty(&path)?;
-        // Lists of other authorities stay as they are.
+        // Lists of other CAs stay as they are.
         let mut others = String::new();
         for block in blocks(&text) {
             let list = read_revocations(&block).ok_or_else(|| failed(&path, &"it is malformed"))?;
@@ -434,7 +432,7 @@ fn check_cluster(name: &str) -> Result<(), CredentialsError> {
     )))
 }
 
-/// The subject of a certificate. The default rules for roles read the unit.
+/// The subject of a certificate. The default rules for roles read the organisational unit (OU).
 fn subject(cluster: &str, role: Option<Role>, name: &str) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::OrganizationName, cluster);
@@ -482,10 +480,10 @@ fn blocks(text: &str) -> impl Iterator<Item = String> {
     text.split(BEGIN).skip(1).map(|rest| format!("{BEGIN}{rest}"))
 }
 
-/// A list of revoked certificates.
+/// A certificate revocation list (CRL).
 struct Revocations {
     issuer: Vec<u8>,
-    /// The number of each certificate, and when it was revoked.
+    /// The serial number of each certificate, and when it was revoked.
     entries: Vec<(Vec<u8>, Duration)>,
 }
 
@@ -500,12 +498,12 @@ fn read_revocations(pem: &str) -> Option<Revocations> {
     Some(Revocations { issuer, entries })
 }
 
-/// Writes a file that is complete at every moment, because a running process may read it.
+/// Replaces a file atomically, because a running process may read it.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), CredentialsError> {
     let name = path.file_name().expect("it was joined with a name").to_string_lossy();
     let new = path.with_file_name(format!(".{name}.new"));
     let write = || {
-        // A remainder of a process that was killed could have other permissions.
+        // A file left by a killed process could have other permissions.
         let _ = fs::remove_file(&new);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
         file.write_all(text.as_bytes())?;

@@ -1,4 +1,4 @@
-//! What a certificate says, as far as rules and messages need it.
+//! Parses the fields of a certificate that role rules and error messages need.
 //!
 //! Whether a certificate can be trusted is decided by `rustls` before this module reads it.
 
@@ -19,9 +19,9 @@ pub(crate) enum Field {
     Organisation,
     /// The organisational unit of the subject.
     Unit,
-    /// An alternative name that is the name of a host.
+    /// A DNS subject alternative name.
     Dns,
-    /// An alternative name that is a URI.
+    /// A URI subject alternative name.
     Uri,
 }
 
@@ -54,15 +54,15 @@ impl FromStr for Field {
     }
 }
 
-/// A certificate that was read.
+/// A parsed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Certificate {
-    /// Its number, which is unique for its authority.
+    /// The serial number, which is unique for its CA.
     pub(crate) serial: Vec<u8>,
-    /// Names of the authority and of the owner in their encoded form, which can only be compared.
+    /// The DER-encoded names of the issuer and the subject, for comparison only.
     pub(crate) issuer: Vec<u8>,
     pub(crate) subject: Vec<u8>,
-    /// The period in which it is valid, as times since the beginning of 1970.
+    /// The validity period, as times since the Unix epoch.
     pub(crate) begins: Duration,
     pub(crate) ends: Duration,
     fields: Vec<(Field, String)>,
@@ -114,7 +114,7 @@ impl Certificate {
         self.values(Field::Organisation).next()
     }
 
-    /// The name by which people know the owner.
+    /// The display name of the subject.
     pub(crate) fn name(&self) -> &str {
         let first = |field| self.values(field).next();
         let name = first(Field::CommonName).or_else(|| first(Field::Dns));
@@ -122,7 +122,7 @@ impl Certificate {
     }
 }
 
-/// The time since the beginning of 1970. For earlier dates, zero.
+/// The time since the Unix epoch. For earlier dates, zero.
 pub(crate) fn unix_time(time: ASN1Time) -> Duration {
     Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or(0))
 }
@@ -160,14 +160,14 @@ mod tests {
         assert_eq!(values(Field::Dns), ["db.example"]);
         assert_eq!(values(Field::Uri), ["spiffe://shop/db"]);
         assert_eq!(certificate.name(), "dä");
-        assert_eq!(certificate.issuer, certificate.subject, "it signed itself");
+        assert_eq!(certificate.issuer, certificate.subject, "it is self-signed");
         assert_eq!(certificate.begins.as_secs(), 1_709_164_800);
         assert_eq!(certificate.ends.as_secs(), 2_524_608_000);
     }
 
     proptest! {
         #[test]
-        fn no_damage_makes_the_reader_panic(place in any::<prop::sample::Index>(), byte: u8) {
+        fn corrupt_certificate_does_not_panic(place in any::<prop::sample::Index>(), byte: u8) {
             static MADE: LazyLock<Vec<u8>> = LazyLock::new(made);
             let mut der = MADE.clone();
             let place = place.index(der.len());

@@ -1,4 +1,4 @@
-//! The settings of encryption, which are the section `security` of a program's settings.
+//! The TLS settings: the section `security` of a binary's settings.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -12,22 +12,21 @@ use crate::rules::Roles;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Config {
-    /// PEM file with the certificates of the trusted authorities. Empty disables encryption.
+    /// PEM file with the trusted CA certificates. Empty disables TLS.
     pub ca: PathBuf,
     /// PEM file with the certificate of this process, followed by intermediate certificates if there are any.
     pub certificate: PathBuf,
     /// PEM file with the private key of `certificate`.
     pub key: PathBuf,
-    /// PEM file with revocation lists of the authorities. Connections with a revoked certificate are rejected. Empty
-    /// means that revocation is not checked.
+    /// PEM file with the certificate revocation lists (CRLs) of the CAs. Connections with a revoked certificate are
+    /// rejected. Empty means that revocation is not checked.
     pub revoked: PathBuf,
     /// Oldest version of TLS that is accepted: `1.2` or `1.3`.
     pub min_tls: MinTls,
-    /// Accept connections without encryption, too, and connect without it to servers that do not support it. Only
-    /// for the time in which encryption is switched on, server by server.
+    /// Also accept plaintext connections, and fall back to plaintext for servers without TLS. Only for enabling TLS
+    /// in a running cluster, server by server.
     pub accept_plain: bool,
-    /// Serve other machines without encryption. Every program that reaches the port can then read and change all
-    /// data.
+    /// Serve other machines without TLS. Every process that reaches the port can then read and change all data.
     pub insecure: bool,
     /// Name of the cluster. Certificates of other clusters are rejected; the name is the organisation (`O`) in a
     /// certificate. Empty means the name in `certificate`, and `*` accepts every name.
@@ -54,7 +53,7 @@ impl Config {
         !self.ca.as_os_str().is_empty()
     }
 
-    /// Everything that is wrong, each with the name of the setting.
+    /// Returns a message for each invalid setting.
     pub fn validate(&self) -> Vec<String> {
         let files = [("ca", &self.ca), ("certificate", &self.certificate), ("key", &self.key)];
         let (missing, set): (Vec<_>, Vec<_>) =
@@ -82,7 +81,7 @@ impl Config {
         revoked.into_iter().chain(needs(self.accept_plain, "accept-plain")).collect()
     }
 
-    /// Whether a server with these settings may listen on an address: without encryption, only on addresses that
+    /// Whether a server with these settings may listen on an address: without TLS, only on addresses that
     /// other machines do not reach. Otherwise the error says what to do.
     pub fn check_exposure(&self, address: SocketAddr) -> Result<(), ExposureError> {
         if self.is_on() || self.insecure || address.ip().is_loopback() {
@@ -92,11 +91,11 @@ impl Config {
     }
 }
 
-/// Other machines would reach a port without encryption.
+/// Other machines would reach a port without TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0} can be reached by other machines, and connections are not encrypted; set \
-     security.ca, security.certificate and security.key, or give every program that \
+     security.ca, security.certificate and security.key, or give every process that \
      reaches the port full access with --insecure"
 )]
 pub struct ExposureError(SocketAddr);

@@ -1,6 +1,6 @@
 //! Connects to servers.
 //!
-//! With encryption, a connection is open when the server has accepted our certificate. In TLS 1.3 a client could send
+//! With TLS, a connection is open when the server has accepted our certificate. In TLS 1.3 a client could send
 //! its first request earlier, but then a rejection would break that request without its reason.
 
 use std::future::poll_fn;
@@ -25,14 +25,14 @@ use crate::Security;
 use crate::explain::{SERVER, explain, for_etcd, is_plain};
 use crate::stream::Stream;
 
-/// How long to wait for a sign that the server accepts our certificate. Our servers give one at once. Others may give
-/// none.
-const SIGN_MAX: Duration = Duration::from_secs(1);
+/// How long to wait for confirmation that the server accepts our certificate. Our servers confirm immediately.
+/// Others may not confirm at all.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Which servers a connector connects to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// Stores and schedulers of the cluster. The settings alone decide about encryption.
+    /// Stores and schedulers of the cluster. The settings alone decide whether to use TLS.
     Cluster,
     /// An external etcd. Its URL decides: `https` or `http`.
     Etcd,
@@ -43,7 +43,7 @@ pub(crate) enum Target {
 pub struct Connector {
     security: Security,
     target: Target,
-    /// Whose certificate etcd sees, if not that of `security`.
+    /// The client certificate for etcd, if it differs from that of `security`.
     shown: Security,
 }
 
@@ -52,13 +52,13 @@ impl Connector {
         Connector { security, target, shown: Security::default() }
     }
 
-    /// Trusts the same authorities, but shows etcd another certificate.
+    /// Trusts the same CAs, but presents another certificate to etcd.
     #[must_use]
     pub fn showing(self, shown: Security) -> Self {
         Connector { shown, ..self }
     }
 
-    /// Connects to a URL, of which only scheme, host and port matter. The caller limits the time.
+    /// Connects to a URL, of which only scheme, host and port matter. The caller sets the timeout.
     pub async fn connect(&self, url: &Uri) -> io::Result<Stream> {
         let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidInput, reason);
         let host = url.host().ok_or_else(|| invalid("the URL names no host"))?;
@@ -106,7 +106,7 @@ impl Connector {
 
 async fn dial(host: &str, port: u16) -> io::Result<TcpStream> {
     let stream = TcpStream::connect((host, port)).await?;
-    // Small requests leave at once, and do not wait for the acknowledgement of the previous one.
+    // Disables Nagle's algorithm, so that small requests do not wait for the ACK of the previous one.
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -118,12 +118,12 @@ async fn encrypt(
 ) -> io::Result<Stream> {
     let mut stream = TlsConnector::from(config).connect(name, stream).await?;
     if stream.get_ref().1.protocol_version() == Some(ProtocolVersion::TLSv1_3) {
-        timeout(SIGN_MAX, accepted(&mut stream)).await.unwrap_or(Ok(()))?;
+        timeout(CONFIRMATION_TIMEOUT, accepted(&mut stream)).await.unwrap_or(Ok(()))?;
     }
     Ok(tokio_rustls::TlsStream::from(stream).into())
 }
 
-/// Waits until the server has accepted our certificate: it has sent a ticket, or data.
+/// Waits until the server has accepted our certificate: it has sent a session ticket, or data.
 async fn accepted(stream: &mut TlsStream<TcpStream>) -> io::Result<()> {
     poll_fn(|context| {
         let polled = Pin::new(&mut *stream).poll_fill_buf(context);

@@ -1,7 +1,7 @@
 //! The certificates and the key of a process, read from files and checked together.
 //!
 //! A set of files is either usable as a whole or rejected as a whole: the key must belong to the certificate, and
-//! the certificate must be valid now, for this kind of process, and from a trusted authority. Otherwise a process
+//! the certificate must be valid now, for this kind of process, and from a trusted CA. Otherwise a process
 //! would start, and fail at its first connection.
 
 use std::fmt;
@@ -35,7 +35,7 @@ use crate::rules::Rules;
 use crate::token::PREFIX;
 use crate::verifier::{ClientVerifier, ServerVerifier};
 
-/// The protocols that a client and a server agree on in the handshake.
+/// The ALPN protocol names.
 const HTTP2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
 
@@ -47,16 +47,16 @@ pub struct CredentialsError(pub(crate) String);
 /// What a process does with its certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
-    /// It accepts connections, and makes some.
+    /// It accepts connections, and also connects to other servers.
     Server,
     /// It only makes connections.
     Client,
 }
 
-/// Everything that connections need from one set of files.
+/// The TLS configurations that are built from one set of files.
 #[derive(Debug)]
 pub(crate) struct Credentials {
-    /// What ports need. `None` in a process that has a token in place of a certificate.
+    /// The server configurations. `None` in a process that has a token instead of a certificate.
     pub(crate) ports: Option<Ports>,
     /// For connections to servers of the cluster.
     pub(crate) cluster: Arc<ClientConfig>,
@@ -64,7 +64,7 @@ pub(crate) struct Credentials {
     pub(crate) etcd: Arc<ClientConfig>,
     /// The value of the header `Authorization`.
     pub(crate) token: Option<HeaderValue>,
-    /// The time since the beginning of 1970 at which the certificate or its authority ends.
+    /// When the certificate or its CA expires, since the Unix epoch.
     pub(crate) ends: Duration,
 }
 
@@ -73,14 +73,14 @@ pub(crate) struct Credentials {
 pub(crate) struct Ports {
     /// For ports that serve gRPC.
     pub(crate) grpc: Arc<ServerConfig>,
-    /// For the same ports, if clients may have a token in place of a certificate.
+    /// For the same ports, if clients may have a token instead of a certificate.
     pub(crate) grpc_with_tokens: Arc<ServerConfig>,
-    /// For ports that serve pages.
+    /// For ports that serve HTTP/1.1.
     pub(crate) pages: Arc<ServerConfig>,
     pub(crate) rules: Arc<Rules>,
 }
 
-/// Shows the wall clock of the process to `rustls`.
+/// Adapts the wall clock of the process for `rustls`.
 struct WallClock(Arc<dyn Clock>);
 
 impl fmt::Debug for WallClock {
@@ -121,7 +121,7 @@ impl StoresServerSessions for DiscardSessions {
     }
 }
 
-/// The cryptography that connections use.
+/// The `rustls` crypto provider.
 ///
 /// It lacks the group `secp384r1`, which servers of `rustls` prefer to all others. With `ring`, the key exchange then
 /// takes longer than the rest of a handshake. Every implementation of TLS 1.3 supports one of the other groups.
@@ -132,7 +132,7 @@ impl StoresServerSessions for DiscardSessions {
 pub(crate) fn provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
     provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
-    // The fastest first, for data and for handshakes. All are safe.
+    // The fastest cipher suites and key exchange groups first. All are safe.
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -206,7 +206,7 @@ impl Credentials {
         })
     }
 
-    /// Reads the authorities, and the token that the process shows in place of a certificate.
+    /// Reads the CAs, and the token that the process presents instead of a certificate.
     pub(crate) fn of_token(
         config: &Config,
         token: &Path,
@@ -214,7 +214,7 @@ impl Credentials {
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, CredentialsError> {
         if !config.is_on() {
-            let reason = "a token needs security.ca, too: the file with the trusted authorities";
+            let reason = "a token needs security.ca, too: the file with the trusted CAs";
             return Err(CredentialsError(reason.to_owned()));
         }
         let unusable =
@@ -236,7 +236,7 @@ impl Credentials {
     }
 }
 
-/// Returns the settings of connections to the cluster and to an external etcd. They show no certificate.
+/// Returns the client configurations for the cluster and for an external etcd, without a client certificate.
 fn clients(
     trust: &Arc<WebPkiServerVerifier>,
     rules: &Arc<Rules>,
@@ -261,18 +261,18 @@ fn clients(
     (client(Arc::new(ServerVerifier { trust: Arc::clone(&trust), rules })), client(trust))
 }
 
-/// Reads the trusted authorities.
+/// Reads the trusted CAs.
 fn trusted(
     path: &Path,
 ) -> Result<(Arc<RootCertStore>, Vec<CertificateDer<'static>>), CredentialsError> {
-    let authorities: Vec<CertificateDer<'_>> = read("ca", path, "certificate")?;
+    let cas: Vec<CertificateDer<'_>> = read("ca", path, "certificate")?;
     let mut roots = RootCertStore::empty();
-    for authority in &authorities {
-        roots.add(authority.clone()).map_err(|error| {
+    for ca in &cas {
+        roots.add(ca.clone()).map_err(|error| {
             CredentialsError(format!("cannot use {} (security.ca): {error}", path.display()))
         })?;
     }
-    Ok((Arc::new(roots), authorities))
+    Ok((Arc::new(roots), cas))
 }
 
 /// Reads the revocation lists, and returns the verifiers of clients and of servers.
@@ -292,7 +292,7 @@ fn verifiers(
             config.revoked.display()
         ))
     };
-    // An authority without a list revokes nothing. An old list is better than no connections.
+    // A CA without a list revokes nothing. An old list is better than no connections.
     let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
         .with_crls(lists.clone())
         .allow_unknown_revocation_status()
@@ -311,7 +311,7 @@ struct Files<'a> {
     config: &'a Config,
     provider: &'a CryptoProvider,
     roots: Arc<RootCertStore>,
-    authorities: Vec<CertificateDer<'static>>,
+    cas: Vec<CertificateDer<'static>>,
     own: CertifiedKey,
     clients: Arc<dyn ClientCertVerifier>,
     servers: Arc<WebPkiServerVerifier>,
@@ -322,7 +322,7 @@ impl<'a> Files<'a> {
         config: &'a Config,
         provider: &'a Arc<CryptoProvider>,
     ) -> Result<Self, CredentialsError> {
-        let (roots, authorities) = trusted(&config.ca)?;
+        let (roots, cas) = trusted(&config.ca)?;
         let chain = read("certificate", &config.certificate, "certificate")?;
         let mut keys: Vec<PrivateKeyDer<'_>> = read("key", &config.key, "private key")?;
         let own = CertifiedKey::from_der(chain, keys.swap_remove(0), provider);
@@ -338,7 +338,7 @@ impl<'a> Files<'a> {
             ))
         })?;
         let (clients, servers) = verifiers(config, &roots, provider)?;
-        Ok(Files { config, provider, roots, authorities, own, clients, servers })
+        Ok(Files { config, provider, roots, cas, own, clients, servers })
     }
 
     fn chain(&self) -> &[CertificateDer<'static>] {
@@ -373,17 +373,17 @@ impl<'a> Files<'a> {
             return Ok(());
         }
         Err(self.unusable(
-            "it has not the role of a store; make one with tinykv-ctl cert store, or set \
+            "it does not have the role of a store; make one with tinykv-ctl cert store, or set \
              security.roles.store",
         ))
     }
 
-    /// When our certificate ends, or before that the last authority that may have signed it.
+    /// When our certificate expires, or the last CA that may have signed it, whichever is earlier.
     fn ends(&self, own: &Certificate) -> Duration {
         let last = self.chain().last().and_then(|last| Certificate::read(last));
         let issuer = last.map(|last| last.issuer);
-        let authorities = self.authorities.iter().filter_map(|der| Certificate::read(der));
-        let signers = authorities.filter(|authority| Some(&authority.subject) == issuer.as_ref());
-        signers.map(|authority| authority.ends).max().map_or(own.ends, |ends| ends.min(own.ends))
+        let cas = self.cas.iter().filter_map(|der| Certificate::read(der));
+        let signers = cas.filter(|ca| Some(&ca.subject) == issuer.as_ref());
+        signers.map(|ca| ca.ends).max().map_or(own.ends, |ends| ends.min(own.ends))
     }
 }

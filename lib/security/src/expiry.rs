@@ -1,4 +1,4 @@
-//! When a certificate ends, and from when on this is a warning.
+//! Certificate expiry, and the warning before it.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const WARNING_DISTANCE: Duration = Duration::from_hours(30 * 24);
 /// How often the warning is logged.
 pub(crate) const WARNING_PERIOD: Duration = DAY;
 
-/// When the certificate of a process ends.
+/// When the certificate of a process expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
     ends: Duration,
@@ -27,7 +27,7 @@ impl Expiry {
         Expiry { ends, now }
     }
 
-    /// The end as seconds since the beginning of 1970, which is what Prometheus compares with `time()`.
+    /// The expiry as a Unix timestamp, which Prometheus can compare with `time()`.
     pub fn timestamp(self) -> u64 {
         self.ends.as_secs()
     }
@@ -42,7 +42,7 @@ impl Expiry {
         self.left().as_secs() / DAY.as_secs()
     }
 
-    /// What to tell an operator if the end is less than 30 days away.
+    /// The warning for an administrator if the certificate expires within 30 days.
     pub fn warning(self) -> Option<String> {
         let left = rounded(self.left());
         if self.left().is_zero() {
@@ -54,7 +54,7 @@ impl Expiry {
     }
 }
 
-/// Shows the end of the certificate among the metrics of a process.
+/// Exports the certificate expiry as a metric.
 pub struct ExpiryGauge {
     certificates: Vec<Security>,
     ends: Gauge,
@@ -64,14 +64,15 @@ impl ExpiryGauge {
     /// Declares the metric.
     pub fn new(security: Security, registry: &Registry) -> Self {
         const NAME: &str = "certificate_expiry_timestamp";
-        let help = "When the certificate of this process ends, since 1970; 0 without encryption";
+        let help =
+            "When the certificate of this process expires, as a Unix timestamp; 0 without TLS";
         ExpiryGauge {
             certificates: vec![security],
             ends: registry.gauge(NAME, Unit::Seconds, help),
         }
     }
 
-    /// Adds another certificate of the process. The meter shows the certificate that ends first.
+    /// Adds another certificate of the process. The metric shows the earliest expiry.
     #[must_use]
     pub fn and(mut self, security: Security) -> Self {
         self.certificates.push(security);
@@ -82,7 +83,7 @@ impl ExpiryGauge {
         self.certificates.iter().filter_map(Security::expiry).min_by_key(|expiry| expiry.ends)
     }
 
-    /// The whole days until the certificate ends, for the status of a process. `None` without encryption.
+    /// The whole days until the certificate expires, for the status of a process. `None` without TLS.
     pub fn days(&self) -> Option<u64> {
         self.expiry().map(Expiry::days)
     }

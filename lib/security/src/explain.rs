@@ -1,7 +1,7 @@
-//! Why a handshake failed, in the words of an operator: what happened, and what to do.
+//! Explains a failed TLS handshake to an administrator: what happened, and what to do.
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "rustls has many errors that need no words of ours"
+    reason = "rustls has many errors that need no explanation"
 )]
 
 use std::io;
@@ -18,12 +18,12 @@ pub(crate) const CLIENT: &str = "the client";
 pub(crate) const SERVER: &str = "the server";
 pub(crate) const OURSELVES: &str = "this process";
 
-/// The error of TLS inside an error of a stream.
+/// The TLS error inside an I/O error.
 fn tls(error: &io::Error) -> Option<&TlsError> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Whether the other end answered without TLS, or hung up when it saw TLS.
+/// Whether the other end responded without TLS, or hung up when it saw TLS.
 pub(crate) fn is_plain(error: &io::Error) -> bool {
     match tls(error) {
         Some(TlsError::InvalidMessage(InvalidMessage::InvalidContentType)) => true,
@@ -85,7 +85,7 @@ fn explain_certificate(error: &CertificateError, who: &str) -> String {
         ),
         CertificateError::Revoked => format!("the certificate of {who} is revoked"),
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            format!("the certificate of {who} is from an authority that is not in security.ca")
+            format!("the certificate of {who} is from a CA that is not in security.ca")
         }
         CertificateError::NotValidForNameContext { expected, presented } => format!(
             "the certificate of {who} is not valid for the name {}, only for {}; make a \
@@ -128,7 +128,7 @@ fn explain_alert(alert: AlertDescription, who: &str) -> String {
         }
         AlertDescription::CertificateRevoked => "is revoked; make a new one",
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "is from an authority that is not in security.ca there"
+            "is from a CA that is not in security.ca there"
         }
         AlertDescription::BadCertificate => "is not valid for the name of this server",
         AlertDescription::CertificateUnknown | AlertDescription::AccessDenied => {
@@ -154,7 +154,7 @@ fn explain_alert(alert: AlertDescription, who: &str) -> String {
     format!("{who} rejected our certificate: it {reason}")
 }
 
-/// A distance between two times, in its largest units.
+/// Formats the difference between two times.
 fn between(earlier: UnixTime, later: UnixTime) -> String {
     rounded(Duration::from_secs(later.as_secs().saturating_sub(earlier.as_secs())))
 }

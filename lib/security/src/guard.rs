@@ -1,13 +1,13 @@
-//! Rejects calls that neither the certificate nor the token of a client permits.
+//! Rejects requests that neither the certificate nor the token of a client permits.
 //!
-//! The guard stands before all services of a port, so a service cannot forget it:
+//! The guard is a layer in front of all services of a port, so a service cannot forget it:
 //!
 //! ```text
 //! Server::builder().layer(Guard::new(&security, log)).add_service(..)
 //! ```
 //!
 //! It needs a [`Peer`] in the extensions of each request, which `tonic` puts there if `Peer` is the
-//! `Connected::ConnectInfo` of the connections. Without it, the guard rejects every call.
+//! `Connected::ConnectInfo` of the connections. Without it, the guard rejects every request.
 
 use std::future::{Ready, ready};
 use std::task::{Context, Poll};
@@ -19,28 +19,29 @@ use tower::{Layer, Service};
 
 use crate::Security;
 use crate::acceptor::Peer;
-use crate::bearer::{Calling, Permission, Watched};
-use crate::calls::class;
+use crate::bearer::{Permission, ResponseFuture, Watched};
 use crate::identity::{Class, Identity};
+use crate::permissions::class;
 use crate::token::hash;
 use crate::tokens::bearer_token;
 
-/// The status codes of gRPC that a guard answers with.
+/// The gRPC status codes that a guard responds with.
 const PERMISSION_DENIED: u8 = 7;
 const UNIMPLEMENTED: u8 = 12;
 const UNAUTHENTICATED: u8 = 16;
 
-/// What an unidentified client reads.
-const UNIDENTIFIED: &str = "show a certificate, or a token that `tinykv-ctl token create` makes";
+/// The error for an unauthenticated client.
+const UNAUTHENTICATED_TEXT: &str =
+    "present a certificate, or a token that `tinykv-ctl token create` makes";
 
-/// What a client reads whose token is not valid.
+/// The error for an invalid token.
 const UNKNOWN_TOKEN: &str =
-    "the token is unknown, has ended, or was revoked; a new one works after ten seconds";
+    "the token is unknown, has expired, or was revoked; a new one works after ten seconds";
 
-/// What a client of TiKV reads that is set to API V2. It looks up its keyspace before it calls a store.
+/// The error for a TiKV client in API V2 mode, which looks up its keyspace before it contacts a store.
 const NO_KEYSPACES: &str = "API V2 is not supported; connect without a keyspace";
 
-/// Puts a guard before services.
+/// The authorization layer.
 #[derive(Clone, Debug)]
 pub struct Guard {
     security: Security,
@@ -48,18 +49,18 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// A guard that logs rejected calls, and calls that administrate.
+    /// A guard that logs rejected requests and administrative requests.
     pub fn new(security: &Security, log: Logger) -> Self {
         Guard { security: security.clone(), log }
     }
 
-    /// Checks a call. Returns the status code and the message for the client if the call is not permitted, and the
-    /// permission if it depends on a token.
+    /// Checks a request. Returns the status code and the message for the client if the request is not permitted, and
+    /// the permission if it depends on a token.
     fn check<B>(&self, call: &http::Request<B>) -> Result<Option<Permission>, (u8, String)> {
         let path = call.uri().path();
         let Some(class) = class(path) else {
             let is_v2 = path.starts_with("/keyspacepb.");
-            let text = if is_v2 { NO_KEYSPACES } else { "there is no such call" };
+            let text = if is_v2 { NO_KEYSPACES } else { "there is no such RPC" };
             return Err((UNIMPLEMENTED, text.to_owned()));
         };
         let peer = call.extensions().get::<Peer>();
@@ -72,7 +73,7 @@ impl Guard {
         let name = caller.map_or("unknown", |caller| caller.name());
         if caller.is_some_and(|caller| caller.may(class)) {
             if class == Class::Administration {
-                info!(self.log, "administrative call";
+                info!(self.log, "administrative request";
                     "name" => path, "identity" => name, "address" => address);
             }
             if let (Some(peer), Some(_)) = (peer, token) {
@@ -83,10 +84,11 @@ impl Guard {
             return Ok(token.map(permission));
         }
         if caller.is_some_and(Identity::is_anonymous) {
-            // A line of its own: the log limits the repetitions of each, and unknown clients must not hide the next one.
-            warn!(self.log, "call of an unidentified client"; "name" => path, "address" => address);
+            // A separate message: the log rate-limits each message, and unauthenticated clients must not suppress the
+            // next one.
+            warn!(self.log, "request of an unauthenticated client"; "name" => path, "address" => address);
         } else {
-            warn!(self.log, "call not permitted";
+            warn!(self.log, "request not permitted";
                 "name" => path, "identity" => name, "address" => address);
         }
         if token.is_some() && owner.is_none() {
@@ -94,7 +96,7 @@ impl Guard {
         }
         let roles = caller.map_or(&[][..], |caller| caller.roles());
         if roles.is_empty() {
-            return Err((UNAUTHENTICATED, UNIDENTIFIED.to_owned()));
+            return Err((UNAUTHENTICATED, UNAUTHENTICATED_TEXT.to_owned()));
         }
         let roles: Vec<_> = roles.iter().map(|role| role.as_str()).collect();
         let what = if owner.is_some() { "token" } else { "certificate" };
@@ -125,7 +127,7 @@ where
 {
     type Response = http::Response<Watched<R>>;
     type Error = S::Error;
-    type Future = Either<Calling<S::Future>, Ready<Result<Self::Response, S::Error>>>;
+    type Future = Either<ResponseFuture<S::Future>, Ready<Result<Self::Response, S::Error>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.inner.poll_ready(context)
@@ -135,14 +137,14 @@ where
         match self.guard.check(&request) {
             Ok(permission) => {
                 let request = request.map(|body| Watched::new(body, permission.clone(), 0));
-                Either::Left(Calling::new(self.inner.call(request), permission))
+                Either::Left(ResponseFuture::new(self.inner.call(request), permission))
             }
             Err((code, message)) => Either::Right(ready(Ok(rejection(code, &message)))),
         }
     }
 }
 
-/// A response of gRPC that consists of a status.
+/// A trailers-only gRPC response.
 fn rejection<R: Default>(code: u8, message: &str) -> http::Response<R> {
     let mut response = http::Response::new(R::default());
     let headers = response.headers_mut();

@@ -7,21 +7,21 @@
 //! | client | yes | yes | | | | | yes |
 //! | viewer | yes | | | | | | |
 //!
-//! An administrator may read and write data, because restoring and repairing a cluster need it. No
-//! person has the role of a store: a forged Raft message can lose data of all clients.
+//! An administrator may read and write data, because restoring and repairing a cluster need it. No user has the role
+//! of a store: a forged Raft message can lose data of all clients.
 
 use std::fmt;
 
-/// What the owner of a certificate is for the cluster.
+/// The role of a certificate or a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// A store or a scheduler.
     Store,
     /// A person or a tool that changes the cluster.
     Admin,
-    /// A program that reads and writes data.
+    /// An application that reads and writes data.
     Client,
-    /// A person or a tool that only looks.
+    /// A person or a tool that only reads the state of the cluster.
     Viewer,
 }
 
@@ -39,7 +39,7 @@ impl Role {
         }
     }
 
-    /// Whether the role permits calls of a class.
+    /// Whether the role permits requests of a class.
     pub fn may(self, class: Class) -> bool {
         match class {
             Class::Status => true,
@@ -58,7 +58,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// A class of calls that need the same permission.
+/// A class of requests that need the same permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     /// Reads the state of the cluster: its members, regions, metrics.
@@ -71,9 +71,9 @@ pub enum Class {
     Registration,
     /// Carries Raft messages and snapshots.
     Raft,
-    /// Takes ids for stores, regions and peers.
+    /// Allocates ids for stores, regions and peers.
     Ids,
-    /// Takes timestamps, lists and resolves locks, and deletes ranges, as servers do. This shows keys, but no values.
+    /// Gets timestamps, lists and resolves locks, and deletes ranges, as servers do. This shows keys, but no values.
     Locks,
 }
 
@@ -105,7 +105,7 @@ impl fmt::Display for Class {
     }
 }
 
-/// Who is at the other end of a connection.
+/// The authenticated identity of the remote end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     name: String,
@@ -118,18 +118,18 @@ impl Identity {
         Identity { name: name.to_owned(), roles }
     }
 
-    /// The other end of a connection without encryption, where the settings allow such connections. It has all
+    /// The other end of a connection without TLS, where the settings allow such connections. It has all
     /// roles, as in a cluster without certificates.
     pub(crate) fn unverified() -> Self {
         Identity::new("unverified", Role::ALL.to_vec())
     }
 
-    /// The other end of an encrypted connection that shows no certificate. Only status ports accept it.
+    /// The other end of an encrypted connection that presents no certificate. Only status ports accept it.
     pub(crate) fn anonymous() -> Self {
         Identity::new("anonymous", Vec::new())
     }
 
-    /// Whether the other end has shown no certificate.
+    /// Whether the other end has presented no certificate.
     pub(crate) fn is_anonymous(&self) -> bool {
         *self == Identity::anonymous()
     }
@@ -149,7 +149,7 @@ impl Identity {
         &self.roles
     }
 
-    /// Whether one of the roles permits calls of a class.
+    /// Whether one of the roles permits requests of a class.
     pub fn may(&self, class: Class) -> bool {
         self.roles.iter().any(|role| role.may(class))
     }

@@ -1,9 +1,9 @@
 //! Keeps the certificates of a process up to date.
 //!
 //! ```text
-//!   files ca, certificate, key ── look at most once a second, when a connection begins ──► changed?
-//!      they fit together      ──► new connections use them; open ones continue
-//!      they do not fit        ──► new connections use the previous set; one warning
+//!   files ca, certificate, key ── check at most once a second, when a connection begins ──► changed?
+//!      they are valid         ──► new connections use them; open ones continue
+//!      they are invalid       ──► new connections use the previous set; one warning
 //! ```
 //!
 //! So an administrator can replace the files one after the other, in any order and while the process runs.
@@ -25,10 +25,10 @@ use crate::expiry::{Expiry, WARNING_PERIOD};
 use crate::identity::Identity;
 use crate::tokens::Tokens;
 
-/// How often the files are looked at.
+/// How often the files are checked for changes.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
-/// Which version of a file this is: its device, number, length, and times of change.
+/// Identifies a version of a file: its device, inode, length, mtime and ctime.
 type Version = Option<[i128; 5]>;
 
 fn version(path: &Path) -> Version {
@@ -45,10 +45,10 @@ fn version(path: &Path) -> Version {
 
 pub(crate) struct Keyring {
     config: Config,
-    /// The file with the token that the process shows in place of a certificate. Empty if it has a certificate.
+    /// The file with the token that the process presents instead of a certificate. Empty if it has a certificate.
     token: PathBuf,
     usage: Usage,
-    /// The tokens of others.
+    /// The tokens that clients may present.
     tokens: Tokens,
     provider: Arc<CryptoProvider>,
     clock: Arc<dyn Clock>,
@@ -61,8 +61,8 @@ struct State {
     versions: [Version; 5],
     checked: Instant,
     /// Why the newest files are not used.
-    complaint: Option<CredentialsError>,
-    /// When the end of the certificate was last announced.
+    warning: Option<CredentialsError>,
+    /// When the expiry warning was last logged.
     warned: Option<Instant>,
 }
 
@@ -78,20 +78,20 @@ impl Keyring {
         let versions = versions(&config, &token);
         let credentials = Arc::new(load(&config, &token, usage, &provider, &clock)?);
         let checked = clock.now();
-        let state = State { credentials, versions, checked, complaint: None, warned: None };
+        let state = State { credentials, versions, checked, warning: None, warned: None };
         let state = Mutex::new(state);
         let tokens = Tokens::default();
         let keyring = Keyring { config, token, usage, tokens, provider, clock, log, state };
-        keyring.warn_of_end(&mut keyring.lock());
+        keyring.warn_of_expiry(&mut keyring.lock());
         Ok(keyring)
     }
 
-    /// Whether the process has a token in place of a certificate.
+    /// Whether the process has a token instead of a certificate.
     pub(crate) fn has_token(&self) -> bool {
         !self.token.as_os_str().is_empty()
     }
 
-    /// The tokens of others.
+    /// The tokens that clients may present.
     pub(crate) fn tokens(&self) -> &Tokens {
         &self.tokens
     }
@@ -101,7 +101,7 @@ impl Keyring {
         self.tokens.owner(hash, self.clock.wall().as_secs())
     }
 
-    /// Whether somebody has a valid token.
+    /// Whether any valid token exists.
     pub(crate) fn expects_tokens(&self) -> bool {
         self.tokens.are_in_use(self.clock.wall().as_secs())
     }
@@ -117,12 +117,12 @@ impl Keyring {
         if now.since(state.checked) >= CHECK_PERIOD {
             state.checked = now;
             self.renew(&mut state);
-            self.warn_of_end(&mut state);
+            self.warn_of_expiry(&mut state);
         }
         Arc::clone(&state.credentials)
     }
 
-    /// When the certificate ends.
+    /// When the certificate expires.
     pub(crate) fn expiry(&self) -> Expiry {
         Expiry::new(self.current().ends, self.clock.wall())
     }
@@ -132,7 +132,7 @@ impl Keyring {
     }
 
     fn renew(&self, state: &mut State) {
-        // Looked at before the files are read: a file that changes meanwhile is read again.
+        // Taken before the files are read, so that a file that changes meanwhile is read again.
         let versions = versions(&self.config, &self.token);
         if versions == state.versions {
             return;
@@ -141,22 +141,22 @@ impl Keyring {
             Ok(credentials) => {
                 state.credentials = Arc::new(credentials);
                 state.versions = versions;
-                state.complaint = None;
+                state.warning = None;
                 state.warned = None;
                 info!(self.log, "certificates renewed";
                     "path" => %self.config.certificate.display());
             }
-            // The versions stay, so the files are read again until they fit.
-            Err(error) if state.complaint.as_ref() != Some(&error) => {
+            // The versions are not updated, so the files are read again until they are valid.
+            Err(error) if state.warning.as_ref() != Some(&error) => {
                 warn!(self.log, "new certificates are not used, the previous ones are";
                     "error" => %error);
-                state.complaint = Some(error);
+                state.warning = Some(error);
             }
             Err(_) => {}
         }
     }
 
-    fn warn_of_end(&self, state: &mut State) {
+    fn warn_of_expiry(&self, state: &mut State) {
         let expiry = Expiry::new(state.credentials.ends, self.clock.wall());
         let now = self.clock.now();
         let is_due = state.warned.is_none_or(|warned| now.since(warned) >= WARNING_PERIOD);

@@ -1,21 +1,21 @@
-//! Encrypted connections whose ends know each other.
+//! Mutual TLS, authentication and authorization.
 //!
-//! All connections of a cluster use mutual TLS: both ends show a certificate, and each certificate comes from an
-//! authority that the other end trusts. The certificate also says what its owner may do.
+//! All connections of a cluster use mutual TLS: both ends present a certificate, signed by a CA that the other end
+//! trusts. The certificate also determines the roles of its owner.
 //!
 //! ```text
 //!   settings ──► Security ──► Connector ──── TLS, both certificates ────► Acceptor ──► Peer ──► Guard ──► service
-//!                  ▲          a client, or a store that connects          a server    who      may it?
-//!   files ─────────┘ taken up again when they change
+//!                  ▲          a client, or a store that connects          a server    identity  authorization
+//!   files ─────────┘ reloaded when they change
 //! ```
 //!
 //! - [`Security`] holds the certificates of a process. Without certificates it makes and accepts plain connections,
-//!   so callers need no second way.
-//! - [`identity`] has the roles, and [`calls`] the permission that each call needs.
-//! - [`authority`] makes certificates, for `tinykv-ctl cert` and for tests.
-//! - A [`token`] takes the place of a certificate for people and programs that have none.
+//!   so callers need no separate code path.
+//! - [`identity`] has the roles, and [`permissions`] the permission that each RPC needs.
+//! - [`ca`] issues certificates, for `tinykv-ctl cert` and for tests.
+//! - A [`token`] replaces the certificate for users and applications that have none.
 //!
-//! # What is left out
+//! # Limitations
 //!
 //! An open connection continues when its certificate expires or is revoked. Sessions are not resumed: a new
 //! connection always verifies the certificate.
@@ -23,7 +23,6 @@
 mod acceptor;
 mod bearer;
 pub mod ca;
-pub mod calls;
 mod certificate;
 mod config;
 mod connector;
@@ -33,6 +32,7 @@ mod explain;
 mod guard;
 pub mod identity;
 mod keyring;
+pub mod permissions;
 mod rejection;
 mod rules;
 mod stream;
@@ -51,7 +51,7 @@ use slog::Logger;
 use util::clock::Clock;
 
 pub use acceptor::{Accepted, Acceptor, Peer};
-pub use bearer::{Bearer, Calling, Watched};
+pub use bearer::{Bearer, ResponseFuture, Watched};
 pub use config::{Config, ExposureError, MinTls};
 pub use connector::Connector;
 pub use credentials::CredentialsError;
@@ -67,9 +67,9 @@ use connector::Target;
 use credentials::{Credentials, Usage};
 use keyring::Keyring;
 
-/// Gives the cryptography of this crate to libraries that encrypt connections of their own.
+/// Installs this crate's crypto provider as the `rustls` default, for libraries that make their own connections.
 pub fn provide_cryptography() {
-    // An error means that they have it already.
+    // An error means that a provider is installed already.
     let _ = credentials::provider().install_default();
 }
 
@@ -96,7 +96,7 @@ impl Security {
         Self::open(config, Usage::Client, clock, log)
     }
 
-    /// For the connections of a scheduler to an external etcd, which has an authority of its own.
+    /// For the connections of a scheduler to an external etcd, which has a CA of its own.
     pub fn of_etcd(
         config: &Config,
         clock: Arc<dyn Clock>,
@@ -122,8 +122,8 @@ impl Security {
         Ok(Security(Some(Arc::new(keyring))))
     }
 
-    /// For a process that only makes connections, and shows a token in place of a certificate. `token` is a file. Of the
-    /// settings, only `ca` and `revoked` apply.
+    /// For a process that only makes connections, and presents a token instead of a certificate. `token` is a file. Of
+    /// the settings, only `ca` and `revoked` apply.
     pub fn of_token(
         config: Config,
         token: &Path,
@@ -144,7 +144,7 @@ impl Security {
         Acceptor::new(self.clone(), Port::Grpc, log)
     }
 
-    /// Accepts connections for a port that serves pages. A client without a certificate is anonymous, and has no
+    /// Accepts connections for a port that serves HTTP. A client without a certificate is anonymous, and has no
     /// role.
     pub fn acceptor_of_pages(&self, log: Logger) -> Acceptor {
         Acceptor::new(self.clone(), Port::Pages, log)
@@ -160,7 +160,7 @@ impl Security {
         Connector::new(self.clone(), Target::Etcd)
     }
 
-    /// Replaces the tokens that clients may show in place of a certificate.
+    /// Replaces the tokens that clients may present instead of a certificate.
     pub fn learn_tokens<'a>(&self, tokens: impl IntoIterator<Item = Token<'a>>) {
         if let Some(keyring) = &self.0 {
             keyring.tokens().replace(tokens);
@@ -187,7 +187,7 @@ impl Security {
         keyring.current().token.clone()
     }
 
-    /// When the certificate ends. `None` without certificates.
+    /// When the certificate expires. `None` without certificates.
     pub fn expiry(&self) -> Option<Expiry> {
         self.0.as_ref().map(|keyring| keyring.expiry())
     }

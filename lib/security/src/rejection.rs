@@ -2,15 +2,15 @@
 //!
 //! | the client sent | the server sends | what users see |
 //! |---|---|---|
-//! | HTTP/2, as gRPC does | GOAWAY with the reason | the reason, in the status of the call |
+//! | HTTP/2, as gRPC does | GOAWAY with the reason | the reason, in the status of the request |
 //! | HTTP/1, as browsers do | a response with status 400 | the reason, as a page |
-//! | TLS | a response with status 400 | "the server answered without TLS", as reported by the client's library |
+//! | TLS | a response with status 400 | "the server responded without TLS", as reported by the client's library |
 
 /// The first bytes of HTTP/2.
 const HTTP2: &[u8] = b"PRI";
 
-/// The settings that every server must send first, without any, and the head of a GOAWAY without its length. It says
-/// that no request was processed, so a client may repeat all.
+/// An empty SETTINGS frame, which a server must send first, and the header of a GOAWAY frame without its length. The
+/// GOAWAY says that no request was processed, so a client may retry all.
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 const GOAWAY: [u8; 6] = [7, 0, 0, 0, 0, 0];
 const NO_REQUEST: [u8; 4] = [0; 4];

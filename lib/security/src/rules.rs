@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! OU=tinykv-store                                      what `tinykv-ctl cert store` writes
-//! URI=spiffe://example.org/tinykv/*                    an alternative name that begins so
+//! URI=spiffe://example.org/tinykv/*                    a subject alternative name with this prefix
 //! O=shop + CN=*.db.example.org                         both conditions must hold
 //! ```
 
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::certificate::{Certificate, Field};
 use crate::identity::{Identity, Role};
 
-/// Between the conditions of a rule.
+/// The separator between the conditions of a rule.
 const AND: &str = " + ";
 
 /// A condition on certificates.
@@ -32,7 +32,7 @@ pub struct Rule(Vec<(Field, String)>);
 pub struct RuleError(String);
 
 impl Rule {
-    /// The rule that `tinykv-ctl cert` fulfils for a role.
+    /// The rule that matches the certificates that `tinykv-ctl cert` issues for a role.
     fn of_unit(role: Role) -> Self {
         Rule(vec![(Field::Unit, unit(role))])
     }
@@ -50,7 +50,7 @@ pub(crate) fn unit(role: Role) -> String {
     format!("tinykv-{role}")
 }
 
-/// Whether a value fits a pattern in which `*` stands for any text.
+/// Whether a value matches a pattern in which `*` stands for any text.
 fn fits(pattern: &str, value: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else { return pattern == value };
     let Some(mut value) = value.strip_prefix(start) else { return false };
@@ -161,7 +161,7 @@ pub(crate) enum IdentityError {
     OfOtherCluster { name: String, found: Option<String>, wanted: Option<String> },
     #[error("{0} has no role in this cluster: no rule in security.roles matches its certificate")]
     WithoutRole(String),
-    #[error("{0} is no store and no scheduler: its certificate has another role")]
+    #[error("{0} is neither a store nor a scheduler: its certificate has another role")]
     NoStore(String),
 }
 
@@ -204,7 +204,7 @@ impl Rules {
         }
     }
 
-    /// Rejects a server that is no store. Certificates of other tools may say nothing about this.
+    /// Rejects a server without the role `store`. Certificates of other tools may have no role at all.
     pub(crate) fn admit_server(&self, der: &[u8]) -> Result<(), IdentityError> {
         let certificate = self.admit(der)?;
         let roles = self.roles.of(&certificate);
@@ -214,7 +214,7 @@ impl Rules {
         Err(IdentityError::NoStore(certificate.name().to_owned()))
     }
 
-    /// Who the owner of a certificate is. Rejects an owner without a role.
+    /// Returns the identity of a certificate. Rejects one without a role.
     pub(crate) fn identify(&self, der: &[u8]) -> Result<Identity, IdentityError> {
         let certificate = self.admit(der)?;
         let name = certificate.name();

@@ -1,14 +1,14 @@
-//! Tokens, for people and programs without a certificate.
+//! Bearer tokens, for users and applications without a certificate.
 //!
-//! A token is a random text. The cluster keeps only its hash, so nobody can use what a disk or a backup contains. The
-//! text is too long to be guessed, so the hash needs no salt.
+//! A token is a random string. The cluster stores only its hash, so a disk or a backup reveals no usable token. The
+//! string is too long to be guessed, so the hash needs no salt.
 
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::identity::Role;
 
-/// The start of every token. Tools that look for secrets in files recognise it.
+/// The prefix of every token, which secret scanners can recognise.
 pub(crate) const PREFIX: &str = "tinykv_";
 
 /// The number of random bytes in a token.
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn no_token_makes_a_store() {
+    fn token_cannot_have_the_store_role() {
         assert_eq!((role("client"), role("store"), role("")), (Some(Role::Client), None, None));
     }
 }

@@ -1,6 +1,6 @@
 //! The tokens of the cluster, as a process knows them, and how servers find one in a request.
 //!
-//! Clients send their token with each call, as `Authorization: Bearer tinykv_...`.
+//! Clients send their token with each request, as `Authorization: Bearer tinykv_...`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ pub struct Token<'a> {
     pub name: &'a str,
     /// Name of its role.
     pub role: &'a str,
-    /// When it ends, in seconds since 1970.
+    /// When it expires, as a Unix timestamp.
     pub ends: u64,
 }
 
-/// The owner of a token, and when the token ends.
+/// The owner of a token, and when the token expires.
 #[derive(Debug)]
 struct Entry {
     owner: Arc<Identity>,
@@ -47,21 +47,21 @@ impl Tokens {
         *self.0.write() = tokens;
     }
 
-    /// Returns the owner of the token with this hash, if the token is valid at `now`, in seconds since 1970.
+    /// Returns the owner of the token with this hash, if the token is valid at `now`, in seconds since the Unix epoch.
     pub(crate) fn owner(&self, hash: &[u8], now: u64) -> Option<Arc<Identity>> {
         let tokens = self.0.read();
         let known = tokens.get(hash).filter(|known| known.ends > now)?;
         Some(Arc::clone(&known.owner))
     }
 
-    /// Whether somebody has a token that is valid at `now`.
+    /// Whether any token is valid at `now`.
     pub(crate) fn are_in_use(&self, now: u64) -> bool {
         let tokens = self.0.read();
         tokens.values().any(|known| known.ends > now)
     }
 }
 
-/// Returns the token that a program shows with a request.
+/// Returns the bearer token of a request.
 pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
@@ -75,7 +75,7 @@ mod tests {
     use crate::token::hash;
 
     #[test]
-    fn a_token_is_valid_until_it_ends() {
+    fn token_is_valid_until_it_expires() {
         let tokens = Tokens::default();
         let ada = hash("a");
         let store = hash("b");
@@ -83,12 +83,12 @@ mod tests {
         tokens.replace([token, Token { hash: &store, role: "store", ..token }]);
         assert_eq!(tokens.owner(&ada, 19).unwrap().name(), "token ada");
         assert!(tokens.owner(&ada, 20).is_none() && tokens.owner(b"unknown", 19).is_none());
-        assert!(tokens.owner(&store, 19).is_none(), "no token makes a store");
+        assert!(tokens.owner(&store, 19).is_none(), "a token cannot have the role of a store");
         assert!(tokens.are_in_use(19) && !tokens.are_in_use(20));
     }
 
     #[test]
-    fn programs_show_their_token_in_a_header() {
+    fn bearer_token_is_read_from_the_header() {
         let cases = [
             ("Bearer tinykv_1", Some("tinykv_1")),
             ("bearer  tinykv_1", Some("tinykv_1")),

@@ -1,7 +1,7 @@
 //! Decides during the handshake whether the certificate of the other end is accepted.
 //!
 //! `rustls` verifies signatures, validity, purpose, revocation and name. The verifiers here add the rules of the
-//! cluster, so that the other end is told in the handshake that it is rejected, and not after its first call.
+//! cluster, so that the other end is told in the handshake that it is rejected, and not after its first request.
 
 use std::sync::Arc;
 

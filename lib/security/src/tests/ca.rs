@@ -1,4 +1,4 @@
-//! The authority: its files, and what it rejects.
+//! The CA: its files, and what it rejects.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -34,15 +34,15 @@ fn only_the_owner_reads_keys() {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_rejected() {
+fn invalid_arguments_are_rejected_by_the_ca() {
     let fixture = Fixture::new();
     let home = fixture.home.path();
     let now = fixture.clock.wall();
     let empty = tempfile::tempdir().unwrap();
-    let authority = &fixture.authority;
-    let store = |host: &str| authority.store(&[host.to_owned()], now).map(drop);
+    let ca = &fixture.ca;
+    let store = |host: &str| ca.store(&[host.to_owned()], now).map(drop);
     let cases = [
-        (CertificateAuthority::create(home, "shop", now).map(drop), "there is an authority in "),
+        (CertificateAuthority::create(home, "shop", now).map(drop), "there is a CA in "),
         (
             CertificateAuthority::create(empty.path(), "", now).map(drop),
             "\"\" cannot be the name of a cluster",
@@ -50,9 +50,9 @@ fn requests_that_make_no_sense_are_rejected() {
         (CertificateAuthority::open(empty.path()).map(drop), "cannot use "),
         (store("10.0.0.1:20160"), "\"10.0.0.1:20160\" is not the name or the IP address of a host"),
         (store("http://db"), "\"http://db\" is not the name"),
-        (authority.client("../ada", Role::Admin, now).map(drop), "\"../ada\" cannot be the name"),
-        (authority.client("ada", Role::Store, now).map(drop), "a client has the role admin"),
-        (authority.revoke(&home.join("ca-key.pem"), now).map(drop), "cannot use "),
+        (ca.client("../ada", Role::Admin, now).map(drop), "\"../ada\" cannot be the name"),
+        (ca.client("ada", Role::Store, now).map(drop), "a client has the role admin"),
+        (ca.revoke(&home.join("ca-key.pem"), now).map(drop), "cannot use "),
     ];
     for (outcome, expected) in cases {
         let error = outcome.unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! A cluster with an authority, a server that answers every call, and clients.
+//! A cluster with a CA, a server that responds to every request, and clients.
 
 use std::convert::Infallible;
 use std::error::Error as _;
@@ -27,15 +27,15 @@ use util::log::{Capture, Level};
 use crate::ca::{CertificateAuthority, CertificateFiles};
 use crate::{Accepted, Acceptor, Bearer, Config, Guard, Peer, Role, Security};
 
-/// A call that reads data.
+/// A request that reads data.
 pub(super) const GET: &str = "/tinykvpb.TinyKv/KvGet";
 
 pub(super) const DAY: Duration = Duration::from_hours(24);
 
-/// An authority of the cluster `shop`, and a log.
+/// A CA of the cluster `shop`, and a log.
 pub(super) struct Fixture {
     pub(super) home: TempDir,
-    pub(super) authority: CertificateAuthority,
+    pub(super) ca: CertificateAuthority,
     pub(super) clock: ManualClock,
     pub(super) log: Logger,
     pub(super) capture: Capture,
@@ -45,24 +45,24 @@ impl Fixture {
     pub(super) fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
         let clock = ManualClock::new();
-        let authority = CertificateAuthority::create(home.path(), "shop", clock.wall()).unwrap();
+        let ca = CertificateAuthority::create(home.path(), "shop", clock.wall()).unwrap();
         let (log, capture) = Capture::open(Level::Info, 1000, Arc::new(clock.clone()));
-        Fixture { home, authority, clock, log, capture }
+        Fixture { home, ca, clock, log, capture }
     }
 
-    /// Settings with a certificate and the authority in a directory.
+    /// Settings with a certificate and the CA in a directory.
     pub(super) fn config(directory: &Path, made: CertificateFiles) -> Config {
         let CertificateFiles { certificate, key } = made;
         Config { ca: directory.join("ca.pem"), certificate, key, ..Config::default() }
     }
 
     pub(super) fn store(&self) -> Config {
-        let made = self.authority.store(&[], self.clock.wall()).unwrap();
+        let made = self.ca.store(&[], self.clock.wall()).unwrap();
         Self::config(self.home.path(), made)
     }
 
     pub(super) fn client(&self, role: Role) -> Config {
-        let made = self.authority.client("ada", role, self.clock.wall()).unwrap();
+        let made = self.ca.client("ada", role, self.clock.wall()).unwrap();
         Self::config(self.home.path(), made)
     }
 
@@ -99,19 +99,19 @@ impl Fixture {
 
     /// The next warning in the log, which must be the only one. The task of the server may write it after the client
     /// has returned.
-    pub(super) async fn complaint(&self) -> String {
+    pub(super) async fn warning(&self) -> String {
         loop {
-            let mut complaints = self.complaints();
-            match complaints.len() {
+            let mut warnings = self.warnings();
+            match warnings.len() {
                 0 => tokio::task::yield_now().await,
-                1 => return complaints.remove(0),
-                _ => panic!("more than one line: {complaints:?}"),
+                1 => return warnings.remove(0),
+                _ => panic!("more than one line: {warnings:?}"),
             }
         }
     }
 
     /// The warnings in the log since the last time, each with its error.
-    pub(super) fn complaints(&self) -> Vec<String> {
+    pub(super) fn warnings(&self) -> Vec<String> {
         let entries = self.capture.take().into_iter().filter(|entry| entry.level == Level::Warn);
         let text = |entry: util::log::Entry| {
             let error = entry.values.get("error").cloned().unwrap_or_default();
@@ -133,7 +133,7 @@ impl Server {
     }
 }
 
-/// Makes a call over a new connection. Returns the name by which the server knows the client, or the whole error.
+/// Makes a request over a new connection. Returns the name by which the server knows the client, or the whole error.
 pub(super) async fn call(security: &Security, url: &str, path: &str) -> Result<String, String> {
     let whole = |error: tonic::transport::Error| {
         let mut text = error.to_string();
@@ -159,7 +159,7 @@ pub(super) async fn call(security: &Security, url: &str, path: &str) -> Result<S
     }
 }
 
-/// Answers every call with the name of the client.
+/// Responds to every request with the name of the client.
 #[derive(Clone)]
 struct NameService;
 
@@ -178,7 +178,7 @@ impl Service<http::Request<Body>> for NameService {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let peer = request.extensions().get::<Peer>().unwrap();
-        assert!(peer.is_identified(), "the guard has permitted the call");
+        assert!(peer.is_identified(), "the guard has permitted the request");
         let identity = peer.identity().unwrap();
         let response = http::Response::builder().header("content-type", "application/grpc");
         let response = response.header("grpc-status", "0").header("name", identity.name());

@@ -1,4 +1,4 @@
-//! The crate over real connections: certificates from its own authority, gRPC from `tonic`.
+//! The crate over real connections: certificates from its own CA, gRPC from `tonic`.
 
 mod ca;
 mod fixture;

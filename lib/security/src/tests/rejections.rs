@@ -26,8 +26,8 @@ async fn assert_rejected(
 ) {
     let error = call(client, &server.url(), GET).await.unwrap_err();
     assert!(error.contains(at_client), "the client reads {error:?}, not {at_client:?}");
-    let complaint = fixture.complaint().await;
-    assert!(complaint.contains(at_server), "the log has {complaint:?}, not {at_server:?}");
+    let warning = fixture.warning().await;
+    assert!(warning.contains(at_server), "the log has {warning:?}, not {at_server:?}");
 }
 
 /// A clock that shows another time.
@@ -58,7 +58,7 @@ async fn a_certificate_that_is_not_valid_yet_is_rejected() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let ahead = clock_ahead(&fixture.clock, DAY * 10);
-    let made = fixture.authority.client("ada", Role::Client, ahead.wall()).unwrap();
+    let made = fixture.ca.client("ada", Role::Client, ahead.wall()).unwrap();
     let client = Fixture::config(fixture.home.path(), made);
     let client = fixture.client_security_at(&client, &ahead);
     let texts = ("has expired or is not valid yet", "is valid only in 9 days; compare the clocks");
@@ -70,9 +70,9 @@ async fn a_revoked_certificate_is_rejected() {
     let fixture = Fixture::new();
     let ada = fixture.client(Role::Client);
     let store = fixture.store();
-    let made = fixture.authority.client("bob", Role::Client, fixture.clock.wall()).unwrap();
+    let made = fixture.ca.client("bob", Role::Client, fixture.clock.wall()).unwrap();
     let bob = Fixture::config(fixture.home.path(), made);
-    let revoked = fixture.authority.revoke(&ada.certificate, fixture.clock.wall()).unwrap().list;
+    let revoked = fixture.ca.revoke(&ada.certificate, fixture.clock.wall()).unwrap().list;
     let server = fixture.serve(&Config { revoked, ..store }).await;
     let texts = ("it is revoked", "the certificate of the client is revoked");
     assert_rejected(&fixture, &fixture.client_security(&ada), &server, texts).await;
@@ -80,7 +80,7 @@ async fn a_revoked_certificate_is_rejected() {
     let bob_security = fixture.client_security(&bob);
     assert_eq!(call(&bob_security, &server.url(), GET).await.as_deref(), Ok("bob"));
     // The server reads the longer list without a restart.
-    fixture.authority.revoke(&bob.certificate, fixture.clock.wall()).unwrap();
+    fixture.ca.revoke(&bob.certificate, fixture.clock.wall()).unwrap();
     fixture.clock.advance(Duration::from_secs(1));
     assert_rejected(&fixture, &bob_security, &server, texts).await;
     assert_rejected(&fixture, &fixture.client_security(&ada), &server, texts).await;
@@ -97,17 +97,17 @@ async fn replaced_certificates_are_revoked_also_after_a_rotation() {
     std::fs::remove_file(fixture.home.path().join("issued.pem")).unwrap();
     let recorded = fixture.client_security_at(&fixture.client(Role::Client), &still);
     let other_role = fixture.client_security_at(&fixture.client(Role::Admin), &still);
-    fixture.authority = fixture.authority.rotate(now).unwrap();
+    fixture.ca = fixture.ca.rotate(now).unwrap();
     let ada = fixture.client(Role::Client);
     let newest = fixture.client_security_at(&ada, &still);
 
-    let revoked = fixture.authority.revoke_replaced(&ada.certificate, now).unwrap().list;
+    let revoked = fixture.ca.revoke_replaced(&ada.certificate, now).unwrap().list;
     let server = fixture.serve(&Config { revoked, ..store }).await;
     assert_eq!(call(&newest, &server.url(), GET).await.as_deref(), Ok("ada"));
     let texts = ("it is revoked", "the certificate of the client is revoked");
     assert_rejected(&fixture, &recorded, &server, texts).await;
 
-    assert_eq!(fixture.authority.revoke(&ada.certificate, now).unwrap().count, 3);
+    assert_eq!(fixture.ca.revoke(&ada.certificate, now).unwrap().count, 3);
     fixture.clock.advance(Duration::from_secs(1));
     for client in [&unrecorded, &recorded, &newest] {
         assert_rejected(&fixture, client, &server, texts).await;
@@ -116,7 +116,7 @@ async fn replaced_certificates_are_revoked_also_after_a_rotation() {
 }
 
 #[tokio::test]
-async fn certificates_of_another_authority_are_rejected_by_both_ends() {
+async fn foreign_ca_is_rejected_by_both_ends() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let home = tempfile::tempdir().unwrap();
@@ -124,26 +124,25 @@ async fn certificates_of_another_authority_are_rejected_by_both_ends() {
     let foreign = CertificateAuthority::create(home.path(), "shop", fixture.clock.wall()).unwrap();
     let made = foreign.client("eve", Role::Admin, fixture.clock.wall()).unwrap();
     let client = Fixture::config(home.path(), made);
-    let texts = ("the certificate of the server is from an authority", "the client rejected our");
+    let texts = ("the certificate of the server is from a CA", "the client rejected our");
     assert_rejected(&fixture, &fixture.client_security(&client), &server, texts).await;
 
     // A client that trusts the server is still rejected.
     let trusted = home.path().join("both.pem");
-    let authorities = [home.path(), fixture.home.path()].map(|directory| directory.join("ca.pem"));
-    let both = authorities.map(|path| std::fs::read_to_string(path).unwrap()).concat();
+    let cas = [home.path(), fixture.home.path()].map(|directory| directory.join("ca.pem"));
+    let both = cas.map(|path| std::fs::read_to_string(path).unwrap()).concat();
     std::fs::write(&trusted, both).unwrap();
     let client = fixture.client_security(&Config { ca: trusted, ..client });
-    let texts = ("from an authority that is not in security.ca there", "is from an authority");
+    let texts = ("from a CA that is not in security.ca there", "is from a CA");
     assert_rejected(&fixture, &client, &server, texts).await;
 }
 
 #[tokio::test]
-async fn certificates_of_another_cluster_are_rejected_even_from_the_same_authority() {
+async fn other_cluster_is_rejected_even_with_the_same_ca() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
-    let authority =
-        CertificateAuthority::open(fixture.home.path()).unwrap().of_cluster("bank").unwrap();
-    let made = authority.store(&["bank.example".to_owned()], fixture.clock.wall()).unwrap();
+    let ca = CertificateAuthority::open(fixture.home.path()).unwrap().of_cluster("bank").unwrap();
+    let made = ca.store(&["bank.example".to_owned()], fixture.clock.wall()).unwrap();
     let store = Fixture::config(fixture.home.path(), made);
     let client = fixture.server_security(&store);
     let texts = ("localhost has a certificate of the cluster \"shop\"", "the client rejected our");
@@ -181,27 +180,27 @@ async fn a_server_with_another_name_is_rejected() {
     let error = call(&client, &url, GET).await.unwrap_err();
     let text = "is not valid for the name 127.0.0.2, only for localhost, 127.0.0.1, ::1; make a";
     assert!(error.contains(text), "{error}");
-    let complaint = fixture.complaint().await;
-    assert!(complaint.contains("it is not valid for the name of this server"), "{complaint}");
+    let warning = fixture.warning().await;
+    assert!(warning.contains("it is not valid for the name of this server"), "{warning}");
 }
 
 #[tokio::test]
-async fn a_role_permits_only_its_calls() {
+async fn role_permits_only_its_rpcs() {
     let fixture = Fixture::new();
     let server = fixture.serve(&fixture.store()).await;
     let url = server.url();
     let client = fixture.client_security(&fixture.client(Role::Client));
     let denied = "7: the certificate does not permit Raft messages; its roles: client";
     assert_eq!(call(&client, &url, "/tinykvpb.TinyKv/Raft").await, Err(denied.to_owned()));
-    assert_eq!(fixture.complaints(), ["call not permitted: "]);
+    assert_eq!(fixture.warnings(), ["request not permitted: "]);
     let unknown = call(&client, &url, "/tinykvpb.TinyKv/Invented").await;
-    assert_eq!(unknown, Err("12: there is no such call".to_owned()));
+    assert_eq!(unknown, Err("12: there is no such RPC".to_owned()));
     let store = fixture.server_security(&fixture.store());
     assert_eq!(call(&store, &url, "/tinykvpb.TinyKv/Raft").await, Ok("localhost".to_owned()));
     let admin = fixture.client_security(&fixture.client(Role::Admin));
     call(&admin, &url, "/tikvpb.Tikv/SplitRegion").await.unwrap_err();
     let entries = fixture.capture.take();
-    let audited = entries.iter().find(|entry| entry.message == "administrative call").unwrap();
+    let audited = entries.iter().find(|entry| entry.message == "administrative request").unwrap();
     assert_eq!(audited.values["identity"], "ada");
     assert_eq!(audited.values["name"], "/tikvpb.Tikv/SplitRegion");
 }
@@ -246,7 +245,7 @@ impl ServerCertVerifier for Careless {
 }
 
 /// Makes a handshake as a foreign client without a certificate does, and reads what comes.
-async fn shake_hands(
+async fn handshake(
     address: SocketAddr,
     version: &'static SupportedProtocolVersion,
     protocol: &str,
@@ -278,19 +277,19 @@ async fn clients_with_another_version_or_protocol_or_no_certificate_are_rejected
         (&TLS13, "http/1.1", "does not speak the protocol of this port over TLS"),
     ];
     for (version, protocol, expected) in cases {
-        shake_hands(address, version, protocol).await.unwrap_err();
-        let complaint = fixture.complaint().await;
-        assert!(complaint.contains(expected), "{complaint:?}");
+        handshake(address, version, protocol).await.unwrap_err();
+        let warning = fixture.warning().await;
+        assert!(warning.contains(expected), "{warning:?}");
     }
     let server = fixture.serve(&Config { min_tls: MinTls::Tls12, ..store }).await;
     let address = SocketAddr::from(([127, 0, 0, 1], server.port));
-    shake_hands(address, &TLS12, "h2").await.unwrap_err();
-    let complaint = fixture.complaint().await;
-    assert!(complaint.contains("the client has no certificate"), "{complaint:?}");
+    handshake(address, &TLS12, "h2").await.unwrap_err();
+    let warning = fixture.warning().await;
+    assert!(warning.contains("the client has no certificate"), "{warning:?}");
 }
 
 #[tokio::test]
-async fn pages_are_open_to_clients_without_a_certificate_who_have_no_role() {
+async fn http_port_accepts_anonymous_clients_without_a_role() {
     let fixture = Fixture::new();
     let security = fixture.server_security(&fixture.store());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -303,7 +302,7 @@ async fn pages_are_open_to_clients_without_a_certificate_who_have_no_role() {
         page.write_all(name.as_bytes()).await.unwrap();
         page.shutdown().await.unwrap();
     };
-    let (page, ()) = tokio::join!(shake_hands(address, &TLS13, "http/1.1"), serve);
+    let (page, ()) = tokio::join!(handshake(address, &TLS13, "http/1.1"), serve);
     assert_eq!(page.unwrap(), b"anonymous");
 }
 
@@ -314,22 +313,22 @@ async fn a_slow_handshake_ends_and_does_not_delay_other_clients() {
     let acceptor = security.acceptor(fixture.log.clone()).within(Duration::from_secs(1));
     let server = fixture.serve_with(&security, acceptor).await;
     let address = SocketAddr::from(([127, 0, 0, 1], server.port));
-    let mut silent = TcpStream::connect(address).await.unwrap();
+    let mut idle = TcpStream::connect(address).await.unwrap();
     let mut slow = TcpStream::connect(address).await.unwrap();
-    // The head of a first message that never comes.
+    // The header of a TLS record whose body never comes.
     slow.write_all(&[22, 3, 1, 1, 0]).await.unwrap();
     let client = fixture.client_security(&fixture.client(Role::Client));
     assert_eq!(call(&client, &server.url(), GET).await.as_deref(), Ok("ada"));
-    assert_eq!(fixture.complaints(), [""; 0], "both are still connected");
+    assert_eq!(fixture.warnings(), [""; 0], "both are still connected");
     assert_eq!(slow.read(&mut [0; 1]).await.unwrap(), 0);
-    assert_eq!(silent.read(&mut [0; 1]).await.unwrap(), 0);
-    let complaints = fixture.complaints();
-    assert!(complaints.len() == 1, "a silent connection is no event: {complaints:?}");
-    assert!(complaints[0].contains("did not complete the TLS handshake in time"));
+    assert_eq!(idle.read(&mut [0; 1]).await.unwrap(), 0);
+    let warnings = fixture.warnings();
+    assert!(warnings.len() == 1, "an idle connection is not logged: {warnings:?}");
+    assert!(warnings[0].contains("did not complete the TLS handshake in time"));
 }
 
 #[test]
-fn files_that_do_not_fit_are_rejected_at_the_start() {
+fn invalid_files_are_rejected_at_startup() {
     let fixture = Fixture::new();
     let store = fixture.store();
     let client = fixture.client(Role::Admin);

@@ -32,7 +32,7 @@ async fn every_file_is_replaced_under_load() {
             }
         });
     }
-    // Lets both sides look at their files, and then waits for new connections.
+    // Lets both sides check their files, and then waits for new connections.
     let clock = fixture.clock.clone();
     let mut serve = async || {
         clock.advance(Duration::from_secs(1));
@@ -44,34 +44,34 @@ async fn every_file_is_replaced_under_load() {
     };
     serve().await;
 
-    // New certificates from the same authority.
+    // New certificates from the same CA.
     fixture.store();
     fixture.client(Role::Client);
     serve().await;
     assert_eq!(renewals(&fixture), 2, "the server and the client");
 
-    // A key that does not fit, as in the middle of a copy.
+    // A key that does not match the certificate, as in the middle of a copy.
     let key = std::fs::read(&store.key).unwrap();
     std::fs::write(&store.key, std::fs::read(&client.key).unwrap()).unwrap();
     serve().await;
     serve().await;
-    let complaints = fixture.complaints();
-    let [complaint] = &complaints[..] else { panic!("one line: {complaints:?}") };
+    let warnings = fixture.warnings();
+    let [warning] = &warnings[..] else { panic!("one line: {warnings:?}") };
     let expected = "new certificates are not used, the previous ones are: the key in ";
-    assert!(complaint.starts_with(expected), "{complaint}");
+    assert!(warning.starts_with(expected), "{warning}");
     std::fs::write(&store.key, key).unwrap();
     serve().await;
 
-    // A new authority, in the order of docs/security.md.
+    // A new CA, in the order of docs/security.md.
     let now = fixture.clock.wall();
-    fixture.authority = fixture.authority.rotate(now).unwrap();
+    fixture.ca = fixture.ca.rotate(now).unwrap();
     serve().await;
     fixture.store();
     fixture.client(Role::Client);
     serve().await;
-    fixture.authority.retire_previous().unwrap();
+    fixture.ca.retire_previous().unwrap();
     serve().await;
-    assert_eq!(fixture.complaints(), [""; 0]);
+    assert_eq!(fixture.warnings(), [""; 0]);
 
     // In the last 30 days there is a warning each day.
     fixture.clock.advance(DAY * 340);
@@ -79,13 +79,13 @@ async fn every_file_is_replaced_under_load() {
     serve().await;
     fixture.clock.advance(DAY);
     serve().await;
-    let warnings = fixture.complaints();
+    let warnings = fixture.warnings();
     assert_eq!(warnings.len(), 4, "two from each side: {warnings:?}");
     assert!(warnings[0].starts_with("certificate must be renewed: it expires in 24 days"));
     assert_eq!(security.expiry().unwrap().days(), 23);
 }
 
-/// How often new certificates were taken up since the last time.
+/// The number of certificate reloads since the last check.
 fn renewals(fixture: &Fixture) -> usize {
     let entries = fixture.capture.take();
     entries.iter().filter(|entry| entry.message == "certificates renewed").count()

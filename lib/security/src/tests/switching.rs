@@ -1,4 +1,4 @@
-//! Servers and clients with and without encryption: who serves whom, and what both logs say otherwise.
+//! Servers and clients with and without TLS: which combinations connect, and what is logged otherwise.
 
 use util::clock::Clock as _;
 
@@ -10,7 +10,7 @@ use crate::{Config, Role, Security};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Plain,
-    /// While encryption is switched on.
+    /// TLS with `accept-plain`.
     Both,
     Encrypted,
 }
@@ -26,7 +26,7 @@ fn config(mode: Mode, encrypted: Config) -> Config {
 }
 
 #[tokio::test]
-async fn servers_are_switched_one_by_one_and_only_the_ends_of_the_way_reject_each_other() {
+async fn only_plain_and_tls_only_modes_are_incompatible() {
     let fixture = Fixture::new();
     for server in MODES {
         let running = fixture.serve(&config(server, fixture.store())).await;
@@ -49,8 +49,8 @@ async fn a_plain_client_reads_why_a_server_rejects_it() {
     let server = fixture.serve(&fixture.store()).await;
     let error = call(&Security::default(), &server.url(), GET).await.unwrap_err();
     assert!(error.contains("the client does not encrypt its connections"), "{error}");
-    let complaint = fixture.complaint().await;
-    assert!(complaint.contains("does not encrypt its connections, and this port"), "{complaint}");
+    let warning = fixture.warning().await;
+    assert!(warning.contains("does not encrypt its connections, and this port"), "{warning}");
 }
 
 #[tokio::test]
@@ -60,19 +60,15 @@ async fn an_encrypted_client_reads_why_a_plain_server_rejects_it() {
     let client = fixture.client_security(&fixture.client(Role::Client));
     let error = call(&client, &server.url(), GET).await.unwrap_err();
     assert!(error.contains("the server does not encrypt its connections"), "{error}");
-    let complaint = fixture.complaint().await;
-    assert!(
-        complaint.contains("the client encrypts its connections, and this port"),
-        "{complaint}"
-    );
+    let warning = fixture.warning().await;
+    assert!(warning.contains("the client encrypts its connections, and this port"), "{warning}");
 }
 
 #[tokio::test]
 async fn the_url_of_an_etcd_decides_about_encryption() {
     let fixture = Fixture::new();
-    let authority =
-        CertificateAuthority::open(fixture.home.path()).unwrap().of_cluster("etcd").unwrap();
-    let made = authority.store(&["etcd.example".to_owned()], fixture.clock.wall()).unwrap();
+    let ca = CertificateAuthority::open(fixture.home.path()).unwrap().of_cluster("etcd").unwrap();
+    let made = ca.store(&["etcd.example".to_owned()], fixture.clock.wall()).unwrap();
     let etcd = Config { cluster: "*".to_owned(), ..Fixture::config(fixture.home.path(), made) };
     let server = fixture.serve(&etcd).await;
     let url = |scheme: &str| format!("{scheme}://127.0.0.1:{}", server.port).parse().unwrap();

@@ -1,4 +1,4 @@
-//! Clients that have a token in place of a certificate.
+//! Clients that have a token instead of a certificate.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -25,7 +25,7 @@ fn learn(server: &Security, token: &str, role: Role, ends: Duration) {
     server.learn_tokens([Token { hash: &hash, name: "bob", role, ends }]);
 }
 
-/// Opens the token in a file, as a program does.
+/// Opens the token in a file, as an application does.
 fn open(fixture: &Fixture, text: &str) -> Result<Security, String> {
     let [ca, token] = ["ca.pem", "token"].map(|name| fixture.home.path().join(name));
     std::fs::write(&token, text).unwrap();
@@ -36,7 +36,7 @@ fn open(fixture: &Fixture, text: &str) -> Result<Security, String> {
 }
 
 #[tokio::test]
-async fn a_token_permits_the_calls_of_its_role_until_it_is_revoked() {
+async fn token_permits_its_role_until_revoked() {
     let fixture = Fixture::new();
     let security = fixture.server_security(&fixture.store());
     let server = fixture.serve_with(&security, security.acceptor(fixture.log.clone())).await;
@@ -48,18 +48,18 @@ async fn a_token_permits_the_calls_of_its_role_until_it_is_revoked() {
     // Nobody has a token yet, so a client without a certificate does not get past the handshake.
     let error = call(&client, &url, GET).await.unwrap_err();
     assert!(error.contains("requires a certificate"), "{error}");
-    assert!(fixture.complaint().await.contains("the client has no certificate"));
+    assert!(fixture.warning().await.contains("the client has no certificate"));
 
     learn(&security, &text, Role::Client, ends);
     assert_eq!(call(&client, &url, GET).await.as_deref(), Ok("anonymous"), "of the connection");
     let denied = "7: the token does not permit Raft messages; its roles: client";
     assert_eq!(call(&client, &url, "/tinykvpb.TinyKv/Raft").await, Err(denied.to_owned()));
-    assert_eq!(fixture.complaints(), ["call not permitted: "]);
+    assert_eq!(fixture.warnings(), ["request not permitted: "]);
 
     let other = open(&fixture, &generate().unwrap()).unwrap();
     let error = call(&other, &url, GET).await.unwrap_err();
     assert!(error.starts_with("16: the token is unknown"), "{error}");
-    // The only token has ended.
+    // The only token has expired.
     learn(&security, &text, Role::Client, fixture.clock.wall());
     let error = call(&client, &url, GET).await.unwrap_err();
     assert!(error.contains("requires a certificate"), "{error}");
@@ -72,14 +72,14 @@ async fn a_stream_of_requests_ends_when_its_token_is_revoked() {
     let text = generate().unwrap();
     learn(&security, &text, Role::Client, fixture.clock.wall() + Duration::from_hours(1));
     let permission = Permission { security: security.clone(), hash: hash(&text) };
-    let silent = http_body_util::StreamBody::new(pending::<Result<Frame<Bytes>, Status>>());
-    let mut watched = Watched::new(Body::new(silent), Some(permission), 1);
+    let idle = http_body_util::StreamBody::new(pending::<Result<Frame<Bytes>, Status>>());
+    let mut watched = Watched::new(Body::new(idle), Some(permission), 1);
     let mut revoked = std::pin::pin!(watched.frame());
     let is_open = poll_fn(|context| Poll::Ready(revoked.as_mut().poll(context).is_pending()));
     assert!(is_open.await, "the token is valid");
     security.learn_tokens([]);
     let error = revoked.await.unwrap().unwrap_err();
-    assert_eq!(error.to_string(), "the token has ended, or was revoked");
+    assert_eq!(error.to_string(), "the token has expired, or was revoked");
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! Which permission each call needs.
+//! The permission that each RPC needs.
 //!
-//! A call that is not in the table is rejected, so a new call must get its place here first; a test compares the
-//! table with all services in `proto`.
+//! An RPC that is not in the table is rejected, so a new RPC must be added here first; a test compares the table with
+//! all services in `proto`.
 
 use crate::identity::Class;
 
-/// The class of a gRPC call, by its path, such as `/tinykvpb.TinyKv/KvGet`. `None` if there is no such call.
+/// The class of an RPC, by its path, such as `/tinykvpb.TinyKv/KvGet`. `None` if there is no such RPC.
 pub fn class(path: &str) -> Option<Class> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     match service {
@@ -37,7 +37,7 @@ fn tikv(method: &str) -> Option<Class> {
         "KvCheckTxnStatus" | "KvResolveLock" | "KvCleanup" | "KvScanLock" | "KvDeleteRange" => {
             Class::Locks
         }
-        // A batch contains no call that needs more than this.
+        // A batch contains no request that needs more than this.
         "BatchCommands"
         | "KvGet"
         | "KvScan"
@@ -98,7 +98,7 @@ fn scheduler(method: &str) -> Option<Class> {
 fn pd(method: &str) -> Option<Class> {
     Some(match method {
         "QueryRegion" | "GetGCState" => Class::Status,
-        // A backup needs no other permission than to read the data. A caller changes only its own holds.
+        // A backup only needs permission to read the data. A caller changes only its own service safe points.
         "UpdateServiceGCSafePoint" => Class::Data,
         "AdvanceTxnSafePoint" => Class::Administration,
         _ => return scheduler(method),
@@ -145,23 +145,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_call_has_a_class() {
+    fn every_rpc_has_a_class() {
         let described = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET).unwrap();
-        let mut calls = 0;
+        let mut rpcs = 0;
         for file in &described.file {
             for service in &file.service {
                 for method in &service.method {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    assert!(class(&path).is_some(), "{path} has no class in calls.rs");
-                    calls += 1;
+                    assert!(class(&path).is_some(), "{path} has no class in permissions.rs");
+                    rpcs += 1;
                 }
             }
         }
-        assert!(calls > 60, "{calls}");
+        assert!(rpcs > 60, "{rpcs}");
     }
 
     #[test]
-    fn other_calls_have_none() {
+    fn unknown_rpcs_have_no_class() {
         for path in ["", "/", "tinykvpb.TinyKv/KvGet", "/tinykvpb.TinyKv/Kvget", "/x.KV/Range"] {
             assert_eq!(class(path), None, "{path}");
         }
