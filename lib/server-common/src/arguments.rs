@@ -1,7 +1,7 @@
-//! Reads the settings of a program: defaults, a file, environment variables, flags.
+//! Reads the settings of a binary: defaults, a file, environment variables, flags.
 //!
-//! A program declares its settings as a struct with defaults, and flags for the most important ones.
-//! Everything else is the same for all programs: `--config`, `--set`, `--loglevel`, the subcommand `config`,
+//! A binary declares its settings as a struct with defaults, and flags for the most important ones.
+//! Everything else is the same for all binaries: `--config`, `--set`, `--loglevel`, the subcommand `config`,
 //! and the precedence:
 //!
 //! ```text
@@ -21,9 +21,9 @@ use util::settings::{Origin, Retired, Settings, SettingsError};
 /// The environment variable with which Go TinyKV sets the log level.
 pub const LOG_LEVEL: &str = "LOG_LEVEL";
 
-/// The settings of a program. Every field is a setting of the same name in kebab case.
+/// The settings of a binary. Every field is a setting of the same name in kebab case.
 pub trait Config: Default + Serialize + DeserializeOwned {
-    /// The name of the program.
+    /// The name of the binary.
     const PROGRAM: &'static str;
     /// The description for `--help`; `-h` prints only its first paragraph.
     const ABOUT: &'static str;
@@ -31,7 +31,7 @@ pub trait Config: Default + Serialize + DeserializeOwned {
     const VARIABLES: &'static str;
     /// The settings of earlier versions that no longer exist.
     const RETIRED: &'static [Retired] = &[];
-    /// The program's own flags.
+    /// The binary's own flags.
     type Flags: Flags;
 
     /// Returns a message for each invalid setting, which starts with the name of the setting.
@@ -41,7 +41,7 @@ pub trait Config: Default + Serialize + DeserializeOwned {
     fn log(&self) -> &log::Config;
 }
 
-/// A program's own flags.
+/// A binary's own flags.
 pub trait Flags: Args {
     /// Returns the flags that are set on the command line.
     fn values(&self) -> Vec<FlagValue>;
@@ -68,8 +68,7 @@ impl FlagValue {
 /// The flags for encryption, which all servers have.
 #[derive(Debug, Args)]
 pub struct SecurityFlags {
-    /// PEM file with the certificates of the trusted authorities. With --certificate and --key, all connections are
-    /// encrypted.
+    /// PEM file with the trusted CA certificates. With --certificate and --key, all connections use TLS.
     #[arg(long, value_name = "FILE", global = true)]
     ca: Option<String>,
 
@@ -81,7 +80,7 @@ pub struct SecurityFlags {
     #[arg(long, value_name = "FILE", global = true)]
     key: Option<String>,
 
-    /// Serve other machines without encryption: every program that reaches the port has full access.
+    /// Serve other machines without TLS: every process that reaches the port has full access.
     #[arg(long, global = true)]
     insecure: bool,
 }
@@ -137,7 +136,7 @@ struct Common {
     settings: Vec<String>,
 }
 
-/// What the program has to do.
+/// What the binary has to do.
 #[derive(Debug)]
 pub enum Action<C> {
     /// Run with these settings.
@@ -157,7 +156,7 @@ pub struct LoadedConfig<C> {
     pub unknown: Vec<String>,
 }
 
-/// Why the program cannot start with this command line, file and environment.
+/// Why the binary cannot start with this command line, file and environment.
 #[derive(Debug, thiserror::Error)]
 pub enum ArgumentsError {
     /// The flags are wrong, or request the help text or the version.
@@ -171,7 +170,7 @@ pub enum ArgumentsError {
     Invalid(Vec<String>),
 }
 
-/// Returns the command line interface of a program.
+/// Returns the command line interface of a binary.
 pub fn command<C: Config>() -> clap::Command {
     let short = C::ABOUT.split("\n\n").next().unwrap_or_default();
     CommandLine::<C::Flags>::command().name(C::PROGRAM).about(short).long_about(C::ABOUT)
@@ -202,7 +201,7 @@ pub fn read<C: Config>(
     })
 }
 
-/// Returns the settings as the type of the program, if they are valid.
+/// Returns the settings as the type of the binary, if they are valid.
 pub(crate) fn validated<C: Config>(settings: &Settings) -> Result<C, ArgumentsError> {
     let config: C = settings.read()?;
     let problems = config.validate();

@@ -1,4 +1,4 @@
-//! The main function of a program: reads the settings, runs the program, and logs why it failed.
+//! The main function of a binary: reads the settings, runs the binary, and logs why it failed.
 
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -14,16 +14,16 @@ use crate::live_settings::LiveSettings;
 use crate::write_man_pages;
 
 /// The exit code if the settings or the flags are wrong.
-const MISUSED: u8 = 2;
+const USAGE_ERROR: u8 = 2;
 
-/// The exit code if the disk is full, as the number of this error. A supervisor should not start the program again: a store
-/// would use up its reserve before anybody has freed space.
+/// The exit code for a full disk: the number of `ENOSPC`. A supervisor should not restart the server: a store would
+/// use up its reserved space before anybody has freed some.
 const DISK_FULL: u8 = 28;
 
 /// How engines and the system report a full disk.
 const NO_SPACE: &str = "No space left on device";
 
-/// The settings of a program while it runs.
+/// The settings of a binary while it runs.
 #[derive(Clone, Debug, Default)]
 pub struct About {
     /// The settings.
@@ -41,20 +41,20 @@ impl About {
         About { settings, level }
     }
 
-    /// Returns settings that have no other origin than the program itself.
+    /// Returns settings that were built in code, without a file or flags.
     pub fn of<C: Config + 'static>(config: &C) -> Self {
         Self::new::<C>(Settings::defaults(config), LevelSwitch::default())
     }
 }
 
-/// Runs a program. `serve` returns after a signal, or with an error.
+/// Runs a binary. `serve` returns after a signal, or with an error.
 pub fn entry<C: Config + 'static, E: Display>(
     serve: impl FnOnce(&C, &About, &Logger) -> Result<(), E>,
 ) -> ExitCode {
     if let Some(status) = write_man_pages(arguments::command::<C>()) {
         return status;
     }
-    // Settings are valid UTF-8, so other variables are none.
+    // Settings are valid UTF-8, so other variables are skipped.
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let loaded = match arguments::read::<C>(std::env::args_os(), variables) {
@@ -67,7 +67,7 @@ pub fn entry<C: Config + 'static, E: Display>(
         Err(ArgumentsError::Flags(error)) => error.exit(),
         Err(error) => {
             print_error(C::PROGRAM, &error);
-            return ExitCode::from(MISUSED);
+            return ExitCode::from(USAGE_ERROR);
         }
     };
     let LoadedConfig { config, settings, unknown } = loaded;

@@ -25,13 +25,13 @@ impl Failure {
         self.trigger.ask();
     }
 
-    /// Stops a process that the cluster needs no more.
+    /// Stops a process that has been removed from the cluster.
     pub fn dismiss(&self, reason: &str) {
         self.is_dismissed.store(true, Ordering::Relaxed);
         self.report(reason);
     }
 
-    /// Returns whether the cluster needs the process no more. Then a restart makes no sense.
+    /// Returns whether the process has been removed from the cluster, so that a restart is pointless.
     pub fn is_dismissed(&self) -> bool {
         self.is_dismissed.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! Serves an axum [`Router`] over HTTP/1.1, and closes connections that only wait.
+//! Serves an axum [`Router`] over HTTP/1.1, and closes idle and stalled connections.
 //!
 //! A connection has a deadline whenever the server waits for its client:
 //!
@@ -9,9 +9,9 @@
 //! | the next part of a body | set by the handler that reads the body |
 //! | the client to read a response | 30 seconds without progress |
 //!
-//! A response that comes in parts over a long time needs a part every 60 seconds.
+//! A streaming response must send a chunk at least every 60 seconds.
 //!
-//! Without these deadlines, silent clients could take all connections. The streams of HTTP/2 would need deadlines of
+//! Without these deadlines, idle clients could take all connections. The streams of HTTP/2 would need deadlines of
 //! their own, so these ports do not speak HTTP/2.
 
 use std::future::poll_fn;
@@ -69,7 +69,7 @@ pub enum Mode {
     /// Any number of requests.
     KeepAlive,
     /// One request, with a header of at most 8 KiB. The connection ends after 5 seconds at the latest. A new
-    /// connection can evict it whoever its client is, so the port never rejects a probe.
+    /// connection can evict it even if its client is authenticated, so the port never rejects a health probe.
     OneRequest,
 }
 
@@ -145,7 +145,7 @@ async fn serve_connection(connection: Connection, routes: Router, stopping: Stop
     }
 }
 
-/// Returns whether a host is an IP address or `localhost`. No site can choose what these names mean.
+/// Returns whether a host is an IP address or `localhost`. These are safe from DNS rebinding.
 pub fn is_local(host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host().trim_start_matches('[').trim_end_matches(']');
@@ -177,7 +177,7 @@ impl Drop for InProgress {
     }
 }
 
-/// The end of a wait. There is none while nothing waits.
+/// The deadline of the current wait, if there is one.
 struct Deadline(Option<Pin<Box<Sleep>>>);
 
 impl Deadline {
@@ -208,7 +208,7 @@ impl Connection {
         self.permit.check(context, is_identified)
     }
 
-    /// Ends a write that makes no progress, and lets the next request start with new deadlines after one that does.
+    /// Fails a write that has stalled. A write that makes progress resets the deadlines for the next request.
     fn check_write<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_only_waits_is_closed() {
+    async fn idle_or_stalled_connection_is_closed() {
         let (address, _serving) = start(9).await;
         assert_eq!(exchange(address, &[]).await, "");
         assert_eq!(exchange(address, &["GET / HTTP/1.1\r\n"]).await, "");
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_in_progress_has_all_the_time_it_needs() {
+    async fn slow_handler_does_not_time_out() {
         let (address, _serving) = start(9).await;
         let responses = exchange(address, &["GET / HTTP/1.1\r\nHost: a\r\n\r\n"]).await;
         assert!(responses.ends_with("\r\n\r\ndone"), "{responses}");
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_others_control_are_not_local() {
+    fn only_ip_addresses_and_localhost_are_local() {
         for host in ["127.0.0.1:2382", "[::1]:2382", "localhost", "LOCALHOST:1", "10.0.0.1"] {
             assert!(is_local(host), "{host}");
         }

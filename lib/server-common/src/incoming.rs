@@ -107,7 +107,7 @@ impl Connection {
         self.watchdog.permit.check(context, self.stream.peer().is_identified())
     }
 
-    /// Passes on the result of a write. While the client has no room, the connection may have to end.
+    /// Passes on the result of a write. While the socket is not writable, checks whether to close the connection.
     fn written<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -186,7 +186,7 @@ mod tests {
             let mut accepting = incoming(listener, 1, PREFACE_TIMEOUT);
             let mut next =
                 async || poll_fn(|context| Pin::new(&mut accepting).poll_next(context)).await;
-            let _silent = TcpStream::connect(address).await.unwrap();
+            let _idle = TcpStream::connect(address).await.unwrap();
             let mut evicted = next().await.unwrap().unwrap();
             let mut first = TcpStream::connect(address).await.unwrap();
             let (read, held) = tokio::join!(evicted.read_u8(), next());
@@ -198,7 +198,7 @@ mod tests {
             let mut second = TcpStream::connect(address).await.unwrap();
             let rejected = async { second.read(&mut [0; 1]).await.map_or(0, |bytes| bytes) };
             tokio::select! {
-                _ = next() => panic!("there is no room for the second"),
+                _ = next() => panic!("the second connection exceeds the limit"),
                 bytes = rejected => assert_eq!(bytes, 0, "it is closed"),
             }
             drop(held);
@@ -218,7 +218,7 @@ mod tests {
             let mut accepting = incoming(listener, 2, timeout);
             let mut next =
                 async || poll_fn(|context| Pin::new(&mut accepting).poll_next(context)).await;
-            let _silent = TcpStream::connect(address).await.unwrap();
+            let _idle = TcpStream::connect(address).await.unwrap();
             let mut left = next().await.unwrap().unwrap();
             let error = left.read(&mut [0; 1]).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::TimedOut);

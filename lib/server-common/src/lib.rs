@@ -1,4 +1,4 @@
-//! What the servers share: settings, startup, shutdown, the status port, and limits on connections and calls.
+//! What the servers share: settings, startup, shutdown, the status port, and limits on connections and requests.
 //!
 //! ```text
 //!   defaults, file, variables, flags ──► arguments ──► Settings ──► the server
@@ -7,13 +7,13 @@
 //!   panics, disk errors ───────────────► failure ────► Trigger ──┴─► Stopping, which the server watches
 //!   administrators, probes, Prometheus ► pages ──────► StatusSource: the state of the server
 //!   connections ───────────────────────► listener ───► incoming for gRPC, http for HTTP/1.1
-//!   calls ─────────────────────────────► limiter ────► the gRPC services, or an error
+//!   RPCs ──────────────────────────────► limiter ────► the gRPC services, or an error
 //! ```
 //!
 //! This crate is separate from `util`, because the simulation uses `util` and must build without
 //! sockets, signals and a command line.
 //!
-//! Each server has its own gRPC server and its own errors for rejected calls, because the calls of a store and
+//! Each binary has its own gRPC server and its own errors for rejected requests, because the RPCs of a store and
 //! of a scheduler have nothing in common.
 
 pub mod arguments;

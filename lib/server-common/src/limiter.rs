@@ -1,26 +1,26 @@
-//! Limits what clients use at the same time: connections, calls, streams and memory.
+//! Admission control: limits concurrent connections, requests, streams and memory.
 //!
 //! Everything is acquired before it is used, and has a limit for the process and a share for each connection:
 //!
 //! | limit | acquired | released |
 //! |---|---|---|
 //! | connections | when the server accepts one | when the connection ends |
-//! | opened calls | when a call begins | when the response is in the socket |
-//! | calls in progress | when the request has arrived | when the response is in the socket |
+//! | open RPCs | when the headers arrive | when the response is in the socket |
+//! | slots (requests in progress) | when the whole request has arrived | when the response is in the socket |
 //! | memory | while the request arrives, and while the response is built | when the response is in the socket |
 //! | streams | when a stream begins | when the stream ends |
 //!
-//! So clients that open calls and send nothing take no slots from other clients. If a client disconnects, everything
+//! So clients that open RPCs and send nothing take no slots from other clients. If a client disconnects, everything
 //! is released. If a client does not read, its connection ends: see [`Share`]. The server chooses a permit by the path
-//! of the call, and the error for a call that gets none: see [`Admission`].
+//! of the RPC, and the error for an RPC that gets none: see [`Admission`].
 //!
-//! A stream of batches takes no slot. Each request in it takes one, as a unary call does. The stream has to
-//! read a message even if the limit is reached, to answer each request in it with an error. So messages that
-//! were read and not decoded have a reserve beyond the limit. A stream that exceeds it ends.
+//! A `BatchCommands` stream takes no slot. Each request in it takes one, as a unary RPC does. The stream has to read a
+//! message even at the limit, to respond to each request in it with an error. So messages that are read but not yet
+//! decoded may use a reserve beyond the limit. A stream that exceeds the reserve is closed.
 //!
 //! Streams between stores have limits of their own, so that clients cannot delay Raft.
 //!
-//! The time of the processor has no limit, but a connection runs only a few scans and query plans at a time.
+//! CPU time has no limit, but a connection runs only a few scans and coprocessor requests at a time.
 
 mod arriving;
 mod connection;
@@ -29,7 +29,7 @@ mod metrics;
 mod pool;
 mod sending;
 mod service;
-mod unidentified;
+mod unauthenticated;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -48,14 +48,14 @@ pub use metrics::LimitMetrics;
 use pool::Pool;
 pub use service::{Admission, Bounded, CallPolicy};
 
-/// Maximum number of connections, also if the system allows more descriptors.
+/// Maximum number of connections, even if the system allows more descriptors.
 pub(crate) const CONNECTIONS_MAX: usize = 4096;
 
-/// One stream of batches is permitted for so many calls. What a stream has not read waits in its window, so this also
-/// limits memory.
+/// One `BatchCommands` stream is allowed per this many `limits.calls`. Unread data waits in the stream's flow control
+/// window, so this also limits memory.
 const CALLS_PER_STREAM: usize = 32;
 
-/// So many streams of batches are permitted, however low the limit on calls is.
+/// Minimum number of `BatchCommands` streams, regardless of `limits.calls`.
 const STREAMS_MIN: usize = 256;
 
 /// Maximum number of streams from other stores: one for Raft messages from each, and snapshots.
@@ -64,22 +64,22 @@ const STORE_STREAMS_MAX: usize = 256;
 /// Maximum memory for messages and snapshots of other stores that are not processed yet.
 const STORE_BYTES_MAX: usize = 64 << 20;
 
-/// The least number of calls that may wait for their request.
+/// Lower bound of the limit on open RPCs.
 const OPENED_MIN: usize = 1024;
 
-/// Each connection is guaranteed this part of the calls, and this part of the memory. With the default settings of a
-/// store these are 2 calls and 16 KiB.
+/// Each connection is guaranteed `1 / GUARANTEED_CALLS` of the slots and `1 / GUARANTEED_BYTES` of the memory. With
+/// the default settings of a store these are 2 slots and 16 KiB.
 const GUARANTEED_CALLS: usize = 4096;
 const GUARANTEED_BYTES: usize = 16 << 10;
 
-/// Smaller limits are not divided: there, the first connection may take everything.
+/// Limits below these are not shared out: the first connection may take everything.
 const DIVIDED_MIN: usize = 64;
 const DIVIDED_BYTES_MIN: usize = 1 << 20;
 
-/// Messages that were read and not decoded may exceed the limit on memory by this part of it.
+/// Messages that are read but not yet decoded may exceed the memory limit by `1 / RESERVE`.
 const RESERVE: usize = 4;
 
-/// What has a limit.
+/// A limited resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Resource {
     Opened,
@@ -93,7 +93,7 @@ enum Resource {
 /// The number of resources.
 const RESOURCES: usize = 6;
 
-/// What is in use, and the limits.
+/// The limits and their current usage.
 #[derive(Debug)]
 pub struct Limiter {
     connections: ConnectionPool,
@@ -102,7 +102,7 @@ pub struct Limiter {
     closed: watch::Sender<bool>,
 }
 
-/// Returns a pool that guarantees this part of it to each connection, or nothing.
+/// Returns a pool that guarantees `1 / part` of it to each connection, if `part` is given.
 fn number(max: usize, part: Option<usize>) -> Pool {
     let guaranteed = part.map_or(0, |part| (max / part).max(1));
     Pool::new(max, (max >= DIVIDED_MIN).then_some(guaranteed))
@@ -116,7 +116,7 @@ fn memory(max: usize) -> Pool {
 pub(crate) fn connections_max() -> usize {
     let limit = getrlimit(Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    // If the system rejects, the old limit remains.
+    // If the system refuses, the old limit remains.
     let _ = setrlimit(Nofile, raised);
     let files = getrlimit(Nofile).current;
     let half = files
@@ -125,7 +125,7 @@ pub(crate) fn connections_max() -> usize {
 }
 
 impl Limiter {
-    /// Returns a limiter for so many calls, with so many bytes together.
+    /// Returns a limiter for `calls_max` concurrent requests, which use at most `bytes_max` bytes together.
     pub fn new(calls_max: usize, bytes_max: usize) -> Arc<Limiter> {
         Self::with_streams(calls_max, bytes_max, STREAMS_MIN.max(calls_max / CALLS_PER_STREAM))
     }
@@ -145,15 +145,16 @@ impl Limiter {
         Arc::new(Limiter { connections: ConnectionPool::new(connections_max()), pools, closed })
     }
 
-    /// Returns a limiter for a server whose calls take no permits. It only limits the number of connections, and keeps
-    /// all of them, because it cannot know which ones are idle.
+    /// Returns a limiter for a server whose requests take no permits. It only limits the number of connections, and
+    /// keeps all of them, because it cannot know which ones are idle.
     pub fn of_connections(max: usize) -> Arc<Limiter> {
         let limiter = Arc::into_inner(Self::new(1, 1)).expect("it is new");
         let connections = ConnectionPool::new(max.min(connections_max())).keeping_idle();
         Arc::new(Limiter { connections, ..limiter })
     }
 
-    /// Returns a permit for a new connection from this address. Returns `None` if identified connections fill the port.
+    /// Returns a permit for a new connection from this address. Returns `None` if authenticated connections fill the
+    /// port.
     pub(crate) fn acquire_connection(
         self: &Arc<Self>,
         address: IpAddr,
@@ -166,7 +167,7 @@ impl Limiter {
         self.connections.closing()
     }
 
-    /// Returns a limiter for so many connections.
+    /// Returns a limiter for `max` connections.
     #[cfg(test)]
     pub(crate) fn with_connections(max: usize) -> Arc<Limiter> {
         let limiter = Arc::into_inner(Self::new(1, 1)).expect("it is new");
@@ -177,7 +178,7 @@ impl Limiter {
         &self.pools[resource as usize]
     }
 
-    /// Returns the number of calls in progress.
+    /// Returns the number of requests in progress.
     pub fn calls(&self) -> usize {
         self.pool(Resource::Calls).taken()
     }
@@ -187,12 +188,12 @@ impl Limiter {
         self.pool(Resource::Streams).taken()
     }
 
-    /// Returns the number of bytes that the calls in progress hold.
+    /// Returns the number of bytes that the requests in progress hold.
     pub fn bytes(&self) -> usize {
         self.pool(Resource::Memory).taken()
     }
 
-    /// Asks the clients of all streams of batches to end them, because the server stops.
+    /// Asks the clients of all `BatchCommands` streams to end them, because the server stops.
     pub fn close(&self) {
         self.closed.send_replace(true);
     }
@@ -206,7 +207,7 @@ impl Limiter {
         }
     }
 
-    /// Returns a permit for a call whose request has not arrived. It has no slot until
+    /// Returns a permit for an RPC whose request has not arrived. It has no slot until
     /// [`acquire_slot`](Permit::acquire_slot). `share` is that of the connection.
     pub fn expect_call(self: &Arc<Self>, share: Option<&Arc<Share>>) -> Option<Permit> {
         self.acquire(Resource::Opened, share)
@@ -222,7 +223,7 @@ impl Limiter {
         self.acquire(Resource::StoreStreams, share)
     }
 
-    /// Takes one of a resource.
+    /// Acquires one unit of a resource.
     fn acquire(self: &Arc<Self>, resource: Resource, share: Option<&Arc<Share>>) -> Option<Permit> {
         let fits = self.pool(resource).take(1, share.map(|share| share.of(resource)), 0);
         fits.then(|| self.permit(Some(resource), share.cloned()))
@@ -245,15 +246,15 @@ impl Limiter {
     }
 }
 
-/// The part of one call in the limits. Dropping it releases the part.
+/// The resources that one RPC holds. Dropping it releases them.
 #[derive(Debug)]
 pub struct Permit {
     limiter: Arc<Limiter>,
-    /// What the connection of the call uses.
+    /// The usage of the RPC's connection.
     share: Option<Arc<Share>>,
-    /// What the permit has taken one of. `None` if it only has memory.
+    /// The resource of which the permit holds one unit. `None` if it only holds memory.
     resource: Option<Resource>,
-    /// Whether an opened call also has a slot. It gets one when its request is complete.
+    /// Whether an open RPC also has a slot. It gets one when its request is complete.
     has_slot: AtomicBool,
     /// The resource that the bytes belong to.
     memory: Resource,
@@ -310,13 +311,13 @@ impl Permit {
         fits
     }
 
-    /// Returns whether there is probably memory for a response. Otherwise a read would only take time from others.
+    /// Returns whether there is probably memory for a response, so that a read is not executed in vain.
     pub fn has_room(&self) -> bool {
         self.pool(self.memory).has_room(self.own(self.memory))
     }
 
-    /// Acquires bytes that cannot be divided, even if they are more than the connection's share. Something must be
-    /// free, so that only one message at a time exceeds the limit.
+    /// Acquires the bytes of one message, even beyond the connection's share. Some memory must be free, so that only
+    /// one message at a time exceeds the limit.
     pub fn acquire_undivided(&self, bytes: usize) -> bool {
         let pool = self.pool(self.memory);
         let fits = self.acquire_bytes(bytes);
@@ -327,7 +328,7 @@ impl Permit {
         fits
     }
 
-    /// Acquires more bytes whatever the limit says, because they are in memory already.
+    /// Acquires more bytes regardless of the limit, because they are allocated already.
     fn force_bytes(&self, bytes: usize) {
         self.pool(self.memory).force(bytes, self.own(self.memory));
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -363,7 +364,7 @@ impl Permit {
         self.pool(self.memory).release(bytes, self.own(self.memory));
     }
 
-    /// Takes over the bytes of another permit of the same call.
+    /// Takes over the bytes of another permit of the same request.
     pub fn take_over(&self, other: &Permit) {
         self.bytes.fetch_add(other.bytes.swap(0, Ordering::Relaxed), Ordering::Relaxed);
     }
@@ -411,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_takes_no_slot_before_its_request_is_complete() {
+    fn incomplete_request_takes_no_slot() {
         let limiter = Limiter::new(1, 10);
         let idle: Vec<Permit> = (0..100).filter_map(|_| limiter.expect_call(None)).collect();
         assert_eq!((idle.len(), limiter.calls()), (100, 0));

@@ -1,9 +1,9 @@
 //! Accepts the connections of every port, and limits their number.
 //!
-//! Each connection uses a file descriptor, also if the client never sends anything. If connections used all
+//! Each connection uses a file descriptor, even if the client never sends anything. If connections used all
 //! descriptors, the engine could not open its next file, and the node would stop. So the connections of a port get at
-//! most half of the descriptors. A further connection evicts one whose client has shown no credentials. If there is
-//! none, the new connection is closed at once, and its client tries again.
+//! most half of the descriptors. A further connection evicts an unauthenticated one. If there is none, the new
+//! connection is closed immediately, and its client retries.
 //!
 //! Deadlines depend on the protocol: see `incoming` for gRPC, and `http` for HTTP/1.1. Encryption is the task of the
 //! crate `security`.
@@ -23,7 +23,7 @@ use crate::limiter::{ConnectionPermit, Limiter};
 /// How long the server waits after it could not accept a connection. The process probably has no free file descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// While so many evicted connections still have their descriptors, the server gives their tasks time to close them.
+/// While this many evicted connections still have their descriptors, the server gives their tasks time to close them.
 const CLOSING_MAX: usize = 32;
 const CLOSING_PAUSE: Duration = Duration::from_millis(1);
 

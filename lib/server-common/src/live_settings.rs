@@ -1,6 +1,6 @@
-//! The settings of a running process, and the calls with which administrators read and change them.
+//! Online configuration: the settings of a running process, and the RPCs that read and change them.
 //!
-//! A part of a server that can take up a new value registers a function for it. All other settings need a restart. A
+//! A component that can apply a new value at runtime registers a callback for it. All other settings need a restart. A
 //! change lasts until the process ends.
 
 use std::fmt;
@@ -31,7 +31,7 @@ struct Live {
     settings: Settings,
     /// Returns an error if the settings are invalid.
     check: fn(&Settings) -> Result<(), ArgumentsError>,
-    /// The functions, each with the beginning of the names for which it is called.
+    /// The callbacks, each with the name prefix that it is called for.
     appliers: Vec<(&'static str, Apply)>,
 }
 
@@ -47,10 +47,10 @@ pub enum ChangeError {
     /// The setting is unknown, or its value is invalid.
     #[error(transparent)]
     Invalid(#[from] ArgumentsError),
-    /// The program reads the setting only when it starts.
+    /// The binary reads the setting only when it starts.
     #[error(
-        "{0} can only change when the program starts: change it in the configuration file or in the flags, and restart \
-         the program"
+        "{0} can only change when the server starts: change it in the configuration file or in the flags, and restart \
+         the server"
     )]
     Fixed(String),
 }
@@ -103,7 +103,7 @@ impl LiveSettings {
     }
 
     fn live(&self) -> MutexGuard<'_, Live> {
-        // A change replaces the settings at once, so they are consistent even after a panic.
+        // A change replaces the settings atomically, so they are consistent even after a panic.
         self.0.lock()
     }
 }
@@ -209,7 +209,7 @@ mod tests {
             ("calls", "0", "calls must not be zero"),
             ("calls", "many", "write a whole number"),
             ("cals", "8", "did you mean calls?"),
-            ("name", "new", "name can only change when the program starts"),
+            ("name", "new", "name can only change when the server starts"),
         ] {
             let error = settings.change(name, value).expect_err(problem).to_string();
             assert!(error.contains(problem), "{error}");

@@ -1,4 +1,4 @@
-//! Man pages. Each program writes its own, from the same text as `--help`, so a package needs no second build.
+//! Man pages. Each binary writes its own, from the same text as `--help`, so a package needs no second build.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -9,7 +9,7 @@ use clap::Command;
 /// The flag is not in `--help`, because only packages need it.
 const FLAG: &str = "--man-pages";
 
-/// Writes one man page for the program, and one for each subcommand, if the arguments are `--man-pages DIR`. Returns
+/// Writes one man page for the binary, and one for each subcommand, if the arguments are `--man-pages DIR`. Returns
 /// the exit status in this case, and `None` otherwise.
 pub fn write_man_pages(command: Command) -> Option<ExitCode> {
     let dir = directory(std::env::args_os())?;

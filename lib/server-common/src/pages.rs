@@ -5,13 +5,13 @@
 //! | `/metrics` | metrics in the format of Prometheus |
 //! | `/status` | the state of the server, as JSON |
 //! | `/livez` | 200 unless the server has failed, otherwise 503 and the reason |
-//! | `/readyz` | 200 if the server can serve calls, otherwise 503 and the reason |
+//! | `/readyz` | 200 if the server can serve requests, otherwise 503 and the reason |
 //! | `/config` | the effective settings, each with its origin |
 //! | `/log-level` | the log level; `PUT` another level to change it until the process ends |
 //!
-//! With encryption, `/livez` and `/readyz` are open to every client. The other pages need a certificate with a role,
-//! and a change of the log level needs the role `admin`. Without encryption, a change must name an IP address or
-//! `localhost` as its host: a web page can let its own name point to this port, and its browser then sends any request.
+//! With TLS, `/livez` and `/readyz` are open to every client. The other pages need a certificate with a role,
+//! and a change of the log level needs the role `admin`. Without TLS, a change must name an IP address or
+//! `localhost` as its host, which protects against DNS rebinding.
 //!
 //! The server implements [`StatusSource`]. Metrics that are expensive to keep up to date are measured when a
 //! client reads the page.
@@ -49,7 +49,7 @@ pub trait StatusSource: Send + Sync + 'static {
     /// Returns the state as a JSON object.
     fn status(&self) -> String;
 
-    /// Returns an error with the reason if the server cannot serve calls.
+    /// Returns an error with the reason if the server cannot serve requests.
     fn readiness(&self) -> Result<(), NotReady>;
 
     /// Returns why the server has failed and must be restarted, if it has.
@@ -61,7 +61,7 @@ pub trait StatusSource: Send + Sync + 'static {
     fn measure(&self) {}
 }
 
-/// Why a server cannot serve calls.
+/// Why a server cannot serve requests.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct NotReady(pub &'static str);
@@ -119,7 +119,7 @@ impl Pages {
 
 async fn serve(listener: TcpListener, acceptor: Acceptor, routes: Router) {
     let listener = Listener::new(listener, acceptor, Limiter::of_connections(CONNECTIONS_MAX));
-    // The pages respond also while the server stops.
+    // The pages respond even while the server stops.
     let never = Stop::new();
     http::serve(listener, routes, Mode::OneRequest, never.stopping()).await;
 }
@@ -131,7 +131,7 @@ type Text = Result<String, (StatusCode, String)>;
 
 fn routes(pages: Arc<Pages>) -> Router {
     const NOT_ALLOWED: StatusCode = StatusCode::METHOD_NOT_ALLOWED;
-    let only_get_and_put = || async { (NOT_ALLOWED, "only GET and PUT are answered here\n") };
+    let only_get_and_put = || async { (NOT_ALLOWED, "only GET and PUT are allowed here\n") };
     Router::new()
         .route("/", get(|| async { LIST }))
         .route("/metrics", get(metrics))
@@ -139,7 +139,7 @@ fn routes(pages: Arc<Pages>) -> Router {
         .route("/livez", get(liveness))
         .route("/readyz", get(readiness))
         .route("/config", get(config))
-        .method_not_allowed_fallback(|| async { (NOT_ALLOWED, "only GET is answered here\n") })
+        .method_not_allowed_fallback(|| async { (NOT_ALLOWED, "only GET is allowed here\n") })
         .route("/log-level", get(level).put(set_level).fallback(only_get_and_put))
         .fallback(|| async { (StatusCode::NOT_FOUND, LIST) })
         .layer(from_fn_with_state(Arc::clone(&pages), guard))
@@ -225,7 +225,7 @@ async fn read_text(body: Body) -> Text {
         return Err((StatusCode::PAYLOAD_TOO_LARGE, "the body is too long\n".to_owned()));
     };
     String::from_utf8(bytes.to_vec())
-        .map_err(|_| (StatusCode::BAD_REQUEST, "the body is no text\n".to_owned()))
+        .map_err(|_| (StatusCode::BAD_REQUEST, "the body is not UTF-8\n".to_owned()))
 }
 
 /// An open status port.
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn valid_requests_are_answered_and_others_rejected() {
+    async fn valid_requests_are_served_and_others_rejected() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let acceptor = Security::default().acceptor_of_pages(Logger::root(Discard, o!()));
@@ -286,7 +286,7 @@ mod tests {
         };
         for (request, start, end) in [
             (put(b"debug"), "HTTP/1.1 200 OK\r\n", "\r\n\r\nPUT /log-level debug"),
-            (put(b"\xff"), "HTTP/1.1 400 ", "is no text\n"),
+            (put(b"\xff"), "HTTP/1.1 400 ", "is not UTF-8\n"),
             (put(&[b'x'; BODY_MAX + 1]), "HTTP/1.1 413 ", "too long\n"),
             (b"hello\r\n\r\n".to_vec(), "HTTP/1.1 400 ", "\r\n\r\n"),
         ] {

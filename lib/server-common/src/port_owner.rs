@@ -10,7 +10,7 @@ use std::path::Path;
 /// A process that listens on a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortOwner {
-    /// The name of the program.
+    /// The name of the executable.
     pub program: String,
     /// The process id.
     pub process: u32,

@@ -19,7 +19,7 @@ impl Process {
             resident: registry.gauge("resident", Unit::Bytes, "Memory that is in use"),
             descriptors: registry.gauge("descriptors", Unit::Count, "Files and connections open"),
             threads: registry.gauge("threads", Unit::Count, "Threads"),
-            seconds: registry.float_gauge("cpu", Unit::Seconds, "Processor time since the start"),
+            seconds: registry.float_gauge("cpu", Unit::Seconds, "CPU time since the start"),
         }
     }
 
@@ -49,7 +49,7 @@ impl Process {
 /// Returns the CPU time in user and kernel mode, from a line in the format of `/proc/self/stat`. Its unit is
 /// 10 milliseconds.
 fn core_seconds(stat: &str) -> Option<f64> {
-    // The name of the program is in parentheses, and may itself contain parentheses and spaces.
+    // The name of the executable is in parentheses, and may itself contain parentheses and spaces.
     let (_, rest) = stat.rsplit_once(") ")?;
     let mut fields = rest.split(' ').skip(11);
     let mut ticks = || fields.next()?.parse::<u32>().ok();

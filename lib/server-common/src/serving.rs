@@ -38,11 +38,11 @@ pub async fn listen(
     Ok((listener, bound))
 }
 
-/// The number of tasks that a single thread runs before it looks for new requests. A few clients with expensive
-/// requests always have a task that is ready, and the others must not wait for many of these tasks.
+/// The number of tasks that a single thread runs before it polls for I/O. A few clients with expensive requests always
+/// have a task that is ready, and the others must not wait for many of these tasks.
 const EVENT_INTERVAL: u32 = 8;
 
-/// Returns the async runtime for the calls. With few cores, a single thread serves more calls than several
+/// Returns the async runtime for the requests. With few cores, a single thread serves more requests than several
 /// threads that wake each other.
 pub fn async_runtime() -> io::Result<tokio::runtime::Runtime> {
     let threads = available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1));

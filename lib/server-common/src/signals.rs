@@ -12,15 +12,15 @@ use util::worker::{Alarm, Thread};
 
 use crate::Failure;
 
-/// Time limit of a graceful stop. Kubernetes kills a process after 30 seconds.
+/// Timeout of a graceful shutdown. Kubernetes kills a process after 30 seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Time for the thread of the log to write the last line. It may be blocked, so nothing waits for it.
+/// Time for the log thread to write the last line. It may be blocked, so it is not joined.
 const LOG_GRACE: Duration = Duration::from_millis(200);
 
 /// Stops the process gracefully after a signal. If a graceful stop takes too long, whatever has triggered it, or if
-/// another signal arrives, the process exits at once; that loses no acknowledged write. The thread does nothing else,
-/// so it also reacts while other threads wait for a disk.
+/// another signal arrives, the process exits immediately; that loses no acknowledged write. The thread does nothing
+/// else, so it also reacts while other threads wait for a disk.
 pub fn listen_to_signals(trigger: Trigger, logger: Logger) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut signals = {
@@ -30,7 +30,7 @@ pub fn listen_to_signals(trigger: Trigger, logger: Logger) -> io::Result<()> {
     let supervise = async move {
         tokio::select! {
             _ = signals.next() => {
-                info!(logger, "stopping after the calls in progress; a second signal stops at once");
+                info!(logger, "stopping after the requests in progress; a second signal stops immediately");
                 trigger.ask();
             }
             () = trigger.asked() => {}
@@ -59,8 +59,7 @@ pub fn stop_on_panic(failure: Arc<Failure>) {
     }));
 }
 
-/// The signals with which administrators and service managers stop a process. A process that listens to them
-/// is no longer stopped by the system.
+/// SIGINT and SIGTERM. Listening to them disables their default action of terminating the process.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,

@@ -250,7 +250,7 @@ fn rejections(playground: &Playground, dir: &Path) {
         ("gc --safe-point 18446744073709551615", 2, "in the future"),
         ("raw get k --at 1", 2, "raw keys have one version"),
         ("txn put \\q v", 2, "a backslash is written"),
-        ("config set stores path=x", 1, "path can only change when the program starts"),
+        ("config set stores path=x", 1, "path can only change when the server starts"),
         ("config set stores log.levl=info", 1, "did you mean log.level?"),
         ("config set schedulers schedule.min-interval=0s", 1, "min-interval must not be zero"),
         ("config show 999", 4, "there is no store 999"),

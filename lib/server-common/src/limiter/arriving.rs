@@ -1,15 +1,15 @@
-//! Requests that arrive in parts, and acquire memory for each part.
+//! Receives request bodies, and acquires memory for each chunk as it arrives.
 //!
-//! A unary call reaches its service only when its request is complete:
+//! A unary RPC reaches its service only when its request is complete:
 //!
 //! ```text
-//!   headers ──► part ──► part ──► end ──► slot ──► service
-//!      └─ nothing but the parts is in memory ─┘
+//!   headers ──► chunk ──► chunk ──► end ──► slot ──► service
+//!      └──── only the chunks are in memory ────┘
 //! ```
 //!
-//! So a call whose request never arrives needs no more memory than its headers. It also ends: its client must send
-//! [`PROGRESS_BYTES`] in each [`PERIOD`]. The same is true for the messages of a stream. Between two messages, a stream
-//! may be silent for as long as its client is connected.
+//! So an RPC whose request never arrives needs no more memory than its headers. It also times out: its client must
+//! send [`PROGRESS_BYTES`] in each [`PERIOD`]. The same is true for the messages of a stream. Between two messages, a
+//! stream may be idle for as long as its client is connected.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -31,16 +31,16 @@ use super::{CallPolicy, Permit, message};
 /// How long a request may take for its next [`PROGRESS_BYTES`], or for its end.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// A request that brings fewer bytes in a [`PERIOD`] makes no progress.
+/// A request that delivers fewer bytes in a [`PERIOD`] is stalled.
 const PROGRESS_BYTES: usize = 4 << 10;
 
-/// The parts of a larger request are counted on another thread.
+/// The fields of a larger request are counted on a blocking thread.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// What a call counts while it waits for its request: its headers, and its state in the transport.
+/// The memory charged to an RPC while it waits for its request: its headers, and its state in the transport.
 const WAITING_BYTES: usize = 4 << 10;
 
-/// Returns the request of a unary call, once it is complete and has a slot.
+/// Returns the request of a unary RPC, once it is complete and has a slot.
 pub(super) async fn receive(
     body: Body,
     permit: &Arc<Permit>,
@@ -60,9 +60,9 @@ async fn receive_within(
     let mut request = Parts::default();
     let mut deadline = Deadline::new(period);
     let mut waits = false;
-    // Every part has at least two bytes.
+    // Every protobuf field has at least two bytes.
     let mut counted_at = 2 * message::PARTS_MAX;
-    while !body.is_end_stream() && !request.is_endless() {
+    while !body.is_end_stream() && !request.is_oversized() {
         let next = poll_fn(|context| {
             let next = Pin::new(&mut body).poll_frame(context);
             if next.is_pending() {
@@ -83,7 +83,7 @@ async fn receive_within(
         }
         deadline.note(part.len());
         request.push(part);
-        // A request with too many parts is rejected before the rest of it arrives.
+        // A request with too many fields is rejected before the rest of it arrives.
         if request.bytes().len() > counted_at {
             counted_at = 2 * request.bytes().len();
             let begun = Bytes::copy_from_slice(request.bytes());
@@ -105,8 +105,8 @@ async fn receive_within(
     }
 }
 
-/// Returns what a request takes in memory when it is decoded, in addition to its length. Counting the parts of a large
-/// request takes milliseconds, in which no other call continues. So another thread does it.
+/// Returns the memory that decoding a request needs in addition to its length. Counting the fields of a large request
+/// would block the runtime for milliseconds, so it runs on a blocking thread.
 async fn decoded_bytes(request: Bytes, lists: &'static Lists) -> usize {
     if request.len() <= LARGE_BYTES {
         return message::decoded_bytes(&request, lists);
@@ -116,12 +116,12 @@ async fn decoded_bytes(request: Bytes, lists: &'static Lists) -> usize {
     counting.await.unwrap_or(usize::MAX)
 }
 
-/// The parts of a request.
+/// The chunks of a request.
 #[derive(Debug, Default)]
 struct Parts {
-    /// The first part, as the transport received it. Most requests have no other.
+    /// The first chunk, as the transport received it. Most requests have no other.
     first: Bytes,
-    /// All parts, if there are several or the request waits.
+    /// All chunks, if there are several or the request waits.
     all: BytesMut,
 }
 
@@ -135,14 +135,14 @@ impl Parts {
         }
     }
 
-    /// Copies the first part. It may be a small piece of a large buffer, which would remain in memory with it.
+    /// Copies the first chunk. It may be a small slice of a large buffer, which it would keep in memory.
     fn detach(&mut self) {
         self.all.extend_from_slice(&std::mem::take(&mut self.first));
     }
 
     /// Returns whether the request is longer than any service accepts. Its service rejects the start of it.
-    fn is_endless(&self) -> bool {
-        message::is_endless(self.bytes())
+    fn is_oversized(&self) -> bool {
+        message::is_oversized(self.bytes())
     }
 
     fn bytes(&self) -> &[u8] {
@@ -154,7 +154,7 @@ impl Parts {
     }
 }
 
-/// Notices that a request makes no progress.
+/// Detects a stalled request.
 #[derive(Debug)]
 struct Deadline {
     period: Duration,
@@ -173,7 +173,7 @@ impl Deadline {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
-    /// Starts anew with the next message.
+    /// Restarts the deadline for the next message.
     fn reset(&mut self) {
         self.timer = None;
         self.bytes = 0;
@@ -218,7 +218,7 @@ impl Arriving {
         Arriving { body, permit, policy, lists, deadline, partial, memory }
     }
 
-    /// Adds a part. Returns the messages that are complete now.
+    /// Adds a chunk. Returns the messages that are complete now.
     fn add(&mut self, mut part: Bytes) -> Result<Bytes, Status> {
         if !self.memory.acquire_bytes(part.len()) {
             return Err((self.policy.too_much)());
@@ -298,7 +298,7 @@ mod tests {
 
     const SHORT: Duration = Duration::from_millis(1);
 
-    /// A body of which only these parts arrive.
+    /// A body of which only these chunks arrive.
     fn unfinished(parts: &'static [&'static [u8]]) -> Body {
         let parts = iter(parts).map(|part| Ok::<_, Status>(Frame::data(Bytes::from_static(part))));
         Body::new(StreamBody::new(parts.chain(pending())))
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_has_all_its_parts() {
+    async fn chunks_are_reassembled() {
         let limiter = Limiter::new(1, 7);
         let call = limiter.expect_call(None).expect("below the limit");
         for parts in [&["abc"][..], &["a", "b", "c"], &[]] {
@@ -353,16 +353,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_may_be_silent_between_messages_but_not_within_one() {
+    async fn stream_may_idle_only_between_messages() {
         let limiter = Limiter::new(1, 100);
         let stream = |parts| {
             let permit = Arc::new(limiter.acquire_stream(None).expect("below the limit"));
             let arriving = Arriving::new(unfinished(parts), permit, policy(), &FLAT);
             Arriving { deadline: Deadline::new(SHORT), ..arriving }
         };
-        let mut silent = stream(&[&[0, 0, 0, 0, 1, 7]]);
-        silent.frame().await.expect("one frame").expect("it is complete");
-        assert!(tokio::time::timeout(10 * SHORT, silent.frame()).await.is_err());
+        let mut idle = stream(&[&[0, 0, 0, 0, 1, 7]]);
+        idle.frame().await.expect("one frame").expect("it is complete");
+        assert!(tokio::time::timeout(10 * SHORT, idle.frame()).await.is_err());
         let mut stalled = stream(&[&[0, 0, 0, 0, 2, 7]]);
         let ended = stalled.frame().await.expect("it ends").expect_err("as a failure");
         assert_eq!(ended.code(), tonic::Code::Cancelled);

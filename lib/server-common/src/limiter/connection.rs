@@ -1,7 +1,7 @@
-//! The share of each connection in the limits, and the end of connections whose client does not read.
+//! Each connection's share of the limits, and the watchdog that closes connections whose client does not read.
 //!
-//! A client that does not read its responses keeps their memory and their slots. Each piece of a response notes the
-//! period in which the server passed it on, until it is in the socket:
+//! A client that does not read its responses holds their memory and their slots. Each piece of a response records the
+//! period in which the server handed it to the transport, until it is in the socket:
 //!
 //! ```text
 //!   period          7                8                9
@@ -9,9 +9,9 @@
 //!   response 2      ·· piece ·························┤ the connection ends
 //! ```
 //!
-//! The whole connection ends, because HTTP/2 offers a server no other way to take back what waits in its buffers.
+//! The whole connection is closed, because a server cannot otherwise reclaim data in the HTTP/2 send buffers.
 //!
-//! Identified connections are shared by the addresses of the clients. The module `unidentified` describes the others.
+//! The limit on authenticated connections is shared out by client IP address. See `unauthenticated` for the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,33 +30,33 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tower::util::MapRequestLayer;
 
-use super::unidentified::Unidentified;
+use super::unauthenticated::Unauthenticated;
 use super::{DIVIDED_MIN, Limiter, Pool, RESOURCES, Resource};
 
 /// A connection ends if a piece of a response makes no progress during one whole period. So it ends after one to two
 /// periods.
 const PERIOD: Duration = Duration::from_secs(15);
 
-/// A client with a slow connection takes at least this much in a period. Its responses are sent in turns, so a piece may
-/// then wait for a few periods more.
+/// A client that reads at least this much in a period is slow, but not stalled. Its responses are interleaved, so a
+/// piece may then wait for a few more periods.
 const WRITTEN_MIN: usize = 64 << 10;
 
-/// For how many periods a piece may wait while the client takes others.
+/// For how many periods a piece may wait while the client reads others.
 const LATE_MAX: u32 = 4;
 
-/// After so many bytes of a client, other tasks run before its connection is read again. So the calls take what has
-/// arrived, and count it, and little waits in the transport.
+/// After this many bytes from a client, the connection yields to other tasks. So the handlers consume and account for
+/// what has arrived, and little is buffered in the transport.
 const READ_BYTES: usize = 64 << 10;
 
 /// How many scans of one connection are executed at the same time. A scan can take as much time as a thousand gets, so
-/// further scans wait, and the calls of other connections do not wait for all of them.
+/// further scans wait, and the requests of other connections do not wait for all of them.
 const SCANS_MAX: usize = 8;
 
-/// How many query plans of one connection are executed or wait for a processor. Further ones wait for those. This is a
-/// quarter of what a store lets wait.
+/// Maximum number of coprocessor requests of one connection that run or are queued for a thread. This is a quarter of
+/// a store's queue.
 const PLANS_MAX: usize = 64;
 
-/// What one connection has taken of the limits.
+/// One connection's usage of the limits.
 #[derive(Debug)]
 pub struct Share {
     pub(super) scans: Semaphore,
@@ -68,7 +68,7 @@ pub struct Share {
     /// The number of pieces of responses by the period in which they were passed on: the current one and the two before
     /// it.
     unread: [AtomicUsize; 3],
-    /// Whether the client has made a call since the period began.
+    /// Whether the client has made a request since the period began.
     is_used: AtomicBool,
 }
 
@@ -114,7 +114,7 @@ impl Share {
         self.unread[(next + 1) % 3].load(Ordering::Relaxed) > 0
     }
 
-    /// Returns whether the client has made no call since the last question, and has none in progress.
+    /// Returns whether the client has sent no request since the last check, and has none in progress.
     fn is_idle(&self) -> bool {
         let was_used = self.is_used.swap(false, Ordering::Relaxed);
         let in_progress = [Resource::Opened, Resource::Streams, Resource::StoreStreams];
@@ -131,8 +131,8 @@ pub struct Origin {
 
 type Request = http::Request<Body>;
 
-/// Returns a layer that puts the [`Peer`] of a request into its extensions, where a [`Guard`](security::Guard) finds it.
-/// The transport only puts the [`Origin`] there. So this layer stands before the guard.
+/// Returns a layer that puts the [`Peer`] of a request into its extensions, where a [`Guard`](security::Guard) finds
+/// it. The transport only puts the [`Origin`] there. So this layer comes before the guard.
 pub fn peer_layer() -> MapRequestLayer<fn(Request) -> Request> {
     MapRequestLayer::new(|mut request| {
         let origin = request.extensions().get::<Origin>();
@@ -146,13 +146,13 @@ pub fn peer_layer() -> MapRequestLayer<fn(Request) -> Request> {
 /// The limit on connections, and what each address has taken of it.
 #[derive(Debug)]
 pub(super) struct ConnectionPool {
-    /// Counts the identified connections.
+    /// Counts the authenticated connections.
     pub(super) pool: Pool,
     /// Counts all others, until they are closed.
     pub(super) borrowed: Pool,
-    unidentified: Mutex<Unidentified>,
+    unauthenticated: Mutex<Unauthenticated>,
     addresses: Mutex<BTreeMap<IpAddr, AtomicUsize>>,
-    /// Whether idle connections stay, however many there are.
+    /// Whether idle connections are kept even if the port is almost full.
     keeps_idle: bool,
 }
 
@@ -162,7 +162,7 @@ impl ConnectionPool {
         ConnectionPool {
             pool,
             borrowed: Pool::new(max, None),
-            unidentified: Mutex::default(),
+            unauthenticated: Mutex::default(),
             addresses: Mutex::default(),
             keeps_idle: false,
         }
@@ -177,8 +177,8 @@ impl ConnectionPool {
     }
 
     pub(super) fn closing(&self) -> usize {
-        let unidentified = self.unidentified.lock();
-        self.borrowed.taken() - unidentified.len()
+        let unauthenticated = self.unauthenticated.lock();
+        self.borrowed.taken() - unauthenticated.len()
     }
 
     fn take(&self, address: IpAddr) -> bool {
@@ -216,44 +216,44 @@ pub(crate) struct ConnectionPermit {
 
 #[derive(Debug)]
 enum State {
-    Unidentified {
+    Unauthenticated {
         id: u64,
         evicted: oneshot::Receiver<()>,
     },
     Identified,
-    /// The connection was evicted, or its address has too many identified connections.
+    /// The connection was evicted, or its address has too many authenticated connections.
     Closing,
 }
 
 impl ConnectionPermit {
     pub(super) fn acquire(limiter: &Arc<Limiter>, address: IpAddr) -> Option<Self> {
-        let ConnectionPool { pool, borrowed, unidentified, .. } = &limiter.connections;
-        let mut unidentified = unidentified.lock();
-        if pool.taken() + unidentified.len() >= pool.max() {
-            if !unidentified.evict_for(address) {
+        let ConnectionPool { pool, borrowed, unauthenticated, .. } = &limiter.connections;
+        let mut unauthenticated = unauthenticated.lock();
+        if pool.taken() + unauthenticated.len() >= pool.max() {
+            if !unauthenticated.evict_for(address) {
                 pool.count_rejection();
                 return None;
             }
             borrowed.count_rejection();
         }
         borrowed.force(1, None);
-        let (id, evicted) = unidentified.add(address);
-        let state = State::Unidentified { id, evicted };
+        let (id, evicted) = unauthenticated.add(address);
+        let state = State::Unauthenticated { id, evicted };
         Some(ConnectionPermit { limiter: Arc::clone(limiter), address, state })
     }
 
-    /// Returns an error if the connection must close. Every operation on the socket calls this, so that an eviction wakes
-    /// the connection whatever it waits for.
+    /// Returns an error if the connection must close. Every operation on the socket calls this, so that an eviction
+    /// wakes the connection whatever it waits for.
     pub(crate) fn check(
         &mut self,
         context: &mut Context<'_>,
         is_identified: bool,
     ) -> io::Result<()> {
-        if let State::Unidentified { id, evicted } = &mut self.state {
+        if let State::Unauthenticated { id, evicted } = &mut self.state {
             if is_identified {
                 let connections = &self.limiter.connections;
-                let mut unidentified = connections.unidentified.lock();
-                self.state = if unidentified.remove(*id) && connections.take(self.address) {
+                let mut unauthenticated = connections.unauthenticated.lock();
+                self.state = if unauthenticated.remove(*id) && connections.take(self.address) {
                     connections.borrowed.release(1, None);
                     State::Identified
                 } else {
@@ -264,7 +264,7 @@ impl ConnectionPermit {
             }
         }
         match self.state {
-            State::Unidentified { .. } | State::Identified => Ok(()),
+            State::Unauthenticated { .. } | State::Identified => Ok(()),
             State::Closing => Err(io::ErrorKind::ConnectionAborted.into()),
         }
     }
@@ -274,8 +274,8 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let connections = &self.limiter.connections;
         match self.state {
-            State::Unidentified { id, .. } => {
-                connections.unidentified.lock().remove(id);
+            State::Unauthenticated { id, .. } => {
+                connections.unauthenticated.lock().remove(id);
                 connections.borrowed.release(1, None);
             }
             State::Identified => connections.release(self.address),
@@ -292,7 +292,7 @@ pub(crate) struct Watchdog {
     timer: Pin<Box<Sleep>>,
     /// How much was read since other tasks have run.
     read: usize,
-    /// How much the client has taken in this period.
+    /// How much the client has read in this period.
     written: usize,
     /// For how many periods in a row a piece has waited.
     late: u32,
@@ -336,7 +336,7 @@ impl Watchdog {
         }
     }
 
-    /// Returns whether the client takes nothing, or has let a piece wait for very long.
+    /// Returns whether the client reads too little, or has let a piece wait for too long.
     fn is_stalled(&mut self) -> bool {
         let is_slow = std::mem::take(&mut self.written) < WRITTEN_MIN;
         self.late = if self.share.begin_period() { self.late + 1 } else { 0 };
@@ -351,7 +351,7 @@ impl Watchdog {
             let is_idle = self.share.is_idle();
             let is_stalled = self.is_stalled();
             let connections = &self.permit.limiter.connections;
-            // Idle connections make room for new ones. Their clients connect again with the next call.
+            // Idle connections make room for new ones. Their clients connect again with the next request.
             if is_stalled || (is_idle && connections.is_crowded()) {
                 connections.pool.count_rejection();
                 return Err(io::ErrorKind::TimedOut.into());
@@ -413,10 +413,10 @@ mod tests {
             poll_fn(|context| stalled.check(context).map_or_else(Poll::Ready, |()| Poll::Pending));
         assert_eq!(ended.await.kind(), io::ErrorKind::TimedOut);
         drop(stalled);
-        let silent =
+        let closed =
             poll_fn(|context| idle.check(context).map_or_else(Poll::Ready, |()| Poll::Pending));
-        let silent = tokio::time::timeout(10 * period, silent).await;
-        assert!(silent.is_err(), "an idle connection stays while there is room for others");
+        let closed = tokio::time::timeout(10 * period, closed).await;
+        assert!(closed.is_err(), "an idle connection stays while there is room for others");
         assert_eq!((limiter.connections.pool.taken(), limiter.connections.pool.rejected()), (1, 1));
     }
 
@@ -425,19 +425,19 @@ mod tests {
     }
 
     #[test]
-    fn silent_connections_from_many_addresses_keep_no_store_out() {
+    fn unauthenticated_flood_does_not_lock_out_a_store() {
         let limiter = Limiter::with_connections(90);
         let open = |last: u8| limiter.acquire_connection([10, 0, 0, last].into()).unwrap();
         let flood = || (0..200).map(|number| open(number % 8)).collect::<Vec<_>>();
-        let mut silent = flood();
+        let mut idle = flood();
         let mut store = open(0);
         assert!(stays(&mut store, true));
-        silent.extend(flood());
+        idle.extend(flood());
         assert!(stays(&mut store, true));
         assert_eq!(limiter.closing_connections(), 400 - 89);
-        silent.retain_mut(|permit| stays(permit, false));
-        assert_eq!((silent.len(), limiter.closing_connections()), (89, 0));
-        drop((silent, store));
+        idle.retain_mut(|permit| stays(permit, false));
+        assert_eq!((idle.len(), limiter.closing_connections()), (89, 0));
+        drop((idle, store));
         let mut greedy: Vec<_> = (0..90).map(|_| open(1)).collect();
         greedy.retain_mut(|permit| stays(permit, true));
         assert_eq!((greedy.len(), limiter.connections.borrowed.taken()), (60, 0));

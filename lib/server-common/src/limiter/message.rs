@@ -1,43 +1,44 @@
-//! The messages of gRPC, as they are on the wire: a flag, the length, and the content.
+//! gRPC messages on the wire: a compression flag, the length, and the content.
 //!
-//! A message can take far more memory than its length. An empty part of a list has two bytes on the wire, and hundreds
-//! in memory, so a request of 10 MiB could take gigabytes. Therefore its parts are counted before it is decoded. Keys
-//! and values are bytes like messages on the wire, so [`Lists`] says which fields contain messages.
+//! A decoded message can take far more memory than its length. An empty element of a repeated field has two bytes on
+//! the wire, and hundreds in memory, so a request of 10 MiB could take gigabytes. Therefore its *parts* (strings, byte
+//! strings and nested messages) are counted before it is decoded. On the wire, bytes look like nested messages, so
+//! [`Lists`] says which fields contain messages.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use proto::lists::Lists;
 
-/// What a part of a message takes in memory, in addition to its length. A part is a text, a key, or a message.
+/// The memory overhead of a decoded part: a string, a byte string, or a nested message.
 pub const PART_BYTES: usize = 256;
 
-/// With so few parts, a message is not counted as larger than it is.
+/// Up to this many parts are not charged.
 const PARTS_FREE: usize = 16;
 
-/// A request with more parts is rejected. Our clients and those of TinySQL need a thousandth of it, and counting millions
-/// of parts would delay all other calls.
+/// A request with more parts is rejected. Our clients and those of TinySQL need a thousandth of it, and counting
+/// millions of parts would delay all other requests.
 pub(super) const PARTS_MAX: usize = 1 << 18;
 
-/// Length of what precedes the content of a message.
-const HEAD: usize = 5;
+/// Length of the gRPC message prefix.
+const PREFIX_BYTES: usize = 5;
 
 /// No service accepts a longer message.
 const LENGTH_MAX: usize = 16 << 20;
 
-/// Messages may be nested so deeply; the decoder has the same limit.
+/// Maximum nesting depth; the decoder has the same limit.
 const NESTING_MAX: usize = 100;
 
-/// So many bytes of a list of numbers are one part. Each byte can become a `u64`, in a vector that is half full.
+/// This many bytes of a packed repeated field count as one part. Each byte can become a `u64`, in a half-full vector.
 const NUMBERS_PER_PART: usize = PART_BYTES / 16;
 
 /// Splits the first message off, as far as it has arrived. Returns its announced length and its content.
 fn split(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let (&[_, a, b, c, d], content) = bytes.split_first_chunk::<HEAD>()?;
+    let (&[_, a, b, c, d], content) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
     Some((length, content.get(..length).unwrap_or(content)))
 }
 
-/// Returns whether a message begins that is too long for all services.
-pub(super) fn is_endless(bytes: &[u8]) -> bool {
+/// Returns whether the first message announces a length that no service accepts.
+pub(super) fn is_oversized(bytes: &[u8]) -> bool {
     split(bytes).is_some_and(|(length, _)| length > LENGTH_MAX)
 }
 
@@ -52,28 +53,28 @@ pub(super) fn complete(bytes: &[u8]) -> usize {
         if content.len() < length {
             break;
         }
-        end += HEAD + length;
+        end += PREFIX_BYTES + length;
     }
     end
 }
 
-/// Returns what messages take in memory when they are decoded, in addition to their length. Messages with too many parts
-/// take more than any limit.
+/// Returns what messages take in memory when they are decoded, in addition to their length. Messages with too many
+/// parts take more than any limit.
 pub(super) fn decoded_bytes(mut bytes: &[u8], lists: &Lists) -> usize {
     let mut parts = 0;
     while parts <= PARTS_MAX
         && let Some((_, content)) = split(bytes)
     {
         parts += count(content, lists);
-        bytes = &bytes[HEAD + content.len()..];
+        bytes = &bytes[PREFIX_BYTES + content.len()..];
     }
     if parts > PARTS_MAX { usize::MAX } else { parts.saturating_sub(PARTS_FREE) * PART_BYTES }
 }
 
-/// Returns the number of parts, as far as the decoder would come.
+/// Returns the number of parts, up to where the decoder would stop.
 fn count(message: &[u8], lists: &Lists) -> usize {
     let mut counter = Counter { rest: message, parts: 0 };
-    // The decoder rejects a malformed message, but only after it has built the parts before the damage.
+    // The decoder rejects a malformed message, but only after it has built the parts before the error.
     let _ = counter.walk(0, lists, NESTING_MAX);
     counter.parts
 }
@@ -147,10 +148,14 @@ mod tests {
         let endless = message(&[0x0a, 0].repeat(PARTS_MAX + 1));
         assert_eq!(decoded_bytes(&endless, &FLAT), usize::MAX);
         let value = [&[0x12, 100][..], &[0x0a, 0].repeat(50)].concat();
-        assert_eq!(decoded_bytes(&message(&value), &NESTED), 0, "a value is no message");
+        assert_eq!(
+            decoded_bytes(&message(&value), &NESTED),
+            0,
+            "a value is not parsed as a message"
+        );
         let numbers =
             message(&[0x08, 1, 0x11, 0, 0, 0, 0, 0, 0, 0, 0, 0x1d, 0, 0, 0, 0, 0x0a, 1, 7]);
-        assert_eq!(count(&numbers[HEAD..], &NESTED), 1);
+        assert_eq!(count(&numbers[PREFIX_BYTES..], &NESTED), 1);
         assert_eq!(decoded_bytes(&numbers, &NESTED), 0, "small messages are free");
         for malformed in [&[0x0a, 9, 1][..], &[0x0b], &[0xff; 20], &[0x0a]] {
             assert!(count(malformed, &NESTED) <= 1);
@@ -166,12 +171,12 @@ mod tests {
         assert_eq!(complete(&two[..12]), 8);
         assert_eq!(complete(&two[..7]), 0);
         let endless = [0, 0xff, 0, 0, 0, 1, 2];
-        assert!(is_endless(&endless) && !is_endless(&two));
+        assert!(is_oversized(&endless) && !is_oversized(&two));
         assert_eq!(complete(&endless), endless.len());
     }
 
     #[test]
-    fn no_list_of_a_request_is_hidden() {
+    fn every_repeated_field_is_counted() {
         let mutations = field(2, &[]).repeat(1000);
         let after_group = [&[0x7b, 0x7c][..], &mutations].concat();
         let over_the_end = [&[0x0a, 1][..], &field(3, &mutations)].concat();
@@ -186,7 +191,7 @@ mod tests {
         }
     }
 
-    /// A message that shows how often the decoder has built it, also if the decoder fails.
+    /// A message that shows how often the decoder has built it, even if the decoder fails.
     #[derive(prost::Message)]
     struct Tree {
         #[prost(message, repeated, tag = "1")]

@@ -1,4 +1,4 @@
-//! An amount that all connections share, such as the memory for requests.
+//! A limited resource that all connections share, such as the memory for requests.
 //!
 //! A connection may take at most twice as much as it leaves to the others:
 //!
@@ -7,24 +7,24 @@
 //!   three of them             █████████▌█████████▌█████████▌░░░░   2/7 each, and 1/7 is free
 //! ```
 //!
-//! So a new connection always finds something, however many greedy ones there are. This needs no list of the
+//! So a new connection always gets a share, however many greedy ones there are. This needs no list of the
 //! connections, only two counters: that of the pool and that of the connection. In addition, each connection is
 //! guaranteed a small part, even if thousands of others have left almost nothing.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// This part of a limit is room for one more response.
+/// The memory that `has_room` expects a response to need, as a fraction `1 / ROOM` of the limit.
 const ROOM: usize = 1024;
 
-/// An amount with a limit.
+/// A resource with a limit.
 #[derive(Debug)]
 pub(super) struct Pool {
     taken: AtomicUsize,
     /// How often a request was rejected because of this limit.
     rejected: AtomicU64,
     max: usize,
-    /// What a connection gets in any case. `None` in a pool that is too small to be divided: there, the first
-    /// connection may take everything.
+    /// The minimum that each connection can take. `None` in a pool that is too small to be shared out: there, the
+    /// first connection may take everything.
     guaranteed: Option<usize>,
 }
 
@@ -69,7 +69,7 @@ impl Pool {
         fits
     }
 
-    /// Returns whether a connection can probably take more. This costs less than to try it, and to fail after the work.
+    /// Returns whether a connection can probably take more. This is cheaper than failing after the work is done.
     pub(super) fn has_room(&self, own: Option<&AtomicUsize>) -> bool {
         let free = self.max.saturating_sub(self.taken());
         let room = self.max / ROOM;
@@ -82,7 +82,7 @@ impl Pool {
         }
     }
 
-    /// Takes an amount whatever the limit says.
+    /// Takes an amount regardless of the limit.
     pub(super) fn force(&self, more: usize, own: Option<&AtomicUsize>) {
         self.taken.fetch_add(more, Ordering::Relaxed);
         if let Some(own) = own {

@@ -1,7 +1,7 @@
-//! Responses, which count until the client has them.
+//! Sends responses, which count against the limits until they are written to the socket.
 //!
-//! The transport takes the parts of a response as soon as they exist, and keeps them until the client has room. So each
-//! piece of a response brings its own memory, its slot, and the time at which it began to wait:
+//! The transport takes the data of a response as soon as it exists, and buffers it until flow control lets it pass. So
+//! a response is cut into *pieces*, each of which holds its memory, its slot, and the time at which it began to wait:
 //!
 //! ```text
 //!   service ──► message ──► piece ──► transport ──► socket
@@ -24,7 +24,7 @@ use super::Permit;
 /// Maximum size of a piece. The transport gets the next piece of a message when this one is in the socket.
 const PIECE_BYTES: usize = 128 << 10;
 
-/// A larger response is encoded on another thread, because this takes milliseconds, in which no other call continues.
+/// A larger response is encoded on a blocking thread, because that would block the runtime for milliseconds.
 const LARGE_BYTES: usize = 1 << 20;
 
 /// What a body returns when it is polled.
@@ -35,7 +35,7 @@ pub(super) struct Sending {
     body: Body,
     /// The body while another thread encodes the message.
     encoding: Option<JoinHandle<(Body, Polled)>>,
-    /// The permit of a call also counts the pieces. That of a stream counts requests.
+    /// The permit of a unary RPC also counts the pieces. That of a stream counts requests.
     _permit: Arc<Permit>,
     pieces: Arc<Permit>,
     /// Whether `pieces` still counts the request and the parts of the response.
@@ -121,8 +121,8 @@ impl http_body::Body for Sending {
         Poll::Ready(Some(Ok(Frame::data(this.next_piece()))))
     }
 
-    /// An error without a message has no body. Then the transport must know it at once: some clients expect the status
-    /// in the same frame as the headers.
+    /// An error without a message has no body. The transport must know that immediately: some clients expect a
+    /// trailers-only response.
     fn is_end_stream(&self) -> bool {
         self.rest.is_empty() && self.encoding.is_none() && self.body.is_end_stream()
     }

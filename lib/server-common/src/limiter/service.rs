@@ -1,4 +1,4 @@
-//! Applies the limits to the calls of a gRPC service.
+//! Applies the limits to the requests of a gRPC service.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,7 +14,7 @@ use super::arriving::{Arriving, receive};
 use super::sending::Sending;
 use super::{Origin, Permit, Share};
 
-/// The errors of a call beyond the limits.
+/// The errors for a request that exceeds the limits.
 #[derive(Clone, Copy, Debug)]
 pub struct CallPolicy {
     /// For a request with too many bytes.
@@ -25,25 +25,25 @@ pub struct CallPolicy {
     pub no_slot: Option<fn() -> Status>,
 }
 
-/// What happens to a call. The server decides it before it reads the request. The service finds the permit in the
+/// How an RPC is admitted. The server decides this before it reads the request. The service finds the permit in the
 /// extensions of the request, and acquires there what its response takes in memory.
 ///
 /// The bytes of requests count as they arrive, and a request that stops arriving ends.
 pub enum Admission {
-    /// The call is a stream whose service receives one message after the other. The memory of a message is released
+    /// A streaming RPC, whose service receives one message after the other. The memory of a message is released
     /// when the service has received it.
     Stream(Permit, CallPolicy),
-    /// The call has one request. The service receives the call when the request is complete.
+    /// A unary RPC. The service receives it when the request is complete.
     Call(Permit, CallPolicy),
     /// The service receives an empty request without a permit, and returns an error in its response.
     Busy,
-    /// The call ends with this status.
+    /// The RPC fails with this status.
     Rejected(Status),
 }
 
 type Admit = dyn Fn(&str, Option<&Arc<Share>>) -> Admission + Send + Sync;
 
-/// A service with limits on its calls.
+/// A service with limits on its requests.
 #[derive(Clone)]
 pub struct Bounded<S> {
     service: S,
@@ -51,7 +51,8 @@ pub struct Bounded<S> {
 }
 
 impl<S> Bounded<S> {
-    /// Limits the calls of a service. `admit` decides by the path of a call, and gets the share of its connection.
+    /// Limits the requests of a service. `admit` decides by the path of a request, and gets the share of its
+    /// connection.
     pub fn new(
         service: S,
         admit: impl Fn(&str, Option<&Arc<Share>>) -> Admission + Send + Sync + 'static,
@@ -109,8 +110,8 @@ where
                     Err(status) => return Ok(status.into_http()),
                 }
             };
-            let answered = service.call(http::Request::from_parts(head, body)).await?;
-            Ok(answered.map(|body| Body::new(Sending::new(body, permit))))
+            let response = service.call(http::Request::from_parts(head, body)).await?;
+            Ok(response.map(|body| Body::new(Sending::new(body, permit))))
         })
     }
 }

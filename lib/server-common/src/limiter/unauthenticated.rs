@@ -1,10 +1,10 @@
-//! The connections whose clients have shown no credentials yet.
+//! The connections whose clients have not authenticated yet.
 //!
-//! Everybody who reaches a port can open such connections, so they must not keep anybody out. They only borrow the room
-//! that identified connections leave. If the port is full, a new connection evicts the oldest of them:
+//! Everybody who reaches a port can open such connections, so they must not lock anybody out. They only borrow the
+//! capacity that authenticated connections leave. If the port is full, a new connection evicts the oldest of them:
 //!
 //! ```text
-//!   accept ──► unidentified ── certificate or token ──► identified, within the share of its address
+//!   accept ──► unauthenticated ── certificate or token ──► authenticated, within the share of its address
 //!                   └── the port is full ──► evicted
 //! ```
 //!
@@ -15,19 +15,19 @@ use std::net::IpAddr;
 
 use tokio::sync::oneshot;
 
-/// An address has many connections if it has more than this part of all, and more than a client opens at once.
+/// An address has many connections if it has more than `1 / MANY_PART` of all, and more than `MANY_MIN`.
 const MANY_PART: usize = 16;
 const MANY_MIN: usize = 4;
 
-/// The unidentified connections of a port.
+/// The unauthenticated connections of a port.
 #[derive(Debug, Default)]
-pub(super) struct Unidentified {
+pub(super) struct Unauthenticated {
     /// By their ids, which increase. Dropping a sender tells its connection to close.
     connections: BTreeMap<u64, (IpAddr, oneshot::Sender<()>)>,
     last_id: u64,
 }
 
-impl Unidentified {
+impl Unauthenticated {
     pub(super) fn len(&self) -> usize {
         self.connections.len()
     }
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn the_oldest_connection_is_evicted_but_not_by_a_flood() {
         let [slow, flood, other] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
-        let mut pool = Unidentified::default();
+        let mut pool = Unauthenticated::default();
         assert!(!pool.evict_for(slow));
         let (oldest, _) = pool.add(slow);
         for _ in 0..1000 {
