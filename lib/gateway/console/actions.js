@@ -7,15 +7,15 @@ const OF_RUNNING = [["kill", "Kill"], ["pause", "Pause"], ["slow-down", "Slow do
 /** Actions that undo each other share a button. */
 const UNDONE = { restart: "kill", resume: "pause", "speed-up": "slow-down", connect: "cut-off" };
 
-/** The actions that fit each state of a store: what to send, and its name. */
+/** The actions for each state of a store: the path to send, and the label. */
 const ACTIONS = {
   up: OF_RUNNING,
   leaving: OF_RUNNING,
-  unheard: OF_RUNNING,
+  disconnected: OF_RUNNING,
   stalled: OF_RUNNING,
   slow: [["kill", "Kill"], ["speed-up", "Speed up"]],
   "cut-off": [["kill", "Kill"], ["connect", "Connect"]],
-  silent: [["kill", "Kill"], ["resume", "Resume"]],
+  unresponsive: [["kill", "Kill"], ["resume", "Resume"]],
   stopped: [["restart", "Restart"]],
 };
 
@@ -27,11 +27,11 @@ export function actionsOf(store) {
   });
 }
 
-/** Shows a button for each action. `problem` is the place for an error. */
+/** Shows a button for each action. `problem` is the element for an error. */
 export function showActions(into, actions, problem) {
   const create = () => {
     const button = element("button", { type: "button" });
-    // After the first click of two, the button may have another action.
+    // Ignores the second click of a double click, because the button may have another action by then.
     button.addEventListener("click", ({ detail }) => detail < 2 && act(button, problem));
     return button;
   };
@@ -50,8 +50,8 @@ async function act(button, problem) {
   attribute(button, "aria-busy", true);
   try {
     const headers = { "X-TinyKV-Console": "1" };
-    const answer = await fetch(`/console/${button.dataset.path}`, { method: "POST", headers });
-    if (!answer.ok) throw new Error(await answer.text());
+    const response = await fetch(`/console/${button.dataset.path}`, { method: "POST", headers });
+    if (!response.ok) throw new Error(await response.text());
   } catch (error) {
     write(problem, `${error.message.charAt(0).toUpperCase()}${error.message.slice(1)}.`);
   }

@@ -32,7 +32,7 @@ const LATENCY = {
   say: (name, text) => `99 % of the ${name} within ${text} milliseconds`,
 };
 
-/** Creates both charts. They show the same moment: the latest one, or the one that somebody points at. */
+/** Creates both charts. They show the same point in time: the latest one, or the one under the pointer. */
 export function loadCharts() {
   const charts = [THROUGHPUT, LATENCY].map(chart);
   let points = [];
@@ -109,7 +109,7 @@ function chart(kind) {
       write(scale, `${number(most)} ${kind.unit}`);
       nothing.hidden = points.length > 0;
     },
-    /** Shows the numbers of a point. `place` is where somebody points at it. */
+    /** Shows the numbers of a point. `place` is the position of the pointer. */
     show(point, when, place) {
       const values = point?.load ? kind.values(point.load) : [null, null];
       const texts = values.map((value) => (value === null ? "" : number(value)));
@@ -117,7 +117,7 @@ function chart(kind) {
       write(hint, kind.note + when);
       attribute(moment, "d", place === undefined ? "" : `M${place},0V${HEIGHT}`);
       const said = LINES.map((name, index) => (texts[index] ? kind.say(name, texts[index]) : `no ${name}`));
-      const sentence = point?.load ? said.join(", ") : "no store has answered";
+      const sentence = point?.load ? said.join(", ") : "no store has responded";
       attribute(plot, "aria-valuetext", point ? `${time(point.at)}: ${sentence}` : "no numbers yet");
     },
   };
@@ -171,7 +171,7 @@ function nearest(places, wanted) {
   return distances.indexOf(Math.min(...distances));
 }
 
-/** Returns the next number that is 1, 2 or 5 with zeros. */
+/** Rounds up to 1, 2 or 5 times a power of ten. */
 function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 5].map((digit) => digit * power).find((round) => round >= value) ?? 10 * power;

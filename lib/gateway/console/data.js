@@ -1,29 +1,29 @@
-// Looks up, writes and deletes keys, through the same interface as other programs: /v1/keys and /v1/raw.
+// Looks up, writes and deletes keys, through the public data API: /v1/keys and /v1/raw.
 
 import { attribute, card, count, element, list, table, write } from "./elements.js";
 
 /** The number of keys in a list. */
 const ROWS = 50;
 
-/** The number of letters of a value that the list shows. */
+/** The number of characters of a value that the list shows. */
 const LETTERS = 300;
 
-/** The address says which kind of keys the page shows and changes. */
+/** The URL says which kind of keys the page shows and changes. */
 const isRaw = () => new URLSearchParams(location.search).has("raw");
 
 /** Sends a request. The error says what happened, and what to do. */
-async function call(method, parameters, body) {
+async function send(method, parameters, body) {
   const path = isRaw() ? "/v1/raw" : "/v1/keys";
-  const answer = await fetch(`${path}?${new URLSearchParams(parameters)}`, { method, body });
-  if (answer.ok) return answer;
-  const problem = await answer.json().catch(() => ({ detail: `the server answered with status ${answer.status}` }));
+  const response = await fetch(`${path}?${new URLSearchParams(parameters)}`, { method, body });
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({ detail: `the server returned status ${response.status}` }));
   throw new Error(problem.detail);
 }
 
-/** Returns the parameter that names the key of a pair. Keys that are no text are base64. */
+/** Returns the parameter that names the key of a pair. Keys that are not text are base64. */
 const parameter = (pair) => (pair.key === undefined ? { key_base64: pair.key_base64 } : { key: pair.key });
 
-/** Returns bytes that are no text as hexadecimal digits. */
+/** Returns bytes that are not text as hexadecimal digits. */
 function digits(base64) {
   const letters = atob(base64.replaceAll("-", "+").replaceAll("_", "/"));
   return [...letters].map((letter) => `\\x${letter.charCodeAt(0).toString(16).padStart(2, "0")}`).join("");
@@ -44,7 +44,7 @@ export function data(main) {
     }
   };
   const editor = editorForm(async (pair, value) => {
-    await call("PUT", parameter(pair), value);
+    await send("PUT", parameter(pair), value);
     await keys.find();
     write(facts, `Wrote ${keyOf(pair)}.`);
   }, attempt);
@@ -57,7 +57,7 @@ export function data(main) {
   return { title: "Data", update() {} };
 }
 
-/** The list of keys that start with a text. The address contains this text. */
+/** The list of keys with a prefix. The URL contains the prefix. */
 function keyList(facts, editor, attempt) {
   const prefix = element("input", { id: "prefix", type: "search", autocomplete: "off", spellcheck: "false" });
   prefix.value = new URLSearchParams(location.search).get("prefix") ?? "";
@@ -79,7 +79,7 @@ function keyList(facts, editor, attempt) {
   let cursor;
 
   const show = async (parameters) => {
-    const page = await (await call("GET", { limit: ROWS, ...parameters })).json();
+    const page = await (await send("GET", { limit: ROWS, ...parameters })).json();
     cursor = page.next;
     next.hidden = !cursor;
     found.whole.hidden = page.pairs.length === 0;
@@ -96,7 +96,7 @@ function keyList(facts, editor, attempt) {
   };
   const deletion = (pair) => {
     const ask = element("button", { type: "button", "aria-label": `Delete ${keyOf(pair)}` }, "Delete");
-    // The first press asks, and the second one deletes.
+    // The first click asks for confirmation, and the second one deletes.
     ask.addEventListener("click", () => {
       if (!ask.classList.contains("sure")) {
         ask.classList.add("sure");
@@ -105,7 +105,7 @@ function keyList(facts, editor, attempt) {
         return;
       }
       attempt(async () => {
-        await call("DELETE", parameter(pair));
+        await send("DELETE", parameter(pair));
         await find();
         write(facts, `Deleted ${keyOf(pair)}.`);
       });
@@ -159,7 +159,7 @@ function editorForm(save, attempt) {
     open(pair) {
       attempt(async () => {
         if (pair.key === undefined || pair.value === undefined) {
-          throw new Error("this key or value is no text; change it with tinykv-ctl");
+          throw new Error("this key or value is not text; change it with tinykv-ctl");
         }
         key.value = pair.key;
         value.value = pair.value;

@@ -11,7 +11,7 @@ export function element(name, attributes = {}, ...children) {
   return created;
 }
 
-/** Creates a part of a drawing. */
+/** Creates an SVG element. */
 export function shape(name, attributes) {
   const created = document.createElementNS("http://www.w3.org/2000/svg", name);
   for (const [key, value] of Object.entries(attributes)) attribute(created, key, value);
@@ -91,7 +91,7 @@ export function card(name, hint, ...content) {
   return element("section", { class: "card", "aria-label": name }, head, ...content);
 }
 
-/** Returns the range of a region, or of several, as people read it. */
+/** Formats the key range of one or more regions. */
 export function range(region) {
   return `${region.start || "the first key"} to ${region.end || "the last key"}`;
 }
@@ -101,17 +101,17 @@ export function count(number, one) {
   return `${number.toLocaleString("en")} ${one}${number === 1 ? "" : "s"}`;
 }
 
-/** Returns a number with as many digits as somebody can use, such as "0.12" and "18,204". */
+/** Formats a number with a useful precision, such as "0.12" and "18,204". */
 export function number(value) {
   return value.toLocaleString("en", value < 10 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 0 });
 }
 
-/** Returns a time of today's clock. */
+/** Formats a time of day. */
 export function time(milliseconds) {
   return new Date(milliseconds).toLocaleTimeString("en-GB");
 }
 
-/** Returns a time of today's clock with its milliseconds. */
+/** Formats a time of day with milliseconds. */
 export function exactTime(milliseconds) {
   return `${time(milliseconds)}.${String(milliseconds % 1000).padStart(3, "0")}`;
 }

@@ -4,7 +4,7 @@ import { attribute, card, count, element, list, number, table, write } from "./e
 import { heatMap } from "./heatmap.js";
 
 export function heat(main) {
-  const heading = element("h1", {}, "Looking at the calls.");
+  const heading = element("h1", {}, "Loading the heat map.");
   const text = element("p", { class: "more-words" });
   const map = heatMap();
   const hottest = hottestTable();
@@ -12,8 +12,8 @@ export function heat(main) {
   main.classList.add("loading");
   const load = async () => {
     // After a failure, the next point of the charts tries again.
-    const answer = await fetch("/console/heat").catch(() => undefined);
-    const found = answer?.ok && (await answer.json());
+    const response = await fetch("/console/heat").catch(() => undefined);
+    const found = response?.ok && (await response.json());
     if (!found) return;
     if (found.columns.length === 0) {
       write(text, "The first numbers come in 10 seconds.");
@@ -30,7 +30,7 @@ export function heat(main) {
   return {
     title: "Heat",
     update(state) {
-      // The charts get a point when the stores have told their load. The map has changed only then.
+      // The charts get a point when the stores have reported their load. Only then can the map have changed.
       const point = state.all("point").at(-1)?.at;
       if (!state.isKnown || point === last) return;
       last = point;
@@ -39,15 +39,15 @@ export function heat(main) {
   };
 }
 
-/** Returns in two sentences where the calls go. */
-function describe({ hottest: [first], regions, calls }) {
-  if (!first || calls === 0) return ["Nobody reads or writes now.", "The map shows the calls before."];
-  const all = `The stores get ${number(calls)} calls per second.`;
-  const share = (first.reads + first.writes) / calls;
-  if (regions === 1) return [`Region ${first.region} gets all calls.`, all];
-  if (share < 0.5) return [`The calls are spread over ${count(regions, "region")}.`, all];
+/** Returns in two sentences where the requests go. */
+function describe({ hottest: [first], regions, requests }) {
+  if (!first || requests === 0) return ["Nobody reads or writes now.", "The map shows the requests before."];
+  const all = `The stores get ${number(requests)} requests per second.`;
+  const share = (first.reads + first.writes) / requests;
+  if (regions === 1) return [`Region ${first.region} gets all requests.`, all];
+  if (share < 0.5) return [`The requests are spread over ${count(regions, "region")}.`, all];
   const advice = "If one store cannot serve them all, split the region between its hot keys.";
-  return [`Region ${first.region} gets ${Math.round(share * 100)} % of the calls.`, `${all} ${advice}`];
+  return [`Region ${first.region} gets ${Math.round(share * 100)} % of the requests.`, `${all} ${advice}`];
 }
 
 function hottestTable() {
@@ -58,7 +58,7 @@ function hottestTable() {
     { name: "Reads/s", kind: "number" },
     { name: "Writes/s", kind: "number" },
   ]);
-  const nothing = element("p", { class: "nothing" }, "No region has calls.");
+  const nothing = element("p", { class: "nothing" }, "No region has requests.");
   const row = ({ region }) => {
     const created = hottest.row();
     created.firstElementChild.append(element("a", { href: `/regions/${region}` }, String(region)));

@@ -1,4 +1,4 @@
-// The heat map: time to the right, keys downwards, and a colour for the calls that a region had.
+// The heat map: time to the right, keys downwards, and a colour for the requests that a region had.
 
 import { SPANS } from "./charts.js";
 import { attribute, card, element, list, number, range, shape, time, write } from "./elements.js";
@@ -6,7 +6,7 @@ import { attribute, card, element, list, number, range, shape, time, write } fro
 /** The number of colours. */
 const COLOURS = 7;
 
-/** The last colour begins at this level or a higher one, so that a few calls do not look hot. */
+/** The last colour begins at this level or a higher one, so that a few requests do not look hot. */
 const TOP_MIN = 3;
 
 /** Pixels from one key beside the map to the next one. */
@@ -14,7 +14,7 @@ const GAP = 24;
 
 /** What the colours can stand for: a name, and how to get the number from a block. */
 const KINDS = [
-  ["all calls", ([, , reads, writes]) => reads + writes],
+  ["all requests", ([, , reads, writes]) => reads + writes],
   ["reads", ([, , reads]) => reads],
   ["writes", ([, , , writes]) => writes],
 ];
@@ -22,7 +22,7 @@ const KINDS = [
 /** A line separates two regions if a row has more pixels than this. */
 const ROW_WITH_LINE = 6;
 
-/** What the numbers below the map say while nobody points at it. */
+/** The caption below the map while the pointer is not over it. */
 const HINT = ["Each block is a region.", "Point at the map to see numbers."];
 
 /** Returns the numbers 1, 3, 10, 30 and so on. Level 0 is 1. */
@@ -36,12 +36,12 @@ export function heatMap() {
   const scale = colourScale();
   const picture = element("div", { class: "heat" }, keys, plot, element("p", { class: "heat-times" }, ...times));
   const legend = element("div", { class: "heat-legend" }, scale.whole, element("p", {}, ...numbers));
-  const whole = card("Calls by time and key", "", picture, legend);
+  const whole = card("Requests by time and key", "", picture, legend);
   const hint = whole.querySelector(".hint");
   let map = { period: 1, rows: [""], columns: [] };
   let axis = { name: "", start: 0, width: 1 };
   let kind = 0;
-  /** The time and the row that somebody points at. */
+  /** The time and the row under the pointer. */
   let place;
 
   const colour = () => {
@@ -96,7 +96,7 @@ function drawing() {
   const held = ["held edge", "held"].map((name) => shape("path", { class: name }));
   const svg = shape("svg", { preserveAspectRatio: "none", "aria-hidden": true });
   svg.append(measured, ...colours, ...held);
-  const name = "Calls by time and key. Left and right move through time, up and down through the keys";
+  const name = "Requests by time and key. Left and right move through time, up and down through the keys";
   const plot = element("div", { class: "heat-map", role: "slider", tabindex: 0, "aria-label": name }, svg);
   return {
     plot,
@@ -125,11 +125,11 @@ function drawing() {
 function colourScale() {
   const labels = Array.from({ length: COLOURS }, () => element("span"));
   const items = labels.map((text, index) => element("li", {}, element("i", { class: `heat-${index}` }), text));
-  const unit = element("li", {}, element("i"), element("span", {}, "calls/s"));
+  const unit = element("li", {}, element("i"), element("span", {}, "requests/s"));
   return {
     whole: element("ol", { class: "heat-scale", "aria-hidden": true }, ...items, unit),
     update(levels) {
-      // The coldest colour also has all calls below its level.
+      // The coldest colour also has all requests below its level.
       const texts = levels.map((level, index) => (index ? level.toLocaleString("en", { notation: "compact" }) : "> 0"));
       labels.forEach((label, index) => write(label, texts[index]));
     },
@@ -150,7 +150,7 @@ function levelsFor(most) {
   return Array.from({ length: COLOURS }, (_, index) => level(top - COLOURS + 1 + index));
 }
 
-/** Returns the colour of a number of calls. */
+/** Returns the colour of a number of requests. */
 function colourOf(value, levels) {
   return Math.max(levels.findLastIndex((least) => least <= value), 0);
 }
@@ -161,7 +161,7 @@ function outline({ start, width }, period, at, [row, rows]) {
   return column < 0 || column >= width ? "" : `M${column},${row}h1v${rows}h-1Z`;
 }
 
-/** Returns the block at a place. Between two blocks is one without calls. */
+/** Returns the block at a place. Between two blocks is one without requests. */
 function blockAt({ rows, columns }, { at, row }) {
   const blocks = columns.find((column) => column.at === at)?.blocks ?? [];
   const next = blocks.findIndex(([first, size]) => row < first + size);
@@ -171,14 +171,14 @@ function blockAt({ rows, columns }, { at, row }) {
   return [first, (blocks[next]?.[0] ?? rows.length) - first, 0, 0];
 }
 
-/** Returns two texts: which keys, and how many calls they had. */
+/** Returns two texts: which keys, and how many requests they had. */
 function describe(map, place) {
   const when = `${time(place.at)} to ${time(place.at + map.period)}`;
   if (!map.columns.some(({ at }) => at === place.at)) return ["The console has no numbers for this time.", when];
   const [first, size, reads, writes] = blockAt(map, place);
   const keys = range({ start: map.rows[first], end: map.rows[first + size] });
-  const calls = reads + writes > 0 ? `${number(reads)} reads/s, ${number(writes)} writes/s` : "no calls";
-  return [keys, `${when}: ${calls}`];
+  const requests = reads + writes > 0 ? `${number(reads)} reads/s, ${number(writes)} writes/s` : "no requests";
+  return [keys, `${when}: ${requests}`];
 }
 
 /** Returns the time and the row below the pointer. */
@@ -189,7 +189,7 @@ function placeOf(event, { rows, period }, { start, width }) {
   return { at: start + column * period, row: cell(event.clientY - top, height, rows.length) };
 }
 
-/** The arrow keys move from block to block. They begin at the end of the time. */
+/** The arrow keys move from block to block, starting at the latest column. */
 function move(event, map, place, hold) {
   const { columns, rows } = map;
   if (columns.length === 0 || !/^(Arrow|Home$|End$)/.test(event.key)) return;
@@ -221,13 +221,13 @@ function labelKeys(keys, plot, rows) {
   });
 }
 
-/** Returns how all keys begin, if there are several keys, and if it is worth leaving out. */
+/** Returns the common prefix of the keys, if there are several keys, and if it is worth leaving out. */
 function sharedBeginning(keys) {
   if (keys.length < 2) return "";
   const [first, last] = [keys[0], keys.at(-1)];
   let length = 0;
   while (length < first.length && first[length] === last[length]) length += 1;
-  // A byte that is no letter is written as \x80, and stays whole.
+  // Never cuts an escape such as \x80 in half.
   const shared = first.slice(0, length).replace(/\\(x.?)?$/, "");
   return shared.length > 3 ? shared : "";
 }

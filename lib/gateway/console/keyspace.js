@@ -6,23 +6,23 @@ import { attribute, count, element, list, range, write } from "./elements.js";
 /** Pixels between two texts below the picture. */
 const GAP = 12;
 
-/** The number of stores from which on the rows are low. */
+/** From this number of stores on, the rows are compact. */
 const MANY_STORES = 12;
 
-/** The same meaning has the same look on every page. */
+/** The legend. Each meaning has the same style on every page. */
 const LEGEND = [
   ["leader", "leader"],
   ["replica", "replica"],
-  ["silent", "takes no part"],
+  ["unresponsive", "unavailable"],
 ];
 
 const HINT = "a column is a region, in key order";
 const HINT_OF_SPANS = "a column is several regions; the more of them a store leads, the darker";
 
-/** Returns whether a store takes no part in the cluster. */
-const isAbsent = ({ state }) => ["silent", "stopped", "cut-off", "stalled"].includes(state);
+/** Returns whether a store is unavailable. */
+const isAbsent = ({ state }) => ["unresponsive", "stopped", "cut-off", "stalled"].includes(state);
 
-/** Returns the address to which a region or a span leads. */
+/** Returns the URL that a region or a span links to. */
 export function linkOf({ id, from, to }) {
   if (id) return `/regions/${id}`;
   return `/?from=${from}${to === null ? "" : `&to=${to}`}`;
@@ -65,7 +65,7 @@ export function keySpace() {
       if (shown) write(part, `${range(shown)}: ${count(shown.regions, "region")}`);
       list(names, stores, (store) => store.id, () => element("li"), (name, store) => {
         write(name, `store ${store.id}`);
-        attribute(name, "class", isAbsent(store) ? "silent" : undefined);
+        attribute(name, "class", isAbsent(store) ? "unresponsive" : undefined);
       });
       const create = () => element("a", { tabindex: -1 }, element("span", { class: "label" }));
       list(columns, [...regions, ...spans], keyOf, create, (column, shown) => {
@@ -92,7 +92,7 @@ function drawRegion(column, region, rows, absent) {
   const cells = column.querySelectorAll("i");
   region.stores.forEach((store, index) => {
     const cell = cells[index] ?? column.appendChild(element("i"));
-    const kind = absent.has(store) ? "silent" : region.leader === store ? "leader" : "replica";
+    const kind = absent.has(store) ? "unresponsive" : region.leader === store ? "leader" : "replica";
     attribute(cell, "class", `cell ${kind}`);
     cell.style.gridRow = rows.get(store) ?? 1;
   });

@@ -29,7 +29,7 @@ export function logPicture(noun = "store") {
   };
 }
 
-/** Returns what has become of a log entry on a peer. */
+/** Returns the state of a log entry on a peer. */
 function kindOf(entry, peer) {
   if (peer.role === null) return "old";
   if (entry < peer.first) return "gone";

@@ -1,4 +1,4 @@
-// Shows the page that belongs to the address, and keeps it up to date.
+// Shows the page that belongs to the URL, and keeps it up to date.
 
 import { Connection } from "./state.js";
 import { attribute, time, write } from "./elements.js";
@@ -52,9 +52,9 @@ function showStatus(isLive) {
 /** Offers the sign-out during a session, and asks for the token again after it. */
 async function checkSession() {
   if (location.protocol !== "https:") return;
-  const answer = await fetch("/session", { cache: "no-store" }).catch(() => undefined);
-  if (answer?.status === 401) location.reload();
-  signOut.hidden = !answer?.ok;
+  const response = await fetch("/session", { cache: "no-store" }).catch(() => undefined);
+  if (response?.status === 401) location.reload();
+  signOut.hidden = !response?.ok;
 }
 
 function open(isNew) {

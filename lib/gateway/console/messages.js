@@ -1,4 +1,4 @@
-// What the peers of a region say to each other: each row is a store, and each message is a line to the right.
+// The Raft messages of a region: each row is a store, and each message is a line to the right.
 
 import { attribute, card, element, exactTime, list, shape, write } from "./elements.js";
 
@@ -13,7 +13,7 @@ const [WIDTH, HEIGHT] = [1000, 100];
 
 const KINDS = ["entries", "heartbeat", "vote", "accepted", "rejected"];
 
-/** The number of messages in words. */
+/** The number of messages that are also listed as text. */
 const ROWS = 20;
 
 /** `noun` is the name of a row, and `clock` returns the text of a time in microseconds. */
@@ -43,7 +43,7 @@ export function messagePicture(noun = "store", clock = (at) => exactTime(Math.fl
       const messages = all.filter((it) => it.at < end * 1000);
       const heights = new Map(peers.map(({ store }, row) => [store, ((row + 0.5) / peers.length) * HEIGHT]));
       const placed = arrange(messages.filter(({ from, to }) => heights.has(from) && heights.has(to)));
-      const lost = lastWords(peers.filter((peer) => peer.role === null || cutOff.has(peer.store)), messages);
+      const lost = lastMessageTimes(peers.filter((peer) => peer.role === null || cutOff.has(peer.store)), messages);
       const x = (column) => ((1 - column / COLUMNS) * WIDTH).toFixed(1);
       list(names, peers, (peer) => peer.store, () => element("li"), (name, { store }) => write(name, `${noun} ${store}`));
       attribute(stores, "d", [...heights.values()].map((y) => `M0,${y}H${WIDTH}`).join(""));
@@ -65,8 +65,8 @@ export function messagePicture(noun = "store", clock = (at) => exactTime(Math.fl
 }
 
 /** Returns when each of these stores has sent its last message. Nobody knows whether later ones reached it. */
-function lastWords(silent, messages) {
-  return new Map(silent.map(({ store }) => [store, messages.findLast(({ from }) => from === store)?.at ?? 0]));
+function lastMessageTimes(unresponsive, messages) {
+  return new Map(unresponsive.map(({ store }) => [store, messages.findLast(({ from }) => from === store)?.at ?? 0]));
 }
 
 /** Returns the latest messages for which there is room, each with its column from the right. */
@@ -82,7 +82,7 @@ function arrange(messages) {
   return placed;
 }
 
-/** Returns a message in words. */
+/** Describes a message. */
 function spellOut({ at, from, to, text }, noun, clock) {
   const said = `${noun} ${from} to ${noun} ${to}: ${text}`;
   return element("li", {}, element("time", {}, clock(at)), element("span", {}, said));

@@ -1,8 +1,8 @@
-// What has happened in a region, moment by moment. Somebody can pause, and step back and forward.
+// The history of a region. A moment is a sample in which something changed. The user can pause, and step through them.
 
 import { attribute, card, element, exactTime, write } from "./elements.js";
 
-/** The keys that work on the whole page. */
+/** The keyboard shortcuts of the whole page. */
 const KEYS = { ArrowLeft: "back", ArrowRight: "forward", Escape: "pause" };
 
 /**
@@ -11,7 +11,7 @@ const KEYS = { ArrowLeft: "back", ArrowRight: "forward", Escape: "pause" };
  */
 export function timeline(show, freeze) {
   let all = [];
-  /** The moment at which somebody has paused. The page keeps it, even if the server has forgotten it. */
+  /** The moment at which the user has paused. The page keeps it, even if the server has forgotten it. */
   let held;
 
   const shown = () => held ?? all.at(-1);
@@ -54,7 +54,7 @@ export function timeline(show, freeze) {
     write(when, held ? `paused at ${exact}` : exact);
     changes.replaceChildren(...texts.map((text) => element("li", {}, text)));
     whole.classList.toggle("held", Boolean(held));
-    // Live changes would interrupt a screen reader several times a second.
+    // Live changes would interrupt a screen reader several times per second.
     write(said, held ? `${exact}: ${texts.join(" ")}` : "");
     show(moment, held && all.find(({ at }) => at > moment.at)?.at);
   };

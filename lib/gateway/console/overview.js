@@ -1,4 +1,4 @@
-// The first page: how the cluster is, and the picture of its regions.
+// The first page: the health of the cluster, and the picture of its regions.
 
 import { actionsOf, showActions } from "./actions.js";
 import { attribute, bytes, card, count, element, list, number, pager, table, time, write } from "./elements.js";
@@ -52,7 +52,7 @@ export function overview(main) {
   };
 }
 
-/** Returns the numbers that prove the sentence. */
+/** Returns the numbers behind the health summary. */
 function describe(state) {
   const [regions, fewest, most] = state.get("regions") ?? [0];
   const stores = count(state.all("store").length, "store");
@@ -65,10 +65,10 @@ function describe(state) {
 const STATES = {
   up: "up",
   slow: "slow",
-  unheard: "not heard",
+  disconnected: "no heartbeats",
   "cut-off": "cut off",
   stalled: "no progress",
-  silent: "no response",
+  unresponsive: "no response",
   stopped: "stopped",
   leaving: "being emptied",
 };
@@ -87,7 +87,7 @@ function storeTable() {
     { name: "State", kind: "state-column" },
     { name: "Leaders", kind: "number" },
     { name: "Regions", kind: "number" },
-    { name: "Calls/s", kind: "number load" },
+    { name: "Requests/s", kind: "number load" },
     { name: "Latency", kind: "number load" },
     { name: "Disk", kind: "disk" },
     { name: "Try it", kind: "actions try" },
@@ -108,17 +108,17 @@ function storeTable() {
     last = state;
     showActions(load, [state.get("has_load") ? STOP : START, ADD], problem);
     const all = state.all("store");
-    // A long table begins with those that need somebody.
+    // A long table begins with the stores that need attention.
     if (all.length > STORES) all.sort((a, b) => (a.state === "up") - (b.state === "up"));
     list(stores.body, more.cut(all), (store) => store.id, row, (row, store) => {
-      const [id, address, status, leaders, peers, calls, latency, disk, actions] = row.children;
+      const [id, address, status, leaders, peers, requests, latency, disk, actions] = row.children;
       write(id, String(store.id));
       write(address, store.address);
       write(status, STATES[store.state]);
       attribute(status, "class", `state-column state ${store.state}`);
       write(leaders, store.leaders.toLocaleString("en"));
       write(peers, store.replicas.toLocaleString("en"));
-      fillLoad(calls, latency, state.get(`load/${store.id}`));
+      fillLoad(requests, latency, state.get(`load/${store.id}`));
       fillDisk(disk, store);
       showActions(actions, actionsOf(store), problem);
     });
@@ -127,9 +127,9 @@ function storeTable() {
 }
 
 /** Shows the load of a store. A store that does not respond has none. */
-function fillLoad(calls, latency, load) {
+function fillLoad(requests, latency, load) {
   const slowest = load && Math.max(load.read_latency, load.write_latency) / 1000;
-  write(calls, load ? number(load.reads + load.writes) : "");
+  write(requests, load ? number(load.reads + load.writes) : "");
   write(latency, slowest ? `${number(slowest)} ms` : "");
 }
 
@@ -195,8 +195,8 @@ function finder() {
   const raw = element("input", { type: "checkbox" });
   const onsubmit = async (event) => {
     event.preventDefault();
-    const answer = await fetch(`/console/region?${new URLSearchParams({ key: input.value, raw: raw.checked })}`);
-    if (answer.ok) location.assign(`/regions/${await answer.text()}`);
+    const response = await fetch(`/console/region?${new URLSearchParams({ key: input.value, raw: raw.checked })}`);
+    if (response.ok) location.assign(`/regions/${await response.text()}`);
   };
   const kind = element("label", { class: "check" }, raw, "Raw");
   return element("form", { class: "finder", onsubmit }, input, kind, element("button", {}, "Find"));

@@ -42,7 +42,7 @@ export function region(main, number) {
     logs.update(moment.peers);
     list(peers.body, moment.peers, (peer) => peer.store, peers.row, drawPeer);
   };
-  // Who has paused keeps the messages of that time.
+  // A paused page keeps the messages of that time.
   const moments = timeline(show, () => { frozen = said; });
   showActions(split, [{ name: "Split in the middle", path: `regions/${id}/split` }], problemOfSplit);
   main.append(
@@ -73,7 +73,7 @@ export function region(main, number) {
   };
 }
 
-/** Says who leads, and which writes are safe. */
+/** Describes the leader, and which writes are committed. */
 function describe(peers, leader, safe) {
   const found = peers.find((peer) => peer.role === "leader");
   const nobody = "No leader responds. Reads and writes wait until the peers have elected one.";
@@ -86,7 +86,7 @@ function drawPeer(row, peer) {
   const said = [peer.role, peer.term, vote, peer.first, peer.applied, peer.committed, peer.last];
   const texts = [peer.store, ...(peer.role ? said : ["does not respond", "", "", "", "", "", ""])].map(String);
   texts.forEach((text, index) => write(row.children[index], text));
-  attribute(row.children[1], "class", peer.role === null ? "state silent" : `state ${peer.role}`);
+  attribute(row.children[1], "class", peer.role === null ? "state unresponsive" : `state ${peer.role}`);
 }
 
 /** Returns the store with the fewest replicas that could get one of this region. */

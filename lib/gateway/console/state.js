@@ -3,10 +3,10 @@
 // The server sends parts: a name such as "store/1", and a value. Each event has only the parts that changed; null
 // deletes a part. The first event of a connection has everything.
 
-/** How long the server may be silent. It sends something every ten seconds. */
-const SILENCE_MAX = 25_000;
+/** The idle timeout of the connection. The server sends something every ten seconds. */
+const IDLE_TIMEOUT = 25_000;
 
-/** The pause before a new attempt to connect. */
+/** The delay before a reconnect. */
 const PAUSE = 1_000;
 
 export class State {
@@ -107,10 +107,10 @@ export class Connection {
     this.#source = undefined;
   }
 
-  /** Waits for the next event, but not for ever. */
+  /** Restarts the idle timeout. */
   #expect() {
     clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#lose(), SILENCE_MAX);
+    this.#timer = setTimeout(() => this.#lose(), IDLE_TIMEOUT);
   }
 
   #lose() {

@@ -16,7 +16,7 @@ pub struct Config {
     pub scheduler: String,
     /// Limits on connections and requests in progress.
     pub limits: Limits,
-    /// Encryption of connections, and the roles of clients.
+    /// TLS, and the roles of clients.
     pub security: security::Config,
     /// Logging.
     pub log: util::log::Config,
@@ -26,16 +26,16 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
-    /// Maximum number of connections. A further one evicts one without credentials, or is closed at once.
+    /// Maximum number of connections. At the limit, a new connection evicts an unauthenticated one, or is closed.
     pub connections: u32,
     /// Maximum number of requests in progress. Further ones are rejected.
     pub calls: u32,
-    /// Maximum memory for bodies of requests, and for responses that clients have not received yet. Further requests are
+    /// Maximum memory for request bodies, and for responses that clients have not received yet. Further requests are
     /// rejected.
     pub bytes: ByteSize,
 }
 
-/// The largest request and its response, with some room.
+/// Lower bound of `limits.bytes`: the largest request and its response, with some headroom.
 const BYTES_MIN: ByteSize = ByteSize::mib(64);
 
 impl Default for Limits {
@@ -99,7 +99,7 @@ pub struct Flags {
     #[arg(long, value_name = "IP:PORT", global = true)]
     addr: Option<String>,
 
-    /// Address of the scheduler; several addresses with commas between them [default: 127.0.0.1:2379].
+    /// Address of the scheduler, or a comma-separated list [default: 127.0.0.1:2379].
     #[arg(long, value_name = "HOST:PORT,...", global = true)]
     scheduler: Option<String>,
 

@@ -1,14 +1,14 @@
-//! Decides whether a client may make a request.
+//! Authorizes requests.
 //!
-//! With encryption, the role of the client's certificate or token decides. Without it, every program that reaches the
-//! port has full access, and on a loopback address these are the programs of this machine. Browsers are programs of this
-//! machine that run code of others, so two more rules apply to them:
+//! With TLS, the role of the client's certificate or token decides. Without it, every process that reaches the port
+//! has full access; on a loopback address these are the local processes. A browser is a local process that runs
+//! untrusted code, so two more rules apply:
 //!
-//! - The pages of other sites may send some requests. Browsers then name the site in the header `Origin`, or say in
+//! - CSRF: other sites can send some requests. Browsers then name the site in the header `Origin`, or say in
 //!   `Sec-Fetch-Site` that it is another one. The gateway rejects such requests, except for a link to the console. It
 //!   sends no CORS headers, so browsers send no other requests.
-//! - A page can let its own name point to 127.0.0.1, and then has the same origin as the gateway. So a loopback address
-//!   serves only requests to an IP address or to `localhost`, unless the connection is encrypted.
+//! - DNS rebinding: a page can point its own name to 127.0.0.1, and then has the same origin as the gateway. So
+//!   without TLS, a loopback address serves only requests to an IP address or to `localhost`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 /// What the guard needs to know about the port.
 #[derive(Clone)]
 pub(crate) struct Guard {
-    /// Whether other sites could pretend to be this one.
+    /// Whether the port is on a loopback address, where DNS rebinding is possible.
     is_loopback: bool,
     tokens: Tokens,
     stopping: Stopping,
@@ -72,7 +72,7 @@ impl Guard {
             origin.is_some_and(|origin| !is_own_origin(origin, host, identity.is_plain()));
         if is_foreign || is_from_foreign_page(request) {
             let detail = "pages of other sites may not use the gateway; send the request from a \
-                          program, or from the server of the page";
+                          script, or from the server of the page";
             return Err(Problem::new(StatusCode::FORBIDDEN, "wrong-origin", detail));
         }
         let class = class(request.uri().path());
@@ -98,7 +98,7 @@ impl Guard {
         let unidentified = |why| Problem::new(StatusCode::UNAUTHORIZED, "not-identified", why);
         let Some(token) = token else {
             if identity.roles().is_empty() {
-                let why = "show a certificate, or a token that `tinykv-ctl token create` makes";
+                let why = "present a certificate, or a token that `tinykv-ctl token create` makes";
                 return Err(unidentified(why));
             }
             warn!(self.logger, "request not permitted"; "identity" => identity.name());
@@ -108,7 +108,7 @@ impl Guard {
             return Err(Problem::new(StatusCode::FORBIDDEN, "not-permitted", why));
         };
         let Some(known) = self.tokens.owner_of(token) else {
-            let why = "the token is unknown, has ended, or was revoked; a new one works after ten seconds";
+            let why = "the token is unknown, has expired, or was revoked; a new one works after ten seconds";
             return Err(unidentified(why));
         };
         if known.may(class) {
@@ -171,7 +171,7 @@ pub(crate) async fn guard(
     next: Next,
 ) -> Response {
     let is_events = request.uri().path() == EVENTS;
-    let is_page = !is_data(request.uri().path()) && login::is_for_person(request.headers());
+    let is_page = !is_data(request.uri().path()) && login::is_browser_navigation(request.headers());
     let mut response = match guard.check(&peer, &mut request) {
         Ok(token) if is_events => guard.limit(token, next.run(request).await),
         Ok(_) => next.run(request).await,

@@ -1,12 +1,12 @@
-//! HTTP for programs without gRPC, and a console for browsers.
+//! An HTTP API for applications without gRPC, and a console for browsers.
 //!
 //! ```text
 //!   curl, Python, JavaScript ──► data ─────┐
 //!   browsers ──────────────────► console ──┴─► client ──► scheduler and stores
 //! ```
 //!
-//! The program `tinykv-gateway` runs a [`server`](run): `server_common` accepts connections, and `guard` decides whether a
-//! client may make a request. docs/http.md describes the interface.
+//! The binary `tinykv-gateway` runs a [`server`](run): `server_common` accepts connections, and `guard` decides whether
+//! a client may make a request. docs/http.md describes the interface.
 
 pub mod config;
 mod console;

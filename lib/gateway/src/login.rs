@@ -1,4 +1,4 @@
-//! The page on which a person without a certificate enters a token, and the sign-out.
+//! The sign-in page, on which a user without a certificate enters a token, and the sign-out.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ use crate::tokens::{Credential, Tokens, cookie_name};
 /// The path to which the page sends the token.
 pub(crate) const PATH: &str = "/login";
 
-/// The page sends nothing but a token.
+/// Maximum size of the form, which contains only a token.
 const BODY_MAX: usize = 1 << 10;
 
-/// How long the token may take to arrive. Everybody can reach this page, so nobody may keep a connection with it.
+/// Timeout for the body. The page needs no authentication, so a slow client must not hold a connection.
 const ARRIVAL_MAX: Duration = Duration::from_secs(10);
 
 const COOKIE_ATTRIBUTES: &str = "Path=/; HttpOnly; Secure; SameSite=Lax";
@@ -42,8 +42,8 @@ pub(crate) fn page(problem: &str) -> Response {
     (StatusCode::UNAUTHORIZED, headers, DOCUMENT.replace("{problem}", problem)).into_response()
 }
 
-/// Returns whether a request comes from the address line of a browser, or from a link.
-pub(crate) fn is_for_person(headers: &HeaderMap) -> bool {
+/// Returns whether a request comes from the address bar of a browser, or from a link.
+pub(crate) fn is_browser_navigation(headers: &HeaderMap) -> bool {
     let accepted = headers.get("accept").and_then(|value| value.to_str().ok());
     accepted.is_some_and(|accepted| accepted.contains("text/html"))
 }
@@ -62,12 +62,12 @@ async fn log_in(State(tokens): State<Tokens>, headers: HeaderMap, body: Body) ->
     let Some(form) = receive(body, ARRIVAL_MAX).await else {
         return StatusCode::REQUEST_TIMEOUT.into_response();
     };
-    // A valid token has only letters that a form does not change.
+    // A valid token contains no characters that form encoding would escape.
     let form = std::str::from_utf8(&form).unwrap_or_default();
     let token = form.trim_end().strip_prefix("token=").unwrap_or_default();
     if tokens.owner_of(&Credential::Token(token.to_owned())).is_none() {
         return page(
-            "This token is unknown, has ended, or was revoked. A new one works after ten seconds.",
+            "This token is unknown, has expired, or was revoked. A new one works after ten seconds.",
         );
     }
     let Some(id) = tokens.begin_session(token, Instant::now()) else {
@@ -102,9 +102,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_token_that_never_arrives_keeps_no_connection() {
-        let silent = Body::from_stream(pending::<Result<&[u8], std::io::Error>>());
-        assert_eq!(receive(silent, Duration::from_millis(1)).await, None);
+    async fn stalled_login_body_times_out() {
+        let unresponsive = Body::from_stream(pending::<Result<&[u8], std::io::Error>>());
+        assert_eq!(receive(unresponsive, Duration::from_millis(1)).await, None);
         assert_eq!(
             receive(Body::from("token=a"), ARRIVAL_MAX).await.as_deref(),
             Some(&b"token=a"[..])

@@ -1,12 +1,12 @@
-//! Errors as programs read them: `application/problem+json`, with a code that does not change and what to do.
+//! Machine-readable errors: `application/problem+json`, with a stable code and advice.
 //!
 //! | `outcome` | what it says about a write |
 //! |---|---|
 //! | `not-done` | the cluster changed nothing |
 //! | `done` | the writes exist already: another request has committed the transaction |
 //! | `unknown` | the write succeeded, failed, or may still succeed |
-//!
-//! No other response has the status 504. So a program that only looks at the status also takes no unknown outcome for
+//! Only an unknown outcome has the status 504. So a client that checks only the status cannot mistake it for a
+//! rejection.
 //! a rejection.
 
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
@@ -52,13 +52,13 @@ impl Problem {
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", detail)
     }
 
-    /// Returns an error of a gateway that cannot make an id.
+    /// Returns the error for a failure to generate a random id.
     pub(crate) fn no_randomness() -> Self {
         let detail = "the system gives the gateway no random numbers; try again";
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unavailable", detail)
     }
 
-    /// Returns an error of a gateway whose memory for requests is in use.
+    /// Returns the error for a reached request or memory limit.
     pub(crate) fn busy() -> Self {
         let detail = "the gateway has too many requests in progress; try again, or raise \
                       limits.bytes and limits.calls of the gateway";
@@ -86,7 +86,7 @@ fn classify(cause: &Cause) -> (StatusCode, &'static str, &'static str) {
         | Cause::Locked { .. }
         | Cause::Deadlock { .. }
         | Cause::RolledBack(_) => (StatusCode::CONFLICT, "conflict", "try again"),
-        Cause::Damaged => (StatusCode::BAD_GATEWAY, "cluster-error", "run `tinykv-ctl check`"),
+        Cause::Corrupt => (StatusCode::BAD_GATEWAY, "cluster-error", "run `tinykv-ctl check`"),
         Cause::Invalid(_) | Cause::Rejected(_) => {
             (StatusCode::BAD_REQUEST, "invalid", "change the request")
         }
@@ -117,7 +117,7 @@ impl From<tinykv_client::Error> for Problem {
 pub(crate) struct Body<'a> {
     title: &'a str,
     status: u16,
-    /// The kind of the error, which does not change.
+    /// The kind of the error. Codes are stable.
     code: &'a str,
     /// What happened, and what to do.
     detail: &'a str,
@@ -130,7 +130,7 @@ impl IntoResponse for Problem {
         let Problem { status, code, detail, outcome } = &self;
         let title = status.canonical_reason().unwrap_or_default();
         let body = Body { title, status: status.as_u16(), code, detail, outcome: *outcome };
-        let body = serde_json::to_vec(&body).expect("it has only texts and numbers");
+        let body = serde_json::to_vec(&body).expect("it has only strings and numbers");
         let mut response = (*status, body).into_response();
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));

@@ -25,7 +25,7 @@ use crate::login;
 use crate::tokens::Tokens;
 use crate::{console, data};
 
-/// The pause between two attempts to connect to the scheduler.
+/// The delay between two attempts to connect to the scheduler.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the requests in progress may take after a signal.
@@ -40,7 +40,7 @@ pub enum GatewayError {
     /// The certificates cannot be used.
     #[error(transparent)]
     Certificates(#[from] CredentialsError),
-    /// Other machines would reach the port without encryption.
+    /// Other machines would reach the port without TLS.
     #[error("{0}")]
     Exposed(security::ExposureError),
     /// The cluster rejects the client.
@@ -59,7 +59,7 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
     let addr: SocketAddr = config.addr.parse().expect("the settings were validated");
     config.security.check_exposure(addr).map_err(GatewayError::Exposed)?;
     if !config.security.is_on() && !addr.ip().is_loopback() {
-        warn!(logger, "every program that reaches this port has full access"; "addr" => %addr);
+        warn!(logger, "every process that reaches this port has full access"; "addr" => %addr);
     }
     // For stores the gateway is a client, so its certificate must not be that of a store.
     let security = Security::of_client(&config.security, Arc::new(SystemClock), logger.clone())?;
@@ -83,8 +83,8 @@ pub fn run(config: &Config, _about: &About, logger: &Logger) -> Result<(), Gatew
     Ok(())
 }
 
-/// Serves the console of a cluster, without its data, until the process is asked to stop. `scheduler` is the address of a
-/// scheduler.
+/// Serves the console of a cluster, without its data, until the process is asked to stop. `scheduler` is the address of
+/// a scheduler.
 pub async fn serve_console(
     listener: TcpListener,
     scheduler: &str,
@@ -168,7 +168,7 @@ pub(crate) async fn serve(
     tokio::select! {
         () = http::serve(listener, routes, Mode::KeepAlive, stopping.clone()) => {}
         () = late => {
-            warn!(logger, "some calls did not end in time"; "waited" => ?DRAIN_TIMEOUT);
+            warn!(logger, "some requests did not finish in time"; "waited" => ?DRAIN_TIMEOUT);
         }
     }
     Ok(())

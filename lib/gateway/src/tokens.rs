@@ -1,4 +1,4 @@
-//! How a request shows its token: programs send the token itself, and browsers the id of a session.
+//! Token authentication: applications send the token itself, and browsers the id of a session.
 //!
 //! A browser sends its cookies to every port of a host, and may write them to disk. So a cookie contains only a random
 //! id, which no other process knows. The session ends with its token, at a sign-out, or after [`LIFETIME`].
@@ -20,7 +20,7 @@ const LIFETIME: Duration = Duration::from_hours(12);
 /// Maximum number of sessions of one token. A further one ends the oldest.
 const SESSIONS_MAX: usize = 16;
 
-/// What a request shows in place of a certificate.
+/// What a request presents instead of a certificate.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Credential {
     Token(String),
@@ -55,7 +55,7 @@ pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
 #[derive(Clone)]
 pub(crate) struct Tokens {
     security: Security,
-    /// By the hash of their id, so that the duration of a search says nothing about an id.
+    /// By the hash of the id, so that the lookup time leaks nothing about an id.
     sessions: Arc<Mutex<BTreeMap<Vec<u8>, Session>>>,
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_show_their_token_and_browsers_their_session() {
+    fn credential_is_bearer_token_or_session_cookie() {
         let token = || Some(Credential::Token("tinykv_1".to_owned()));
         let session = || Some(Credential::Session("1".to_owned()));
         let cases = [
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_are_limited_in_time_and_for_each_token_in_number() {
+    fn sessions_expire_and_are_capped_per_token() {
         let tokens = Tokens::new(Security::default());
         let start = Instant::now();
         let [ada, bob] = ["ada", "bob"].map(|token| tokens.begin_session(token, start).unwrap());

@@ -13,12 +13,12 @@ use serde::Deserialize;
 
 use super::feed::Feed;
 
-/// What the buttons of a playground do.
+/// The actions behind the console's buttons in a playground.
 pub trait Actions: Send + Sync + 'static {
-    /// Kills the process of a store, for example.
+    /// Runs an action on the process of a store, such as a kill.
     fn run(&self, store: u64, action: Action) -> ActionFuture<'_>;
 
-    /// Returns the stores that are slow or cut off because of such an action.
+    /// Returns the stores that are slow or partitioned because of such an action.
     fn faults(&self) -> BTreeMap<u64, Fault>;
 
     /// Starts one more store.
@@ -67,22 +67,22 @@ pub enum Action {
     Resume,
     /// Start a killed store again, with its data and its address.
     Restart,
-    /// Let the process run for a fifth of the time only.
+    /// Throttle the process to a fifth of the time.
     SlowDown,
-    /// Let it run all the time again.
+    /// Stop throttling it.
     SpeedUp,
-    /// Cut the store off from the scheduler and from the other stores.
+    /// Partition the store from the scheduler and from the other stores.
     CutOff,
-    /// Connect it again.
+    /// Heal the partition.
     Connect,
 }
 
-/// What is wrong with a store that responds.
+/// An injected fault of a store that still responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The process runs for a part of the time only.
+    /// The process is throttled.
     Slow,
-    /// The store is cut off from the scheduler and from the other stores.
+    /// The store is partitioned from the scheduler and from the other stores.
     CutOff,
 }
 
@@ -144,7 +144,7 @@ async fn change_load(State(playground): Playground, Path(load): Path<Load>) -> A
     act(playground, move |actions| actions.change_load(load)).await
 }
 
-/// Completes an action, also if the page that asked for it is closed meanwhile.
+/// Completes an action, even if the page that asked for it is closed meanwhile.
 async fn act<F>((feed, actions): (Arc<Feed>, Arc<dyn Actions>), action: F) -> ActionResult
 where
     F: for<'a> FnOnce(&'a dyn Actions) -> ActionFuture<'a> + Send + 'static,

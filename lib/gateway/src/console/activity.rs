@@ -1,4 +1,4 @@
-//! Says in sentences what has changed in a cluster.
+//! Describes the changes of a cluster for the console's activity log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::cluster::{Cluster, Region, Store, StoreState};
 use super::words::list;
 
-/// Returns a sentence for each change between two moments.
+/// Returns a sentence for each change between two samples.
 pub(super) fn changes(old: &Cluster, new: &Cluster) -> Vec<String> {
     let mut found = Vec::new();
     if old.has_scheduler != new.has_scheduler {
@@ -27,7 +27,7 @@ pub(super) fn changes(old: &Cluster, new: &Cluster) -> Vec<String> {
             continue;
         };
         found.extend(change_of_replicas(before, region));
-        // A leader that nobody has named before is not new.
+        // A leader is not reported as new if the previous one was unknown.
         let is_new = region.leader != before.leader && !before.is_unknown();
         if let Some(leader) = region.leader.filter(|_| is_new) {
             leaders.entry(leader).or_default().push(region.id);
@@ -47,7 +47,7 @@ pub(super) fn changes(old: &Cluster, new: &Cluster) -> Vec<String> {
     found
 }
 
-/// The number of regions up to which a sentence names each one.
+/// Maximum number of regions that a sentence lists by id.
 const NAMED_MAX: usize = 4;
 
 fn change_of_store(old: &[Store], store: &Store) -> Option<String> {
@@ -71,7 +71,7 @@ fn change_of_store(old: &[Store], store: &Store) -> Option<String> {
     Some(format!("Store {} {what}.", store.id))
 }
 
-/// A new region was the right part of the region that ended where it ends, unless that one was split several times.
+/// Describes a split. The parent is the old region with the same end key, unless it was split several times.
 fn split(old: &[Region], new: &Region) -> String {
     let Region { id, start, .. } = new;
     match old.iter().find(|region| region.end == new.end) {
@@ -80,8 +80,8 @@ fn split(old: &[Region], new: &Region) -> String {
     }
 }
 
-/// A region was merged if it is gone, and the region before it now reaches to its end. A region that is only gone has not
-/// reported since its split.
+/// A region was merged if it is gone and its left neighbour now extends to its end key. A region that is only gone
+/// has not sent a heartbeat since its split.
 fn merges(old: &[Region], new: &[Region]) -> Vec<String> {
     let ends: BTreeMap<u64, &String> = new.iter().map(|region| (region.id, &region.end)).collect();
     let mut found = Vec::new();
@@ -113,7 +113,7 @@ fn change_of_replicas(old: &Region, new: &Region) -> Option<String> {
         (added, removed) => {
             let to = list(added);
             let from = list(removed);
-            format!("got a replica on store {to} in place of the one on store {from}")
+            format!("got a replica on store {to} instead of the one on store {from}")
         }
     };
     Some(format!("Region {} {what}.", new.id))
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn each_change_has_a_sentence() {
-        use StoreState::{CutOff, Leaving, Silent, Slow, Up};
+        use StoreState::{CutOff, Leaving, Slow, Unresponsive, Up};
         let all = ["", ""];
         let led = |leader| cluster(&[], &[region(2, all, &[1, 4], leader)]);
         let on = |stores: &[u64]| cluster(&[], &[region(2, all, stores, None)]);
@@ -156,8 +156,16 @@ mod tests {
         let parts = [region(2, ["", "m"], &[1], None), region(8, ["m", ""], &[1], None)];
         let cases = [
             (cluster(&[], &[]), cluster(&[(1, Up)], &[]), "Store 1 joined."),
-            (cluster(&[(1, Up)], &[]), cluster(&[(1, Silent)], &[]), "Store 1 stopped responding."),
-            (cluster(&[(1, Silent)], &[]), cluster(&[(1, Up)], &[]), "Store 1 responds again."),
+            (
+                cluster(&[(1, Up)], &[]),
+                cluster(&[(1, Unresponsive)], &[]),
+                "Store 1 stopped responding.",
+            ),
+            (
+                cluster(&[(1, Unresponsive)], &[]),
+                cluster(&[(1, Up)], &[]),
+                "Store 1 responds again.",
+            ),
             (cluster(&[(1, Up)], &[]), cluster(&[(1, Leaving)], &[]), "Store 1 is being emptied."),
             (cluster(&[(1, Up)], &[]), cluster(&[(1, CutOff)], &[]), "Store 1 was cut off."),
             (cluster(&[(1, CutOff)], &[]), cluster(&[(1, Up)], &[]), "Store 1 is connected again."),
@@ -173,7 +181,7 @@ mod tests {
             (
                 on(&[1, 4]),
                 on(&[4, 5]),
-                "Region 2 got a replica on store 5 in place of the one on store 1.",
+                "Region 2 got a replica on store 5 instead of the one on store 1.",
             ),
             (
                 cluster(&[], &[]),

@@ -1,7 +1,7 @@
-//! Says in a sentence how a cluster is, and what to do.
+//! Assesses the health of a cluster, and gives advice.
 //!
-//! The sentence is about the most urgent problem; a list names all of them. [`progress`](super::progress) has decided
-//! which replicas count.
+//! The summary is about the most urgent problem; a list names all of them. [`progress`](super::progress) has already
+//! decided which replicas count towards a quorum.
 
 use std::collections::BTreeSet;
 
@@ -11,21 +11,21 @@ use super::cluster::{Cluster, Region, Store, StoreState};
 use super::words::{any, count, plural, stores};
 use super::zones;
 
-/// A disk with less free space than one part in this many needs an administrator.
+/// A disk is almost full if less than `1 / DISK_PARTS` of it is free.
 const DISK_PARTS: u64 = 20;
 
-/// How a cluster is.
+/// The health of a cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Assessment {
-    /// Who has to act.
+    /// The severity.
     pub level: Level,
-    /// A few words.
+    /// A short summary.
     pub title: String,
-    /// What follows from the title for the data.
+    /// The impact on the data.
     pub text: String,
     /// What to do. Empty if there is nothing to do.
     pub advice: String,
-    /// Whether every region is known to go on if any one store fails now.
+    /// Whether every region is known to stay available if any one store fails now.
     pub survives_store_loss: bool,
     /// All problems, the most urgent first. Empty if the cluster is healthy.
     pub problems: Vec<Problem>,
@@ -36,11 +36,11 @@ pub struct Assessment {
 pub struct Problem {
     /// A name for scripts, such as `stores-absent`.
     pub kind: &'static str,
-    /// A sentence for people.
+    /// A human-readable description.
     pub text: String,
 }
 
-/// Looks for one kind of problem. The second argument has the absent stores.
+/// Looks for one kind of problem. The second argument has the unavailable stores.
 type Check = fn(&Cluster, &[u64]) -> Option<Assessment>;
 
 /// The kinds of problems, the most urgent first.
@@ -50,7 +50,7 @@ const CHECKS: [(&str, Check); 13] = [
     ("no-majority", no_majority),
     ("unreported", unreported),
     ("stores-absent", absent_stores),
-    ("stores-unheard", unheard_stores),
+    ("stores-disconnected", disconnected_stores),
     ("stores-unverified", unverified_stores),
     ("elections", elections),
     ("disks-full", full_disks),
@@ -60,7 +60,7 @@ const CHECKS: [(&str, Check); 13] = [
     ("regions-changing", changing_regions),
 ];
 
-/// Who has to act.
+/// The severity of an assessment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
@@ -68,7 +68,7 @@ pub enum Level {
     Healthy,
     /// The cluster repairs itself.
     Repairing,
-    /// Somebody has to act.
+    /// An administrator has to act.
     Action,
 }
 
@@ -165,14 +165,14 @@ fn unreported(cluster: &Cluster, absent: &[u64]) -> Option<Assessment> {
     Some(assessment(Level::Action, title, text, restart(cluster, absent)))
 }
 
-fn unheard_stores(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
-    let unheard = cluster.stores_that(|state| state == StoreState::Unheard);
-    if unheard.is_empty() {
+fn disconnected_stores(cluster: &Cluster, _: &[u64]) -> Option<Assessment> {
+    let disconnected = cluster.stores_that(|state| state == StoreState::Disconnected);
+    if disconnected.is_empty() {
         return None;
     }
-    let does = plural(unheard.len(), "does", "do");
-    let title = format!("{} {does} not reach the scheduler.", stores(&unheard));
-    let names = stores(&unheard).to_lowercase();
+    let does = plural(disconnected.len(), "does", "do");
+    let title = format!("{} {does} not reach the scheduler.", stores(&disconnected));
+    let names = stores(&disconnected).to_lowercase();
     let advice = format!(
         "Check the network between {names} and the scheduler. If this lasts, the scheduler replaces the replicas of {names}."
     );
@@ -340,7 +340,7 @@ fn is_available(cluster: &Cluster) -> bool {
     cluster.is_verified() && cluster.regions.iter().all(works)
 }
 
-/// Returns how many more stores are known to be dispensable, whichever they are.
+/// Returns how many more store failures the cluster is known to tolerate, whichever stores fail.
 fn spare(cluster: &Cluster) -> usize {
     let unreliable = cluster.unreliable();
     let spare = cluster.regions.iter().map(|region| region.spare(&unreliable)).min();
@@ -377,7 +377,7 @@ fn all_are(cluster: &Cluster, stores: &[u64], state: StoreState) -> bool {
     stores.all(|store| store.state == state)
 }
 
-/// Says how the absent stores come back.
+/// Returns advice on how to bring the unavailable stores back.
 fn restart(cluster: &Cluster, absent: &[u64]) -> String {
     let names = stores(absent).to_lowercase();
     if all_are(cluster, absent, StoreState::Stopped) {
@@ -414,16 +414,17 @@ mod tests {
         );
     }
 
-    /// Creates a cluster with these stores, of which some are silent. Each region is given by its stores; the first one
-    /// leads, unless it is silent.
-    fn cluster(stores: &[u64], silent: &[u64], regions: &[&[u64]]) -> Cluster {
-        let state = |id| if silent.contains(&id) { StoreState::Stopped } else { StoreState::Up };
+    /// Creates a cluster with these stores, of which some are down. Each region is given by its stores; the first one
+    /// leads, unless it is down.
+    fn cluster(stores: &[u64], unresponsive: &[u64], regions: &[&[u64]]) -> Cluster {
+        let state =
+            |id| if unresponsive.contains(&id) { StoreState::Stopped } else { StoreState::Up };
         let store = |&id: &u64| Store { id, state: state(id), ..Store::default() };
         let region = |(id, stores): (u64, &&[u64])| Region {
             id,
             stores: stores.to_vec(),
-            leader: stores.first().copied().filter(|store| !silent.contains(store)),
-            is_electing: stores.first().is_some_and(|store| silent.contains(store)),
+            leader: stores.first().copied().filter(|store| !unresponsive.contains(store)),
+            is_electing: stores.first().is_some_and(|store| unresponsive.contains(store)),
             ..Region::default()
         };
         Cluster {
@@ -460,7 +461,7 @@ mod tests {
     const ALL: &[u64] = &[1, 4, 5];
 
     #[test]
-    fn a_cluster_that_needs_nobody_says_how_much_it_survives() {
+    fn healthy_cluster_reports_fault_tolerance() {
         let five = &[1, 2, 3, 4, 5];
         let leaving = but(cluster(&[1, 4, 5, 6], &[], &[ALL]), |cluster| {
             cluster.stores[3].state = StoreState::Leaving;
@@ -533,22 +534,22 @@ mod tests {
     }
 
     #[test]
-    fn silent_stores_come_with_what_they_cost() {
+    fn unresponsive_stores_report_their_impact() {
         let paused = but(cluster(ALL, &[5], &[ALL]), |cluster| {
-            cluster.stores[2].state = StoreState::Silent;
+            cluster.stores[2].state = StoreState::Unresponsive;
         });
         let cut_off = but(cluster(ALL, &[5], &[ALL]), |cluster| {
             cluster.stores[2].state = StoreState::CutOff;
         });
-        let unheard = but(cluster(ALL, &[], &[ALL]), |cluster| {
-            cluster.stores[2].state = StoreState::Unheard;
+        let disconnected = but(cluster(ALL, &[], &[ALL]), |cluster| {
+            cluster.stores[2].state = StoreState::Disconnected;
         });
         let unreported = but(cluster(&[1, 2, 3, 4], &[4], &[&[1, 2, 3]]), |cluster| {
             cluster.has_gaps = true;
         });
         let cases = [
             (
-                unheard,
+                disconnected,
                 "Store 5 does not reach the scheduler. The cluster survives the loss of any one store. \
                  Check the network between store 5 and the scheduler. If this lasts, the scheduler \
                  replaces the replicas of store 5.",
@@ -600,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_else_needs_somebody_says_what_to_do() {
+    fn other_problems_come_with_advice() {
         let full = but(cluster(ALL, &[], &[ALL]), |cluster| {
             cluster.stores[1].capacity = 1000;
             cluster.stores[1].available = 49;
@@ -645,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn health_needs_progress_and_each_sentence_has_its_names() {
+    fn each_problem_has_a_kind_and_a_text() {
         type Fault = fn(&mut Cluster);
         let cases: [(Fault, &str, &str, bool); 6] = [
             (
@@ -669,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_is_being_filled_is_no_problem() {
+    fn learner_catching_up_is_healthy() {
         let moving = but(cluster(&[1, 4, 5, 6], &[], &[ALL, &[1, 4, 5, 6]]), |cluster| {
             change(cluster).learners = vec![6];
             change(cluster).lagging = vec![6];

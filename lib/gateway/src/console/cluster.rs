@@ -1,4 +1,4 @@
-//! What the console knows of a cluster at one moment.
+//! A point-in-time sample of a cluster, as the console sees it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use serde::Serialize;
 #[expect(clippy::struct_excessive_bools, reason = "any of them may go with any other")]
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Cluster {
-    /// Whether the scheduler responds. If it does not, everything else is older.
+    /// Whether the scheduler responds. If it does not, the other fields are stale.
     pub(super) has_scheduler: bool,
     /// The number of replicas that the scheduler wants for each region.
     pub(super) replicas: usize,
@@ -20,7 +20,7 @@ pub(super) struct Cluster {
     pub(super) regions: Arc<Vec<Region>>,
     /// Whether `regions` has all regions, and not only the first ones.
     pub(super) is_complete: bool,
-    /// Whether some keys are in none of these regions. The scheduler knows a region only after its first report.
+    /// Whether some keys are in none of these regions. The scheduler knows a region only after its first heartbeat.
     pub(super) has_gaps: bool,
     /// Whether a split or a merge has happened that the scheduler does not know completely yet.
     pub(super) is_changing: bool,
@@ -43,10 +43,10 @@ pub(super) struct Store {
     /// Whether the store may soon stop persisting entries.
     #[serde(skip)]
     pub(super) is_almost_full: bool,
-    /// Whether the store has rejected the probe, as older versions do.
+    /// Whether the store does not support the probe (older versions).
     #[serde(skip)]
     pub(super) is_unverified: bool,
-    /// Bytes of the store's disk; zero is not known yet.
+    /// Size of the store's disk in bytes; zero if it is not known yet.
     pub(super) capacity: u64,
     /// Free bytes of the store's disk.
     pub(super) available: u64,
@@ -63,16 +63,16 @@ pub(super) enum StoreState {
     /// The store responds.
     #[default]
     Up,
-    /// The store responds, but everything takes longer.
+    /// The store responds, but slowly.
     Slow,
     /// The store responds, but its heartbeats do not reach the scheduler.
-    Unheard,
+    Disconnected,
     /// The store responds, but neither the scheduler nor the other stores reach it.
     CutOff,
     /// The store responds, but its disk or its apply thread makes no progress.
     Stalled,
-    /// The store accepts connections at most, and does not respond.
-    Silent,
+    /// The store does not respond, although it may accept connections.
+    Unresponsive,
     /// No process listens at the store's address.
     Stopped,
     /// The store responds, and the scheduler moves its replicas to other stores.
@@ -92,31 +92,31 @@ pub(super) struct Region {
     /// The ids of the replicas, in the order of `stores`.
     #[serde(skip)]
     pub(super) peers: Vec<u64>,
-    /// Those of the stores whose replica does not vote yet.
+    /// The stores whose replica is a learner.
     #[serde(skip)]
     pub(super) learners: Vec<u64>,
     /// The stores of the outgoing and the incoming voter, while the region is in a joint configuration.
     #[serde(skip)]
     pub(super) joint: Option<[u64; 2]>,
-    /// Those of the stores whose replica does not count, by the rules of [`progress`](super::progress).
+    /// The stores whose replica does not count towards a quorum; see [`progress`](super::progress).
     #[serde(skip)]
     pub(super) lagging: Vec<u64>,
-    /// The version of the range, as the scheduler knows it.
+    /// The version of the region epoch, as the scheduler knows it.
     #[serde(skip)]
     pub(super) version: u64,
-    /// The store that leads. `None` during an election, and before the first report to a new scheduler.
+    /// The store that leads. `None` during an election, and before the first heartbeat to a new scheduler.
     pub(super) leader: Option<u64>,
     /// Whether the last leader is gone.
     pub(super) is_electing: bool,
 }
 
 impl Cluster {
-    /// Returns the stores that take no part in the cluster.
+    /// Returns the unavailable stores.
     pub(super) fn absent(&self) -> Vec<u64> {
         self.stores_that(StoreState::is_absent)
     }
 
-    /// Returns the stores whose replicas do not count.
+    /// Returns the stores whose replicas do not count towards a quorum.
     pub(super) fn unreliable(&self) -> Vec<u64> {
         let is_unreliable = |store: &&Store| store.state.is_absent() || store.is_almost_full;
         self.stores.iter().filter(is_unreliable).map(|store| store.id).collect()
@@ -132,17 +132,17 @@ impl Cluster {
     }
 
     /// Returns the stores that do not respond to the console.
-    pub(super) fn silent(&self) -> Vec<u64> {
-        self.stores_that(StoreState::is_silent)
+    pub(super) fn unresponsive(&self) -> Vec<u64> {
+        self.stores_that(StoreState::is_unresponsive)
     }
 
-    /// Returns the stores whose state is so.
+    /// Returns the stores whose state matches a predicate.
     pub(super) fn stores_that(&self, are: fn(StoreState) -> bool) -> Vec<u64> {
         self.stores.iter().filter(|store| are(store.state)).map(|store| store.id).collect()
     }
 
-    /// Removes the leaders on absent stores, and counts leaders and replicas for each store. The scheduler names the last
-    /// leader of a region until the next one reports.
+    /// Clears the leaders on unavailable stores, and counts leaders and replicas for each store. The scheduler reports
+    /// the last leader of a region until the next one sends a heartbeat.
     pub(super) fn update_leaders(&mut self) {
         let absent = self.absent();
         let is_gone =
@@ -164,18 +164,18 @@ impl Cluster {
 
 impl StoreState {
     /// Returns whether the store does not respond, for whatever reason.
-    pub(super) fn is_silent(self) -> bool {
-        matches!(self, StoreState::Silent | StoreState::Stopped)
+    pub(super) fn is_unresponsive(self) -> bool {
+        matches!(self, StoreState::Unresponsive | StoreState::Stopped)
     }
 
-    /// Returns whether the store takes no part in the cluster.
+    /// Returns whether the store is unavailable to the cluster.
     pub(super) fn is_absent(self) -> bool {
-        self.is_silent() || matches!(self, StoreState::CutOff | StoreState::Stalled)
+        self.is_unresponsive() || matches!(self, StoreState::CutOff | StoreState::Stalled)
     }
 }
 
 impl Region {
-    /// Takes the members from a record of the region.
+    /// Copies the members from the region's metadata.
     pub(super) fn set_members(&mut self, region: &metapb::Region) {
         self.stores = region.peers.iter().map(|peer| peer.store_id).collect();
         self.peers = region.peers.iter().map(|peer| peer.id).collect();
@@ -185,7 +185,7 @@ impl Region {
         self.joint = region.joint().map(|joint| [joint.outgoing, joint.incoming].map(store_of));
     }
 
-    /// Returns the stores whose replicas vote, and do not count.
+    /// Returns the stores of the lagging voters.
     pub(super) fn lagging_voters(&self) -> impl Iterator<Item = u64> {
         self.voters().copied().filter(|store| self.lagging.contains(store))
     }
@@ -195,7 +195,7 @@ impl Region {
         self.stores.iter().filter(|store| !self.learners.contains(store))
     }
 
-    /// Returns whether nobody has said who leads.
+    /// Returns whether the leader has never been reported.
     pub(super) fn is_unknown(&self) -> bool {
         self.leader.is_none() && !self.is_electing
     }

@@ -5,8 +5,8 @@
 //!                                                                      └──► page 2
 //! ```
 //!
-//! The peers of a region change faster than a cluster. So the observer samples them every [`PEER_INTERVAL`], while a page shows
-//! the region.
+//! The Raft state of a region changes faster than the cluster. So the observer samples it every [`PEER_INTERVAL`]
+//! while a page shows the region.
 //!
 //! Only the latest parts are kept. A page that reads slowly gets fewer and larger changes, and costs no memory.
 
@@ -25,10 +25,10 @@ use util::clock::{Clock as _, SystemClock};
 use super::parts::Parts;
 use super::view::{ClusterSample, View};
 
-/// The number of samples after the last page has closed. A page that is loaded again then still has its activity.
+/// How many more samples are taken after the last page has closed, so that a reloaded page keeps its activity log.
 const LAST_SAMPLES: u32 = 20;
 
-/// The time from one sample of the peers of a region to the next.
+/// The sampling interval for the peers of a region.
 const PEER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of open pages.
@@ -42,19 +42,19 @@ pub(super) trait Sampler: Send + 'static {
     /// Returns the state of all pages, with the peers of the regions in `watched`.
     fn sample<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a>;
 
-    /// Returns the state of the last sample, but with what the peers are now.
+    /// Returns the last sample, with a fresh Raft state of the peers.
     fn sample_peers<'a>(&'a mut self, watched: &'a [u64]) -> SampleFuture<'a>;
 
-    /// Forgets the last sample, because it will be old at the next one.
+    /// Discards the last sample, because it will be stale when sampling resumes.
     fn forget(&mut self);
 }
 
-/// The latest parts, and who needs them.
+/// The latest parts, and their subscribers.
 pub(super) struct Feed {
     latest: watch::Sender<Arc<ClusterSample>>,
-    /// The time from one sample to the next. It is longer if a sample takes long, so that samples use at most half of the time.
+    /// The sampling interval. It grows if a sample is slow, so that sampling takes at most half of the time.
     interval: Duration,
-    /// Ends the pause before the next sample.
+    /// Triggers the next sample early.
     refresh: Notify,
     demand: Mutex<Demand>,
 }
@@ -62,7 +62,7 @@ pub(super) struct Feed {
 #[derive(Default)]
 struct Demand {
     observer: Option<Box<dyn Sampler>>,
-    /// The task that samples the cluster while `observer` is away.
+    /// The sampling task. It owns the observer while it runs.
     task: JoinSet<()>,
     /// The number of pages that show the peers of a region.
     regions: BTreeMap<u64, usize>,
@@ -159,7 +159,7 @@ impl Feed {
 struct Page {
     feed: Arc<Feed>,
     latest: watch::Receiver<Arc<ClusterSample>>,
-    /// What the page has.
+    /// The parts that the page has received.
     sent: Parts,
     view: View,
 }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_looks_end_some_time_after_the_last_page_has_closed() {
+    async fn sampling_stops_after_the_last_page_closes() {
         let (sender, mut ended) = channel(1);
         let feed = Feed::new(Counter(0, sender), Duration::from_millis(1));
         for _ in 0..2 {

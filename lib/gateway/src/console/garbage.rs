@@ -1,9 +1,9 @@
-//! Says in sentences how far the garbage collection is.
+//! Describes the progress of garbage collection.
 
 use proto::tinykvext::GcStatusResponse;
 use util::units::Period;
 
-/// Describes the live data and the garbage of transactions, the age of the safe point, and what holds it.
+/// Describes the live data and the garbage of transactions, the age of the safe point, and what blocks it.
 pub fn describe_garbage(gc: &GcStatusResponse) -> String {
     let live = size(gc.live_bytes);
     let garbage = size(gc.garbage_bytes);
@@ -15,15 +15,15 @@ pub fn describe_garbage(gc: &GcStatusResponse) -> String {
         minutes => format!("The safe point is {} old.", Period::secs(minutes * 60)),
     });
     if !gc.held_by.is_empty() {
-        sentences.push(format!("Collection waits for {}.", gc.held_by));
+        sentences.push(format!("Garbage collection waits for {}.", gc.held_by));
     }
     if !gc.stuck.is_empty() {
-        sentences.push(format!("Collection is stuck: {}.", gc.stuck));
+        sentences.push(format!("Garbage collection is stuck: {}.", gc.stuck));
     } else if !gc.error.is_empty() {
         sentences.push(format!("The last attempt has failed: {}.", gc.error));
     }
     if !gc.is_enabled {
-        sentences.push("Automatic collection is off.".to_owned());
+        sentences.push("Automatic garbage collection is off.".to_owned());
     }
     sentences.join(" ")
 }
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sentences_name_the_sizes_the_age_and_the_holder() {
+    fn description_has_sizes_age_and_blocker() {
         let held = GcStatusResponse {
             safe_point: 1,
             age_seconds: 3725,
@@ -51,9 +51,9 @@ mod tests {
             ..GcStatusResponse::default()
         };
         let expected = "Transactions have 500 KiB of live data and 5120 MiB of garbage. The safe point is 1h 2m old. \
-                        Collection waits for the transaction 7.";
+                        Garbage collection waits for the transaction 7.";
         assert_eq!(describe_garbage(&held), expected);
         let off = describe_garbage(&GcStatusResponse::default());
-        assert!(off.ends_with("no safe point yet. Automatic collection is off."), "{off}");
+        assert!(off.ends_with("no safe point yet. Automatic garbage collection is off."), "{off}");
     }
 }

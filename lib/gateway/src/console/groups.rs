@@ -1,4 +1,4 @@
-//! What has happened in the Raft groups of the regions that pages show, moment by moment.
+//! The history of the Raft groups that pages show. A *moment* is a sample in which something has changed.
 //!
 //! ```text
 //!   sample ──► all peers have entry 40
@@ -6,7 +6,7 @@
 //!   sample ──► the same                        ──► no moment
 //! ```
 //!
-//! - A group may take several steps between two samples. A moment then has their sum.
+//! - A group may take several steps between two samples. A moment then covers all of them.
 //! - The memory is limited: [`MOMENTS_MAX`] moments and [`MESSAGES_MAX`] messages for each region that a page shows, or
 //!   has shown in the last [`KEPT`].
 
@@ -46,7 +46,7 @@ struct Group {
     /// What changed at the last moment.
     changes: Vec<String>,
     peers: Vec<Peer>,
-    /// The last entry that was committed. A silent leader may have been the only one that knew it.
+    /// The highest known commit index. An unresponsive leader may have been the only peer that knew it.
     committed: u64,
     /// The end of the region.
     end: String,
@@ -55,20 +55,20 @@ struct Group {
     seen: Instant,
 }
 
-/// The messages of a region. Those that a sample has found are a part.
+/// The Raft messages of a region. The messages of one sample form one part.
 #[derive(Default)]
 struct MessageLog {
     parts: Parts,
     /// The number of each part, and how many messages it has.
     sizes: VecDeque<(u64, usize)>,
-    /// The number of the last message of each store.
+    /// The sequence number of the last message of each store.
     last_seen: BTreeMap<u64, u64>,
 }
 
 /// A moment, as the pages get it.
 #[derive(Serialize)]
 struct Moment<'a> {
-    /// Milliseconds since the beginning of 1970. Each moment of a region has a later time than the one before.
+    /// Milliseconds since the Unix epoch. Each moment of a region has a later time than the one before.
     at: u64,
     /// What has changed since the moment before.
     changes: &'a [String],
@@ -76,7 +76,7 @@ struct Moment<'a> {
 }
 
 impl Groups {
-    /// Adds a sample of a region. `wall` is the time since the beginning of 1970.
+    /// Adds a sample of a region. `wall` is the time since the Unix epoch.
     pub(super) fn add(
         &mut self,
         now: Instant,
@@ -130,7 +130,7 @@ impl Group {
         self.peers = peers;
         self.committed = committed;
         self.end = region.end.clone();
-        // What has no words belongs to the last moment.
+        // A change without a description updates the last moment.
         if !changes.is_empty() || self.last == 0 {
             let at = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
             self.at = at.max(self.at + 1);
@@ -197,7 +197,7 @@ fn changes_of_members(old: &[Peer], new: &[Peer]) -> Vec<String> {
     added.chain(removed.map(|store| format!("Store {store} gave up its replica."))).collect()
 }
 
-/// Says what was appended, committed and applied.
+/// Describes what was appended, committed and applied.
 fn changes_of_logs(pairs: Vec<Pair<'_>>, [before, now]: [u64; 2]) -> Vec<String> {
     let is_restored = |(old, new): &Pair<'_>| new.first > old.last + 1;
     let (restored, following): (Vec<_>, Vec<_>) = pairs.into_iter().partition(is_restored);
@@ -218,7 +218,7 @@ fn changes_of_logs(pairs: Vec<Pair<'_>>, [before, now]: [u64; 2]) -> Vec<String>
     found
 }
 
-/// Says who has voted for whom.
+/// Describes the votes.
 fn votes(pairs: &[Pair<'_>]) -> Vec<String> {
     let mut votes: BTreeMap<(u64, u64), Vec<u64>> = BTreeMap::new();
     for (old, new) in pairs {
@@ -250,7 +250,7 @@ fn change_of_role((old, new): &Pair<'_>) -> Option<String> {
     Some(format!("Store {} {what}.", new.store))
 }
 
-/// Says which stores have gone how far. Stores that have done the same share a sentence.
+/// Describes how far each store has advanced. Stores with the same progress share a sentence.
 fn progress(pairs: &[Pair<'_>], verb: &str, index: impl Fn(&Peer) -> u64) -> Vec<String> {
     let mut steps: BTreeMap<(u64, u64), Vec<u64>> = BTreeMap::new();
     for (old, new) in pairs {
@@ -284,7 +284,7 @@ mod tests {
         Peer { store, role: Some(role), term, vote, first: 6, last, committed, applied }
     }
 
-    fn silent(store: u64) -> Peer {
+    fn unresponsive(store: u64) -> Peer {
         Peer { store, ..Peer::default() }
     }
 
@@ -320,8 +320,8 @@ mod tests {
         let at = |term, vote| [term, vote, 40, 40, 40];
         let before =
             [peer(1, Leader, at(7, 1)), peer(4, Follower, at(7, 1)), peer(5, Follower, at(7, 1))];
-        let during = [silent(1), peer(4, Candidate, at(8, 4)), peer(5, Follower, at(7, 1))];
-        let after = [silent(1), peer(4, Leader, at(8, 4)), peer(5, Follower, at(8, 4))];
+        let during = [unresponsive(1), peer(4, Candidate, at(8, 4)), peer(5, Follower, at(7, 1))];
+        let after = [unresponsive(1), peer(4, Leader, at(8, 4)), peer(5, Follower, at(8, 4))];
         let back =
             [peer(1, OldLeader, at(7, 1)), peer(4, Leader, at(8, 4)), peer(5, Follower, at(8, 4))];
         let end =

@@ -1,8 +1,8 @@
-//! Rejects requests that pages of other sites send through the user's browser.
+//! CSRF protection: rejects requests that pages of other sites send through the user's browser.
 //!
-//! A playground has no passwords, so every page that the user visits could otherwise kill its stores. The header `Origin`
-//! names the page; and actions need a header that a foreign page may not set. The guard of the whole gateway rejects pages
-//! that give their own name the address 127.0.0.1.
+//! A playground has no passwords, so every page that the user visits could otherwise kill its stores. The `Origin`
+//! header is checked, and actions need a custom header that a cross-origin page cannot set. The gateway's own guard
+//! protects against DNS rebinding.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
@@ -12,7 +12,7 @@ use axum::response::{IntoResponse as _, Response};
 /// The header that requests for actions need.
 const HEADER: &str = "x-tinykv-console";
 
-/// Passes on a request that comes from no foreign page.
+/// Passes a request on unless it is cross-origin.
 pub(super) async fn guard(request: Request, next: Next) -> Response {
     let is_action = request.uri().path().starts_with("/console/") && !request.method().is_safe();
     match check(request.headers(), is_action) {

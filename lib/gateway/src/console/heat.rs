@@ -1,16 +1,16 @@
 //! Reads and writes of each region in the last hour.
 //!
 //! ```text
-//!   calls of the regions since each store started ──every 10 s──► what is new since the last response ──► the present slot
+//!   per-region counters of each store ──every 10 s──► delta since the last response ──► the current slot
 //! ```
 //!
-//! - The leader of a region counts the region's calls. When the leader changes, the next store goes on with its own count,
-//!   so the calls of all stores are added up.
-//! - A region that is new in a response began at zero, as the right part of a split does. This is not certain if the response
-//!   before left regions out; then the region counts from its next response on.
-//! - A store that does not answer adds nothing. Its next response counts as an average since its last one.
-//! - The memory is limited: [`SLOTS_MAX`] slots with at most [`RANGES_MAX`] ranges, whose keys are cut at [`KEY_MAX`] bytes.
-//!   These are 8 MB at most, and a few kilobytes in a small cluster.
+//! - The leader of a region counts the region's requests. After a leader change, the new leader's store continues
+//!   with its own counter, so the counters of all stores are summed.
+//! - A region that is new in a response started at zero, as the right half of a split does. This is not certain if the
+//!   previous response was truncated; then the region is counted from its next response on.
+//! - A store that does not respond adds nothing. Its next response counts as an average since its last one.
+//! - The memory is limited: [`SLOTS_MAX`] slots with at most [`RANGES_MAX`] ranges, whose keys are cut at [`KEY_MAX`]
+//!   bytes. These are 8 MB at most, and a few kilobytes in a small cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,32 +32,32 @@ const RANGES_MAX: usize = 256;
 /// The part of a key that is kept, in bytes.
 const KEY_MAX: usize = 64;
 
-/// The heat of the last hour.
+/// The per-region load of the last hour.
 #[derive(Default)]
 pub(super) struct Heat {
-    /// In the order of time. A slot is missing if no store answered.
+    /// In the order of time. A slot is missing if no store responded.
     slots: Vec<Slot>,
     /// The last response of each store.
     last: BTreeMap<u64, StoreResponse>,
     version: u64,
 }
 
-/// The heat of half a minute.
+/// The per-region load of 30 seconds.
 pub(super) struct Slot {
-    /// When the slot begins, in milliseconds since the beginning of 1970.
+    /// When the slot begins, in milliseconds since the Unix epoch.
     pub(super) at: u64,
-    /// How often each store answered.
+    /// The number of responses from each store.
     measurements: BTreeMap<u64, u32>,
-    /// The calls that each store counted for a region, by the ids of both. The rates are sums over all measurements.
+    /// The requests that each store counted for a region, by the ids of both. The rates are sums over all measurements.
     ranges: BTreeMap<(u64, u64), Range>,
 }
 
-/// The calls of a region in a slot.
+/// The requests of a region in a slot.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Range {
-    /// The beginning of the first key.
+    /// A prefix of the start key.
     pub(super) start: Vec<u8>,
-    /// The beginning of the key after the last one. It is empty at the end of the key space.
+    /// A prefix of the end key. It is empty at the end of the key space.
     pub(super) end: Vec<u8>,
     /// Reads per second.
     pub(super) reads: f64,
@@ -68,32 +68,32 @@ pub(super) struct Range {
 /// The response of a store.
 struct StoreResponse {
     at: Instant,
-    regions: BTreeMap<u64, Calls>,
-    /// Whether all regions with calls are in the response.
+    regions: BTreeMap<u64, Counters>,
+    /// Whether all regions with requests are in the response.
     is_complete: bool,
 }
 
-/// The calls of a region since its store started.
+/// The requests of a region since its store started.
 #[derive(Clone, Copy, Default)]
-struct Calls {
+struct Counters {
     snapshots: u64,
     computed_writes: u64,
     blind_writes: u64,
 }
 
-impl From<&RegionLoad> for Calls {
+impl From<&RegionLoad> for Counters {
     fn from(load: &RegionLoad) -> Self {
         let RegionLoad { snapshots, computed_writes, blind_writes, .. } = *load;
-        Calls { snapshots, computed_writes, blind_writes }
+        Counters { snapshots, computed_writes, blind_writes }
     }
 }
 
-impl Calls {
-    /// Returns what is new since an earlier answer. A count that has decreased shows that the store has restarted; then
-    /// everything is new.
-    fn since(self, earlier: Calls) -> Calls {
+impl Counters {
+    /// Returns the delta since an earlier response. A counter that has decreased shows that the store has restarted;
+    /// then the delta is the whole counter.
+    fn since(self, earlier: Counters) -> Counters {
         let difference = || {
-            Some(Calls {
+            Some(Counters {
                 snapshots: self.snapshots.checked_sub(earlier.snapshots)?,
                 computed_writes: self.computed_writes.checked_sub(earlier.computed_writes)?,
                 blind_writes: self.blind_writes.checked_sub(earlier.blind_writes)?,
@@ -102,7 +102,7 @@ impl Calls {
         difference().unwrap_or(self)
     }
 
-    /// Returns the calls that only read, and those that wrote.
+    /// Returns the requests that only read, and those that wrote.
     fn reads_and_writes(self) -> [u64; 2] {
         // The snapshot of a write may have been counted in the response before.
         let reads = self.snapshots.saturating_sub(self.computed_writes);
@@ -116,35 +116,36 @@ impl StoreResponse {
         StoreResponse { at, regions, is_complete: response.regions_left_out == 0 }
     }
 
-    /// Returns the regions with new calls in the next response, and their reads and writes per second since this one.
-    fn new_calls<'a>(
+    /// Returns the regions with new requests in the next response, and their reads and writes per second since this
+    /// one.
+    fn new_requests<'a>(
         &self,
         now: Instant,
         next: &'a StoreLoadResponse,
     ) -> impl Iterator<Item = (&'a RegionLoad, [f64; 2])> {
         let passed = now.since(self.at);
         next.regions.iter().filter_map(move |load| {
-            let unlisted = self.is_complete.then(Calls::default);
+            let unlisted = self.is_complete.then(Counters::default);
             let earlier = self.regions.get(&load.region_id).copied().or(unlisted)?;
-            let new = Calls::from(load).since(earlier).reads_and_writes();
-            (new != [0, 0]).then(|| (load, new.map(|calls| per_second(calls, passed))))
+            let new = Counters::from(load).since(earlier).reads_and_writes();
+            (new != [0, 0]).then(|| (load, new.map(|requests| per_second(requests, passed))))
         })
     }
 }
 
 impl Range {
-    /// Returns all calls per second.
-    pub(super) fn calls(&self) -> f64 {
+    /// Returns all requests per second.
+    pub(super) fn requests(&self) -> f64 {
         self.reads + self.writes
     }
 }
 
 impl Slot {
-    /// Returns the regions with calls.
+    /// Returns the regions with requests.
     pub(super) fn ranges(&self) -> Vec<(u64, Range)> {
         let mut regions: Vec<(u64, Range)> = Vec::new();
         for ((region, store), range) in &self.ranges {
-            // A store that is too busy to answer each time has no fewer calls.
+            // Average over the responses, so that a store that misses some is not undercounted.
             let count = f64::from(self.measurements.get(store).copied().unwrap_or(1));
             let reads = range.reads / count;
             let writes = range.writes / count;
@@ -160,7 +161,7 @@ impl Slot {
         regions
     }
 
-    /// Adds the response of a store: the regions with new calls, and their reads and writes per second.
+    /// Adds the response of a store: the regions with new requests, and their reads and writes per second.
     fn add<'a>(&mut self, store: u64, new: impl Iterator<Item = (&'a RegionLoad, [f64; 2])>) {
         *self.measurements.entry(store).or_default() += 1;
         for (load, [reads, writes]) in new {
@@ -173,7 +174,7 @@ impl Slot {
         }
         if self.ranges.len() > RANGES_MAX {
             let mut all: Vec<_> = std::mem::take(&mut self.ranges).into_iter().collect();
-            all.sort_by(|(_, a), (_, b)| b.calls().total_cmp(&a.calls()));
+            all.sort_by(|(_, a), (_, b)| b.requests().total_cmp(&a.requests()));
             all.truncate(RANGES_MAX);
             self.ranges = all.into_iter().collect();
         }
@@ -181,18 +182,18 @@ impl Slot {
 }
 
 impl Heat {
-    /// Adds the responses of all stores of the cluster, and when each of them answered, if it did.
+    /// Adds the responses of all stores of the cluster, and when each of them responded, if it did.
     pub(super) fn add(
         &mut self,
         wall: Duration,
         responses: &BTreeMap<u64, Option<(Instant, StoreLoadResponse)>>,
     ) {
         self.last.retain(|store, _| responses.contains_key(store));
-        for (store, answer) in responses {
-            let Some((at, response)) = answer else { continue };
-            // The first response of a store says nothing about the time in which it had these calls.
+        for (store, response) in responses {
+            let Some((at, response)) = response else { continue };
+            // The first response of a store is only a baseline.
             if let Some(before) = self.last.insert(*store, StoreResponse::new(*at, response)) {
-                self.slot(wall).add(*store, before.new_calls(*at, response));
+                self.slot(wall).add(*store, before.new_requests(*at, response));
             }
         }
         self.version += 1;
@@ -222,12 +223,12 @@ impl Heat {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "nobody makes 2^53 calls in a period")]
-fn per_second(calls: u64, passed: Duration) -> f64 {
-    calls as f64 / passed.as_secs_f64().max(1.0)
+#[expect(clippy::cast_precision_loss, reason = "nobody makes 2^53 requests in a period")]
+fn per_second(requests: u64, passed: Duration) -> f64 {
+    requests as f64 / passed.as_secs_f64().max(1.0)
 }
 
-/// Returns the beginning of a boundary of a region, as the user's key.
+/// Returns a prefix of a region boundary, as a user key.
 fn beginning(key: &[u8]) -> Vec<u8> {
     let mut key = user_key(key);
     key.truncate(KEY_MAX);
@@ -260,8 +261,8 @@ pub(super) mod tests {
     fn add_responses(heat: &mut Heat, second: u64, responses: Vec<Option<StoreLoadResponse>>) {
         let now = Duration::from_secs(second);
         let respond = |response: StoreLoadResponse| (Instant::from_start(now), response);
-        let answers = responses.into_iter().map(|response| response.map(respond));
-        heat.add(now, &(1..).zip(answers).collect());
+        let timed = responses.into_iter().map(|response| response.map(respond));
+        heat.add(now, &(1..).zip(timed).collect());
     }
 
     pub(in super::super) fn add(heat: &mut Heat, second: u64, stores: &[Option<&[Counted<'_>]>]) {
@@ -281,7 +282,7 @@ pub(super) mod tests {
     fn a_slot_has_the_mean_of_its_measurements() {
         let mut heat = Heat::default();
         add(&mut heat, 30, &[Some(&[(2, ALL, [500, 500])])]);
-        assert!(heat.slots.is_empty(), "nobody knows in which time the store had these calls");
+        assert!(heat.slots.is_empty(), "the first response is only a baseline");
         add(&mut heat, 40, &[Some(&[(2, ALL, [600, 520])])]);
         assert_eq!(last(&heat), [(2, [10.0, 2.0])]);
         add(&mut heat, 50, &[Some(&[(2, ALL, [600, 520])])]);
@@ -291,7 +292,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn both_parts_of_a_split_go_on() {
+    fn both_halves_of_a_split_are_counted() {
         let mut heat = Heat::default();
         add(&mut heat, 30, &[Some(&[(2, ALL, [0, 700])])]);
         add(&mut heat, 40, &[Some(&[(2, ["", "m"], [0, 800]), (7, ["m", ""], [0, 50])])]);
@@ -301,7 +302,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_region_may_have_had_calls_before_it_is_listed() {
+    fn region_after_truncated_response_starts_a_baseline() {
         let mut heat = Heat::default();
         let left_out = StoreLoadResponse { regions_left_out: 1, ..response(&[(2, ALL, [10, 0])]) };
         add_responses(&mut heat, 30, vec![Some(left_out)]);
@@ -320,7 +321,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_new_leader_goes_on_with_its_own_count() {
+    fn counters_of_old_and_new_leader_are_summed() {
         let mut heat = Heat::default();
         add(&mut heat, 30, &[Some(&[(2, ALL, [0, 1000])]), Some(&[])]);
         add(&mut heat, 40, &[Some(&[(2, ALL, [0, 1040])]), Some(&[(2, ALL, [0, 60])])]);
@@ -330,7 +331,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_silent_store_counts_when_it_is_back() {
+    fn unresponsive_store_is_averaged_when_it_returns() {
         let mut heat = Heat::default();
         add(&mut heat, 30, &[Some(&[(2, ALL, [0, 0])])]);
         for second in [40, 50, 60, 70, 80] {

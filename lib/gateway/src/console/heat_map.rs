@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   12:00      12:01          rows
-//!   region 2   region 2       ""        one region had calls for keys of all rows,
+//!   region 2   region 2       ""        one region had requests for keys of all rows,
 //!              region 7       "m"       and was split at m; each part is a block now
 //! ```
 //!
 //! A row begins where some region began during the hour, so the rows change only with a split. If there are more than
-//! [`ROWS_MAX`], neighbours with few calls share a row. A block has the calls of a whole region, because nobody knows
-//! which of the region's keys had them.
+//! [`ROWS_MAX`], cold neighbours share a row. A block covers a whole region, because requests are not counted per
+//! key.
 
 use std::sync::Arc;
 
@@ -39,23 +39,23 @@ struct HeatMap {
     /// The first key of each row. An empty text is the beginning of the key space.
     rows: Vec<String>,
     columns: Vec<Column>,
-    /// The regions with the most calls in the last column, the hottest first.
+    /// The regions with the most requests in the last column, the hottest first.
     hottest: Vec<Hot>,
-    /// The number of regions with calls in the last column.
+    /// The number of regions with requests in the last column.
     regions: usize,
-    /// All calls per second in the last column.
-    calls: f64,
+    /// All requests per second in the last column.
+    requests: f64,
 }
 
-/// The blocks of half a minute. A column is missing if no store answered.
+/// The blocks of half a minute. A column is missing if no store responded.
 #[derive(Debug, PartialEq, Serialize)]
 struct Column {
-    /// When the column begins, in milliseconds since the beginning of 1970.
+    /// When the column begins, in milliseconds since the Unix epoch.
     at: u64,
     blocks: Vec<Block>,
 }
 
-/// One or more rows that had calls: the first row, the number of rows, and reads and writes per second.
+/// One or more rows that had requests: the first row, the number of rows, and reads and writes per second.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 struct Block(usize, usize, f64, f64);
 
@@ -75,7 +75,7 @@ pub(super) fn routes(heat: SharedHeat) -> Router {
     Router::new().route("/console/heat", get(serve)).with_state(Arc::new(drawing))
 }
 
-/// The heat, and its last drawing with the version that it shows. However many pages ask, each version is drawn once.
+/// The load, and the cached heat map with its version. Each version is computed once, however many pages ask.
 struct Drawing {
     heat: SharedHeat,
     last: tokio::sync::Mutex<(u64, Bytes)>,
@@ -100,7 +100,7 @@ fn draw(heat: &Heat) -> HeatMap {
     let all: Vec<&Range> = slots.iter().flat_map(|(_, ranges)| ranges).map(|(_, it)| it).collect();
     let rows = row_starts(&all);
     let mut now: Vec<&(u64, Range)> = slots.last().into_iter().flat_map(|(_, it)| it).collect();
-    now.sort_by(|(_, a), (_, b)| b.calls().total_cmp(&a.calls()));
+    now.sort_by(|(_, a), (_, b)| b.requests().total_cmp(&a.requests()));
     HeatMap {
         period: SLOT_MILLIS,
         rows: rows.iter().copied().map(text).collect(),
@@ -109,7 +109,7 @@ fn draw(heat: &Heat) -> HeatMap {
             .map(|(at, it)| Column { at: *at, blocks: blocks(&rows, it) })
             .collect(),
         regions: now.len(),
-        calls: round(now.iter().map(|(_, range)| range.calls()).sum()),
+        requests: round(now.iter().map(|(_, range)| range.requests()).sum()),
         hottest: now.into_iter().take(HOTTEST).map(Hot::from).collect(),
     }
 }
@@ -135,13 +135,13 @@ fn row_starts<'a>(ranges: &[&'a Range]) -> Vec<&'a [u8]> {
     let mut changes = vec![0.0; rows.len() + 1];
     for range in ranges {
         let covered = rows_of(&rows, range);
-        let share = range.calls() / float(covered.len());
+        let share = range.requests() / float(covered.len());
         changes[covered.start] += share;
         changes[covered.end] -= share;
     }
-    // Two neighbours together have more calls than this. So the number of rows is below its maximum.
+    // Two neighbours together have more requests than this. So the number of rows is below its maximum.
     let shared_max =
-        ranges.iter().map(|range| range.calls()).sum::<f64>() / float(ROWS_MAX / 2 - 1);
+        ranges.iter().map(|range| range.requests()).sum::<f64>() / float(ROWS_MAX / 2 - 1);
     let mut changes = changes.into_iter();
     let mut heat = 0.0;
     let mut shared = f64::INFINITY;
@@ -193,7 +193,7 @@ fn text(key: &[u8]) -> String {
     key.escape_ascii().to_string()
 }
 
-/// Rounds a rate, because nobody needs more digits.
+/// Rounds a rate for display.
 fn round(rate: f64) -> f64 {
     (rate * 100.0).round() / 100.0
 }
@@ -221,7 +221,7 @@ mod tests {
         assert_eq!(blocks, [&[whole][..], &[Block(0, 1, 0.0, 2.0), Block(1, 1, 10.0, 0.0)]]);
         let hottest: Vec<(u64, &str)> =
             map.hottest.iter().map(|hot| (hot.region, &*hot.start)).collect();
-        assert_eq!((hottest, map.regions, map.calls), (vec![(7, "m"), (2, "")], 2, 12.0));
+        assert_eq!((hottest, map.regions, map.requests), (vec![(7, "m"), (2, "")], 2, 12.0));
     }
 
     fn range(start: usize, end: usize, reads: f64) -> (u64, Range) {
@@ -239,15 +239,15 @@ mod tests {
         let blocks = blocks(&rows, &ranges);
         let hot = rows.binary_search(&&b"0500"[..]).expect("the hot region begins a row");
         assert!(blocks.contains(&Block(hot, 1, 900.0, 0.0)), "{blocks:?}");
-        let calls: f64 = blocks.iter().map(|block| block.2).sum();
-        assert!((calls - 1899.0).abs() < 0.1, "no call is missing: {calls}");
+        let requests: f64 = blocks.iter().map(|block| block.2).sum();
+        assert!((requests - 1899.0).abs() < 0.1, "no request is missing: {requests}");
     }
 
     #[test]
     fn blocks_do_not_overlap() {
         let rows: [&[u8]; 4] = [b"", b"0010", b"0020", b"0030"];
-        // The second region shares a row with the first one. The third one has no other row than this. The last one has an
-        // old range, which contains other regions.
+        // The second region shares a row with the first one. The third one has no other row than this. The last one has
+        // an old range, which contains other regions.
         let ranges = [
             range(0, 12, 1.0),
             range(12, 25, 2.0),

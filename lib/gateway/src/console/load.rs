@@ -1,11 +1,11 @@
 //! Reads, writes and their latency in the last hour.
 //!
 //! ```text
-//!   calls since each store started ──every 10 s──► what is new since the last response ──► a point of the charts
+//!   counters of each store ──every 10 s──► delta since the last response ──► a point of the charts
 //! ```
 //!
-//! - A store that does not answer adds nothing to a point. Its next response counts as an average since its last one.
-//! - If no store answers, the point has no numbers, and the charts have a gap.
+//! - A store that does not respond adds nothing to a point. Its next response counts as an average since its last one.
+//! - If no store responds, the point has no numbers, and the charts have a gap.
 //! - The memory is limited: [`POINTS_MAX`] points, and the last response of each store.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,12 +24,12 @@ pub(super) const PERIOD: Duration = Duration::from_secs(10);
 /// Maximum number of points: those of an hour.
 const POINTS_MAX: usize = 360;
 
-/// The percentage of calls that are not slower than the latency of a point.
+/// The latency percentile.
 const PERCENT: u64 = 99;
 
-/// The calls that a store has executed since it started.
+/// The requests that a store has executed since it started.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Calls {
+pub(super) struct Counters {
     reads: Counts,
     writes: Counts,
 }
@@ -50,9 +50,9 @@ struct Load {
 /// A point of the charts.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 struct Point {
-    /// Milliseconds since the beginning of 1970.
+    /// Milliseconds since the Unix epoch.
     at: u64,
-    /// The load of all stores that answered. `None` if no store did.
+    /// The load of all stores that responded. `None` if no store did.
     load: Option<Load>,
 }
 
@@ -63,24 +63,24 @@ pub(super) struct History {
     /// The number of the first point.
     first: u64,
     /// The last response of each store.
-    last: BTreeMap<u64, (Instant, Calls)>,
-    /// The load of each store that answered, during the last period.
+    last: BTreeMap<u64, (Instant, Counters)>,
+    /// The load of each store that responded, during the last period.
     stores: BTreeMap<u64, Load>,
 }
 
-impl From<StoreLoadResponse> for Calls {
+impl From<StoreLoadResponse> for Counters {
     fn from(response: StoreLoadResponse) -> Self {
         let [reads, writes] =
             [response.reads, response.writes].map(|counts| Counts::from_slice(&counts));
-        Calls { reads, writes }
+        Counters { reads, writes }
     }
 }
 
-impl Calls {
-    fn since(self, earlier: &Calls) -> Calls {
+impl Counters {
+    fn since(self, earlier: &Counters) -> Counters {
         let reads = self.reads.since(&earlier.reads);
         let writes = self.writes.since(&earlier.writes);
-        Calls { reads, writes }
+        Counters { reads, writes }
     }
 
     fn load(&self, reads: f64, writes: f64) -> Load {
@@ -95,23 +95,25 @@ impl Calls {
 }
 
 impl History {
-    /// Adds a point. `answers` has all stores of the cluster, and when each of them answered, if it did.
+    /// Adds a point. `responses` has all stores of the cluster, each with its response and its time, if any.
     pub(super) fn add(
         &mut self,
         wall: Duration,
-        responses: BTreeMap<u64, Option<(Instant, Calls)>>,
+        responses: BTreeMap<u64, Option<(Instant, Counters)>>,
     ) {
         self.last.retain(|store, _| responses.contains_key(store));
         self.stores.clear();
         let is_first = self.last.is_empty();
-        let mut all = Calls::default();
+        let mut all = Counters::default();
         let mut reads = 0.0;
         let mut writes = 0.0;
         for (store, response) in responses {
-            let Some((now, calls)) = response else { continue };
-            // The first response of a store says nothing about the time in which it made these calls.
-            let Some((before, earlier)) = self.last.insert(store, (now, calls)) else { continue };
-            let new = calls.since(&earlier);
+            let Some((now, requests)) = response else { continue };
+            // The first response of a store is only a baseline.
+            let Some((before, earlier)) = self.last.insert(store, (now, requests)) else {
+                continue;
+            };
+            let new = requests.since(&earlier);
             let passed = now.since(before);
             let load = new.load(per_second(&new.reads, passed), per_second(&new.writes, passed));
             all.reads += new.reads;
@@ -143,9 +145,9 @@ impl History {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "nobody makes 2^53 calls in a period")]
+#[expect(clippy::cast_precision_loss, reason = "nobody makes 2^53 requests in a period")]
 fn per_second(counts: &Counts, passed: Duration) -> f64 {
-    // Without the limit, two answers at the same time would make an infinite rate.
+    // Without the lower bound, two responses at the same instant would give an infinite rate.
     let rate = counts.total() as f64 / passed.as_secs_f64().max(1.0);
     // A chart needs no more digits.
     (rate * 100.0).round() / 100.0
@@ -162,7 +164,8 @@ mod tests {
         [load.reads, load.writes]
     }
 
-    /// Adds the responses of stores: reads of up to 10 µs, and writes of up to 20 µs. Returns the rates of the last point.
+    /// Adds the responses of stores: reads of up to 10 µs, and writes of up to 20 µs. Returns the rates of the last
+    /// point.
     fn add(history: &mut History, second: u64, responses: &[Option<[u64; 2]>]) -> Option<Rates> {
         let now = Instant::from_start(Duration::from_secs(second));
         let respond = |[reads, writes]: [u64; 2]| {
@@ -171,7 +174,7 @@ mod tests {
             let response = StoreLoadResponse { reads, writes, ..StoreLoadResponse::default() };
             (now, response.into())
         };
-        let responses = responses.iter().map(|calls| calls.map(respond));
+        let responses = responses.iter().map(|requests| requests.map(respond));
         history.add(Duration::ZERO, (1..).zip(responses).collect());
         history.points.back()?.load.as_ref().map(rates)
     }
@@ -181,18 +184,14 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_what_is_new_since_the_last_answer() {
+    fn rate_is_the_delta_since_the_last_response() {
         let mut history = History::default();
         assert_eq!(add(&mut history, 5, &[Some([1000, 1000]), Some([0, 0])]), None);
-        assert_eq!(
-            history.points.len(),
-            0,
-            "nobody knows in which time the stores made these calls"
-        );
+        assert_eq!(history.points.len(), 0, "the first response is only a baseline");
         let second = add(&mut history, 15, &[Some([1100, 1000]), Some([20, 1])]);
         assert_eq!(second, Some([12.0, 0.1]));
         assert_eq!(rates_of_stores(&history), [(1, [10.0, 0.0]), (2, [2.0, 0.1])]);
-        let load = history.points[0].load.as_ref().expect("both stores answered");
+        let load = history.points[0].load.as_ref().expect("both stores responded");
         assert_eq!((load.read_latency, load.write_latency), (Some(9), Some(20)));
         let third = add(&mut history, 25, &[Some([1100, 1000]), Some([20, 1])]);
         assert_eq!(third, Some([0.0, 0.0]));
@@ -207,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_does_not_answer_leaves_a_gap() {
+    fn unresponsive_store_leaves_a_gap() {
         let mut history = History::default();
         add(&mut history, 0, &[Some([0, 0]), Some([0, 0])]);
         assert_eq!(add(&mut history, 10, &[Some([100, 0]), None]), Some([10.0, 0.0]));

@@ -1,4 +1,4 @@
-//! What the verdict on a cluster means for the maintenance of one store.
+//! Decides whether a store can be stopped for maintenance, and whether it is back in service.
 
 use super::cluster::{Cluster, Region, StoreState};
 
@@ -15,7 +15,7 @@ pub(super) fn obstacle_to_stop(cluster: &Cluster, id: u64) -> Option<String> {
 /// Returns why a store is not back in service.
 pub(super) fn obstacle_to_serve(cluster: &Cluster, id: u64) -> Option<String> {
     let store = cluster.stores.iter().find(|store| store.id == id);
-    if store.is_none_or(|store| store.state == StoreState::Unheard) {
+    if store.is_none_or(|store| store.state == StoreState::Disconnected) {
         return Some("it sends no heartbeats".to_owned());
     }
     if cluster.unreliable().contains(&id) {

@@ -1,4 +1,4 @@
-//! What the peers of a region say to each other, in words.
+//! Describes Raft messages in plain words for the console.
 
 use proto::eraftpb::MessageType;
 use proto::tinykvext::SentMessage;
@@ -9,7 +9,7 @@ use super::groups::entries;
 /// A message from one store to another.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Message {
-    /// Microseconds since the beginning of 1970.
+    /// Microseconds since the Unix epoch.
     at: u64,
     from: u64,
     to: u64,
@@ -17,19 +17,19 @@ pub(super) struct Message {
     text: String,
 }
 
-/// What a message is for. Each kind has its own look.
+/// The kind of a message, which selects its style on the page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Kind {
     /// A leader sends entries or a snapshot.
     Entries,
-    /// A leader says that it is there, and what is committed.
+    /// A leader sends a heartbeat or its commit index.
     Heartbeat,
     /// A message of an election.
     Vote,
-    /// A response that says yes.
+    /// A positive response.
     Accepted,
-    /// A response that says no.
+    /// A rejection.
     Rejected,
 }
 
@@ -50,7 +50,7 @@ pub(super) fn message(from: u64, sent: &SentMessage) -> Message {
         (MsgCommit, _) => (Kind::Heartbeat, format!("committed up to entry {index}")),
         (MsgSnapshot, _) => (Kind::Entries, "a snapshot".to_owned()),
         (MsgHeartbeat, _) => (Kind::Heartbeat, format!("heartbeat in term {term}")),
-        (MsgHeartbeatResponse, _) => (Kind::Accepted, "heard the heartbeat".to_owned()),
+        (MsgHeartbeatResponse, _) => (Kind::Accepted, "acknowledges the heartbeat".to_owned()),
         (MsgAppendResponse, false) => {
             (Kind::Accepted, format!("has everything up to entry {index}"))
         }
@@ -65,7 +65,7 @@ pub(super) fn message(from: u64, sent: &SentMessage) -> Message {
         (MsgTimeoutNow | MsgTransferLeader, _) => (Kind::Vote, "become leader now".to_owned()),
         (MsgReadIndex, _) => (Kind::Heartbeat, "asks what is committed, for a read".to_owned()),
         (MsgReadIndexResponse, _) => (Kind::Accepted, format!("reads may see entry {index}")),
-        // Members send these only to themselves.
+        // Local messages, which are never sent to another peer.
         (MsgHup | MsgBeat | MsgPropose, _) => (Kind::Heartbeat, String::new()),
     };
     Message { at: sent.sent_at, from, to: sent.to_store, kind, text }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_told_in_words() {
+    fn messages_are_described() {
         let sent = |kind: MessageType, entries, reject| {
             let kind = kind.into();
             let to_store = 4;

@@ -8,8 +8,8 @@
 //!
 //! The pages are plain files in `console/`, beside `src/`. They need no other server, and no build step.
 //!
-//! - One sample of the cluster serves all open pages. While no page is open, nobody samples ([`feed`]).
-//! - The charts and the heat map show the last hour, so a small request every ten seconds goes on ([`recorder`]).
+//! - One sample of the cluster serves all open pages. While no page is open, sampling stops ([`feed`]).
+//! - The charts and the heat map show the last hour, so the load is always polled, every ten seconds ([`recorder`]).
 //! - A page gets only what has changed ([`parts`]).
 //! - A page cannot run code that is not in these files: the headers of [`pages`] forbid it.
 
@@ -67,8 +67,8 @@ use crate::server::{GatewayError, serve};
 /// The time from one sample of the cluster to the next.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after which a page gets a comment in place of an event. A page that gets neither reconnects.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The keepalive interval of the server-sent events. A page that receives nothing reconnects.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns the routes of the console.
 pub(crate) fn routes(client: Client) -> Router {
@@ -77,7 +77,7 @@ pub(crate) fn routes(client: Client) -> Router {
     without_actions(&feed, heat, client)
 }
 
-/// Samples a cluster, and says in a sentence how it is.
+/// Samples a cluster, and assesses its health.
 pub async fn assess_cluster(client: Client) -> assess::Assessment {
     Observer::new(client).assess().await
 }
@@ -87,7 +87,7 @@ pub async fn obstacle_to_stop(client: Client, store: u64) -> Option<String> {
     maintenance::obstacle_to_stop(&Observer::new(client).cluster().await, store)
 }
 
-/// Samples a cluster, and returns why a store, or one of its replicas, does not count yet.
+/// Samples a cluster, and returns why a store, or one of its replicas, is not back in service yet.
 pub async fn obstacle_to_serve(client: Client, store: u64) -> Option<String> {
     maintenance::obstacle_to_serve(&Observer::new(client).cluster().await, store)
 }
@@ -143,8 +143,9 @@ async fn events(State(feed): State<Arc<Feed>>, Query(view): Query<View>) -> Resp
         return (StatusCode::SERVICE_UNAVAILABLE, why).into_response();
     };
     let events = changes.map(|change| io::Result::Ok(Event::default().data(change)));
-    // An event is visible to the page, and a comment is not. The page has to know that the server is there.
-    let alive =
-        KeepAlive::new().interval(SILENCE_MAX).event(Event::default().event("alive").data(""));
+    // The keepalive is an event, because scripts cannot see the comments of an event stream.
+    let alive = KeepAlive::new()
+        .interval(KEEPALIVE_INTERVAL)
+        .event(Event::default().event("alive").data(""));
     Sse::new(events).keep_alive(alive).into_response()
 }

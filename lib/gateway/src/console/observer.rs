@@ -27,10 +27,10 @@ use super::progress;
 use super::recorder::{Recorder, SharedHeat};
 use super::view::ClusterSample;
 
-/// How long the scheduler may take for a request.
+/// Timeout of a request to the scheduler.
 pub(super) const SCHEDULER_MAX: Duration = Duration::from_secs(2);
 
-/// How long a store may take. A store that is late, and then also misses its probe, does not respond.
+/// Timeout of a request to a store. A store that misses it, and then also fails its probe, is unresponsive.
 pub(super) const STORE_MAX: Duration = Duration::from_millis(700);
 
 /// The number of regions in one response of the scheduler.
@@ -39,11 +39,11 @@ const PAGE: u32 = 1024;
 /// Maximum number of regions that the pages show.
 const REGIONS_MAX: usize = 200_000;
 
-/// After the console has asked for all regions, it does not ask again for this many times as long. So the regions of a
-/// large cluster are some seconds old, and cost the scheduler little.
+/// After a full region scan, the next one waits this many times its duration. So the regions of a large cluster
+/// are some seconds stale, and cost the scheduler little.
 const SCAN_PAUSES: u32 = 9;
 
-/// How often `status` repeats a sample that may have met a short transition, and the pause before that.
+/// How many times `status` retries a sample that may have caught a transient state, and the delay between them.
 const REPEATS_MAX: u32 = 2;
 const REPEAT_PAUSE: Duration = Duration::from_millis(200);
 
@@ -80,7 +80,7 @@ struct Scan {
     regions: Arc<Vec<Region>>,
     /// Whether these are all regions.
     is_complete: bool,
-    /// The number of scans in a row that have found keys without a region. After a split, one may.
+    /// The number of consecutive scans that found a gap in the key space. One is normal after a split.
     gaps: u32,
     /// Whether the leaders have confirmed the ranges.
     is_current: bool,
@@ -92,7 +92,7 @@ struct Scan {
 #[derive(Clone, Debug, Serialize)]
 struct Entry {
     number: u64,
-    /// Milliseconds since the beginning of 1970.
+    /// Milliseconds since the Unix epoch.
     at: u64,
     text: String,
 }
@@ -127,7 +127,7 @@ impl Observer {
         self
     }
 
-    /// Assesses the cluster. A single sample may meet a leader transfer or a split, which end within moments.
+    /// Assesses the cluster. Retries, because a single sample may catch a leader transfer or a split in progress.
     pub(super) async fn assess(&mut self) -> Assessment {
         let mut cluster = self.cluster().await;
         for _ in 0..REPEATS_MAX {
@@ -178,12 +178,12 @@ impl Observer {
     async fn with_groups(&mut self, watched: &[u64]) -> ClusterSample {
         let mut parts = self.found.clone();
         let Some(cluster) = &self.last else { return ClusterSample::default() };
-        let silent = cluster.silent();
+        let unresponsive = cluster.unresponsive();
         let known = cluster.regions.iter().chain(&self.others);
         let watched = known.filter(|region| watched.contains(&region.id));
         let samples = watched.map(async |region| {
             let last_seen = self.groups.last_seen(region.id);
-            (region, peers(&self.client, region, &silent, &last_seen).await)
+            (region, peers(&self.client, region, &unresponsive, &last_seen).await)
         });
         for (region, sample) in join_all(samples).await {
             self.groups.add(SystemClock.now(), SystemClock.wall(), region, sample);
@@ -215,16 +215,16 @@ impl Observer {
     async fn describe(&mut self) -> Option<Cluster> {
         let scheduler = self.client.scheduler();
         let mut cluster = Cluster { has_scheduler: true, is_complete: true, ..Cluster::default() };
-        if !soon(scheduler.is_bootstrapped()).await? {
+        if !with_timeout(scheduler.is_bootstrapped()).await? {
             // No store has joined yet.
             return Some(cluster);
         }
-        let statuses = soon(scheduler.store_statuses()).await?;
+        let statuses = with_timeout(scheduler.store_statuses()).await?;
         cluster.stores = statuses.into_iter().filter_map(store).collect();
         cluster.stores.sort_by_key(|store| store.id);
-        let replicas = soon(scheduler.cluster_config()).await?.max_peer_count;
+        let replicas = with_timeout(scheduler.cluster_config()).await?.max_peer_count;
         cluster.replicas = usize::try_from(replicas).unwrap_or_default();
-        let gc = soon(scheduler.gc_status()).await?;
+        let gc = with_timeout(scheduler.gc_status()).await?;
         self.garbage = Some(describe_garbage(&gc));
         cluster.gc_stall = gc.stuck;
         Some(cluster)
@@ -259,8 +259,10 @@ impl Observer {
         for (store, response) in cluster.stores.iter_mut().zip(responses) {
             match response {
                 Ok(false) => store.state = StoreState::Stopped,
-                Err(_) if self.late.contains(&store.id) || store.state == StoreState::Unheard => {
-                    store.state = StoreState::Silent;
+                Err(_)
+                    if self.late.contains(&store.id) || store.state == StoreState::Disconnected =>
+                {
+                    store.state = StoreState::Unresponsive;
                 }
                 Ok(true) | Err(_) if store.state.is_absent() => store.state = StoreState::Up,
                 Ok(true) | Err(_) => {}
@@ -269,7 +271,7 @@ impl Observer {
                 late.insert(store.id);
             }
         }
-        let responding = cluster.stores.iter_mut().filter(|store| !store.state.is_silent());
+        let responding = cluster.stores.iter_mut().filter(|store| !store.state.is_unresponsive());
         let probes = responding.map(|store| {
             let is_late = late.contains(&store.id);
             progress::probe(&admin, store, is_late)
@@ -277,7 +279,7 @@ impl Observer {
         join_all(probes).await;
         self.late = late;
         let faults = self.actions.as_ref().map(|actions| actions.faults()).unwrap_or_default();
-        for store in cluster.stores.iter_mut().filter(|store| !store.state.is_silent()) {
+        for store in cluster.stores.iter_mut().filter(|store| !store.state.is_unresponsive()) {
             store.state = match faults.get(&store.id) {
                 Some(Fault::Slow) => StoreState::Slow,
                 Some(Fault::CutOff) => StoreState::CutOff,
@@ -305,7 +307,7 @@ impl Sampler for Observer {
 }
 
 /// Returns the response of the scheduler, if it comes in time.
-async fn soon<T>(response: impl Future<Output = Result<T>>) -> Option<T> {
+async fn with_timeout<T>(response: impl Future<Output = Result<T>>) -> Option<T> {
     timeout(SCHEDULER_MAX, response).await.ok()?.ok()
 }
 
@@ -314,13 +316,13 @@ fn store(status: StoreStatus) -> Option<Store> {
     let store = status.store?;
     let StoreStats { capacity, available, .. } = status.stats.unwrap_or_default();
     let state = match store.state() {
-        // This remains so only if the console reaches the store.
-        metapb::StoreState::Up if status.silent_seconds > 0 => StoreState::Unheard,
+        // This state is kept only if the console can reach the store.
+        metapb::StoreState::Up if status.silent_seconds > 0 => StoreState::Disconnected,
         metapb::StoreState::Up => StoreState::Up,
         metapb::StoreState::Offline => StoreState::Leaving,
         metapb::StoreState::Tombstone => return None,
     };
-    // The free space changes all the time, and a page needs no more digits than this.
+    // Rounded, because the free space changes all the time and every change is sent to the pages.
     let available = available - available % (capacity / 1000).max(1);
     let metapb::Store { id, address, zone, is_drained, .. } = store;
     Some(Store { id, address, zone, state, is_drained, capacity, available, ..Store::default() })
@@ -330,7 +332,8 @@ fn store(status: StoreStatus) -> Option<Store> {
 async fn others(client: &Client, cluster: &Cluster, watched: &[u64]) -> Vec<Region> {
     let mut others = Vec::new();
     for id in watched.iter().filter(|id| cluster.regions.iter().all(|region| region.id != **id)) {
-        others.extend(soon(client.scheduler().region_by_id(*id)).await.flatten().map(region));
+        others
+            .extend(with_timeout(client.scheduler().region_by_id(*id)).await.flatten().map(region));
     }
     others
 }
@@ -343,7 +346,7 @@ async fn scan_regions(client: &Client, cluster: &Cluster) -> Option<Scan> {
     let mut is_complete = false;
     let mut gaps = 0;
     while regions.len() < REGIONS_MAX && !is_complete {
-        let page = soon(client.scheduler().scan_regions(&start, b"", PAGE)).await?;
+        let page = with_timeout(client.scheduler().scan_regions(&start, b"", PAGE)).await?;
         let ends = page.iter().map(|found| found.region.end_key.as_ref());
         let ends = std::iter::once(start.as_slice()).chain(ends);
         gaps += page.iter().zip(ends).filter(|(found, end)| found.region.start_key != *end).count();

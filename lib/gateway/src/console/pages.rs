@@ -1,4 +1,4 @@
-//! The files of the pages, which are part of the program.
+//! The static files of the console, which are embedded in the binary.
 
 use axum::Router;
 use axum::http::header::{
@@ -6,13 +6,13 @@ use axum::http::header::{
 };
 use axum::routing::get;
 
-/// What a page may do: load the files of this server, and nothing else. A script cannot turn text into elements.
+/// The Content Security Policy: only files of this server, and no HTML from strings (Trusted Types).
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       object-src 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// The only document. Its script shows the page that belongs to the address.
+/// The only HTML document. Its script renders the page that belongs to the URL.
 const DOCUMENT: &str = include_str!("../../console/index.html");
 
 macro_rules! files {
@@ -50,7 +50,7 @@ pub(super) fn routes() -> Router {
             (CONTENT_SECURITY_POLICY, POLICY),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (REFERRER_POLICY, "no-referrer"),
-            // A new version of the program has new files under the same names.
+            // A new version of the binary has new files under the same names.
             (CACHE_CONTROL, "no-cache"),
         ];
         router.route(path, get(move || async move { (headers, text) }))

@@ -6,8 +6,8 @@
 //!   "order"     [2]                                            new ─┘
 //! ```
 //!
-//! A change is a JSON merge patch (RFC 7396) with one level: a page replaces the parts in the change, deletes those that
-//! are null, and keeps all others. So a page that missed changes needs no other message than a page that missed none.
+//! A change is a JSON merge patch (RFC 7396) with one level: a page replaces the parts in the change, deletes those
+//! that are null, and keeps all others. So a page that missed changes needs no special message to catch up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct Parts(BTreeMap<String, Arc<str>>);
 impl Parts {
     /// Adds a part.
     pub(super) fn put(&mut self, name: impl Into<String>, value: &impl Serialize) {
-        let json = serde_json::to_string(value).expect("the parts have no keys but text");
+        let json = serde_json::to_string(value).expect("all map keys are strings");
         self.0.insert(name.into(), json.into());
     }
 
@@ -41,7 +41,7 @@ impl Parts {
         Parts(wanted.map(|(name, json)| (name.clone(), Arc::clone(json))).collect())
     }
 
-    /// Returns what changes these older parts into `new`, or `None` if they are equal.
+    /// Returns the patch from these parts to `new`, or `None` if they are equal.
     pub(super) fn change(&self, new: &Parts) -> Option<String> {
         let changed = new.0.iter().filter(|(name, json)| self.0.get(*name) != Some(*json));
         let changed = changed.map(|(name, json)| (name, &**json));

@@ -22,12 +22,11 @@ pub(super) struct Peer {
     pub(super) vote: u64,
     /// The first log entry that the peer still has.
     pub(super) first: u64,
-    /// The last log entry that the peer has. Of a peer that does not respond, the last one that it has confirmed to the
-    /// leader; zero if that is not known.
+    /// The last log index. For an unresponsive peer, the leader's match index for it; zero if that is not known.
     pub(super) last: u64,
-    /// The last log entry that the peer knows to be on a majority of disks.
+    /// The commit index.
     pub(super) committed: u64,
-    /// The last log entry whose changes are in the peer's data.
+    /// The applied index.
     pub(super) applied: u64,
 }
 
@@ -38,13 +37,13 @@ pub(super) struct RegionSample {
     pub(super) sent: BTreeMap<u64, Vec<SentMessage>>,
 }
 
-/// What a peer is in its group.
+/// The Raft role of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Role {
     /// The peer leads.
     Leader,
-    /// The peer has led, and does not know yet that there is a later term.
+    /// A deposed leader, which does not know yet that there is a later term.
     #[serde(rename = "old leader")]
     OldLeader,
     /// The peer follows a leader.
@@ -55,17 +54,17 @@ pub(super) enum Role {
     Candidate,
 }
 
-/// Samples all peers of a region, but not those on silent stores. `last_seen` has the number of the last known message
-/// of each store.
+/// Samples all peers of a region, except those on unresponsive stores. `last_seen` has the sequence number of the
+/// last known message of each store.
 pub(super) async fn peers(
     client: &Client,
     region: &Region,
-    silent: &[u64],
+    unresponsive: &[u64],
     last_seen: &BTreeMap<u64, u64>,
 ) -> RegionSample {
     let admin = client.admin();
     let ask = async |store: &u64| {
-        if silent.contains(store) {
+        if unresponsive.contains(store) {
             return None;
         }
         let after = last_seen.get(store).copied().unwrap_or_default();
@@ -125,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leader_speaks_for_a_peer_that_does_not_respond() {
+    fn unresponsive_peer_uses_the_leaders_match_index() {
         let region = Region { stores: vec![1, 4, 5], peers: vec![11, 12, 13], ..Region::default() };
         let state = |role: State, term, progress| {
             Some(RaftStateResponse {

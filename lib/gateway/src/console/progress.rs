@@ -1,11 +1,11 @@
-//! Decides which replicas count, from what the stores show now.
+//! Decides which replicas count towards a quorum, from what the stores report now.
 //!
 //! Heartbeats prove nothing: a store with a hung disk sends them, and those of a hibernated region are minutes old. So
 //! the scheduler only says which regions exist. A replica counts if
 //!
 //! 1. its store has just synced a probe through its Raft log and its apply thread,
-//! 2. it is in the term of the leader, and has applied the entries that are due there, and
-//! 3. it and the other replicas that count hear each other, so that they can elect the next leader.
+//! 2. it is in the term of the leader, and has applied the entries that the leader expects it to have, and
+//! 3. it and the other replicas that count can reach each other, so that they can elect the next leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,26 +18,26 @@ use tokio::time::timeout;
 
 use super::cluster::{Region, Store, StoreState};
 
-/// How long a store may take for a probe, or for a page of its replicas.
+/// Timeout of a probe, or of one page of a store's replicas.
 const PROBE_MAX: Duration = Duration::from_secs(2);
 
 /// The reports of the replicas of one region, by store.
 type Reports = BTreeMap<u64, ReplicaProgress>;
 
-/// Lets a store prove that it persists and applies, and records the result. A store that `is_late` has not responded to
+/// Probes whether a store persists and applies, and records the result. A store that `is_late` has not responded to
 /// a request that needs no disk.
 pub(super) async fn probe(admin: &Admin, store: &mut Store, is_late: bool) {
     store.is_unverified = false;
     match timeout(PROBE_MAX, admin.probe(store.id)).await {
         Ok(Ok(response)) => store.is_almost_full = response.is_almost_full,
         Ok(Err(error)) if matches!(error.cause(), Cause::Rejected(_)) => store.is_unverified = true,
-        Ok(Err(_)) | Err(_) if is_late => store.state = StoreState::Silent,
+        Ok(Err(_)) | Err(_) if is_late => store.state = StoreState::Unresponsive,
         Ok(Err(_)) | Err(_) => store.state = StoreState::Stalled,
     }
 }
 
 /// Replaces what the scheduler has said of the regions by what their replicas on `stores` say. Returns whether the
-/// scheduler knows the present range of each region.
+/// scheduler knows the current range of each region.
 pub(super) async fn confirm(admin: &Admin, stores: &[u64], regions: &mut [Region]) -> bool {
     let lists = stores.iter().map(async |&store| (store, list(admin, store).await));
     let mut by_region: BTreeMap<u64, Reports> = BTreeMap::new();
@@ -127,7 +127,7 @@ mod tests {
         reports.get_mut(&store).unwrap()
     }
 
-    /// Returns the region as a scheduler knows it that has missed a leader transfer and a move.
+    /// Returns the region as a scheduler knows it after it has missed a leader transfer and a move.
     fn outdated() -> Region {
         Region { stores: vec![1, 2, 4], leader: Some(2), ..Region::default() }
     }

@@ -1,4 +1,4 @@
-//! Asks the stores for their load, also while no page is open: who opens a page wants to see the last hour.
+//! Polls the load of the stores even while no page is open, so that a new page can show the last hour.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(super) type SharedHeat = Arc<Mutex<Heat>>;
 /// Records the load of a cluster until it is dropped.
 pub(super) struct Recorder {
     history: Arc<Mutex<History>>,
-    /// Ends with this value.
+    /// Aborted on drop.
     _task: JoinSet<()>,
 }
 
@@ -54,17 +54,17 @@ async fn record(client: Client, history: Arc<Mutex<History>>, heat: SharedHeat) 
             stores = found.iter().map(|store| store.id).collect();
         }
         let responses = stores.iter().map(async |store| {
-            let answer = timeout(STORE_MAX, admin.store_load(*store)).await.ok()?.ok()?;
-            Some((SystemClock.now(), answer))
+            let response = timeout(STORE_MAX, admin.store_load(*store)).await.ok()?.ok()?;
+            Some((SystemClock.now(), response))
         });
         let responses = join_all(responses).await;
         let responses: BTreeMap<u64, _> = stores.iter().copied().zip(responses).collect();
         let wall = SystemClock.wall();
         lock(&heat).add(wall, &responses);
-        let calls = |(store, answer): (u64, Option<(Instant, StoreLoadResponse)>)| {
-            (store, answer.map(|(at, response)| (at, response.into())))
+        let counters = |(store, timed): (u64, Option<(Instant, StoreLoadResponse)>)| {
+            (store, timed.map(|(at, response)| (at, response.into())))
         };
-        lock(&history).add(wall, responses.into_iter().map(calls).collect());
+        lock(&history).add(wall, responses.into_iter().map(counters).collect());
     }
 }
 

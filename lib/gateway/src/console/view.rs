@@ -7,8 +7,8 @@
 //!   100,000 regions  ──►  256 spans  ──click──►  391 regions
 //! ```
 //!
-//! So a page costs the same however large the cluster is. A region keeps its first key, so the ids of two regions name a
-//! range. If one of them is merged away, the range is open on that side.
+//! So a page costs the same however large the cluster is. A region keeps its first key, so the ids of two regions name
+//! a range. If one of them is merged away, the range is open on that side.
 
 use std::sync::Arc;
 
@@ -225,6 +225,6 @@ mod tests {
         let order = part["order"].as_array().expect("a list");
         assert_eq!((order.len(), &order[0], &order[390]), (391, &json!(392), &json!(782)));
         let unknown = View { from: Some(0), to: Some(0), ..View::default() };
-        assert_eq!(shown(100_000, unknown), all, "an old link shows everything");
+        assert_eq!(shown(100_000, unknown), all, "an unknown region id opens the range");
     }
 }

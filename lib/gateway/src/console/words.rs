@@ -1,4 +1,4 @@
-//! Words for numbers and lists of stores and regions.
+//! Formats counts and lists of stores and regions for sentences.
 
 /// Returns words such as `One region elects`, `3 regions elect`.
 pub(super) fn count(regions: usize, verb: &str) -> String {

@@ -1,4 +1,4 @@
-//! Says whether a cluster survives the loss of a zone. That depends on where the replicas are at this moment.
+//! Assesses whether a cluster survives the loss of a zone, given the current placement of the replicas.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Who makes a request, and the share of this identity in the limits.
+//! The identity of a client, and its share of the limits.
 //!
 //! A store gives each connection a share. That would not suffice here, because a transaction outlives its connections.
-//! Without encryption, clients have no identity, and so the limits are not divided.
+//! Without TLS, clients have no identity, and so the limits are not divided.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -30,7 +30,7 @@ impl Caller {
         Caller { identity: None, share: None, limiter, all: Arc::default() }
     }
 
-    /// Turns this caller into the one with an identity, under the same limits.
+    /// Sets the identity of this caller, under the same limits.
     pub(crate) fn identify(&mut self, identity: Arc<Identity>) {
         let mut all = self.all.lock();
         let share = all.get(&identity).and_then(Weak::upgrade).unwrap_or_else(|| {

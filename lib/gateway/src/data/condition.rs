@@ -9,10 +9,10 @@ use tinykv_client::Transaction;
 
 use crate::problem::Problem;
 
-/// Returns the tag of a value. It depends only on the value and on the version of the standard library, so gateways of
-/// the same version return the same tags, also after a restart.
+/// Returns the entity tag of a value. It depends only on the value and on the version of the standard library, so
+/// gateways of the same version return the same tags, even after a restart.
 ///
-/// Nothing is gained by a value that has the tag of another one on purpose: its author can also write without a
+/// The hash need not be collision-resistant: a client that could craft a collision can also write without a
 /// condition.
 pub(crate) fn etag(value: &[u8]) -> String {
     let mut hasher = DefaultHasher::new();
@@ -26,10 +26,10 @@ pub(super) fn condition_failed() -> Problem {
     Problem::new(StatusCode::PRECONDITION_FAILED, "condition-failed", detail)
 }
 
-/// What must be true of the present value.
+/// A precondition on the current value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
-    /// Nothing.
+    /// No condition.
     None,
     /// The key does not exist.
     Absent,

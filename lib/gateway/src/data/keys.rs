@@ -19,7 +19,7 @@ use crate::problem::Problem;
 /// The largest value that stores accept.
 pub(crate) const VALUE_BYTES_MAX: usize = 6 << 20;
 
-/// How often a raw write tries to swap a value that changes, but still meets the condition.
+/// Maximum number of compare-and-swap attempts while the value keeps changing but still meets the condition.
 const SWAPS_MAX: usize = 16;
 
 /// The media type of values.
@@ -45,7 +45,7 @@ impl Keys {
     }
 }
 
-/// What a request is about.
+/// The target of a request.
 struct Target {
     kind: Keys,
     key: Option<Bytes>,
@@ -87,13 +87,13 @@ pub(crate) fn missing() -> Problem {
 /// Returns the value of a key. Without a key, returns a list.
 pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     let Target { kind, key, mut parameters } = Target::read(&uri)?;
-    let call = api.start()?;
+    let request = api.start()?;
     let Some(key) = key else {
         let origin = match kind {
             Keys::Raw => Origin::Raw,
             Keys::Transactional => Origin::Snapshot,
         };
-        return list::get(&api, &call, origin, parameters).await;
+        return list::get(&api, &request, origin, parameters).await;
     };
     let (value, at) = match kind {
         Keys::Raw => {
@@ -107,7 +107,7 @@ pub(crate) async fn get(api: Api, uri: Uri, headers: HeaderMap) -> Result<Respon
             (api.client.snapshot(at).get(key).await?, Some(at))
         }
     };
-    let value = call.hold(value.ok_or_else(missing)?)?;
+    let value = request.charge(value.ok_or_else(missing)?)?;
     let tag = etag(&value);
     let at = at.map(|at| (AT, at.to_string()));
     let tags = AppendHeaders(at.into_iter().chain([(ETAG, tag.clone())]));

@@ -13,7 +13,7 @@ use serde::Serialize;
 use tinykv_client::{Direction, Raw, Snapshot, Timestamp, Transaction, prefix_end};
 use utoipa::ToSchema;
 
-use super::call::Call;
+use super::request::ActiveRequest;
 use super::text::{self, Pair, Parameters};
 use super::txn::Entry;
 use super::{Api, json};
@@ -28,13 +28,13 @@ const LIMIT_MAX: usize = 1000;
 /// A page ends after the pair with which it reaches this size.
 const PAGE_BYTES: usize = 8 << 20;
 
-/// How many pairs the gateway reads first. It knows only afterwards how large the values are.
+/// The size of the first read, before the size of the values is known.
 const FIRST_STEP: usize = 2;
 
-/// How many pairs the gateway reads at once at most. After small values, large ones may follow.
+/// Maximum number of pairs in one read. Large values may follow small ones.
 const STEP_MAX: usize = 128;
 
-/// How many named keys the gateway reads at once. Each may have the largest value.
+/// Number of named keys in one read. Each may have a value of the maximum size.
 const KEYS_STEP: usize = 16;
 
 /// The keys that are not read yet.
@@ -67,8 +67,9 @@ impl Rest {
             let at = Timestamp::new(u64::from_be_bytes(*at));
             Some(Rest { at, start: bytes.slice_ref(start), end: bytes.slice_ref(end), direction })
         };
-        read()
-            .ok_or_else(|| Problem::invalid("the cursor is damaged; use `next` of a page as it is"))
+        read().ok_or_else(|| {
+            Problem::invalid("the cursor is malformed; pass `next` of a page unchanged")
+        })
     }
 }
 
@@ -81,7 +82,7 @@ fn first_end(one: Bytes, other: Bytes) -> Bytes {
     }
 }
 
-/// What a list shows.
+/// What a list reads from.
 pub(crate) enum Origin<'a> {
     Raw,
     /// The state at a timestamp, which is a parameter.
@@ -117,7 +118,7 @@ impl<'a> Origin<'a> {
 /// Returns a page of keys and values.
 pub(crate) async fn get(
     api: &Api,
-    call: &Call,
+    request: &ActiveRequest,
     origin: Origin<'_>,
     mut parameters: Parameters,
 ) -> Result<Response, Problem> {
@@ -131,8 +132,8 @@ pub(crate) async fn get(
     if !keys.is_empty() {
         let at = origin.timestamp(api, parameters).await?;
         let keys: Vec<Bytes> = keys.into_iter().collect();
-        let pairs = read_keys(call, &origin.source(api, at.unwrap_or_default()), &keys).await?;
-        return json(call, &Page { at: at.map(|at| at.to_string()), pairs, next: None });
+        let pairs = read_keys(request, &origin.source(api, at.unwrap_or_default()), &keys).await?;
+        return json(request, &Page { at: at.map(|at| at.to_string()), pairs, next: None });
     }
     let limit = parameters.take_number("limit")?.map_or(Ok(LIMIT), usize::try_from);
     let limit = limit.ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
@@ -167,15 +168,15 @@ pub(crate) async fn get(
     };
     let at = has_timestamp.then(|| rest.at.to_string());
     let source = origin.source(api, rest.at);
-    let (pairs, next) = read(call, &source, rest, limit).await?;
-    json(call, &Page { at, pairs, next: next.map(|rest| rest.to_cursor()) })
+    let (pairs, next) = read(request, &source, rest, limit).await?;
+    json(request, &Page { at, pairs, next: next.map(|rest| rest.to_cursor()) })
 }
 
 /// A part of a list.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Page {
     /// The timestamp of the read. All pages of a list have the same.
-    // Text, because JavaScript rounds large numbers.
+    // A string, because JavaScript rounds large numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     at: Option<String>,
@@ -215,7 +216,11 @@ impl Source<'_> {
 }
 
 /// Reads those of the keys that exist.
-async fn read_keys(call: &Call, source: &Source<'_>, keys: &[Bytes]) -> Result<Vec<Pair>, Problem> {
+async fn read_keys(
+    request: &ActiveRequest,
+    source: &Source<'_>,
+    keys: &[Bytes],
+) -> Result<Vec<Pair>, Problem> {
     let mut pairs = Vec::new();
     let mut bytes = 0;
     for step in keys.chunks(KEYS_STEP) {
@@ -224,7 +229,7 @@ async fn read_keys(call: &Call, source: &Source<'_>, keys: &[Bytes]) -> Result<V
             if bytes > PAGE_BYTES {
                 return Err(Problem::too_large("the response", PAGE_BYTES));
             }
-            call.count(key.len() + value.len())?;
+            request.count(key.len() + value.len())?;
             pairs.push(Pair { key, value: Some(value) });
         }
     }
@@ -233,7 +238,7 @@ async fn read_keys(call: &Call, source: &Source<'_>, keys: &[Bytes]) -> Result<V
 
 /// Reads a page, and returns what remains.
 async fn read(
-    call: &Call,
+    request: &ActiveRequest,
     source: &Source<'_>,
     mut rest: Rest,
     limit: usize,
@@ -246,7 +251,7 @@ async fn read(
         let page = source.page(&rest, u32::try_from(wanted).unwrap_or(u32::MAX)).await?;
         let size = |(key, value): &(Bytes, Bytes)| key.len() + value.len();
         let added = page.pairs.iter().map(size).sum::<usize>();
-        call.count(added)?;
+        request.count(added)?;
         bytes += added;
         let found = page.pairs.into_iter();
         pairs.extend(found.map(|(key, value)| Pair { key, value: Some(value) }));

@@ -1,22 +1,22 @@
-//! Reads and writes keys.
+//! The HTTP data API, which reads and writes keys.
 //!
 //! ```text
 //!   request ──► caller    the identity, and its share of the limits
-//!               call      memory for the body and for the response
+//!               request   memory for the body and for the response
 //!               text      keys and values in URLs and JSON
 //!               keys      a single key        condition: ETag and If-Match
 //!               list      pages of keys
-//!               txn       conditions and several writes at once
+//!               txn       conditions and several writes, atomically
 //!               session   transactions over several requests
 //!                 └─────► client ──► the response, or a problem
 //! ```
 
-mod call;
 mod caller;
 mod condition;
 mod keys;
 mod list;
 mod openapi;
+mod request;
 mod session;
 mod text;
 mod txn;
@@ -38,16 +38,16 @@ use serde::Serialize;
 use server_common::limiter::Limiter;
 use tinykv_client::{Client, Timestamp};
 
-use self::call::Call;
 use self::caller::Caller;
 use self::openapi::{Doc, Input};
+use self::request::ActiveRequest;
 use self::session::Sessions;
 use crate::config::Config;
 use crate::problem::Problem;
 
 const JSON: &str = "application/json";
 
-/// What a request works with.
+/// The shared state of the handlers.
 #[derive(Clone)]
 pub(crate) struct Api {
     client: Client,
@@ -70,18 +70,18 @@ impl FromRequestParts<Api> for Api {
 
 impl Api {
     /// Starts a request without a body.
-    fn start(&self) -> Result<Call, Problem> {
+    fn start(&self) -> Result<ActiveRequest, Problem> {
         self.sessions.expire();
-        Call::start(&self.caller)
+        ActiveRequest::start(&self.caller)
     }
 
     /// Starts a request, and receives its body of at most `max` bytes.
-    async fn receive(&self, body: Body, max: usize) -> Result<(Call, Bytes), Problem> {
+    async fn receive(&self, body: Body, max: usize) -> Result<(ActiveRequest, Bytes), Problem> {
         self.sessions.expire();
-        Call::receive(&self.caller, body, max).await
+        ActiveRequest::receive(&self.caller, body, max).await
     }
 
-    /// Returns the timestamp for a read: `at`, or the present one.
+    /// Returns the timestamp for a read: `at`, or the current one.
     async fn timestamp(&self, at: Option<u64>) -> Result<Timestamp, Problem> {
         let now = self.client.scheduler().timestamp().await?;
         match at.map(Timestamp::new) {
@@ -94,7 +94,7 @@ impl Api {
     }
 }
 
-/// A path, the function that answers a method, and what it does.
+/// A path, the handler of a method, and its documentation.
 type Route = (&'static str, MethodRouter<Api>, Doc);
 
 /// Returns the table of all routes.
@@ -198,20 +198,20 @@ pub(crate) fn no_routes() -> Router {
 }
 
 /// Returns a response in JSON, whose bytes count as memory in use.
-fn json(call: &Call, content: &impl Serialize) -> Result<Response, Problem> {
-    Ok(([(CONTENT_TYPE, JSON)], call.hold(to_json(content))?).into_response())
+fn json(request: &ActiveRequest, content: &impl Serialize) -> Result<Response, Problem> {
+    Ok(([(CONTENT_TYPE, JSON)], request.charge(to_json(content))?).into_response())
 }
 
-/// Returns a short response in JSON. It follows a write, which an error would deny.
+/// Returns a short JSON response to a write. It bypasses the memory limit: an error would claim that the write failed.
 fn written_json(content: &impl Serialize) -> Response {
     ([(CONTENT_TYPE, JSON)], to_json(content)).into_response()
 }
 
 fn to_json(content: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(content).expect("all keys of its objects are texts")
+    serde_json::to_vec(content).expect("all map keys are strings")
 }
 
-/// Returns the description of the interface for tools.
+/// Returns the `OpenAPI` document.
 async fn describe() -> impl IntoResponse {
     static DESCRIBED: LazyLock<String> = LazyLock::new(openapi::describe);
     ([(CONTENT_TYPE, JSON)], DESCRIBED.as_str())

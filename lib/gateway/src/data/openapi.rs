@@ -1,7 +1,7 @@
-//! The description of the interface for tools: <https://spec.openapis.org/oas/v3.1.0>
+//! The `OpenAPI` document of the data API: <https://spec.openapis.org/oas/v3.1.0>
 //!
-//! It is made of the table of routes, in which each handler has its [`Doc`], and of the types that the handlers read and
-//! write as JSON.
+//! It is generated from the table of routes, in which each handler has its [`Doc`], and of the types that the handlers
+//! read and write as JSON.
 
 use axum::http::Method;
 use utoipa::PartialSchema as _;
@@ -38,7 +38,7 @@ pub(super) struct Doc {
     responses: (u16, &'static str, &'static [Payload]),
 }
 
-/// Parameters that a handler reads, beside those in the path.
+/// Parameters that a handler reads, besides those in the path.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Input {
     /// A key in the query.
@@ -49,7 +49,7 @@ pub(super) enum Input {
     At,
     /// A condition on the value that is overwritten.
     Condition,
-    /// The tags of known values.
+    /// The entity tags of the values that the client has cached.
     Known,
 }
 
@@ -99,7 +99,7 @@ impl Doc {
     }
 
     pub(super) fn run_transaction() -> Self {
-        let summary = "Check conditions, and write several keys at once if all of them hold";
+        let summary = "Check conditions, and write several keys atomically if all of them hold";
         let done = (200, "Whether the conditions held.", &[Payload::Done][..]);
         Doc {
             body: Some(Payload::Transaction),
@@ -122,7 +122,7 @@ impl Doc {
         Doc::new(
             Method::POST,
             "commitTransaction",
-            "Write everything or nothing. Can be repeated",
+            "Write everything or nothing. Safe to retry",
             done,
         )
     }
@@ -163,7 +163,7 @@ pub(super) fn describe() -> String {
     info.description = Some(ABOUT.to_owned());
     let described =
         OpenApiBuilder::new().info(info).paths(paths).components(Some(components.build()));
-    described.build().to_json().expect("all keys of its objects are texts")
+    described.build().to_json().expect("all map keys are strings")
 }
 
 fn operation(path: &str, doc: &Doc) -> Operation {
@@ -209,7 +209,7 @@ fn operation(path: &str, doc: &Doc) -> Operation {
         success = success
             .header("ETag", header("The tag of the value, for If-Match and If-None-Match."))
             .header("TinyKV-At", header("The timestamp of a transactional read, for `at`."));
-        let same = "The value has a tag of If-None-Match.";
+        let same = "The ETag of the value matches If-None-Match.";
         operation = operation.response("304", ResponseBuilder::new().description(same));
     }
     let problem = Content::new(Some(Ref::from_schema_name("Problem")));
@@ -248,16 +248,18 @@ impl Input {
                 let about = "Maximum number of keys in a page. Large values make a page shorter.";
                 let flag = ObjectBuilder::new().schema_type(SchemaType::new(Type::Boolean));
                 let keys = Vec::<String>::schema();
-                let named =
-                    "Exactly these keys, at most 1000; or keys_base64. Only `at` may be with it.";
+                let named = "Exactly these keys, at most 1000; or keys_base64. Can be combined only with `at`.";
                 vec![
-                    query("prefix", "Only keys that begin so; or prefix_base64."),
+                    query("prefix", "Only keys with this prefix; or prefix_base64."),
                     query("start", "The first key; or start_base64."),
-                    query("end", "The key before which the list ends; or end_base64."),
+                    query("end", "The end key, exclusive; or end_base64."),
                     parameter(ParameterIn::Query, "limit", about, limit),
                     parameter(ParameterIn::Query, "reverse", "The last key comes first.", flag),
                     parameter(ParameterIn::Query, "keys", named, keys),
-                    query("cursor", "`next` of the previous page. Only `limit` may be with it."),
+                    query(
+                        "cursor",
+                        "`next` of the previous page. Can be combined only with `limit`.",
+                    ),
                 ]
             }
             Input::At => {
@@ -305,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_description_refers_only_to_what_it_contains() {
+    fn openapi_has_no_dangling_references() {
         let described = describe();
         let all: Value = serde_json::from_str(&described).unwrap();
         let references = described.split("\"$ref\":\"#").skip(1);

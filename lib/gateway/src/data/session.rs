@@ -11,7 +11,7 @@
 //! transaction ends. Other requests never wait for an open transaction, because it takes its locks only at the commit.
 //!
 //! Each transaction ends once, in a task that continues if the client closes the connection. The gateway remembers how
-//! the last transactions ended, so a commit can be repeated, and then returns the same response. After that, or on
+//! the last transactions ended, so a commit can be retried, and then returns the same response. After that, or on
 //! another gateway, the outcome is unknown.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -31,21 +31,21 @@ use tinykv_client::{Timestamp, Transaction};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::call::keep;
 use super::condition::Condition;
 use super::keys::{OCTETS, VALUE_BYTES_MAX, key, missing, written};
 use super::list::{self, Origin};
+use super::request::keep;
 use super::text::Parameters;
 use super::{Api, json, written_json};
 use crate::problem::{Outcome, Problem};
 
-/// How long a transaction waits for its next request.
+/// A transaction is rolled back after this time without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Maximum number of open transactions.
 pub(super) const OPEN_MAX: usize = 1000;
 
-/// Of how many transactions the gateway remembers how they ended.
+/// Number of finished transactions whose outcome the gateway remembers.
 const ENDED_MAX: usize = 10_000;
 
 /// Maximum length of an id.
@@ -81,7 +81,7 @@ struct Session {
 /// How a transaction ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum End {
-    /// All writes exist since this timestamp. A transaction without writes has none.
+    /// The transaction committed at this timestamp. A transaction without writes has none.
     Committed(Option<Timestamp>),
     /// Nothing is written: the client asked for it, or sent no request for too long.
     RolledBack,
@@ -100,7 +100,7 @@ impl Table {
 }
 
 impl Sessions {
-    /// Returns the transactions after it has ended those that have waited too long.
+    /// Returns the transactions, after expiring the idle ones.
     fn current(&self) -> MutexGuard<'_, Table> {
         let mut table = self.0.lock();
         if !table.open.is_empty() {
@@ -118,7 +118,7 @@ impl Sessions {
         table
     }
 
-    /// Ends the transactions that have waited too long, which releases the memory for their writes.
+    /// Rolls back the idle transactions, which releases the memory for their writes.
     pub(crate) fn expire(&self) {
         drop(self.current());
     }
@@ -157,7 +157,7 @@ impl Sessions {
         let Some(txn) = slot.take() else { return self.ended(&id) };
         let ending = end(txn);
         let sessions = Arc::clone(self);
-        // Other requests for this transaction wait for the slot until everybody can see the end.
+        // Other requests for this transaction wait for the slot until the outcome is recorded.
         let ended = tokio::spawn(async move {
             let end = ending.await;
             sessions.current().end(id, end.clone());
@@ -188,7 +188,7 @@ async fn commit_now(txn: Transaction) -> End {
     }
 }
 
-/// Returns the error of a commit. The transaction has ended, so a repetition of the same request would not help.
+/// Returns the error of a commit. The transaction has ended, so a retry of the same request would not help.
 fn failed_commit(problem: Problem) -> Problem {
     if problem.outcome == Outcome::Unknown {
         return problem;
@@ -229,7 +229,7 @@ fn unknown_transaction() -> Problem {
     Problem::new(StatusCode::NOT_FOUND, "no-transaction", detail)
 }
 
-/// Returns the outcome of a commit whose response nobody has.
+/// Returns the error for a commit of an unknown transaction, whose outcome is lost.
 fn unknown_commit() -> Problem {
     let detail = "the outcome of the commit is unknown, if there was one before; read a key that \
                   the transaction wrote";
@@ -245,7 +245,7 @@ pub(super) struct Begun {
     /// The id, which is valid only for the client that began the transaction.
     id: String,
     /// The timestamp of all reads.
-    // Text, because JavaScript rounds large numbers.
+    // A string, because JavaScript rounds large numbers.
     at: String,
 }
 
@@ -259,7 +259,7 @@ pub(super) struct Committed {
 
 /// Begins a transaction.
 pub(crate) async fn begin(api: Api) -> Result<Response, Problem> {
-    let call = api.start()?;
+    let request = api.start()?;
     let Some(permit) = api.caller.acquire_transaction() else {
         let detail = "the gateway has too many open transactions; commit or roll back yours, and \
                       try again";
@@ -267,7 +267,7 @@ pub(crate) async fn begin(api: Api) -> Result<Response, Problem> {
     };
     let digits = secret().ok_or_else(Problem::no_randomness)?;
     let txn = api.client.begin().await?;
-    let begun = json(&call, &Begun { id: digits.clone(), at: txn.start().to_string() })?;
+    let begun = json(&request, &Begun { id: digits.clone(), at: txn.start().to_string() })?;
     api.sessions.add(Id { owner: api.caller.identity.clone(), digits }, txn, permit);
     Ok((StatusCode::CREATED, begun).into_response())
 }
@@ -293,14 +293,14 @@ impl Target {
 /// Returns the value of a key, or a list, with the transaction's own writes.
 pub(crate) async fn get(api: Api, uri: Uri) -> Result<Response, Problem> {
     let Target { id, slot, key, parameters } = Target::read(&api, &uri)?;
-    let call = api.start()?;
+    let request = api.start()?;
     let slot = slot.lock().await;
     let txn = slot.as_ref().ok_or_else(|| api.sessions.reject(&id))?;
     let Some(key) = key else {
-        return list::get(&api, &call, Origin::Transaction(txn), parameters).await;
+        return list::get(&api, &request, Origin::Transaction(txn), parameters).await;
     };
     parameters.finish()?;
-    let value = call.hold(txn.get(key).await?.ok_or_else(missing)?)?;
+    let value = request.charge(txn.get(key).await?.ok_or_else(missing)?)?;
     Ok(([(CONTENT_TYPE, OCTETS)], value).into_response())
 }
 
@@ -315,7 +315,7 @@ pub(crate) async fn put(
     let key = written(key, parameters)?;
     let condition = Condition::of_write(&headers)?;
     let (_call, value) = api.receive(body, VALUE_BYTES_MAX).await?;
-    // The body may have taken longer than the next request may take.
+    // Receiving the body may have used up the idle timeout.
     api.sessions.note_use(&id);
     let key = keep(&api.caller, key)?;
     let value = keep(&api.caller, value)?;

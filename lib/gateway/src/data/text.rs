@@ -40,7 +40,7 @@ pub(crate) fn percent_decode(text: &str) -> Result<Vec<u8>, Problem> {
     Ok(bytes)
 }
 
-/// The parameters of a query. Each is taken once, and what remains is unknown.
+/// The parameters of a query. Handlers remove those that they know; any left over is an error.
 #[derive(Debug)]
 pub(crate) struct Parameters(Vec<(String, Vec<u8>)>);
 
@@ -55,13 +55,13 @@ impl Parameters {
         parts.map(parameter).collect::<Result<_, _>>().map(Parameters)
     }
 
-    /// Takes a parameter that has only one form.
+    /// Takes a parameter that has no base64 form.
     pub(crate) fn take_text(&mut self, name: &str) -> Option<Vec<u8>> {
         let place = self.0.iter().position(|(other, _)| other == name)?;
         Some(self.0.swap_remove(place).1)
     }
 
-    /// Takes a key, in one of its two forms.
+    /// Takes a key, as text or as base64.
     pub(crate) fn take_key(&mut self, name: &str) -> Result<Option<Bytes>, Problem> {
         if let Some(text) = self.take_text(name) {
             return Ok(Some(text.into()));
@@ -91,7 +91,7 @@ impl Parameters {
     }
 }
 
-/// Writes a member of a JSON object, in one of its two forms.
+/// Writes a member of a JSON object, as text or as base64.
 fn write_member<M: serde::ser::SerializeMap>(
     map: &mut M,
     [text, base64]: [&'static str; 2],

@@ -1,4 +1,4 @@
-//! `POST /v1/txn`: checks conditions, and writes several keys at once if all of them hold.
+//! `POST /v1/txn`: checks conditions, and writes several keys atomically if all of them hold.
 //!
 //! ```text
 //!   {
@@ -8,8 +8,8 @@
 //!   }
 //! ```
 //!
-//! The transaction also locks the keys of its conditions. So the conditions still hold at the moment of the commit, also
-//! for keys that the transaction does not write.
+//! The transaction also locks the keys of its conditions. So the conditions still hold at the moment of the commit,
+//! also for keys that the transaction does not write.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -81,8 +81,8 @@ pub(super) struct Text {
     delete: Entries,
 }
 
-/// A list that is not read further than a transaction may be long: an empty entry takes 3 bytes of a body, and a hundred
-/// bytes of memory.
+/// A list whose parsing stops at [`ENTRIES_MAX`]: an empty entry takes 3 bytes in a body, but a hundred bytes of
+/// memory.
 #[derive(Debug, Default)]
 struct Entries(Vec<Entry>);
 
@@ -151,7 +151,7 @@ impl Expected {
     }
 }
 
-/// A checked request.
+/// A validated request.
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
     conditions: Vec<(Bytes, Expected)>,
@@ -159,7 +159,7 @@ struct Plan {
     writes: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// Returns bytes that have one of two forms, and `None` if they have none.
+/// Returns the bytes of a field that is given as text or as base64, or `None` if it is missing.
 fn bytes(
     name: &str,
     text: Option<String>,
@@ -245,9 +245,9 @@ impl Plan {
 /// The result of the conditions.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Done {
-    /// Whether all conditions held. Only then the transaction has written.
+    /// Whether all conditions held. The transaction writes only if they did.
     held: bool,
-    /// What the first other condition has found, in the form of a condition that holds.
+    /// The actual state of the key of the first failed condition, in the form of a condition.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Entry>, nullable = false)]
     found: Option<Pair>,
@@ -255,12 +255,12 @@ pub(super) struct Done {
 
 /// Runs a transaction.
 pub(crate) async fn post(api: Api, body: Body) -> Result<Response, Problem> {
-    let (call, body) = api.receive(body, BODY_BYTES_MAX).await?;
+    let (request, body) = api.receive(body, BODY_BYTES_MAX).await?;
     let plan = Plan::read(&body)?;
     let found = api.client.transact(async |txn: &mut Transaction| plan.run(txn).await).await?;
     match found {
         None => Ok(written_json(&Done { held: true, found: None })),
-        Some(_) => json(&call, &Done { held: false, found }),
+        Some(_) => json(&request, &Done { held: false, found }),
     }
 }
 

@@ -22,21 +22,21 @@ use crate::problem::Problem;
 /// How long the gateway waits for the next part of a body.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How much of a body that is too large the gateway still reads. Most clients read the response only after they have
-/// sent the whole body.
+/// How much of an oversized body the gateway reads and discards. Most clients read the response only after they
+/// have sent the whole body.
 const SKIPPED_MAX: usize = 64 << 20;
 
-/// What the gateway needs to keep a key or a value, beside its bytes.
+/// The memory overhead of a buffered key or value.
 const KEPT_BYTES: usize = 128;
 
 /// A request in progress.
-pub(crate) struct Call(Arc<Permit>);
+pub(crate) struct ActiveRequest(Arc<Permit>);
 
-impl Call {
+impl ActiveRequest {
     /// Starts a request without a body.
     pub(crate) fn start(caller: &Caller) -> Result<Self, Problem> {
         let permit = caller.expect_call().ok().filter(Permit::acquire_slot);
-        Ok(Call(Arc::new(permit.ok_or_else(Problem::busy)?)))
+        Ok(ActiveRequest(Arc::new(permit.ok_or_else(Problem::busy)?)))
     }
 
     /// Starts a request, and receives its body of at most `max` bytes.
@@ -79,7 +79,7 @@ impl Call {
         if !permit.acquire_slot() {
             return Err(Problem::busy());
         }
-        Ok((Call(Arc::new(permit)), received.into()))
+        Ok((ActiveRequest(Arc::new(permit)), received.into()))
     }
 
     /// Counts bytes that the gateway needs for the response, until the end of the request.
@@ -88,7 +88,7 @@ impl Call {
     }
 
     /// Counts the bytes of a response until the client has received them.
-    pub(crate) fn hold(&self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
+    pub(crate) fn charge(&self, bytes: impl Into<Bytes>) -> Result<Bytes, Problem> {
         let bytes = bytes.into();
         if !self.0.acquire_bytes(bytes.len()) {
             return Err(Problem::busy());
@@ -97,7 +97,7 @@ impl Call {
     }
 }
 
-/// Counts bytes until they are dropped, also after the end of their request.
+/// Counts bytes until they are dropped, even after the end of their request.
 pub(crate) fn keep(caller: &Caller, bytes: Bytes) -> Result<Bytes, Problem> {
     let permit = caller.expect_call()?.for_memory();
     if !permit.acquire_bytes(bytes.len() + KEPT_BYTES) {
@@ -128,18 +128,24 @@ mod tests {
     async fn bodies_and_responses_count_until_they_are_dropped() {
         let limiter = Limiter::new(1, 10);
         let caller = Caller::new(Arc::clone(&limiter));
-        let (call, body) = Call::receive(&caller, Body::from("12345"), 5).await.unwrap();
+        let (request, body) =
+            ActiveRequest::receive(&caller, Body::from("12345"), 5).await.unwrap();
         assert_eq!((body.as_ref(), limiter.bytes(), limiter.calls()), (&b"12345"[..], 5, 1));
-        assert_eq!(Call::start(&caller).err(), Some(Problem::busy()), "there is one place");
-        let response = call.hold("abcde").unwrap();
-        assert_eq!(call.hold("f"), Err(Problem::busy()));
-        drop(call);
+        assert_eq!(
+            ActiveRequest::start(&caller).err(),
+            Some(Problem::busy()),
+            "there is only one slot"
+        );
+        let response = request.charge("abcde").unwrap();
+        assert_eq!(request.charge("f"), Err(Problem::busy()));
+        drop(request);
         assert_eq!((response.as_ref(), limiter.bytes()), (&b"abcde"[..], 10));
         drop(response);
         assert_eq!((limiter.bytes(), limiter.calls()), (0, 0));
-        let too_large = Call::receive(&caller, Body::from("123456"), 5).await.err().unwrap();
+        let too_large =
+            ActiveRequest::receive(&caller, Body::from("123456"), 5).await.err().unwrap();
         assert_eq!(too_large.status, StatusCode::PAYLOAD_TOO_LARGE);
-        let busy = Call::receive(&caller, Body::from("12345678901"), 20).await.err();
+        let busy = ActiveRequest::receive(&caller, Body::from("12345678901"), 20).await.err();
         assert_eq!((busy, limiter.bytes()), (Some(Problem::busy()), 0));
     }
 }
