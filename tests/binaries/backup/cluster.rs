@@ -141,7 +141,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     std::fs::write(&second, &damaged).unwrap();
     let (_new, client) = start().await;
     let error = restore_from(&client, &path, Options::default()).await.unwrap_err();
-    assert!(matches!(&error, Error::Damaged(damaged) if damaged.file == manifest.files[1]));
+    assert!(matches!(&error, Error::Corrupt(damaged) if damaged.file == manifest.files[1]));
     assert_eq!(save_to(&client, &home.path().join("empty")).await.unwrap().pairs(), 0);
 
     // Damage after the verification interrupts the restore.

@@ -128,7 +128,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     let spoil = &mut |_| fs::write(&file, &intact[1..]).unwrap();
     let error =
         restore(&client, &Location::local(path(3)), Options::default(), spoil).await.unwrap_err();
-    assert!(matches!(&error, Error::Damaged(damaged) if damaged.backup == "backup1"), "{error}");
+    assert!(matches!(&error, Error::Corrupt(damaged) if damaged.backup == "backup1"), "{error}");
     fs::write(&file, intact).unwrap();
     let restored = attempt(3).await.unwrap();
     assert_eq!((restored.backups, &restored.manifest), (4, last));

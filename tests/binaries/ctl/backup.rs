@@ -77,7 +77,7 @@ fn data_is_saved_verified_and_restored() {
     fs::write(&file, content).unwrap();
     let (status, _, error) = run("127.0.0.1:1", dir, "ctl restore monday --check");
     assert_eq!(status, 1);
-    for words in ["000001.data is damaged: the block at byte 0", "the keys from a to b"] {
+    for words in ["000001.data is corrupt: the block at byte 0", "the keys from a to b"] {
         assert!(error.contains(words), "{error}");
     }
     let skip = "ctl restore monday --into-existing --skip-damaged";

@@ -73,7 +73,7 @@ fn data_is_saved_verified_and_restored() {
     let (status, _, error) =
         run("127.0.0.1:1", &server, SECRET, "restore s3://backups/p/tuesday --check");
     assert_eq!(status, 1);
-    assert!(error.contains("the file monday/000001.data is damaged"), "{error}");
+    assert!(error.contains("the file monday/000001.data is corrupt"), "{error}");
 }
 
 #[test]

@@ -46,7 +46,7 @@ pub struct CommandLine {
 /// The options of all commands.
 #[derive(Clone, Debug, Args)]
 pub struct Options {
-    /// Address of the scheduler; several addresses with commas between them.
+    /// Address of the scheduler, or a comma-separated list.
     #[arg(
         long,
         global = true,
@@ -61,7 +61,7 @@ pub struct Options {
     /// Notation of keys and values, in arguments and in the output.
     #[arg(long, global = true, value_enum, default_value_t, value_name = "FORM")]
     pub form: Form,
-    /// Time limit of each request to the cluster, including retries, such as 500ms or 1m 30s.
+    /// Timeout of each request to the cluster, including retries, such as 500ms or 1m 30s.
     #[arg(long, global = true, default_value = "20s", value_name = "PERIOD")]
     pub timeout: Period,
     /// The certificates for a cluster that requires encryption.
@@ -69,11 +69,11 @@ pub struct Options {
     pub security: Files,
 }
 
-/// The files for encrypted connections. Servers read the same variables. Two flags have an id that differs from their
+/// The files for TLS. Servers read the same variables. Two flags have an id that differs from their
 /// name, because commands have arguments of the same name.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Files {
-    /// PEM file with the certificates of the trusted authorities; needs --certificate and --key, or --token.
+    /// PEM file with the trusted CA certificates; needs --certificate and --key, or --token.
     #[arg(long, global = true, env = "TINYKV_SECURITY_CA", value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// PEM file with your certificate.
@@ -94,7 +94,7 @@ pub struct Files {
         value_name = "FILE"
     )]
     pub key: Option<PathBuf>,
-    /// File with your token, which takes the place of a certificate.
+    /// File with your token, instead of a certificate.
     #[arg(
         id = "own_token",
         long = "token",
@@ -147,14 +147,14 @@ pub enum Command {
     /// Remove a store, or stop it for maintenance.
     #[command(subcommand)]
     Store(StoreCommand),
-    /// Restart all stores, one after the other, while the cluster serves.
+    /// Restart all stores, one after the other, without downtime.
     ///
     /// Example: `tinykv-ctl rolling-restart 'ssh $STORE_HOST sudo systemctl restart tinykv-server'`
     RollingRestart(RollingRestart),
     /// Show and change the settings of running servers.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Say in a sentence how the cluster is, and what to do.
+    /// Show the health of the cluster, and what to do.
     Status,
     /// List the schedulers.
     Members,
@@ -190,16 +190,16 @@ pub enum Command {
     Check,
     /// Delete old versions of keys now (garbage collection).
     ///
-    /// The cluster does this by itself. The command asks for a round at once, and shows its progress.
+    /// The cluster does this by itself. The command starts a GC round immediately, and shows its progress.
     Gc(Gc),
-    /// List and release the holds with which backups, exports and transactions keep old versions.
+    /// List and release service safe points (holds), with which backups, exports and transactions keep old versions.
     #[command(subcommand)]
     Hold(HoldCommand),
     /// Copy all data into a new directory, and with --keep also delete old copies.
     Backup(Backup),
     /// Write the data of a backup into an empty cluster.
     Restore(Restore),
-    /// Write keys and values as lines of JSON, as they are at one moment.
+    /// Write keys and values as lines of JSON, from one snapshot.
     ///
     /// A key or value that is not text is URL-safe base64, in the field `key_base64` or `value_base64`. `import` reads
     /// the lines.
@@ -215,16 +215,16 @@ pub enum Command {
         /// Id of a region to show in detail; without it, all regions are listed.
         region: Option<u64>,
     },
-    /// Write what a stopped store knows of its cluster into a file, after the records of the scheduler were lost.
+    /// Write what a stopped store knows of its cluster into a file, after the scheduler's metadata was lost.
     ///
-    /// `tinyscheduler-server --rebuild` makes new records from the files of all stores.
+    /// `tinyscheduler-server --rebuild` rebuilds the metadata from the files of all stores.
     Inventory {
         /// Data directory of the store.
         dir: PathBuf,
         /// File to write.
         file: PathBuf,
     },
-    /// Repair the regions that have lost their majority, after most of their stores were lost for good.
+    /// Repair the regions that have lost their majority, after most of their stores were lost permanently.
     ///
     /// Stop all stores first. For each such region, the surviving replica with the longest log becomes the only member,
     /// and the scheduler adds new replicas after the start. Without --yes, this command changes nothing, and shows what
@@ -236,19 +236,19 @@ pub enum Command {
         /// Change the directories.
         #[arg(long, requires = "lost")]
         yes: bool,
-        /// Ids of the stores that are gone for good, separated by commas.
+        /// Ids of the stores that are gone permanently, separated by commas.
         #[arg(long, value_name = "IDS", value_delimiter = ',')]
         lost: Vec<u64>,
     },
-    /// Make certificates for encrypted connections.
+    /// Issue TLS certificates.
     Cert(Cert),
-    /// Manage tokens, with which people and programs without a certificate use a cluster.
+    /// Manage tokens, with which users and applications without a certificate use a cluster.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Let programs without TLS, such as TinySQL and etcdctl, use an encrypted cluster from this machine.
+    /// Let applications without TLS, such as TinySQL and etcdctl, use an encrypted cluster from this machine.
     ///
-    /// The proxy runs until ctrl-c. Every program of this machine, also of other users, gets the rights of your
-    /// certificate. So take a certificate with the role `client`, not yours as an administrator.
+    /// The proxy runs until ctrl-c. Every local process, of any user, gets the permissions of your certificate. So use
+    /// a certificate with the role `client`, not an administrator's.
     Proxy(Proxy),
     /// Print a script that completes commands in a shell: `source <(tinykv-ctl completion bash)`.
     Completion {
@@ -265,7 +265,7 @@ pub enum Data {
         /// Key to read.
         key: String,
         /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
+        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
         at: Option<u64>,
     },
     /// Print the values of several keys. Keys that do not exist are left out.
@@ -274,7 +274,7 @@ pub enum Data {
         #[arg(required = true)]
         keys: Vec<String>,
         /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
+        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
         at: Option<u64>,
     },
     /// Write a key.
@@ -301,14 +301,14 @@ pub enum Data {
     },
     /// Delete all keys of a range, with their old versions.
     ///
-    /// This is no transaction: after an error, a part of the range may be deleted. A running backup fails, and the next
-    /// one is full.
+    /// This is not a transaction: after an error, part of the range may be deleted. A running backup fails, and the
+    /// next one is a full backup.
     DeleteRange {
         /// First key; "" means the beginning of the key space.
         start: String,
-        /// Key before which the range ends; "" means the end of the key space.
+        /// End key, exclusive; "" means the end of the key space.
         end: String,
-        /// Confirm an empty START or END, which may also be a variable that is not set.
+        /// Confirm an empty START or END, which could also come from an unset shell variable.
         #[arg(long, required_if_eq_any([("start", ""), ("end", "")]))]
         yes: bool,
     },
@@ -317,7 +317,7 @@ pub enum Data {
         /// First key; empty means the beginning of the key space.
         #[arg(default_value = "")]
         start: String,
-        /// Key before which the list ends; empty means the end of the key space.
+        /// End key, exclusive; empty means the end of the key space.
         #[arg(default_value = "")]
         end: String,
         /// Maximum number of pairs.
@@ -327,7 +327,7 @@ pub enum Data {
         #[arg(long)]
         reverse: bool,
         /// Read the version at this timestamp, or at a time such as 2026-01-31T14:00:00Z; only for `txn`.
-        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
+        #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
         at: Option<u64>,
     },
 }
@@ -352,10 +352,10 @@ pub struct Region {
     /// Id of the region, or a key in it.
     #[arg(value_name = "ID|KEY")]
     pub which: String,
-    /// Take ID|KEY for a key, even if it is a number.
+    /// Treat ID|KEY as a key, even if it is a number.
     #[arg(long)]
     pub by_key: bool,
-    /// Take ID|KEY for a raw key.
+    /// Treat ID|KEY as a raw key.
     #[arg(long)]
     pub raw: bool,
 }
@@ -386,13 +386,13 @@ pub struct Gc {
     /// Keep old versions for this long; without it, for the scheduler's `gc.life-time`.
     #[arg(long, value_name = "PERIOD")]
     pub keep: Option<Period>,
-    /// Delete old versions up to this timestamp, in place of --keep.
+    /// Delete old versions up to this timestamp, instead of --keep.
     #[arg(long, value_name = "TIMESTAMP", conflicts_with = "keep")]
     pub safe_point: Option<u64>,
 }
 
 /// Parses a timestamp of the scheduler, or a time in UTC.
-pub(crate) fn parse_moment(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_timestamp(text: &str) -> Result<u64, String> {
     if let Ok(timestamp) = text.parse() {
         return Ok(timestamp);
     }

@@ -3,12 +3,12 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use backup::{Content, Damaged, Error, Location, Manifest, Options, Restored};
+use backup::{Content, Corrupt, Error, Location, Manifest, Options, Restored};
 use clap::Args;
 use tinykv_client::Timestamp;
 use util::units::ByteSize;
 
-use crate::args::parse_moment;
+use crate::args::parse_timestamp;
 use crate::error::CtlError;
 use crate::output::{Cell, Output, Table};
 use crate::{Form, Progress, Result, Session};
@@ -16,28 +16,28 @@ use crate::{Form, Progress, Result, Session};
 /// The arguments of `backup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct Backup {
-    /// New directory for the backup, also in S3: `s3://BUCKET/DIRECTORY`. Its parent must exist. With --keep: existing directory
-    /// that contains all backups.
+    /// New directory for the backup, also in S3: `s3://BUCKET/DIRECTORY`. Its parent must exist. With --keep: existing
+    /// directory that contains all backups.
     pub dir: PathBuf,
     /// Make the backup in a new directory inside DIR, named by the time in UTC, and verify it. Then delete the oldest
     /// complete backups of this cluster in DIR, so that this number is left.
     #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
     pub keep: Option<NonZeroUsize>,
-    /// Save only what has changed since this backup, a directory beside DIR. With --keep, write `last` for the newest backup
-    /// in DIR; every seventh backup is full nevertheless. Raw keys are always saved in full.
+    /// Save only what has changed since this backup, a sibling directory of DIR. With --keep, write `last` for the
+    /// newest backup in DIR; every seventh backup is full nevertheless. Raw keys are always saved in full.
     #[arg(long, value_name = "BACKUP", conflicts_with = "at")]
     pub since: Option<PathBuf>,
-    /// Save the state at this timestamp, or at a time such as 2026-01-31T14:00:00Z; without it, the present state. Raw
+    /// Save the state at this timestamp, or at a time such as 2026-01-31T14:00:00Z; without it, the current state. Raw
     /// keys are always saved as they are now.
-    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_moment)]
+    #[arg(long, value_name = "TIMESTAMP", value_parser = parse_timestamp)]
     pub at: Option<u64>,
-    /// Keep old versions for up to three days, so that a backup with --since can continue this one.
+    /// Keep old versions for up to three days, so that a backup with --since can be based on this one.
     #[arg(long, conflicts_with_all = ["keep", "at", "resume"])]
     pub hold: bool,
-    /// Read at most so much per second, such as 30MiB, to leave time for other clients.
+    /// Read at most this many bytes per second, such as 30MiB, to leave time for other clients.
     #[arg(long, value_name = "SIZE")]
     pub rate: Option<ByteSize>,
-    /// Continue the backup in DIR that was interrupted.
+    /// Resume the interrupted backup in DIR.
     #[arg(long, conflicts_with_all = ["keep", "since", "at"])]
     pub resume: bool,
 }
@@ -52,7 +52,7 @@ pub struct Restore {
     /// Only verify the backup. This needs no cluster.
     #[arg(long, conflicts_with_all = ["skip_damaged", "into_existing"])]
     pub check: bool,
-    /// Restore the other files if some are damaged, and list what is missing.
+    /// Restore the other files if some are corrupt, and list what is missing.
     #[arg(long)]
     pub skip_damaged: bool,
     /// Write into a cluster that contains data. The backup overwrites its keys; all other keys remain.
@@ -66,7 +66,7 @@ pub struct Restore {
 /// The lowest rate of a backup. A lower one is a mistake in the unit.
 const RATE_MIN: u64 = 64 << 10;
 
-const IF_DAMAGED: &str =
+const IF_CORRUPT: &str =
     "use another copy of the backup, or restore all other files with --skip-damaged";
 
 impl From<Error> for CtlError {
@@ -80,7 +80,7 @@ impl From<Error> for CtlError {
                 CtlError { what: format!("lines {first} to {last}: {}", error.what), ..error }
                     .hint(hint)
             }
-            Error::Damaged(damaged) => CtlError::failed(damaged.to_string()).hint(IF_DAMAGED),
+            Error::Corrupt(corrupt) => CtlError::failed(corrupt.to_string()).hint(IF_CORRUPT),
         }
     }
 }
@@ -153,13 +153,13 @@ pub(crate) fn check(args: &Restore, form: Form) -> Result<Output> {
     if checked.missing.is_empty() {
         return Ok(Output::Record(chain_summary(&checked)));
     }
-    let line = |damaged: &Damaged| {
-        let keys = [&damaged.file.first, &damaged.file.last].map(|key| form.write(&key.0));
-        let kind = if damaged.file.is_raw { "raw keys" } else { "keys" };
-        format!("{damaged}; it contains the {kind} from {} to {}", keys[0], keys[1])
+    let line = |corrupt: &Corrupt| {
+        let keys = [&corrupt.file.first, &corrupt.file.last].map(|key| form.write(&key.0));
+        let kind = if corrupt.file.is_raw { "raw keys" } else { "keys" };
+        format!("{corrupt}; it contains the {kind} from {} to {}", keys[0], keys[1])
     };
     let lines: Vec<String> = checked.missing.iter().map(line).collect();
-    Err(CtlError::failed(lines.join("\n")).hint(IF_DAMAGED))
+    Err(CtlError::failed(lines.join("\n")).hint(IF_CORRUPT))
 }
 
 /// Describes a backup. Only an incremental one has the fields `since` and `deletes`.
@@ -179,7 +179,7 @@ fn summary(manifest: &Manifest) -> Vec<(&'static str, Cell)> {
     fields
 }
 
-/// Describes a backup, and says how many belong to it.
+/// Describes a backup, and the length of its chain.
 fn chain_summary(restored: &Restored) -> Vec<(&'static str, Cell)> {
     let mut fields = summary(&restored.manifest);
     if restored.backups > 1 {
@@ -188,11 +188,11 @@ fn chain_summary(restored: &Restored) -> Vec<(&'static str, Cell)> {
     fields
 }
 
-fn list(missing: &[Damaged], form: Form) -> Table {
-    let row = |damaged: &Damaged| {
-        let Damaged { file, reason, .. } = damaged;
+fn list(missing: &[Corrupt], form: Form) -> Table {
+    let row = |corrupt: &Corrupt| {
+        let Corrupt { file, reason, .. } = corrupt;
         vec![
-            Cell::Text(damaged.name()),
+            Cell::Text(corrupt.name()),
             Cell::Key(form.write(&file.first.0)),
             Cell::Key(form.write(&file.last.0)),
             Cell::Number(file.pairs),

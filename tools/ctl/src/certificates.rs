@@ -1,4 +1,4 @@
-//! Makes the certificates of a cluster. The directory of the authority is the only thing that these commands need.
+//! Issues the certificates of a cluster. These commands need only the directory of the certificate CA (CA).
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::output::{Cell, Output};
 /// The arguments of `cert`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct Cert {
-    /// Directory of the authority. New certificates are written into it.
+    /// Directory of the certificate CA (CA). New certificates are written into it.
     #[arg(long, global = true, default_value = "certificates", value_name = "DIR")]
     pub directory: PathBuf,
     /// The command.
@@ -22,35 +22,35 @@ pub struct Cert {
     pub command: CertCommand,
 }
 
-/// A command on the authority of a cluster.
+/// A command on the CA of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum CertCommand {
-    /// Make an authority for a new cluster. Every process of the cluster needs its file ca.pem.
+    /// Create a certificate CA (CA) for a new cluster. Every process of the cluster needs its file ca.pem.
     Init {
         /// Name of the cluster. Processes reject certificates of clusters with other names.
         cluster: String,
     },
-    /// Make a certificate for a store or a scheduler.
+    /// Issue a certificate for a store or a scheduler.
     Store {
         /// Names and IP addresses under which others reach the server; `localhost` is always included.
         hosts: Vec<String>,
     },
-    /// Make a certificate for a gateway, which reads and writes data for others.
+    /// Issue a certificate for a gateway, which reads and writes data for others.
     Gateway {
         /// Names and IP addresses under which others reach the gateway; `localhost` is always included.
         hosts: Vec<String>,
     },
-    /// Make a certificate for a person or a program.
+    /// Issue a certificate for a user or an application.
     Client {
-        /// Name of the person or the program, which the servers write into their logs.
+        /// Name of the user or the application, which the servers write into their logs.
         name: String,
         /// What the owner of the certificate may do.
         #[arg(long, value_enum, default_value_t)]
         role: ClientRole,
     },
-    /// Replace the authority. Its file ca.pem then contains the new and the previous one.
+    /// Replace the CA. Its file ca.pem then contains the new and the previous one.
     Rotate {
-        /// Remove the previous authority from ca.pem, once all certificates are new.
+        /// Remove the previous CA from ca.pem, once all certificates are new.
         #[arg(long)]
         finish: bool,
     },
@@ -66,7 +66,7 @@ pub enum CertCommand {
     },
 }
 
-/// A role of a person or a program.
+/// The role of a user or an application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ClientRole {
     /// Also change regions, members and the safe point.
@@ -122,11 +122,11 @@ pub(crate) fn run(args: &Cert) -> Result<Output> {
             written(&CertificateAuthority::open(directory)?.client(name, (*role).into(), now)?)
         }
         CertCommand::Rotate { finish } => {
-            let authority = CertificateAuthority::open(directory)?;
+            let ca = CertificateAuthority::open(directory)?;
             if *finish {
-                authority.retire_previous()?;
+                ca.retire_previous()?;
             } else {
-                authority.rotate(now)?;
+                ca.rotate(now)?;
             }
             vec![file("ca", &directory.join("ca.pem"))]
         }
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_authority_makes_replaces_and_revokes_certificates() {
+    fn ca_issues_rotates_and_revokes_certificates() {
         let home = tempfile::tempdir().unwrap();
         let directory = home.path().join("certificates");
         let run = |command| run(&Cert { directory: directory.clone(), command });
@@ -173,13 +173,13 @@ mod tests {
         assert!(revoke(true).unwrap_err().what.contains("no earlier certificate"));
         revoke(false).unwrap();
         assert!(directory.join("revoked.pem").is_file());
-        let authorities = || {
+        let cas = || {
             let text = std::fs::read_to_string(directory.join("ca.pem")).unwrap();
             text.matches("BEGIN CERTIFICATE").count()
         };
         for (finish, expected) in [(false, 2), (true, 1)] {
             run(CertCommand::Rotate { finish }).unwrap();
-            assert_eq!(authorities(), expected);
+            assert_eq!(cas(), expected);
             let keys = std::fs::read_to_string(directory.join("ca-key.pem")).unwrap();
             assert_eq!(keys.matches("-----BEGIN").count(), expected);
         }

@@ -18,13 +18,13 @@ use crate::output::{Cell, Output};
 use crate::show::{region_row, table_of_regions};
 use crate::{Result, Session};
 
-/// Maximum number of keys of which [`halve`] finds the middle one. A larger region is split before its middle.
+/// Maximum number of keys that [`halve`] scans for the middle one. A larger region is split before its middle.
 const KEYS_MAX: usize = 10_000;
 
 /// The encoding of a key up to this length only appends padding, so the encoded key divides raw keys as well.
 const PADDED_MAX: usize = 7;
 
-/// The pause between two looks at an operator.
+/// The polling interval for an operator.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Splits a region in two.

@@ -1,4 +1,4 @@
-//! Compares the replicas of all regions.
+//! The consistency check: compares the replicas of all regions.
 
 use tinykv_client::admin::Hashed;
 
@@ -6,8 +6,8 @@ use crate::error::{CtlError, Exit};
 use crate::output::{Cell, Output};
 use crate::{PROGRESS_EVERY, Progress, Report, Result, Session};
 
-/// Lets all replicas of each region compute a hash at the same log entry, and compares the hashes. Succeeds only if all
-/// replicas respond with the same hash.
+/// Makes all replicas of each region compute a hash at the same log entry, and compares the hashes. Succeeds only if
+/// all replicas respond with the same hash.
 pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Result<Output> {
     let admin = session.client.admin();
     let mut regions = 0;
@@ -15,9 +15,9 @@ pub(crate) async fn replicas(session: &Session, progress: Progress<'_>) -> Resul
     let mut different = Vec::new();
     let mut incomplete = Vec::new();
     let mut start = bytes::Bytes::new();
-    let mut silent = std::collections::BTreeSet::new();
+    let mut unresponsive = std::collections::BTreeSet::new();
     loop {
-        let hashed = admin.hash_replicas(&start, &mut silent).await?;
+        let hashed = admin.hash_replicas(&start, &mut unresponsive).await?;
         regions += 1;
         replicas += hashed.replicas.len() as u64;
         match compare(&hashed) {

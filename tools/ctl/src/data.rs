@@ -119,7 +119,7 @@ async fn commit(
 ) -> Result<Output> {
     let committed = txn.commit().await?;
     done.push(("at", Cell::nonzero(committed.at().map_or(0, Timestamp::get))));
-    // The commit must be complete in the background, too, or the user's next command would find its locks.
+    // Waits for the secondary keys, or the user's next command would find their locks.
     committed.settled().await;
     Ok(Output::Record(done))
 }

@@ -1,4 +1,4 @@
-//! The program `tinykv-ctl`: it parses its arguments, runs the command, and prints the result.
+//! The binary `tinykv-ctl`: it parses its arguments, runs the command, and prints the result.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget};
 use crate::output::{Style, render_error};
 use crate::{CommandLine, CtlError, Output, Report, Result, Session};
 
-/// How often the spinner before a status line turns.
+/// The frame interval of the progress spinner.
 const SPINNER_TICK: Duration = Duration::from_millis(100);
 
 /// Runs the command of this process, and prints the result.
@@ -41,7 +41,7 @@ fn run(line: &CommandLine) -> Result<Output> {
     // A backup reads several regions at the same time.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CtlError::system(&error))?;
-    // A program that reads JSON expects only one document.
+    // A script that reads JSON expects only one document.
     let is_table = line.options.output == Style::Table;
     let mut spinner = None;
     let mut progress = |report: Report| {

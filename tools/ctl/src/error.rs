@@ -88,9 +88,9 @@ impl From<tinykv_client::Error> for CtlError {
                 Exit::Failed,
                 "start a store that uses this scheduler; the first store creates the cluster",
             ),
-            Cause::Damaged => (
+            Cause::Corrupt => (
                 Exit::Failed,
-                "compare the replicas with `check`; remove the damaged peer, or restore a backup",
+                "compare the replicas with `check`; remove the corrupt peer, or restore a backup",
             ),
             Cause::NotFound(_) => (Exit::NotFound, ""),
             Cause::ForeignCluster(_) => {

@@ -22,13 +22,13 @@ use crate::{Form, Progress, Report, Result, Session};
 pub struct Export {
     /// New file for the lines; without it, the standard output.
     pub file: Option<PathBuf>,
-    /// Only keys that begin so.
+    /// Only keys with this prefix.
     #[arg(long, value_name = "KEY", conflicts_with_all = ["start", "end"])]
     pub prefix: Option<String>,
     /// First key; without it, the export begins at the beginning of the key space.
     #[arg(long, value_name = "KEY")]
     pub start: Option<String>,
-    /// Key before which the export ends; without it, the export ends at the end of the key space.
+    /// End key, exclusive; without it, the export ends at the end of the key space.
     #[arg(long, value_name = "KEY")]
     pub end: Option<String>,
     /// Only transactional keys.
@@ -102,7 +102,7 @@ pub(crate) async fn read(
     Ok(Output::Record(vec![("lines", Cell::Number(lines?))]))
 }
 
-/// Reports progress only to a person: scripts that move data would collect the lines.
+/// Reports progress only on a terminal, so that scripts do not capture the lines.
 fn on_terminal(progress: Progress<'_>) -> impl FnMut(Report) + Send {
     let is_terminal = io::stderr().is_terminal();
     move |line| {

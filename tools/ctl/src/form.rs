@@ -145,8 +145,8 @@ fn write_text(bytes: &[u8]) -> String {
     out
 }
 
-/// Returns whether a character is invisible or changes the direction of the text. Two keys that differ only in such characters
-/// would look the same.
+/// Returns whether a character is invisible or changes the direction of the text. Two keys that differ only in such
+/// characters would look the same.
 fn is_invisible(letter: char) -> bool {
     matches!(letter, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }

@@ -17,10 +17,10 @@ use crate::{Progress, Report, Result, Session};
 /// How often the command asks for the progress.
 const POLL: Duration = Duration::from_millis(100);
 
-/// After how many polls there is a line about the progress.
+/// Progress is reported after this many polls.
 const POLLS_PER_LINE: u64 = 30;
 
-/// Asks for a round, and waits until the running stores have deleted its garbage.
+/// Starts a GC round, and waits until the running stores have completed it.
 pub(crate) async fn collect(
     session: &Session,
     args: &Gc,
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_safe_point_is_this_long_before_the_present() {
+    fn safe_point_is_now_minus_keep() {
         let now = Timestamp::compose(100_000, 7).unwrap();
         assert_eq!(before(now, Duration::from_secs(10)), Timestamp::compose(90_000, 0).unwrap());
         assert_eq!(before(now, Duration::MAX), Timestamp::new(0));

@@ -1,4 +1,4 @@
-//! Holds, with which backups keep the garbage collection away from old versions.
+//! The command `hold`: service safe points, with which backups protect old versions from GC.
 
 use clap::Subcommand;
 use proto::tinykvext::Hold;
@@ -9,19 +9,20 @@ use crate::error::CtlError;
 use crate::output::{Cell, Output, Table};
 use crate::{Result, Session};
 
-/// A command for holds.
+/// A command for service safe points.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum HoldCommand {
-    /// List the holds. The first one limits the safe point.
+    /// List the service safe points (holds). The first one limits the GC safe point.
     List,
-    /// End a hold. After the next round of garbage collection, its backup cannot be continued. A running backup renews its hold.
+    /// Remove a service safe point. After the next GC round, its backup cannot be resumed or used as a base. A running
+    /// backup registers it again.
     Release {
-        /// Name of the hold. The holds of all owners with this name end.
+        /// Name of the service safe point. Those of all owners with this name are removed.
         name: String,
     },
 }
 
-/// Runs a command for holds.
+/// Runs a command for service safe points.
 pub(crate) async fn run(session: &Session, command: &HoldCommand) -> Result<Output> {
     let scheduler = session.client.scheduler();
     let holds = scheduler.holds().await?;

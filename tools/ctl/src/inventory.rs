@@ -13,8 +13,8 @@ use crate::error::CtlError;
 use crate::output::{Cell, Output};
 use crate::recover::{ident_of, timestamp_of};
 
-/// Clients choose the timestamps of their records. From the year 2527 on, these are not from a scheduler. A leap to a
-/// later one could bring the timestamps close to 2^63, which TinySQL takes for a negative number.
+/// Clients choose the timestamps of their records. From the year 2527 on, these are not from a scheduler. Advancing to
+/// a later one could bring the timestamps close to 2^63, which TinySQL treats as a negative number.
 const TIMESTAMP_END: u64 = 1 << 62;
 
 pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
@@ -23,7 +23,7 @@ pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
     let ident = ident_of(dir, &engines)?;
     let states = state::region_states(kv)?.into_iter().map(|(_, local)| local);
     let living = states.filter(|local| local.state() == PeerState::Normal).map(|it| it.region);
-    let installing = state::applying_states(kv)?.into_values().map(|marker| marker.region);
+    let installing = state::applying_states(kv)?.into_values().map(|applying| applying.region);
     let inventory = Inventory {
         records: state::metadata_copy(kv)?,
         regions: living.chain(installing).flatten().filter(|it| !it.is_uninitialized()).collect(),
@@ -40,7 +40,7 @@ pub(crate) fn write(dir: &Path, file: &Path) -> Result<Output> {
     ]))
 }
 
-/// Reads all write records, because the clock of the scheduler may have jumped since the last copy of its records.
+/// Reads all write records, because the clock of the scheduler may have jumped since the last copy of its metadata.
 fn last_commit(kv: &dyn Engine) -> Result<u64> {
     let snapshot = kv.snapshot()?;
     let mut cursor = snapshot.cursor(Cf::Write, KeyRange::ALL)?;

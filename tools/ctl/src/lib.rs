@@ -19,7 +19,7 @@
 //! | 3 | the outcome is unknown; check the cluster before you run the command again |
 //! | 4 | the key, region or store does not exist |
 //!
-//! Left out: monitoring, and the installation, start and stop of servers.
+//! Out of scope: monitoring, and the installation, start and stop of servers.
 
 pub mod args;
 pub mod backup;

@@ -1,4 +1,4 @@
-//! The result of a command, and its two formats: tables for people, JSON for programs.
+//! The result of a command, and its two formats: tables for people, JSON for scripts.
 
 use std::fmt::Write as _;
 

@@ -1,7 +1,7 @@
-//! Restarts all stores, one after the other, while the cluster serves.
+//! Restarts all stores, one after the other, without downtime.
 //!
 //! Only the machine of a store can restart it, so a shell command of the administrator does that. Before the command,
-//! the store gives its leaders away. After it, the next store has to wait until this one has all data again.
+//! the store's leaders are evicted. After it, the next store has to wait until this one has caught up.
 
 use std::process::Command;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::{Progress, Report, Result, Session};
 /// How long a store may need until its first heartbeat after a restart, and until the next store may be drained.
 const START_MAX: Duration = Duration::from_mins(2);
 
-/// The pause between two checks of the store.
+/// The polling interval for the store.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The arguments of `rolling-restart`.

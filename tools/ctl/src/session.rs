@@ -17,12 +17,12 @@ use crate::{
     offline, proxy, recover, rolling_restart, settings, show, store, token,
 };
 
-/// The time limit for the connection to a scheduler. A running scheduler responds at once.
+/// The timeout for connecting to a scheduler. A running scheduler responds immediately.
 const SCHEDULER_MAX: Duration = Duration::from_secs(10);
 
 /// The future of a request to the cluster.
 ///
-/// It is boxed, so the compiler translates the code behind it in this crate, and not again in each program.
+/// It is boxed, so the code behind it is compiled once in this crate, and not again in each binary.
 pub type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T>> + Send + 'a>>;
 
 /// A connection to a cluster.
@@ -48,7 +48,7 @@ impl Session {
             scheduler_total: SCHEDULER_MAX.min(total),
             operation_total: total,
             commit_total: total.max(defaults.commit_total),
-            // The hold would outlive the command. Backups and exports have their own.
+            // The service safe point would outlive the command. Backups and exports have their own.
             holds_safe_point: false,
             ..defaults
         };
@@ -193,7 +193,7 @@ fn completion(shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut CommandLine::command(), "tinykv-ctl", &mut script);
     let script = String::from_utf8(script).expect("commands and help texts are text");
-    // This avoids clap's issue 6421: in bash, a program with a hyphen in its name has two names for each subcommand.
+    // This avoids clap's issue 6421: in bash, a command with a hyphen in its name has two names for each subcommand.
     script.replace("tinykv__subcmd__ctl", "tinykv__ctl")
 }
 

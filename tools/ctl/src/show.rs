@@ -19,7 +19,7 @@ use crate::{Result, Session};
 /// The number of regions in one response of the scheduler.
 const PAGE: u32 = 256;
 
-/// The time limit for each part of the status that may be missing.
+/// The timeout for each optional part of the status.
 const DETAIL_MAX: Duration = Duration::from_secs(3);
 
 /// Lists regions in key order.
@@ -225,7 +225,7 @@ pub(crate) async fn stores(session: &Session, all: bool) -> Result<Output> {
     Ok(Output::Table(Table { columns, rows }))
 }
 
-/// Says how the cluster is.
+/// Shows the health of the cluster.
 pub(crate) async fn status(session: &Session) -> Result<Output> {
     let found = gateway::assess_cluster(session.client.clone()).await;
     let level = match found.level {
@@ -239,7 +239,7 @@ pub(crate) async fn status(session: &Session) -> Result<Output> {
         ("summary", Cell::Text(format!("{} {}", found.title, found.text))),
         ("advice", advice),
     ];
-    // People get the same in the summary, one problem at a time.
+    // The table shows only the summary, which describes the most urgent problem.
     if session.style == Style::Json {
         let row =
             |problem: Problem| vec![Cell::Text(problem.kind.to_owned()), Cell::Text(problem.text)];
@@ -250,14 +250,14 @@ pub(crate) async fn status(session: &Session) -> Result<Output> {
     if let Ok(Ok(gc)) = timeout(DETAIL_MAX, session.client.scheduler().gc_status()).await {
         record.push(("gc", Cell::Text(gateway::describe_garbage(&gc))));
     }
-    // The status must also appear if regions do not answer, or if the role may not read keys.
+    // The status must also appear if regions do not respond, or if the role may not read keys.
     if let Ok(Ok(Some(warning))) = timeout(DETAIL_MAX, warn_of_raw_boundary(session)).await {
         record.push(("warning", Cell::Text(warning)));
     }
     Ok(Output::Record(record))
 }
 
-/// Returns a warning if the cluster has transactional keys, and a boundary that is no encoded key.
+/// Returns a warning if the cluster has transactional keys, and a boundary that is not an encoded key.
 async fn warn_of_raw_boundary(session: &Session) -> Result<Option<String>> {
     let regions = scan(session, b"", u32::MAX).await?;
     let is_raw =

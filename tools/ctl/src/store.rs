@@ -1,8 +1,8 @@
-//! The life of a store: removal, maintenance, and the loss of its machine.
+//! The store lifecycle: removal, maintenance, and the loss of a machine.
 //!
 //! The scheduler decides what is safe, and remembers the change. These commands only ask for it and wait for its end,
 //! so a command can be interrupted and repeated at any time. Whether a store may stop, and whether it is back, follows
-//! from the verdict of `status`.
+//! from the health assessment of `status`.
 
 use std::time::Duration;
 
@@ -16,22 +16,22 @@ use crate::error::CtlError;
 use crate::output::{Cell, Output};
 use crate::{Progress, Report, Result, Session};
 
-/// The pause between two checks of the progress.
+/// The polling interval for the progress.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// A command for one store.
 #[derive(Clone, Copy, Debug, PartialEq, Subcommand)]
 pub enum StoreCommand {
-    /// Move all replicas of a store to other stores, and then remove the store from the cluster for good.
+    /// Move all replicas of a store to other stores, and then remove the store from the cluster permanently.
     ///
     /// The command waits until the store is removed. It can be interrupted and repeated: the scheduler continues.
     Remove {
         /// Id of the store.
         id: u64,
     },
-    /// Remove a store whose machine is gone for good. The store must be down.
+    /// Remove a store whose machine is gone permanently. The store must be down.
     ///
-    /// The scheduler then replaces its replicas at once. The store can never come back, but a new store may use its
+    /// The scheduler then replaces its replicas immediately. The store can never come back, but a new store may use its
     /// address.
     Forget {
         /// Id of the store.
@@ -49,7 +49,7 @@ pub enum StoreCommand {
         /// Id of the store.
         id: u64,
     },
-    /// Wait until a store runs and has all data again, for example after a restart.
+    /// Wait until a store runs and has caught up, for example after a restart.
     Wait {
         /// Id of the store.
         id: u64,
@@ -85,7 +85,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Reports progress, but each line only once in a row.
+/// Reports progress, and skips consecutive duplicates.
 struct StatusLine<'a> {
     last: String,
     report: Progress<'a>,
@@ -138,7 +138,7 @@ async fn drain(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Res
     }
 }
 
-/// Waits until a store makes progress, and all its replicas count.
+/// Waits until a store makes progress, and all its replicas have caught up.
 async fn wait(session: &Session, id: u64, progress: &mut StatusLine<'_>) -> Result<Output> {
     loop {
         let obstacle = gateway::obstacle_to_serve(session.client.clone(), id).await;
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_says_whether_the_store_belongs_to_the_cluster_and_whether_it_runs() {
+    fn state_shows_membership_and_liveness() {
         let cases = [
             (StoreState::Up, false, 0, "up"),
             (StoreState::Up, false, 25, "down for 25s"),

@@ -1,4 +1,4 @@
-//! Tokens, with which people and programs without a certificate use a cluster.
+//! Tokens, with which users and applications without a certificate use a cluster.
 
 use std::time::Duration;
 
@@ -20,16 +20,16 @@ pub enum TokenCommand {
     ///
     /// Servers accept it after at most ten seconds.
     Create {
-        /// Name of the person or the program.
+        /// Name of the user or the application.
         name: String,
         /// What the owner of the token may do.
         #[arg(long, value_enum, default_value_t)]
         role: ClientRole,
-        /// Time after which the token ends.
+        /// Time after which the token expires.
         #[arg(long, default_value = "30d", value_name = "PERIOD")]
         expires: Period,
     },
-    /// List the valid tokens. The tokens themselves are not known to the cluster.
+    /// List the valid tokens. The cluster stores only their hashes.
     List,
     /// Revoke a token. Servers reject it after at most ten seconds.
     Revoke {

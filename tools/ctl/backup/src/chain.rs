@@ -1,4 +1,4 @@
-//! A chain: a full backup, and the incremental ones that continue it.
+//! A backup chain: a full backup, and the incremental ones that are based on it.
 //!
 //! ```text
 //!   full                incremental          incremental
@@ -6,14 +6,15 @@
 //!   all keys            what has changed          what has changed
 //! ```
 //!
-//! The directories of a chain are in the same parent directory, under any names. An incremental backup names the one before it
-//! by its id, which contains a checksum of everything in it. So a chain cannot be put together from wrong parts.
+//! The directories of a chain are in the same parent directory, under any names. An incremental backup names the one
+//! before it by its id, which contains a checksum of everything in it. So a chain cannot be put together from wrong
+//! parts.
 //!
 //! Every backup contains all raw keys, so a restore takes them only from the newest one.
 
 use crate::location::Location;
 use crate::manifest::Base;
-use crate::{Damaged, DataFile, Error, Manifest, Result, directory};
+use crate::{Corrupt, DataFile, Error, Manifest, Result, directory};
 
 /// A backup of a chain.
 #[derive(Clone, Debug)]
@@ -29,14 +30,14 @@ impl Link {
         self.manifest.files.iter().filter(|file| is_newest || !file.is_raw).cloned().collect()
     }
 
-    /// Returns how the next backup names this one.
+    /// Returns the reference to this backup that the next one stores.
     pub(crate) fn as_base(&self) -> Base {
         let Manifest { timestamp, .. } = self.manifest;
         Base { directory: self.location.name(), timestamp, id: self.manifest.id() }
     }
 }
 
-/// Opens a backup and all that it continues, the full one first.
+/// Opens a backup and all its base backups, the full one first.
 pub(crate) fn open(location: &Location) -> Result<Vec<Link>> {
     let manifest = directory::open(location)?;
     // The path may be a link, or end with a dot. Only the real path shows the parent.
@@ -56,7 +57,7 @@ pub(crate) fn open(location: &Location) -> Result<Vec<Link>> {
     Ok(links)
 }
 
-/// Finds the backup that the one at `location` continues, in the same parent directory.
+/// Finds the base of the backup at `location`, in the same parent directory.
 pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
     let parent = location.parent();
     let open = |location: Location| {
@@ -78,7 +79,7 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
         let reason = match expected {
             Ok(_) => "there is another backup in its place".to_owned(),
             Err(Error::Rejected { what, .. }) => what,
-            Err(error @ (Error::Cluster(_) | Error::Lines { .. } | Error::Damaged(_))) => {
+            Err(error @ (Error::Cluster(_) | Error::Lines { .. } | Error::Corrupt(_))) => {
                 error.to_string()
             }
         };
@@ -91,7 +92,7 @@ pub(crate) fn find(location: &Location, base: &Base) -> Result<Link> {
     })
 }
 
-/// Checks that a new backup would find the one that it continues.
+/// Checks that a new backup would find its base.
 pub(crate) fn check_same_parent(new: &Location, base: &Location) -> Result<()> {
     let real = |location: &Location| {
         location.real().map_err(|error| location.error("read the directory", &error))
@@ -112,32 +113,32 @@ pub struct Restored {
     /// The number of backups. It is one for a full backup.
     pub backups: usize,
     /// The files that were not restored or cannot be.
-    pub missing: Vec<Damaged>,
+    pub missing: Vec<Corrupt>,
 }
 
 impl Restored {
-    pub(crate) fn new(mut links: Vec<Link>, missing: Vec<Damaged>) -> Self {
+    pub(crate) fn new(mut links: Vec<Link>, missing: Vec<Corrupt>) -> Self {
         let backups = links.len();
         let newest = links.pop().expect("a chain has a full backup");
         Restored { manifest: newest.manifest, backups, missing }
     }
 }
 
-/// Verifies all checksums of a backup and of those that it continues, without a cluster.
+/// Verifies all checksums of a backup and of its base backups, without a cluster.
 pub fn check(location: &Location) -> Result<Restored> {
     let links = open(location)?;
-    let damaged = damaged(&links, 0)?;
-    Ok(Restored::new(links, damaged))
+    let corrupt = corrupt(&links, 0)?;
+    Ok(Restored::new(links, corrupt))
 }
 
-/// Verifies the files that a restore of a chain reads, except the first `done`. Returns the damaged ones.
-pub(crate) fn damaged(links: &[Link], mut done: usize) -> Result<Vec<Damaged>> {
+/// Verifies the files that a restore of a chain reads, except the first `done`. Returns the corrupt ones.
+pub(crate) fn corrupt(links: &[Link], mut done: usize) -> Result<Vec<Corrupt>> {
     let newest = links.last().expect("a chain has a full backup");
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     for link in links {
         let files = link.files_for(newest);
-        damaged.extend(directory::damaged(&link.location, files.get(done..).unwrap_or_default())?);
+        corrupt.extend(directory::corrupt(&link.location, files.get(done..).unwrap_or_default())?);
         done = done.saturating_sub(files.len());
     }
-    Ok(damaged)
+    Ok(corrupt)
 }

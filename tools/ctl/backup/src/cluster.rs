@@ -1,4 +1,4 @@
-//! The keys of a cluster, of either kind.
+//! Reads the transactional and raw keys of a cluster.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ pub enum Kind {
     Raw,
 }
 
-/// Returns whether a cluster has a key of either kind. The mark of a restore does not count.
+/// Returns whether a cluster has a key of either kind. The restore marker does not count.
 pub(crate) async fn has_keys(client: &Client) -> Result<bool> {
     has_keys_at(client, client.scheduler().timestamp().await?).await
 }
@@ -32,7 +32,7 @@ pub(crate) async fn has_keys_at(client: &Client, at: Timestamp) -> Result<bool> 
         || !client.raw().scan("", "", 1).await?.is_empty())
 }
 
-/// Fails for a cluster of 0.1.0, whose raw scans also return the records of transactions. Its scheduler lists no holds.
+/// Fails for a 0.1.0 cluster, whose raw scans also return MVCC records. Its scheduler cannot list service safe points.
 pub(crate) async fn check_version(client: &Client) -> Result<()> {
     match client.scheduler().holds().await {
         Ok(_) => Ok(()),
@@ -68,7 +68,7 @@ impl Source {
         }
     }
 
-    /// Returns whether a key is the mark of a restore, which is no data.
+    /// Returns whether a key is the restore marker, which is not user data.
     pub(crate) fn is_mark(&self, key: &[u8]) -> bool {
         key == mark::KEY && !matches!(self, Source::Raw(_))
     }

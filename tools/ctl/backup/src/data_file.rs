@@ -19,13 +19,13 @@ use crc32fast::Hasher;
 use crate::location::{Location, NewFile};
 use crate::manifest::{DataFile, Key};
 
-/// The size at which a file ends. The last page of a store's response may exceed it.
+/// Soft limit on the size of a file. The last page of a store's response may exceed it.
 pub const FILE_BYTES: u64 = 64 << 20;
 
-/// The size at which a block ends. The last pair may exceed it.
+/// Soft limit on the size of a block. The last pair may exceed it.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// The length and the checksum of a block.
+/// The size of a block header: the length and the checksum.
 const HEAD_BYTES: usize = 8;
 
 /// A key and its value.
@@ -35,7 +35,7 @@ pub type Pair = (Bytes, Bytes);
 pub(crate) struct Writer {
     file: Box<dyn NewFile>,
     number: u32,
-    /// The head and the pairs of the next block.
+    /// The header and the pairs of the next block.
     block: Vec<u8>,
     first: Option<Bytes>,
     last: Bytes,
@@ -119,7 +119,7 @@ fn length(bytes: &[u8]) -> io::Result<[u8; 4]> {
     Ok(length.to_le_bytes())
 }
 
-/// How a data file is damaged.
+/// How a data file is corrupt.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Corruption {
     #[error("it has {found} bytes, not {expected}")]
@@ -140,24 +140,24 @@ pub(crate) fn parse(content: Bytes, expected: &DataFile) -> Result<Vec<Vec<Pair>
     let mut total = Hasher::new();
     while !rest.is_empty() {
         let at = expected.bytes - rest.len() as u64;
-        let damaged = || Corruption::Block { at };
+        let corrupt = || Corruption::Block { at };
         if rest.len() < HEAD_BYTES {
-            return Err(damaged());
+            return Err(corrupt());
         }
         total.update(&rest[..HEAD_BYTES]);
         let length = rest.get_u32_le() as usize;
         let stored = rest.get_u32_le();
         if length > rest.len() {
-            return Err(damaged());
+            return Err(corrupt());
         }
         let block = rest.split_to(length);
         let mut checksum = Hasher::new();
         checksum.update(&block);
         total.combine(&checksum);
         if checksum.finalize() != stored {
-            return Err(damaged());
+            return Err(corrupt());
         }
-        blocks.push(pairs(block).ok_or_else(damaged)?);
+        blocks.push(pairs(block).ok_or_else(corrupt)?);
     }
     let count: u64 = blocks.iter().map(|pairs| pairs.len() as u64).sum();
     if total.finalize() != expected.checksum || count != expected.pairs {

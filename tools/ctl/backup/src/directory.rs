@@ -1,7 +1,7 @@
 //! The directory of a backup.
 //!
 //! ```text
-//!   manifest.incomplete    from the beginning of the backup until its end; says what is complete
+//!   manifest.incomplete    the checkpoint; exists while the backup runs
 //!   000001.data ...        the data
 //!   manifest               what the backup contains; exists when everything is on disk
 //! ```
@@ -14,12 +14,12 @@ use bytes::Bytes;
 use crate::data_file::{Pair, Writer, parse};
 use crate::location::Location;
 use crate::manifest::{Base, Checkpoint, DataFile, Manifest, Unreadable};
-use crate::{Damaged, Error, Result};
+use crate::{Corrupt, Error, Result};
 
 const COMPLETE: &str = "manifest";
 const INCOMPLETE: &str = "manifest.incomplete";
 
-/// The next content of one of the two.
+/// The temporary file for replacing either manifest.
 const NEXT: &str = "manifest.new";
 
 /// The directory of a backup that is being written.
@@ -31,8 +31,8 @@ pub(crate) struct NewDirectory {
 }
 
 impl NewDirectory {
-    /// Creates the directory, or uses an empty one. The parent must exist: if its disk is not mounted, the backup must not
-    /// fill another disk.
+    /// Creates the directory, or uses an empty one. The parent must exist: if its disk is not mounted, the backup must
+    /// not fill another disk.
     pub(crate) fn create(location: &Location, checkpoint: &Checkpoint) -> Result<Self> {
         match location.create_directory() {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => check_empty(location)?,
@@ -50,7 +50,7 @@ impl NewDirectory {
         NewDirectory { location: location.clone(), next_number, owner: checkpoint.owner }
     }
 
-    /// Returns what is complete in the directory of an interrupted backup.
+    /// Returns the checkpoint of an interrupted backup.
     pub(crate) fn checkpoint(location: &Location) -> Result<Checkpoint> {
         let again = "delete the directory, and run the backup again without --resume";
         check_not_complete(location)?;
@@ -66,8 +66,8 @@ impl NewDirectory {
         checkpoint.ok_or_else(|| Error::rejected(lost(), again))
     }
 
-    /// Takes an interrupted backup over, and deletes the data files that are not complete. If the process before still
-    /// runs, it stops at its next record.
+    /// Takes over an interrupted backup, and deletes the incomplete data files. If the previous process still runs, it
+    /// stops at its next checkpoint.
     pub(crate) fn take_over(location: &Location, checkpoint: &Checkpoint) -> Result<Self> {
         let directory = NewDirectory::new(location, checkpoint);
         let taken = directory.replace(INCOMPLETE, &checkpoint.to_text());
@@ -85,10 +85,10 @@ impl NewDirectory {
         Ok(directory)
     }
 
-    /// Records what is complete, so that the backup can be continued. If this is impossible, the last record remains.
+    /// Writes a checkpoint, so that the backup can be resumed. If that fails, the previous checkpoint remains.
     pub(crate) fn record(&self, checkpoint: &Checkpoint) -> Result<()> {
         match self.location.read(INCOMPLETE) {
-            // This alone must not end a long backup.
+            // A transient read error must not fail a long backup.
             Err(error) if error.kind() != ErrorKind::NotFound => return Ok(()),
             read => self.check_owner(read)?,
         }
@@ -96,7 +96,7 @@ impl NewDirectory {
         Ok(())
     }
 
-    /// Fails unless the checkpoint that was read from the directory is of this run.
+    /// Fails unless the checkpoint that was read from the directory belongs to this run.
     fn check_owner(&self, read: io::Result<Bytes>) -> Result<()> {
         let text = read.map_err(|error| self.write_error(&error))?;
         let found = str::from_utf8(&text).ok().and_then(Checkpoint::from_text);
@@ -113,7 +113,7 @@ impl NewDirectory {
         file.finish()
     }
 
-    /// Gives a file a new content at once.
+    /// Replaces a file atomically.
     fn replace(&self, name: &str, text: &str) -> io::Result<()> {
         // A crash may have left it.
         let _ = self.location.remove(NEXT);
@@ -137,7 +137,7 @@ impl NewDirectory {
 
     /// Reads all data files back, and verifies them.
     pub(crate) fn verify(&self, manifest: &Manifest) -> Result<()> {
-        let Some(first) = damaged(&self.location, &manifest.files)?.into_iter().next() else {
+        let Some(first) = corrupt(&self.location, &manifest.files)?.into_iter().next() else {
             return Ok(());
         };
         let what = format!("the new backup cannot be read back: {first}");
@@ -148,12 +148,12 @@ impl NewDirectory {
     /// Writes the manifest, if the data files are intact and the directory still belongs to this run.
     pub(crate) fn complete(&self, manifest: &Manifest) -> Result<()> {
         let verified = self.verify(manifest);
-        // Another owner is the better explanation for files that differ.
+        // Checked first, because a takeover is the better explanation for files that differ.
         self.check_owner(self.location.read(INCOMPLETE))?;
         verified?;
         let completed = self.replace(COMPLETE, &manifest.to_text());
         completed.map_err(|error| self.write_error(&error))?;
-        // Beside the manifest, it means nothing.
+        // The checkpoint is ignored once the manifest exists.
         let _ = self.location.remove(INCOMPLETE);
         Ok(())
     }
@@ -166,7 +166,7 @@ fn check_not_complete(location: &Location) -> Result<()> {
             Err(Error::rejected(what, "verify it with `restore --check`"))
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        // Files may be deleted next, so it must be certain.
+        // Files may be deleted next, so any other error is fatal.
         Err(error) => Err(location.join(COMPLETE).error("read", &error)),
     }
 }
@@ -182,7 +182,7 @@ fn check_empty(location: &Location) -> Result<()> {
     } else if has(INCOMPLETE) {
         Err(incomplete(location))
     } else {
-        let what = format!("{location} contains files that are no backup");
+        let what = format!("{location} contains files that are not a backup");
         Err(Error::rejected(what, "choose a new directory"))
     }
 }
@@ -229,7 +229,7 @@ pub(crate) fn state(location: &Location) -> io::Result<State> {
 /// Deletes a backup, and no other files. After an interruption, the rest is an incomplete backup.
 pub(crate) fn delete(location: &Location) -> io::Result<()> {
     let is_missing = |error: &io::Error| error.kind() == ErrorKind::NotFound;
-    // From now on, nobody restores it.
+    // Renaming the manifest first makes the backup incomplete, so it cannot be restored.
     match location.rename(COMPLETE, INCOMPLETE) {
         Err(error) if !is_missing(&error) => return Err(error),
         Ok(()) | Err(_) => {}
@@ -248,7 +248,7 @@ pub(crate) fn delete(location: &Location) -> io::Result<()> {
     }
 }
 
-/// Returns which backup an interrupted one continues, if it says so.
+/// Returns the base of an interrupted backup, if its checkpoint names one.
 pub(crate) fn base_of_incomplete(location: &Location) -> Option<Base> {
     Checkpoint::from_text(str::from_utf8(&location.read(INCOMPLETE).ok()?).ok()?)?.manifest.since
 }
@@ -267,15 +267,15 @@ pub(crate) fn open(location: &Location) -> Result<Manifest> {
         }
         Err(error) => return Err(manifest.error("read", &error)),
     };
-    let text = str::from_utf8(&text).map_err(|_| Unreadable::Damaged);
+    let text = str::from_utf8(&text).map_err(|_| Unreadable::Corrupt);
     text.and_then(Manifest::from_text).map_err(|reason| match reason {
-        Unreadable::Damaged => Error::rejected(
-            format!("the file {manifest} is damaged"),
+        Unreadable::Corrupt => Error::rejected(
+            format!("the file {manifest} is corrupt"),
             "use another copy of the backup",
         ),
         Unreadable::Newer(version) => {
             let what =
-                format!("the backup has the format {version}, which this program is too old for");
+                format!("the backup has the format {version}, which this binary is too old for");
             Error::rejected(
                 what,
                 "restore it with the version of tinykv-ctl that wrote it, or a newer one",
@@ -287,11 +287,11 @@ pub(crate) fn open(location: &Location) -> Result<Manifest> {
 /// Reads and verifies a data file. Returns the pairs of each block.
 pub(crate) fn read(location: &Location, file: &DataFile) -> Result<Vec<Vec<Pair>>> {
     let name = file.name();
-    let damaged =
-        |reason| Box::new(Damaged { backup: location.name(), file: file.clone(), reason }).into();
+    let corrupt =
+        |reason| Box::new(Corrupt { backup: location.name(), file: file.clone(), reason }).into();
     let failed = |error: io::Error| {
-        if location.is_damage(error.kind()) {
-            damaged(error.to_string())
+        if location.is_corruption(error.kind()) {
+            corrupt(error.to_string())
         } else {
             location.join(&name).error("read", &error)
         }
@@ -299,10 +299,10 @@ pub(crate) fn read(location: &Location, file: &DataFile) -> Result<Vec<Vec<Pair>
     // Comparing the length first avoids reading a wrong file of any size into memory.
     let length = location.length(&name).map_err(failed)?;
     if length != file.bytes {
-        return Err(damaged(format!("it has {length} bytes, not {}", file.bytes)));
+        return Err(corrupt(format!("it has {length} bytes, not {}", file.bytes)));
     }
     let content = location.read(&name).map_err(failed)?;
-    parse(content, file).map_err(|error| damaged(error.to_string()))
+    parse(content, file).map_err(|error| corrupt(error.to_string()))
 }
 
 /// Fails if a data file of a backup is missing or has another length.
@@ -326,13 +326,13 @@ pub(crate) fn check_lengths(location: &Location, manifest: &Manifest) -> Result<
     Ok(())
 }
 
-/// Reads and verifies data files of one backup. Returns the damaged ones.
-pub(crate) fn damaged(location: &Location, files: &[DataFile]) -> Result<Vec<Damaged>> {
+/// Reads and verifies data files of one backup. Returns the corrupt ones.
+pub(crate) fn corrupt(location: &Location, files: &[DataFile]) -> Result<Vec<Corrupt>> {
     let mut all = Vec::new();
     for file in files {
         match read(location, file) {
             Ok(_) => {}
-            Err(Error::Damaged(damaged)) => all.push(*damaged),
+            Err(Error::Corrupt(corrupt)) => all.push(*corrupt),
             Err(error) => return Err(error),
         }
     }

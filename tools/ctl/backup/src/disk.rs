@@ -1,4 +1,4 @@
-//! The directories and files of this machine.
+//! The local file system as backup storage.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::location::{Entry, Files, Lock, NewFile};
 
-/// The file systems of this machine.
+/// The local file system.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Disk;
 
@@ -71,7 +71,7 @@ impl Files for Disk {
         }
     }
 
-    fn is_damage(&self, _error: ErrorKind) -> bool {
+    fn is_corruption(&self, _error: ErrorKind) -> bool {
         true
     }
 
@@ -95,14 +95,14 @@ impl Files for Disk {
     }
 }
 
-/// How much of a file may be in memory only. On many file systems, the sync of a store's log also waits for what other
-/// programs have written into new files.
+/// Maximum number of unsynced bytes of a file. On many file systems, the fsync of a store's log also waits for what
+/// other processes have written into new files.
 const UNSYNCED_MAX: usize = 4 << 20;
 
 /// A file that is being written.
 struct DiskFile {
     file: File,
-    /// The number of bytes that may be in memory only.
+    /// The number of unsynced bytes.
     unsynced: usize,
 }
 

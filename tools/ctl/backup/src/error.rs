@@ -11,19 +11,19 @@ pub enum Error {
     /// The cluster did not execute a request.
     #[error(transparent)]
     Cluster(#[from] tinykv_client::Error),
-    /// The cluster did not take some lines of an import. Those before them are written.
+    /// The cluster failed to write some lines of an import. Those before them are written.
     #[error("the lines from {first} to {last} are not written, or only some of them: {error}")]
     Lines {
         /// The number of the first line.
         first: u64,
         /// The number of the last line.
         last: u64,
-        /// Why the cluster did not take them.
+        /// Why the write failed.
         error: Box<tinykv_client::Error>,
     },
-    /// A data file is damaged. The others can still be restored.
+    /// A data file is corrupt. The others can still be restored.
     #[error(transparent)]
-    Damaged(#[from] Box<Damaged>),
+    Corrupt(#[from] Box<Corrupt>),
     /// The operation is not possible in this directory or in this cluster.
     #[error("{what}; {advice}")]
     Rejected {
@@ -34,10 +34,10 @@ pub enum Error {
     },
 }
 
-/// A damaged data file.
+/// A corrupt data file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the file {} is damaged: {reason}", self.name())]
-pub struct Damaged {
+#[error("the file {} is corrupt: {reason}", self.name())]
+pub struct Corrupt {
     /// The name of the backup's directory.
     pub backup: String,
     /// The file, with the range of its keys.
@@ -46,7 +46,7 @@ pub struct Damaged {
     pub reason: String,
 }
 
-impl Damaged {
+impl Corrupt {
     /// Returns the name of the file, with the directory.
     pub fn name(&self) -> String {
         format!("{}/{}", self.backup, self.file.name())

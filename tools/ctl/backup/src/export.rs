@@ -1,7 +1,7 @@
 //! Writes the keys of a range as lines of JSON.
 //!
 //! The export reads one page after the other, so it needs the memory of one page. All pages are read at one timestamp.
-//! The export holds the safe point there. If it loses its hold, stores reject the reads, and the export fails.
+//! The export sets a service safe point there. If that expires, stores reject the reads, and the export fails.
 
 use std::io::{self, ErrorKind, Write};
 
@@ -9,11 +9,11 @@ use bytes::Bytes;
 use tinykv_client::Client;
 
 use crate::cluster::{Source, check_version};
-use crate::hold::{Hold, LEASE};
 use crate::pages::{PAGE_BYTES, Pages, explain};
+use crate::service_safe_point::{LEASE, ServiceSafePoint};
 use crate::{Error, Kind, Progress, Report, Result, line, mark};
 
-/// After how many pages there is a line about the progress.
+/// Progress is reported after this many pages.
 const PROGRESS_EVERY: u64 = 16;
 
 /// Writes all keys from the first one of `range` up to, but not including, the second one. Returns their number.
@@ -29,10 +29,10 @@ pub async fn export(
 ) -> Result<u64> {
     check_version(client).await?;
     let timestamp = client.scheduler().timestamp().await?;
-    let hold = Hold::of_export(client, timestamp);
-    // There may be too many holds. A short export needs none.
-    let _ = hold.set(LEASE).await;
-    let mut renewal = hold.clone().renew(LEASE);
+    let service_safe_point = ServiceSafePoint::of_export(client, timestamp);
+    // The limit on service safe points may be reached. A short export needs none.
+    let _ = service_safe_point.set(LEASE).await;
+    let mut renewal = service_safe_point.clone().renew(LEASE);
     let write = async {
         mark::check_none_at(client, timestamp).await?;
         let mut keys = 0;
@@ -43,13 +43,13 @@ pub async fn export(
                 keys += write_lines(pages, kind, out, progress).await?;
             }
         }
-        // A restore may have begun in the meantime, and raw keys show its writes.
+        // A restore may have begun in the meantime, and raw keys would include its writes.
         mark::check_none(client).await?;
         Ok(keys)
     };
     let written = write.await;
     renewal.shutdown().await;
-    hold.release().await;
+    service_safe_point.release().await;
     match written {
         Ok(keys) => Ok(keys),
         Err(error) => Err(explain(client, timestamp, error, "export").await),
@@ -71,7 +71,7 @@ async fn write_lines(
             line::write(&mut lines, pair, kind == Kind::Raw);
         }
         match out.write_all(&lines).and_then(|()| out.flush()) {
-            // The reader has seen enough, as `head` has.
+            // The reader has closed the pipe, as `head` does.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(keys),
             written => written.map_err(|error| rejected(&error))?,
         }

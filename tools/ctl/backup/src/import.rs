@@ -18,13 +18,13 @@ use tinykv_client::Client;
 use crate::target::Target;
 use crate::{Error, Kind, Progress, Report, Result, line, mark};
 
-/// The size at which a batch ends. The last line may exceed it.
+/// Soft limit on the size of a batch. The last line may exceed it.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Maximum length of a line. The largest value has 6 MiB, and JSON may need six characters for a byte.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// After how many batches there is a line about the progress.
+/// Progress is reported after this many batches.
 const PROGRESS_EVERY: u64 = 16;
 
 /// Writes the keys of all lines, with `is_raw` all as raw keys. Returns the number of lines.
@@ -51,7 +51,7 @@ pub async fn import(
             Error::Cluster(error) => {
                 Error::Lines { first, last: lines.number, error: Box::new(error) }
             }
-            Error::Lines { .. } | Error::Damaged(_) | Error::Rejected { .. } => error,
+            Error::Lines { .. } | Error::Corrupt(_) | Error::Rejected { .. } => error,
         })?;
         batches += 1;
         if batches % PROGRESS_EVERY == 0 {
@@ -82,7 +82,7 @@ struct Batch {
 /// Why a batch ends.
 #[derive(Debug, PartialEq, Eq)]
 enum End {
-    /// It has its size.
+    /// It has reached its size limit.
     Full,
     /// There are no more lines.
     Input,

@@ -1,4 +1,4 @@
-//! Copies all data of a cluster into a directory, and back.
+//! Backup and restore: copies all data of a cluster into a directory, and back.
 //!
 //! ```text
 //!   cluster ──► save ──────────► directory: data files, then the manifest ──────────► restore ──► cluster
@@ -8,16 +8,16 @@
 //! [`save()`] reads all transactional keys at one timestamp. Raw keys have no versions: every backup contains all of
 //! them, each as it was at some moment during the backup.
 //!
-//! A backup is full, or *incremental*: then it contains only what has changed since another one ([`Content::Since`]), and
-//! a restore also reads the ones before it.
+//! A backup is full, or *incremental*: then it contains only what has changed since another one ([`Content::Since`]),
+//! and a restore also reads the ones before it.
 //!
-//! [`export()`] writes the keys of a range as lines of JSON, for people and other programs. [`import()`] reads them.
+//! [`export()`] writes the keys of a range as lines of JSON, for people and other tools. [`import()`] reads them.
 //!
 //! # Guarantees
 //!
 //! - A backup with a manifest is complete and on disk. `save` reads all files back, and writes the manifest last.
-//! - An incremental backup continues only intact backups, and none from before a `recover`.
-//! - [`restore()`] writes nothing before it has verified all files. Any damaged byte is found.
+//! - An incremental backup is based only on intact backups, and none from before a `recover`.
+//! - [`restore()`] writes nothing before it has verified all files. Any corrupt byte is found.
 //! - An interrupted restore can be repeated. Two restores of transactional data never mix. See [`mark`].
 //! - [`save_and_keep()`] deletes old backups, but never before a new one is complete and verified. See [`series`].
 //! - Neither needs more memory than a few files take ([`data_file::FILE_BYTES`]).
@@ -25,14 +25,14 @@
 //! # Modules
 //!
 //! [`location`] is the directory of a backup: on a disk of this machine (`disk`), or in S3 (the Cargo feature `s3`).
-//! `directory`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that an
-//! incremental one continues. `plan` determines what a backup reads, and `hold` keeps the garbage collection away.
-//! `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes them. [`series`] names
-//! backups by their time, and deletes the oldest ones.
+//! `directory`, [`manifest`] and [`data_file`] are the format, and use no other network. `chain` finds the backups that
+//! an incremental one is based on. `plan` determines what a backup reads, and `service_safe_point` protects that from
+//! GC. `cluster` reads and writes the keys of both kinds, `pages` reads them, and `target` writes them. [`series`]
+//! names backups by their time, and deletes the oldest ones.
 //!
-//! # Left out
+//! # Not supported
 //!
-//! Compression, encryption of the files, and incremental backups of raw keys, which do not show when they have changed.
+//! Compression, encryption of the files, and incremental backups of raw keys, which have no timestamps.
 
 mod chain;
 mod cluster;
@@ -41,7 +41,6 @@ mod directory;
 mod disk;
 mod error;
 mod export;
-mod hold;
 mod import;
 mod line;
 pub mod location;
@@ -55,6 +54,7 @@ pub mod s3;
 mod save;
 mod scatter;
 pub mod series;
+mod service_safe_point;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -62,7 +62,7 @@ mod throttle;
 
 pub use chain::{Restored, check};
 pub use cluster::Kind;
-pub use error::{Damaged, Error, Result};
+pub use error::{Corrupt, Error, Result};
 pub use export::export;
 pub use import::import;
 pub use location::Location;
@@ -78,7 +78,7 @@ pub type Progress<'a> = &'a mut (dyn FnMut(Report) + Send);
 /// A line that a long operation reports.
 #[derive(Debug)]
 pub enum Report {
-    /// How far the operation is. The next report makes this line obsolete.
+    /// The current progress. The next report replaces this line.
     Status(String),
     /// A message that must stay visible.
     Notice(String),

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_file::Pair;
 
-/// The fields of a line. A key has one of its two forms, and so has a value.
+/// The fields of a line. The key and the value are each either text or base64.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Fields<'a> {
@@ -33,7 +33,7 @@ struct Fields<'a> {
     raw: bool,
 }
 
-/// Returns the two forms of bytes, of which one is `None`.
+/// Returns bytes as text or as base64. The other one is `None`.
 fn forms(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
     match text::encode(bytes) {
         Text::Plain(text) => (Some(text.into()), None),
@@ -46,7 +46,7 @@ pub(crate) fn write(out: &mut Vec<u8>, (key, value): &Pair, is_raw: bool) {
     let (key, key_base64) = forms(key);
     let (value, value_base64) = forms(value);
     let fields = Fields { key, key_base64, value, value_base64, raw: is_raw };
-    serde_json::to_writer(&mut *out, &fields).expect("text has a JSON form, and memory takes it");
+    serde_json::to_writer(&mut *out, &fields).expect("serializing strings into a Vec cannot fail");
     out.push(b'\n');
 }
 
@@ -57,7 +57,7 @@ pub(crate) enum LineError {
     Io(#[from] std::io::Error),
     #[error("it is longer than {mib} MiB")]
     TooLong { mib: u64 },
-    // The parser sees only this line, and always calls it the first one.
+    // The parser sees only this line, so it always reports line 1.
     #[error("{}", .0.to_string().replace(" at line 1 column ", " at column "))]
     Json(#[from] serde_json::Error),
     #[error("it has both {0} and {0}_base64")]
@@ -78,7 +78,7 @@ pub(crate) fn read(line: &[u8]) -> Result<(Pair, bool), LineError> {
     Ok(((key, value), fields.raw))
 }
 
-/// Returns the bytes of a field that has one of its two forms.
+/// Returns the bytes of a field that is given as text or as base64.
 fn bytes(
     name: &'static str,
     plain: Option<Cow<'_, str>>,

@@ -1,12 +1,11 @@
-//! Where a backup is: in a directory of this machine, or in a bucket.
+//! Backup storage: a local directory, or an S3 bucket.
 //!
 //! ```text
 //!   directory, chain, series ──► Location ──► Files ──► Disk                    this machine
 //!                                              └───► Bucket                  S3
 //! ```
 //!
-//! The calls block, as those of a file system do. Their errors are errors of a file system too, so that the format needs
-//! no second kind.
+//! All methods block and return `io::Error`, as a file system does, so that the format code needs only one error type.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -19,9 +18,9 @@ use bytes::Bytes;
 use crate::Error;
 use crate::disk::Disk;
 
-/// What a backup needs of a file system. Whatever a call has written survives a power failure.
+/// The storage backend of a backup. Every write is durable when the method returns.
 pub trait Files: fmt::Debug + Send + Sync {
-    /// Returns the path without links and dots. It must exist.
+    /// Returns the canonical path. It must exist.
     fn real_path(&self, path: &Path) -> io::Result<PathBuf>;
 
     /// Creates a directory that only its owner may read. The parent must exist.
@@ -39,7 +38,7 @@ pub trait Files: fmt::Debug + Send + Sync {
     /// Creates a file that only its owner may read. It must be new.
     fn create(&self, file: &Path) -> io::Result<Box<dyn NewFile>>;
 
-    /// Renames a small file within its directory. At every moment, it has at least one of the names.
+    /// Renames a small file within its directory. It need not be atomic, but at least one of the names always exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Deletes a file.
@@ -52,9 +51,9 @@ pub trait Files: fmt::Debug + Send + Sync {
     /// locked it.
     fn lock(&self, file: &Path) -> io::Result<Box<dyn Lock>>;
 
-    /// Returns whether a file is damaged if reading it fails with an error of this kind. Otherwise it is only out of reach,
-    /// for example because the network is down.
-    fn is_damage(&self, error: ErrorKind) -> bool;
+    /// Returns whether a read error of this kind means that the file is corrupt. Otherwise it is only unreachable, for
+    /// example because the network is down.
+    fn is_corruption(&self, error: ErrorKind) -> bool;
 
     /// Returns what the user can do after an error of this kind.
     fn advice(&self, error: ErrorKind) -> &'static str;
@@ -77,11 +76,11 @@ pub trait Lock: Send + Sync {
 pub struct Entry {
     /// The name, without the path.
     pub name: OsString,
-    /// Whether it is a directory. A link to a directory is none.
+    /// Whether it is a directory. A symbolic link to a directory does not count.
     pub is_directory: bool,
 }
 
-/// A directory, with the files that it is part of.
+/// A path on a storage backend.
 #[derive(Clone, Debug)]
 pub struct Location {
     files: Arc<dyn Files>,
@@ -89,7 +88,7 @@ pub struct Location {
 }
 
 impl Location {
-    /// Returns the directory at a path of these files.
+    /// Returns the directory at a path of this backend.
     pub fn new(files: Arc<dyn Files>, path: impl Into<PathBuf>) -> Self {
         Location { files, path: path.into() }
     }
@@ -103,7 +102,7 @@ impl Location {
         return crate::s3::open(path);
         #[cfg(not(feature = "s3"))]
         Err(Error::rejected(
-            "this program was built without S3",
+            "this binary was built without S3",
             "`make s3` builds it with S3, as the packages contain it",
         ))
     }
@@ -118,7 +117,7 @@ impl Location {
         &self.path
     }
 
-    /// Returns the files that the directory is part of.
+    /// Returns the storage backend.
     pub fn files(&self) -> &dyn Files {
         self.files.as_ref()
     }
@@ -128,12 +127,12 @@ impl Location {
         self.path.file_name().unwrap_or(self.path.as_os_str()).to_string_lossy().into_owned()
     }
 
-    /// Returns another directory of the same files.
+    /// Returns another directory of the same backend.
     pub(crate) fn at(&self, path: impl Into<PathBuf>) -> Location {
         Location::new(Arc::clone(&self.files), path)
     }
 
-    /// Returns what has this name in the directory.
+    /// Returns the entry with this name in the directory.
     pub(crate) fn join(&self, name: impl AsRef<Path>) -> Location {
         self.at(self.path.join(name))
     }
@@ -146,7 +145,7 @@ impl Location {
         })
     }
 
-    /// Returns the same directory with a path without links and dots.
+    /// Returns the same directory with its canonical path.
     pub(crate) fn real(&self) -> io::Result<Location> {
         Ok(self.at(self.files.real_path(&self.path)?))
     }
@@ -187,8 +186,8 @@ impl Location {
         self.files.lock(&self.path.join(name))
     }
 
-    pub(crate) fn is_damage(&self, error: ErrorKind) -> bool {
-        self.files.is_damage(error)
+    pub(crate) fn is_corruption(&self, error: ErrorKind) -> bool {
+        self.files.is_corruption(error)
     }
 
     /// Returns the error for a failed call. `action` is a verb, such as "write".

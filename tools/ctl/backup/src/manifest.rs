@@ -5,7 +5,7 @@
 //!   { "cluster": ..., "timestamp": ... }           JSON
 //! ```
 //!
-//! The first line has this form in all versions. So an older program can tell a newer manifest from a damaged one.
+//! The first line has this form in all versions. So an older binary can tell a newer manifest from a corrupt one.
 //!
 //! TinyKV 0.1.0 wrote the version 1 for a full backup, and 2 for an incremental one. These have one kind of keys.
 
@@ -20,7 +20,7 @@ use crate::Kind;
 /// The version of the format.
 pub const VERSION: u32 = 3;
 
-/// In the place of the version, for a backup that is not complete.
+/// The version in the first line of a checkpoint, so that it is never taken for a manifest.
 const VERSION_BEGUN: u32 = 0;
 
 /// What a backup contains.
@@ -39,7 +39,7 @@ pub struct Manifest {
     pub cluster: u64,
     /// The timestamp at which the transactional keys were read.
     pub timestamp: u64,
-    /// The backup that an incremental one continues, or `None` for a full one.
+    /// The base of an incremental backup, or `None` for a full one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Base>,
     /// The data files, in key order.
@@ -51,7 +51,8 @@ pub struct Manifest {
 pub(crate) struct Checkpoint {
     /// The manifest, with the files so far.
     pub(crate) manifest: Manifest,
-    /// The pairs of region boundaries whose keys are in these files, in any order. An empty end is the end of the key space.
+    /// The pairs of region boundaries whose keys are in these files, in any order. An empty end is the end of the key
+    /// space.
     pub(crate) done: Vec<(Key, Key)>,
     /// The run that writes the backup: a timestamp that no other run has.
     pub(crate) owner: u64,
@@ -72,7 +73,7 @@ impl Checkpoint {
         if is_intact { serde_json::from_str(rest).ok() } else { None }
     }
 
-    /// Returns the parts of the ranges that are not done.
+    /// Returns the parts of the ranges that are not backed up yet.
     pub(crate) fn left(&self, ranges: Vec<(Bytes, Bytes)>) -> Vec<(Bytes, Bytes)> {
         let mut left = ranges;
         for (Key(start), Key(end)) in &self.done {
@@ -83,7 +84,7 @@ impl Checkpoint {
     }
 }
 
-/// Returns what remains of a range without another one. Empty ends are the end of the key space.
+/// Subtracts a range from another one. Empty ends are the end of the key space.
 fn without((start, end): (Bytes, Bytes), (from, to): (&Bytes, &Bytes)) -> Vec<(Bytes, Bytes)> {
     let is_before = |end: &Bytes, key: &Bytes| !end.is_empty() && end <= key;
     if is_before(&end, from) || is_before(to, &start) {
@@ -99,7 +100,7 @@ fn without((start, end): (Bytes, Bytes), (from, to): (&Bytes, &Bytes)) -> Vec<(B
     left
 }
 
-/// The backup before an incremental one.
+/// The base of an incremental backup: the backup before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Base {
     /// The name of its directory at that time. The directory may have another name now.
@@ -167,7 +168,7 @@ impl<'de> Deserialize<'de> for Key {
         let text = String::deserialize(deserializer)?;
         let byte = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 16).ok();
         let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
-        let bytes = bytes.ok_or_else(|| de::Error::custom("a key is no hexadecimal number"))?;
+        let bytes = bytes.ok_or_else(|| de::Error::custom("a key is not hexadecimal"))?;
         Ok(Key(bytes.into()))
     }
 }
@@ -175,9 +176,9 @@ impl<'de> Deserialize<'de> for Key {
 /// Why a manifest cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unreadable {
-    /// It is damaged.
-    Damaged,
-    /// A newer program has written it, in this version.
+    /// It is corrupt.
+    Corrupt,
+    /// A newer binary has written it, in this format version.
     Newer(u32),
 }
 
@@ -202,7 +203,7 @@ impl Manifest {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// Returns a name that another backup does not have, also if it has the same timestamp. It contains a checksum of
+    /// Returns a unique id, even among backups with the same timestamp. It contains a checksum of
     /// the manifest, and so of all files.
     pub fn id(&self) -> String {
         let checksum = crc32fast::hash(self.to_text().as_bytes());
@@ -221,17 +222,17 @@ impl Manifest {
 
     /// Reads the text of a manifest.
     pub fn from_text(text: &str) -> Result<Self, Unreadable> {
-        let (line, rest) = text.split_once('\n').ok_or(Unreadable::Damaged)?;
+        let (line, rest) = text.split_once('\n').ok_or(Unreadable::Corrupt)?;
         let version = line.split(' ').nth(1).and_then(|version| version.parse().ok());
-        let version: u32 = version.ok_or(Unreadable::Damaged)?;
-        // Comparing the text instead of the numbers also finds a damaged digit that has the same value.
+        let version: u32 = version.ok_or(Unreadable::Corrupt)?;
+        // Comparing the text instead of the numbers also finds a corrupt digit that has the same value.
         if line != first_line(version, rest) {
-            return Err(Unreadable::Damaged);
+            return Err(Unreadable::Corrupt);
         }
         if version > VERSION {
             return Err(Unreadable::Newer(version));
         }
-        let mut manifest: Self = serde_json::from_str(rest).map_err(|_| Unreadable::Damaged)?;
+        let mut manifest: Self = serde_json::from_str(rest).map_err(|_| Unreadable::Corrupt)?;
         for file in &mut manifest.files {
             file.is_raw |= manifest.legacy_kind == Some(Kind::Raw);
         }
@@ -240,7 +241,7 @@ impl Manifest {
 }
 
 fn to_text(version: u32, content: &impl Serialize) -> String {
-    let json = serde_json::to_string_pretty(content).expect("numbers and text have a JSON form");
+    let json = serde_json::to_string_pretty(content).expect("numbers and strings always serialize");
     format!("{}\n{json}\n", first_line(version, &format!("{json}\n")))
 }
 
@@ -253,7 +254,7 @@ fn first_line(version: u32, rest: &str) -> String {
 
 /// Returns the text of a manifest in a later version of the format.
 #[cfg(test)]
-pub(crate) fn of_the_future(rest: &str) -> String {
+pub(crate) fn with_newer_version(rest: &str) -> String {
     format!("{}\n{rest}", first_line(VERSION + 1, rest))
 }
 
@@ -262,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_of_a_backup_is_what_no_file_contains() {
+    fn checkpoint_subtracts_finished_ranges() {
         let range = |text: &'static str| {
             let (start, end) = text.split_once('-').unwrap();
             (Bytes::from(start), Bytes::from(end))
@@ -287,7 +288,11 @@ mod tests {
             let text = checkpoint.to_text();
             assert_eq!(Checkpoint::from_text(&text).as_ref(), Some(&checkpoint));
             assert_eq!(Checkpoint::from_text(&text[..text.len() - 1]), None);
-            assert_eq!(Manifest::from_text(&text), Err(Unreadable::Damaged), "nobody restores it");
+            assert_eq!(
+                Manifest::from_text(&text),
+                Err(Unreadable::Corrupt),
+                "a checkpoint must not parse as a manifest"
+            );
             let left: Vec<_> = left.iter().copied().map(range).collect();
             assert_eq!(checkpoint.left(ranges), left);
         }

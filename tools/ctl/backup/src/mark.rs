@@ -1,7 +1,7 @@
-//! The mark of a restore: a transactional key, from the beginning of the restore until its end.
+//! The restore marker: a transactional key that exists while a restore is unfinished.
 //!
-//! The value names the backup, the losses of the cluster and the *session*, which is one run of `restore`. It also says how
-//! many files are complete, or that no session has begun to write.
+//! The value names the backup, the cluster's `Losses` and the *session*, which is one run of `restore`. It also says
+//! how many files are complete, or that no session has begun to write.
 //!
 //! ```text
 //!   session 1   mark: 1, 0 files ── file, file ── mark: 1, 2 files ── crash
@@ -9,13 +9,13 @@
 //! ```
 //!
 //! - A restore into a cluster with data is rejected, unless the data is an unfinished restore of the same backup.
-//! - A session first takes the mark over. Every transaction of a session reads the mark, and stops if another session
-//!   has it. If the other session took the mark over after this read, both write the same keys, and the older
-//!   transaction gets a conflict. So nothing of an old session appears after a newer one.
-//! - Raw keys have no transactions. There, nothing prevents two sessions at the same time from mixing their data.
-//! - A backup is rejected while there is a mark, because it would contain half of the data. The exception is a restore
-//!   that has written no key.
-//! - A `recover` or a range delete may take keys of complete files. So the next session begins with the first file.
+//! - A session first takes over the marker. Every transaction of a session reads the marker, and stops if another
+//!   session owns it. If the other session took over after this read, both write the same keys, and the older
+//!   transaction gets a conflict. So an old session is fenced off by a newer one.
+//! - Raw keys have no transactions. There, nothing prevents two concurrent sessions from mixing their data.
+//! - A backup is rejected while there is a marker, because it would contain half of the data. The exception is a
+//!   restore that has written no key.
+//! - A `recover` or a range delete may remove restored keys. So the next session starts again with the first file.
 
 use bytes::Bytes;
 use tinykv_client::{Client, Timestamp};
@@ -23,16 +23,16 @@ use tinykv_client::{Client, Timestamp};
 use crate::cluster::{has_keys, has_keys_at};
 use crate::{Error, Manifest, Result};
 
-/// The key of the mark.
+/// The key of the marker.
 pub const KEY: &[u8] = b"\xfftinykv-restore";
 
 /// Takes the place of the number of files until a session begins to write.
 const UNWRITTEN: &str = "unwritten";
 
-/// How often the mark is written if the outcome is unknown.
+/// Maximum number of attempts to write the marker if the outcome is unknown.
 const ATTEMPTS: usize = 10;
 
-/// The mark of a running restore.
+/// The marker of a running restore.
 #[derive(Clone)]
 pub(crate) struct Mark {
     client: Client,
@@ -51,7 +51,8 @@ async fn read(client: &Client) -> Result<Option<Bytes>> {
     Ok(client.snapshot(now).get(KEY).await?)
 }
 
-/// Removes the mark of an unfinished restore. The keys that the restore has written remain. If it still runs, it stops.
+/// Removes the marker of an unfinished restore. The keys that the restore has written remain. If it still runs, it
+/// stops.
 pub async fn abandon(client: &Client) -> Result<()> {
     let mut txn = client.begin().await?;
     txn.delete(KEY)?;
@@ -102,7 +103,7 @@ fn unfinished() -> Error {
 }
 
 impl Mark {
-    /// Takes the mark. Returns it, and the number of files that an earlier session has restored.
+    /// Takes the marker. Returns it, and the number of files that an earlier session has restored.
     pub(crate) async fn take(
         client: &Client,
         manifest: &Manifest,
@@ -137,7 +138,7 @@ impl Mark {
         format!("{} {done}", self.owner)
     }
 
-    /// Fails if another session has the mark. `found` is the value of its key.
+    /// Fails if another session owns the marker. `found` is the value of its key.
     pub(crate) fn check(&self, found: Option<&Bytes>) -> Result<()> {
         let owner = found.and_then(|value| str::from_utf8(value).ok()?.rsplit_once(' '));
         if owner.is_some_and(|(owner, _)| owner == self.owner) {
@@ -163,12 +164,12 @@ impl Mark {
         self.replace(Some(self.value(done))).await
     }
 
-    /// Removes the mark. The restore is complete.
+    /// Removes the marker. The restore is complete.
     pub(crate) async fn remove(self) -> Result<()> {
         self.replace(None).await
     }
 
-    /// Replaces the mark. If the outcome is unknown, the next attempt finds it out.
+    /// Replaces the marker. If the outcome is unknown, the next attempt finds it out.
     async fn replace(&self, value: Option<String>) -> Result<()> {
         let mut attempts = 1;
         loop {
@@ -237,8 +238,8 @@ mod tests {
         };
         assert_eq!(decide(None, false, false).unwrap(), 0);
         assert_eq!(decide(Some("1-7 2 99 3"), true, false).unwrap(), 3);
-        for anew in ["1-7 1 99 3", "1-7 99 3", "1-7 2 99 unwritten"] {
-            assert_eq!(decide(Some(anew), true, false).unwrap(), 0, "{anew}");
+        for restarted in ["1-7 1 99 3", "1-7 99 3", "1-7 2 99 unwritten"] {
+            assert_eq!(decide(Some(restarted), true, false).unwrap(), 0, "{restarted}");
         }
         assert_eq!(decide(None, true, true).unwrap(), 0);
         assert_eq!(decide(Some("1-8 99 3"), true, true).unwrap(), 0);

@@ -18,7 +18,7 @@ pub(crate) const PAGE_BYTES: usize = 4 << 20;
 /// The number of pairs in the first page. They may be large.
 const PAGE_FIRST: u32 = 16;
 
-/// How many times as many pairs a page may have as the one before.
+/// Maximum growth factor of the number of pairs from one page to the next.
 const GROWTH: u32 = 16;
 
 /// Maximum number of pairs in a page.
@@ -36,7 +36,7 @@ pub(crate) struct Pages {
     end: Bytes,
     /// The number of pairs in the next page.
     limit: u32,
-    /// The size that the pages have.
+    /// The target size of a page.
     bytes: usize,
 }
 
@@ -47,7 +47,7 @@ impl Pages {
         Pages { source, next: Some(start), end, limit, bytes }
     }
 
-    /// Returns the next page, without the mark of a restore, or `None` at the end. A page may be empty.
+    /// Returns the next page, without the restore marker, or `None` at the end. A page may be empty.
     pub(crate) async fn next(&mut self) -> Result<Option<Page>> {
         let Some(start) = self.next.clone() else { return Ok(None) };
         let mut page = self.read(start).await?;
@@ -60,7 +60,7 @@ impl Pages {
         Ok(Some(page))
     }
 
-    /// Reads a page, and tries for a while if it is unavailable.
+    /// Reads a page, and retries for a while if it is unavailable.
     async fn read(&self, start: Bytes) -> Result<Page> {
         let begin = Instant::now();
         let mut limit = self.limit;
@@ -89,7 +89,7 @@ fn next_limit(pairs: &[Pair], wanted: usize) -> Option<u32> {
     u32::try_from(limit.clamp(1, PAGE_MAX)).ok()
 }
 
-/// Returns a clearer error if the garbage collection is the reason for a failed read. `what` reads, such as "backup".
+/// Returns a clearer error if GC caused a failed read. `what` names the reader, such as "backup".
 pub(crate) async fn explain(
     client: &Client,
     timestamp: Timestamp,
@@ -112,7 +112,9 @@ pub(crate) fn collected(timestamp: Timestamp, safe_point: Timestamp, what: &str)
             "the garbage collection has removed versions that the {what} needs: the timestamp {timestamp} of the \
              {what} is before the safe point {safe_point}"
         ),
-        format!("its hold has ended; delete what it has written, and run the {what} again"),
+        format!(
+            "its service safe point has expired; delete what it has written, and run the {what} again"
+        ),
     )
 }
 

@@ -1,9 +1,9 @@
-//! What a backup reads, before it begins.
+//! Plans a backup: its timestamp, its base, and its service safe point.
 //!
 //! A backup may build on earlier files: those of the backups before it, or its own after an interruption. It does so
-//! only if it has verified these files, and if no `recover` has happened since they were written. A recovered cluster may
-//! have lost writes that the files contain, and nothing records that loss as a change. Otherwise the backup is full.
-//! The same holds for the delete of a range.
+//! only if it has verified these files, and if no `recover` has happened since they were written. A recovered cluster
+//! may have lost writes that the files contain, and nothing records that loss as a change. Otherwise the backup is
+//! full. The same holds for the delete of a range.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 
 use crate::cluster::{Source, check_version};
-use crate::hold::{CHAIN, Hold, RESUMABLE};
 use crate::location::Location;
 use crate::manifest::{Base, Checkpoint};
-use crate::{Damaged, Error, Kind, Manifest, Progress, Report, Result, chain, directory};
+use crate::service_safe_point::{CHAIN, RESUMABLE, ServiceSafePoint};
+use crate::{Corrupt, Error, Kind, Manifest, Progress, Report, Result, chain, directory};
 
-/// The beginning of the year 2020, in milliseconds since 1970. No cluster has older data.
+/// The beginning of the year 2020, in milliseconds since the Unix epoch. No cluster has older data.
 const YEAR_2020_MS: u64 = 1_577_836_800_000;
 
 /// Which transactional keys a backup contains. It always contains all raw keys, as they are now.
@@ -27,7 +27,7 @@ pub enum Content<'a> {
     /// All keys, as they are now.
     #[default]
     Present,
-    /// The same, and the safe point stays there for an incremental backup.
+    /// The same, and keeps a service safe point there for a later incremental backup.
     FirstOfChain,
     /// All keys, as they were at a timestamp.
     At(Timestamp),
@@ -39,9 +39,9 @@ pub enum Content<'a> {
 pub(crate) struct Plan {
     pub(crate) client: Client,
     pub(crate) timestamp: Timestamp,
-    /// The backup that this one continues.
+    /// The base of an incremental backup.
     pub(crate) since: Option<Base>,
-    /// The timestamp of the backup that this one was asked to continue, also if it is full instead.
+    /// The timestamp of the requested base, even if this backup falls back to a full one.
     replaced: Option<u64>,
     /// A timestamp that identifies this run.
     run: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Returns the plan of a full backup of the present state, without a hold.
+    /// Returns the plan of a full backup of the current state, without a service safe point.
     async fn full(client: &Client) -> Result<Self> {
         check_version(client).await?;
         let losses = client.admin().losses().await?;
@@ -69,7 +69,7 @@ impl Plan {
         })
     }
 
-    /// Checks that a backup into `location` is possible, and holds the safe point until `lease` after the run.
+    /// Checks that a backup into `location` is possible, and sets a service safe point with the TTL `lease`.
     pub(crate) async fn new(
         client: &Client,
         location: &Location,
@@ -96,11 +96,11 @@ impl Plan {
                 Some(reason) => progress(Report::Notice(format!("this backup is full: {reason}"))),
             }
         }
-        plan.hold(lease).await?;
+        plan.protect_from_gc(lease).await?;
         Ok(plan)
     }
 
-    /// Holds the safe point again for an interrupted backup. Returns the plan, and the part of the backup that remains.
+    /// Renews the service safe point of an interrupted backup. Returns the plan, and the checkpoint to resume from.
     pub(crate) async fn resume(
         client: &Client,
         location: &Location,
@@ -113,26 +113,26 @@ impl Plan {
             let what = format!("the backup is of the cluster {}, not {cluster}", manifest.cluster);
             return Err(Error::rejected(what, "name the scheduler of that cluster"));
         }
-        let mut damaged = directory::damaged(location, &manifest.files)?;
+        let mut corrupt = directory::corrupt(location, &manifest.files)?;
         if let Some(base) = &manifest.since {
-            damaged.extend(chain::check(&chain::find(location, base)?.location)?.missing);
+            corrupt.extend(chain::check(&chain::find(location, base)?.location)?.missing);
         }
         let mut plan = Plan::full(client).await?;
-        let obstacle = plan.obstacle(manifest, &damaged);
+        let obstacle = plan.obstacle(manifest, &corrupt);
         if obstacle.is_none() || old.is_past {
             plan.timestamp = Timestamp::new(manifest.timestamp);
             plan.since.clone_from(&manifest.since);
         }
-        match plan.hold(RESUMABLE).await {
+        match plan.protect_from_gc(RESUMABLE).await {
             Err(Error::Rejected { what, .. }) => {
                 let advice = "delete the directory, and run the backup again without --resume";
                 return Err(Error::rejected(what, advice));
             }
             held => held?,
         }
-        Hold::of_run(client, old.owner, plan.oldest()).release().await;
+        ServiceSafePoint::of_run(client, old.owner, plan.oldest()).release().await;
         let (checkpoint, notice) = if let Some(reason) = obstacle {
-            (plan.checkpoint(), format!("this backup begins anew, and is full: {reason}"))
+            (plan.checkpoint(), format!("this backup restarts as a full backup: {reason}"))
         } else {
             let files = manifest.files.len();
             let mib = manifest.bytes() >> 20;
@@ -146,7 +146,7 @@ impl Plan {
     }
 
     /// Returns why this backup cannot build on the files of an earlier one.
-    fn obstacle(&self, earlier: &Manifest, damaged: &[Damaged]) -> Option<String> {
+    fn obstacle(&self, earlier: &Manifest, corrupt: &[Corrupt]) -> Option<String> {
         if earlier.recovery.is_none() {
             return Some("an older version has written the earlier files".to_owned());
         }
@@ -156,7 +156,7 @@ impl Plan {
         if earlier.range_deletes != Some(self.losses.range_deletes) {
             return Some("a range was deleted after the earlier files".to_owned());
         }
-        damaged.first().map(ToString::to_string)
+        corrupt.first().map(ToString::to_string)
     }
 
     /// Fails if the cluster was recovered, or a range was deleted, during the run.
@@ -195,15 +195,15 @@ impl Plan {
         Source::Changes(self.client.snapshot(self.timestamp), self.oldest())
     }
 
-    async fn hold(&mut self, lease: Duration) -> Result<()> {
+    async fn protect_from_gc(&mut self, lease: Duration) -> Result<()> {
         let oldest = self.oldest();
-        let hold = Hold::of_run(&self.client, self.run, oldest);
-        let response = hold.set(lease).await;
-        self.renewal = hold.renew(lease);
+        let service_safe_point = ServiceSafePoint::of_run(&self.client, self.run, oldest);
+        let response = service_safe_point.set(lease).await;
+        self.renewal = service_safe_point.renew(lease);
         let safe_point = match response {
             Ok(safe_point) if safe_point <= oldest => return Ok(()),
             Ok(safe_point) => safe_point,
-            // There may be too many holds. Stores refuse to read what is gone.
+            // The limit on service safe points may be reached. Stores reject reads below the safe point anyway.
             Err(_) if self.since.is_none() => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -225,11 +225,13 @@ impl Plan {
         })
     }
 
-    /// Ends the hold of the run. With `is_continued`, the backup is complete, and the hold of its chain moves to it.
+    /// Removes the run's service safe point. With `is_continued`, the backup is complete, and the chain's service safe
+    /// point advances to it.
     pub(crate) async fn end(mut self, is_continued: bool, progress: Progress<'_>) {
         self.renewal.shutdown().await;
         if is_continued {
-            if let Err(error) = Hold::of_chain(&self.client, self.timestamp.get()).set(CHAIN).await
+            if let Err(error) =
+                ServiceSafePoint::of_chain(&self.client, self.timestamp.get()).set(CHAIN).await
             {
                 progress(Report::Notice(format!(
                     "the next backup may have to be a full one: {error}"
@@ -237,16 +239,16 @@ impl Plan {
             } else if let Some(base) =
                 self.since.as_ref().map(|base| base.timestamp).or(self.replaced)
             {
-                Hold::of_chain(&self.client, base).release().await;
+                ServiceSafePoint::of_chain(&self.client, base).release().await;
             }
         }
-        Hold::of_run(&self.client, self.run, self.oldest()).release().await;
+        ServiceSafePoint::of_run(&self.client, self.run, self.oldest()).release().await;
     }
 }
 
 fn check_timestamp(at: Timestamp, now: Timestamp) -> Result<()> {
     if at.physical_ms() < YEAR_2020_MS {
-        let what = format!("the number {at} is no timestamp of the last years");
+        let what = format!("the number {at} is not a recent timestamp");
         return Err(Error::rejected(what, "write a time such as 2026-01-31T14:00:00Z"));
     }
     if at > now {
@@ -256,7 +258,7 @@ fn check_timestamp(at: Timestamp, now: Timestamp) -> Result<()> {
     Ok(())
 }
 
-/// Returns the backup at `location`, if a backup of this cluster can continue it.
+/// Returns the backup at `location`, if a backup of this cluster can be based on it.
 fn find_base(location: &Location, cluster: u64, now: Timestamp) -> Result<Base> {
     const FULL: &str = "make a full backup: run the command without --since";
     let links = chain::open(location)?;
@@ -283,7 +285,7 @@ mod tests {
     use crate::directory::NewDirectory;
 
     #[test]
-    fn only_an_older_backup_of_the_same_cluster_is_continued() {
+    fn base_must_be_older_and_of_the_same_cluster() {
         let directory = tempfile::tempdir().unwrap();
         let home = Location::local(directory.path());
         let manifest = Manifest { cluster: 1, timestamp: 7, ..Manifest::default() };

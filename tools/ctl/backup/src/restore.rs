@@ -1,6 +1,6 @@
 //! Writes the data of a backup into a cluster.
 //!
-//! All files are verified first, so a damaged backup leaves the cluster as it is.
+//! All files are verified first, so a corrupt backup leaves the cluster as it is.
 //!
 //! Several tasks each restore one file at a time: they read it, verify it, and write it into a region of its own. Each
 //! batch is a transaction that commits in one phase, so stores write committed records and no locks. The files of an
@@ -17,28 +17,28 @@ use crate::mark::{self, Mark};
 use crate::save::finished;
 use crate::scatter::{scatter, split};
 use crate::target::Target;
-use crate::{Damaged, DataFile, Error, Kind, Progress, Report, Result, directory};
+use crate::{Corrupt, DataFile, Error, Kind, Progress, Report, Result, directory};
 
-/// The number of files that are restored at the same time. Each of them is in memory.
+/// The number of files that are restored concurrently. Each of them is in memory.
 const WRITERS: usize = 4;
 
-/// The number of batches of a file that are written at the same time.
+/// The number of batches of a file that are written concurrently.
 const BATCHES: usize = 8;
 
-/// After how many files there is a line about the progress.
+/// Progress is reported after this many files.
 const PROGRESS_EVERY: usize = 16;
 
 /// The settings of a restore.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// Restore the other files if some are damaged.
+    /// Restore the other files if some are corrupt.
     pub skip_damaged: bool,
     /// Write into a cluster that contains data. Keys that the backup does not contain remain.
     pub into_existing: bool,
 }
 
-/// Writes the data of a backup into a cluster, after the data of those that it continues. An interrupted restore
-/// continues if it is called again.
+/// Writes the data of a backup into a cluster, after the data of its base backups. Calling it again resumes an
+/// interrupted restore.
 pub async fn restore(
     client: &Client,
     location: &Location,
@@ -51,8 +51,8 @@ pub async fn restore(
     if !options.skip_damaged {
         let done = mark::peek(client, manifest, options.into_existing).await?;
         let all = links.clone();
-        let damaged = finished(spawn_blocking(move || chain::damaged(&all, done)).await)?;
-        if let Some(first) = damaged.into_iter().next() {
+        let corrupt = finished(spawn_blocking(move || chain::corrupt(&all, done)).await)?;
+        if let Some(first) = corrupt.into_iter().next() {
             return Err(Box::new(first).into());
         }
         progress(Report::Notice("verified".to_owned()));
@@ -76,7 +76,7 @@ pub async fn restore(
     Ok(Restored::new(links, files.missing))
 }
 
-/// The files of all backups of a chain, in order, and how far the restore is.
+/// The files of all backups of a chain, in order, and the progress of the restore.
 struct Files {
     target: Target,
     options: Options,
@@ -85,7 +85,7 @@ struct Files {
     restored: usize,
     /// The restored files after that one.
     ahead: BTreeSet<usize>,
-    missing: Vec<Damaged>,
+    missing: Vec<Corrupt>,
 }
 
 impl Files {
@@ -122,8 +122,8 @@ impl Files {
             let Some(done) = running.join_next().await else { break };
             match finished(done) {
                 (index, Ok(())) => drop(self.ahead.insert(first + index)),
-                (_, Err(Error::Damaged(damaged))) if self.options.skip_damaged => {
-                    missing.push(*damaged);
+                (_, Err(Error::Corrupt(corrupt))) if self.options.skip_damaged => {
+                    missing.push(*corrupt);
                 }
                 (_, Err(error)) => return Err(error),
             }
@@ -134,7 +134,7 @@ impl Files {
         Ok(())
     }
 
-    /// Records the progress in the cluster, and reports it. `missing` is the number of damaged files in this backup.
+    /// Records the progress in the cluster, and reports it. `missing` is the number of corrupt files in this backup.
     async fn advance(&mut self, missing: usize, progress: Progress<'_>) -> Result<()> {
         let before = self.restored;
         while self.ahead.remove(&self.restored) {

@@ -2,8 +2,8 @@
 //!
 //! Several tasks each read one region at a time, and write its pages to data files of their own.
 //!
-//! The scheduler holds the safe point meanwhile ([`crate::hold`]). If the safe point passes the timestamp of the backup
-//! nevertheless, stores reject its reads. So a backup never misses versions silently.
+//! A [service safe point](crate::service_safe_point) protects the versions meanwhile. If the safe point passes the
+//! timestamp of the backup nevertheless, stores reject its reads. So a backup never misses versions silently.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,23 +17,23 @@ use crate::chain::{self, check_same_parent};
 use crate::cluster::{Source, ranges, transactional};
 use crate::data_file::{FILE_BYTES, Pair, Writer};
 use crate::directory::{self, NewDirectory, State};
-use crate::hold::RESUMABLE;
 use crate::location::Location;
 use crate::manifest::{Checkpoint, DataFile, Key};
 use crate::pages::{PAGE_BYTES, Pages, explain, size_of};
 use crate::plan::{Content, Plan};
+use crate::service_safe_point::RESUMABLE;
 use crate::throttle::Throttle;
 use crate::{Error, Manifest, Progress, Report, Result, mark, series};
 
-/// After how many regions there is a line about the progress.
+/// Progress is reported after this many regions.
 const PROGRESS_EVERY: usize = 16;
 
-/// How often the directory records what is complete.
+/// The checkpoint interval.
 const RECORD_EVERY: Duration = Duration::from_secs(5);
 
 /// Copies the data into a new directory. Returns the manifest. `rate` limits the bytes per second.
 ///
-/// An incremental backup belongs into the same parent directory as the one that it continues.
+/// An incremental backup must be in the same parent directory as its base.
 pub async fn save(
     client: &Client,
     location: &Location,
@@ -58,7 +58,7 @@ pub async fn save(
     }
 }
 
-/// Continues a backup that was interrupted.
+/// Resumes a backup that was interrupted.
 pub async fn resume(
     client: &Client,
     location: &Location,
@@ -68,7 +68,7 @@ pub async fn resume(
     let real = location.real().map_err(|error| location.error("use the directory", &error))?;
     if series::is_name(&real.name()) {
         let what = format!("{location} is one of the backups that --keep makes and deletes");
-        return Err(Error::rejected(what, "run `backup --keep` again, which begins anew"));
+        return Err(Error::rejected(what, "run `backup --keep` again, which starts a new one"));
     }
     let old = NewDirectory::checkpoint(location)?;
     let is_continued = old.manifest.since.is_some();
@@ -78,7 +78,7 @@ pub async fn resume(
     end(plan, location, saved, is_continued, progress).await
 }
 
-/// Ends the hold of the safe point. For a backup that can be continued, it lasts some hours more.
+/// Removes the service safe point. For a backup that can be resumed, it stays for some more hours.
 async fn end(
     plan: Plan,
     location: &Location,
@@ -86,7 +86,7 @@ async fn end(
     is_continued: bool,
     progress: Progress<'_>,
 ) -> Result<Manifest> {
-    // If the location is unreachable now, the backup may be continued later.
+    // If the location is unreachable now, the backup may be resumed later.
     let may_continue =
         || directory::state(location).map_or(true, |state| state == State::Incomplete);
     if saved.is_err() && may_continue() {
@@ -99,7 +99,7 @@ async fn end(
     saved
 }
 
-/// A directory, and what is complete in it.
+/// A directory and its checkpoint.
 type Parts = (NewDirectory, Checkpoint);
 
 /// Creates the directory of a backup.
@@ -110,7 +110,7 @@ async fn begin(plan: &Plan, location: &Location) -> Result<Parts> {
     Ok((NewDirectory::create(location, &checkpoint)?, checkpoint))
 }
 
-/// Writes a backup that is not continued after an interruption.
+/// Writes a backup that cannot be resumed after an interruption.
 pub(crate) async fn write_once(
     plan: &Plan,
     location: &Location,
@@ -143,7 +143,7 @@ async fn fill(
             progress,
         )
         .await?;
-        // A restore may have begun in the meantime. Only a snapshot does not show its writes.
+        // A restore may have begun in the meantime. Raw keys would include its writes, unlike a snapshot.
         if checkpoint.manifest.raw_pairs() > 0 {
             mark::check_none(client).await?;
         }
@@ -160,7 +160,7 @@ async fn fill(
     manifest.files.sort_by(|left, right| left.first.cmp(&right.first));
     let complete = move || -> Result<Manifest> {
         if let Some(base) = &manifest.since {
-            // Another program may have deleted it in the meantime.
+            // Another process may have deleted it in the meantime.
             let location = location.real().map_err(|error| location.error("read", &error))?;
             chain::find(&location, base)?;
         }
@@ -170,7 +170,7 @@ async fn fill(
     finished(spawn_blocking(complete).await)
 }
 
-/// Records how far a backup has come, for its continuation.
+/// Writes a checkpoint.
 type Record<'a> = &'a (dyn Fn(&Checkpoint) -> Result<()> + Sync);
 
 /// Reads all ranges that are not done, and records them.
@@ -242,8 +242,8 @@ async fn read_region(
     Ok(files)
 }
 
-/// Writes the keys of a range into one output, and the deleted ones into the other. Each page counts as `least` bytes at
-/// least.
+/// Writes the keys of a range into one output, and the deleted ones into the other. The throttle charges at least
+/// `least` bytes for each page.
 async fn read_range(
     mut pages: Pages,
     throttle: &Throttle,
@@ -263,7 +263,7 @@ async fn read_range(
     finished(spawn_blocking(finish).await)
 }
 
-/// Returns the result of a task, or continues its panic. The tasks are never aborted.
+/// Returns the result of a task, or resumes its panic. The tasks are never aborted.
 pub(crate) fn finished<T>(done: Result<T, JoinError>) -> T {
     match done {
         Ok(value) => value,

@@ -1,4 +1,4 @@
-//! Gives each file of a restore a region of its own, and moves the region while it is empty.
+//! Split and scatter: gives each file of a restore its own region, and moves the region while it is empty.
 //!
 //! This happens just before the file is written, because the scheduler merges regions that stay empty. Failures are
 //! ignored: without the role of an administrator, for example, the regions split and move later, with their data.
@@ -19,7 +19,7 @@ const FILE_BYTES_MIN: u64 = 1 << 20;
 const SCATTER_MAX: Duration = Duration::from_secs(3);
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
-/// Ends the region of `file` before `next`. Returns its id if the cluster has other stores for it.
+/// Splits the region of `file` before `next`. Returns its id if the cluster has other stores for it.
 pub(crate) async fn split(client: &Client, file: &DataFile, next: &DataFile) -> Option<u64> {
     // TinySQL decodes boundaries, so even raw keys are divided by an encoded key.
     let key = if next.is_raw { boundary::first_key(&next.first.0) } else { next.first.0.to_vec() };
@@ -37,8 +37,8 @@ pub(crate) async fn scatter(client: &Client, region: u64) {
     let scheduler = client.scheduler();
     let moved = async {
         loop {
-            // The scheduler rejects until the leader has reported all peers. The report of the split cancels an
-            // operator that has started before.
+            // The scheduler rejects this until the leader has reported all peers. The heartbeat after the split cancels
+            // an operator that has started before.
             let is_started = scheduler.scatter_region(region).await.is_ok();
             let status = loop {
                 sleep(POLL_PERIOD).await;

@@ -1,4 +1,4 @@
-//! A directory of backups, of which only the newest are kept.
+//! Backup retention: a directory of backups, of which only the newest are kept.
 //!
 //! Each backup is in a directory that is named by its time in UTC, so the names sort by age. With two backups to keep:
 //!
@@ -12,17 +12,17 @@
 //! ```
 //!
 //! On demand, most backups are incremental: each contains the changes since the one before. Every seventh is full, so
-//! that a damaged file concerns few backups, and old ones can be deleted.
+//! that a corrupt file concerns few backups, and old ones can be deleted.
 //!
 //! # Guarantees
 //!
 //! - A backup counts as complete only after it has been read back and verified. Older ones are deleted later.
-//! - A backup that is found damaged is not continued, and does not count as one of those that are kept.
-//! - No backup is deleted that another one continues, whatever the name of that one is.
-//! - Only a directory with such a name is deleted, and only if it contains nothing but a backup of the same cluster. Links
-//!   are not followed.
-//! - The rest of an interrupted backup is deleted by the next one, because nothing can be restored from it. The rest of
-//!   an interrupted deletion is deleted in the same way.
+//! - A corrupt backup is not used as a base, and does not count as one of those that are kept.
+//! - The base of another backup is never deleted, whatever the name of that backup is.
+//! - Only a directory with such a name is deleted, and only if it contains nothing but a backup of the same cluster.
+//!   Links are not followed.
+//! - The remains of an interrupted backup are deleted by the next one, because nothing can be restored from them. So
+//!   are the remains of an interrupted deletion.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,13 +36,13 @@ use tinykv_client::{Client, Timestamp};
 use crate::chain::Link;
 use crate::cluster::has_keys;
 use crate::directory::{self, State};
-use crate::hold::{Hold, LEASE};
 use crate::location::{Entry, Location, Lock};
 use crate::plan::Plan;
 use crate::save::write_once;
+use crate::service_safe_point::{LEASE, ServiceSafePoint};
 use crate::{Content, Error, Manifest, Progress, Report, Result, chain};
 
-/// Every backup with this number is full, also if the others are incremental.
+/// Every n-th backup is full, even if the others are incremental.
 const FULL_EVERY: usize = 7;
 
 /// How many of the kept backups are read in full before a deletion. Reading all of them every night would take too
@@ -63,11 +63,11 @@ pub struct Saved {
     pub deleted: usize,
 }
 
-/// Makes a backup in a new directory inside `location`, and verifies it. Then deletes the oldest backups beyond `keep`, except
-/// those that others continue.
+/// Makes a backup in a new directory inside `location`, and verifies it. Then deletes the oldest backups beyond `keep`,
+/// except those that others are based on.
 ///
-/// With `is_incremental`, the backup contains only the changes since the last one, if this is possible. `rate` limits the
-/// bytes per second.
+/// With `is_incremental`, the backup contains only the changes since the last one, if this is possible. `rate` limits
+/// the bytes per second.
 pub async fn save_and_keep(
     client: &Client,
     location: &Location,
@@ -85,8 +85,8 @@ pub async fn save_and_keep(
     if let Some(last) = last
         && manifest.since.is_none()
     {
-        // Nothing is going to continue the last one.
-        Hold::of_chain(client, last.manifest.timestamp).release().await;
+        // No backup will be based on the last one.
+        ServiceSafePoint::of_chain(client, last.manifest.timestamp).release().await;
     }
     // An incremental backup without keys may also mean that nothing has changed.
     let deleted =
@@ -198,7 +198,7 @@ impl Series {
         Ok(())
     }
 
-    /// Makes the next backup: one that continues `base`, or a full one if this is impossible. Returns its name.
+    /// Makes the next backup: an incremental one on `base`, or a full one if this is impossible. Returns its name.
     async fn save_next(
         &self,
         client: &Client,
@@ -241,7 +241,7 @@ impl Series {
         Ok(Some(Link { location, manifest }))
     }
 
-    /// Returns those of the `old` backups that no other backup continues, newest first.
+    /// Returns those of the `old` backups that no other backup is based on, newest first.
     fn unneeded(&self, old: &[String]) -> Result<Vec<String>> {
         let places = self.list()?.into_iter().map(|entry| self.location.join(entry.name));
         let places: Vec<Location> = places.collect();
@@ -253,7 +253,7 @@ impl Series {
         let mut needed: BTreeSet<String> = interrupted.map(|base| base.id).collect();
         let mut unneeded = Vec::new();
         for pair in self.names()?.windows(2) {
-            // A backup that cannot be read now may continue the one before it.
+            // A backup that cannot be read now may be based on the one before it.
             if let (Some(before), None) = (readable.get(&pair[0]), readable.get(&pair[1])) {
                 needed.insert(before.id());
             }
@@ -296,7 +296,7 @@ impl Series {
     }
 
     /// Deletes the oldest complete backups of a cluster, so that `keep` are left with the new one, and those that they
-    /// continue. Returns how many.
+    /// are based on. Returns how many.
     fn delete_old(
         &self,
         new: &str,
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_of_an_interrupted_backup_is_deleted() {
+    fn interrupted_backup_is_cleaned_up() {
         let home = tempfile::tempdir().unwrap();
         let path = |name: &str| home.path().join(name);
         for name in ["monday", NAMES[0]] {
@@ -475,7 +475,7 @@ mod tests {
                 .unwrap();
         }
         write(&path(NAMES[1]), 1);
-        // A copy of another program that is still running: its manifest comes last.
+        // A copy by another process that is still running: its manifest comes last.
         fs::create_dir(path(NAMES[2])).unwrap();
         fs::write(path(NAMES[2]).join("000001.data"), "half").unwrap();
         let series = Series::open(&at(home.path())).unwrap();
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_kept_while_another_one_continues_it() {
+    fn base_of_a_kept_backup_is_kept() {
         let home = tempfile::tempdir().unwrap();
         let path = |name: &str| home.path().join(name);
         let new = "2026-12-24T02-00-00.000Z";
@@ -495,10 +495,10 @@ mod tests {
         write(&path(new), 1);
         // The third one is kept, and needs the first two.
         assert_eq!(left_after(home.path(), new, 3), [&NAMES[..], &[new]].concat());
-        // A damaged manifest does not show what the backup continues.
+        // A corrupt manifest does not reveal the base of the backup.
         let manifest = path(NAMES[3]).join("manifest");
         let intact = fs::read(&manifest).unwrap();
-        fs::write(&manifest, "damaged").unwrap();
+        fs::write(&manifest, "corrupt").unwrap();
         assert_eq!(left_after(home.path(), new, 1), [&NAMES[..], &[new]].concat());
         fs::write(&manifest, intact).unwrap();
         // An interrupted backup may still be continued.
@@ -509,9 +509,9 @@ mod tests {
         assert_eq!(left_after(home.path(), new, 1), [&NAMES[..3], &[new]].concat());
         fs::remove_dir_all(path("photos")).unwrap();
         // Nor does a new name hide it.
-        fs::rename(path(NAMES[1]), path("for good")).unwrap();
+        fs::rename(path(NAMES[1]), path("renamed")).unwrap();
         assert_eq!(left_after(home.path(), new, 1), [NAMES[0], new]);
-        assert_eq!(chain::open(&at(path("for good"))).unwrap().len(), 2);
+        assert_eq!(chain::open(&at(path("renamed"))).unwrap().len(), 2);
     }
 
     #[test]
@@ -520,7 +520,7 @@ mod tests {
         let path = home.path().join(NAMES[0]);
         let (directory, manifest) = begin(&path, 1);
         directory.verify(&manifest).unwrap();
-        fs::write(path.join("000001.data"), "damaged").unwrap();
+        fs::write(path.join("000001.data"), "corrupt").unwrap();
         let error = directory.verify(&manifest).unwrap_err().to_string();
         assert!(error.contains("no older backup was deleted"), "{error}");
         assert_eq!(directory::state(&at(&path)).unwrap(), State::Incomplete);

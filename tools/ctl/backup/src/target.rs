@@ -6,14 +6,14 @@ use crate::data_file::Pair;
 use crate::mark::{self, Mark};
 use crate::{Kind, Result};
 
-/// How often a write is repeated whose outcome is unknown, or that other writes have disturbed.
+/// Maximum number of attempts for a write that conflicts, or whose outcome is unknown.
 const ATTEMPTS: usize = 10;
 
 /// The cluster that gets the data.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) client: Client,
-    /// The mark that must be there during a restore.
+    /// The marker that a restore must own.
     pub(crate) mark: Option<Mark>,
 }
 
@@ -51,7 +51,7 @@ impl Target {
                     committed.settled().await;
                     return Ok(());
                 }
-                Err(error) if attempts < ATTEMPTS && may_repeat(&error) => {}
+                Err(error) if attempts < ATTEMPTS && may_retry(&error) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -64,7 +64,7 @@ impl Target {
         }
         let mut attempts = 1;
         while let Err(error) = raw.batch_put(pairs).await {
-            if attempts == ATTEMPTS || !may_repeat(&error) {
+            if attempts == ATTEMPTS || !may_retry(&error) {
                 return Err(error.into());
             }
             attempts += 1;
@@ -73,7 +73,7 @@ impl Target {
     }
 }
 
-/// Returns whether to repeat a write. The same value again changes nothing, so an unknown outcome does not matter.
-fn may_repeat(error: &tinykv_client::Error) -> bool {
+/// Returns whether to retry a write. Writes are idempotent, so an unknown outcome does not matter.
+fn may_retry(error: &tinykv_client::Error) -> bool {
     error.is_retryable() || error.is_undetermined()
 }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use crate::data_file::Pair;
 use crate::directory::{NewDirectory, open, read};
 use crate::location::Location;
-use crate::manifest::{Checkpoint, of_the_future};
+use crate::manifest::{Checkpoint, with_newer_version};
 use crate::{Error, Manifest, Restored, chain, check};
 
 fn at(path: impl AsRef<Path>) -> Location {
@@ -47,7 +47,7 @@ fn sample() -> Vec<Vec<Pair>> {
 fn rejection<T: std::fmt::Debug>(result: crate::Result<T>) -> String {
     match result.unwrap_err() {
         Error::Rejected { what, advice } => format!("{what}; {advice}"),
-        error @ (Error::Cluster(_) | Error::Lines { .. } | Error::Damaged(_)) => panic!("{error}"),
+        error @ (Error::Cluster(_) | Error::Lines { .. } | Error::Corrupt(_)) => panic!("{error}"),
     }
 }
 
@@ -79,7 +79,7 @@ fn only_a_new_or_empty_directory_is_used() {
     assert!(create("empty").contains("contains a backup"));
     fs::create_dir(home.path().join("photos")).unwrap();
     fs::write(home.path().join("photos/cat.jpg"), "cat").unwrap();
-    assert!(create("photos").contains("files that are no backup"));
+    assert!(create("photos").contains("files that are not a backup"));
     assert!(create("photos/cat.jpg").contains("cannot use the directory"));
     assert!(create("photos/cat.jpg/backup").contains("cannot create the directory"));
     assert!(create("unmounted/backup").contains("its disk is mounted"));
@@ -161,7 +161,7 @@ fn a_directory_that_disappears_is_an_error() {
 #[test]
 fn a_manifest_of_a_newer_version_is_rejected() {
     let home = tempfile::tempdir().unwrap();
-    fs::write(home.path().join("manifest"), of_the_future("a form\nthat is unknown")).unwrap();
+    fs::write(home.path().join("manifest"), with_newer_version("a form\nthat is unknown")).unwrap();
     assert!(rejection(open(&at(home.path()))).contains("too old for"));
 }
 
@@ -171,18 +171,18 @@ fn a_missing_or_truncated_file_is_named() {
     let path = home.path().join("backup");
     let manifest = write(&path, &sample());
     let second = path.join("000002.data");
-    let damaged = || {
-        let damaged = check(&at(&path)).unwrap().missing;
-        damaged.iter().map(ToString::to_string).collect::<Vec<_>>()
+    let corrupt = || {
+        let corrupt = check(&at(&path)).unwrap().missing;
+        corrupt.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     fs::write(&second, "").unwrap();
     let length = manifest.files[1].bytes;
     assert_eq!(
-        damaged(),
-        [format!("the file backup/000002.data is damaged: it has 0 bytes, not {length}")]
+        corrupt(),
+        [format!("the file backup/000002.data is corrupt: it has 0 bytes, not {length}")]
     );
     fs::remove_file(&second).unwrap();
-    assert!(damaged()[0].contains("000002.data is damaged: No such file"), "{:?}", damaged());
+    assert!(corrupt()[0].contains("000002.data is corrupt: No such file"), "{:?}", corrupt());
 }
 
 /// Returns whether there is no error.
@@ -191,7 +191,7 @@ fn is_intact(path: &Path) -> bool {
 }
 
 #[test]
-fn every_damaged_byte_is_found() {
+fn every_corrupt_byte_is_detected() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
     let small = [vec![pair("a", vec![]), pair("b", vec![1])], vec![pair("c", vec![2; 30])]];
@@ -204,12 +204,12 @@ fn every_damaged_byte_is_found() {
         let file = path.join(name);
         let intact = fs::read(&file).unwrap();
         let location = location.index(intact.len());
-        let mut damaged = intact.clone();
-        damaged[location] ^= change;
+        let mut corrupt = intact.clone();
+        corrupt[location] ^= change;
         if change == 0 {
-            damaged.truncate(location);
+            corrupt.truncate(location);
         }
-        fs::write(&file, damaged).unwrap();
+        fs::write(&file, corrupt).unwrap();
         let is_found = !is_intact(&path);
         fs::write(&file, intact).unwrap();
         prop_assert!(is_found, "byte {location} of {name}");
@@ -248,21 +248,21 @@ fn an_incremental_backup_is_read_with_those_before_it() {
     assert_eq!(read("wednesday").unwrap(), manifests);
     assert_eq!(read("monday").unwrap(), manifests[..1]);
     let first_line = |name: &str| fs::read_to_string(path(name).join("manifest")).unwrap();
-    assert!(first_line("monday").starts_with("tinykv-backup 3 "), "older programs reject it");
-    assert!(first_line("tuesday").starts_with("tinykv-backup 3 "), "older programs reject it");
+    assert!(first_line("monday").starts_with("tinykv-backup 3 "), "older binaries reject it");
+    assert!(first_line("tuesday").starts_with("tinykv-backup 3 "), "older binaries reject it");
 
-    fs::rename(path("monday"), path("for good")).unwrap();
+    fs::rename(path("monday"), path("renamed")).unwrap();
     assert_eq!(read("wednesday").unwrap(), manifests, "the name does not matter");
 
-    // One damaged byte in the middle of the chain.
+    // One corrupt byte in the middle of the chain.
     let file = path("tuesday/000001.data");
     let mut content = fs::read(&file).unwrap();
     content[9] ^= 1;
     fs::write(&file, content).unwrap();
     let checked = check(&at(path("wednesday"))).unwrap();
     assert_eq!((checked.backups, checked.missing.len()), (3, 1));
-    assert!(checked.missing[0].to_string().starts_with("the file tuesday/000001.data is damaged"));
-    assert!(check(&at(path("for good"))).unwrap().missing.is_empty());
+    assert!(checked.missing[0].to_string().starts_with("the file tuesday/000001.data is corrupt"));
+    assert!(check(&at(path("renamed"))).unwrap().missing.is_empty());
 }
 
 #[test]
@@ -281,13 +281,13 @@ fn a_missing_backup_of_a_chain_is_named() {
     write(&path("tuesday"), &sample());
     let missing = rejection(chain::open(&at(path("wednesday"))));
     assert!(missing.contains("another backup in its place"), "{missing}");
-    fs::write(path("tuesday/manifest"), "damaged").unwrap();
+    fs::write(path("tuesday/manifest"), "corrupt").unwrap();
     let missing = rejection(chain::open(&at(path("wednesday"))));
-    assert!(missing.contains("tuesday/manifest is damaged"), "{missing}");
+    assert!(missing.contains("tuesday/manifest is corrupt"), "{missing}");
 }
 
 #[test]
-fn an_incremental_backup_belongs_beside_the_one_before() {
+fn incremental_backup_must_be_next_to_its_base() {
     let home = tempfile::tempdir().unwrap();
     let path = |name: &str| home.path().join(name);
     write(&path("monday"), &sample());

@@ -1,7 +1,7 @@
-//! The rate at which a backup reads.
+//! Rate limiting for backups.
 //!
-//! A backup reads as fast as it can, unless it has a limit. With a limit it also asks for less at a time: a store answers
-//! one request after the other, and those of other clients wait behind a large one.
+//! A backup reads as fast as it can, unless it has a limit. With a limit it also uses smaller pages, because the
+//! requests of other clients queue behind a large one.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::pages::PAGE_BYTES;
 /// The smallest page.
 const PAGE_MIN: usize = 64 << 10;
 
-/// How much is read at the same time, and how fast.
+/// The concurrency and the rate of reads.
 #[derive(Debug)]
 pub(crate) struct Throttle {
     /// Bytes per second over all readers, or `None` without a limit.
     limit: Option<u64>,
-    /// When the bytes that were read so far are paid for.
+    /// The earliest time at which the next read keeps the rate.
     free: Mutex<Instant>,
 }
 
@@ -31,7 +31,7 @@ impl Throttle {
         self.limit.is_some()
     }
 
-    /// Returns the number of regions that are read at the same time.
+    /// Returns the number of regions that are read concurrently.
     pub(crate) fn readers(&self) -> usize {
         if self.is_limited() { 2 } else { 8 }
     }
@@ -42,7 +42,7 @@ impl Throttle {
         usize::try_from(limit / 100).unwrap_or(PAGE_BYTES).clamp(PAGE_MIN, PAGE_BYTES)
     }
 
-    /// Waits until some bytes have taken as long as they may.
+    /// Accounts for bytes that were read, and sleeps to keep the rate.
     pub(crate) async fn consume(&self, bytes: usize) {
         let Some(limit) = self.limit else { return };
         let price = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / limit);

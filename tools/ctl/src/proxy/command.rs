@@ -1,4 +1,4 @@
-//! `proxy`: serves an encrypted cluster to the programs of this machine that know no TLS.
+//! `proxy`: serves a TLS cluster to local applications that do not support TLS.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -40,10 +40,10 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
 pub(crate) async fn run(session: &Session, args: Proxy, progress: Progress<'_>) -> Result<Output> {
     if session.files.token.is_some() {
         return Err(CtlError::failed(
-            "a proxy needs a certificate; it cannot add a token to calls",
+            "a proxy needs a certificate; it cannot add a token to requests",
         ));
     }
-    // Programs try to reach a store that is down again and again.
+    // Applications keep retrying a store that is down, so the log is rate-limited.
     let repeats = RepeatLimit { count: 5, period: Period::secs(60) };
     let log = log::Config { repeats, ..log::Config::default() };
     let log = Log::open(&log, Arc::new(SystemClock));
@@ -66,7 +66,7 @@ pub(crate) async fn run(session: &Session, args: Proxy, progress: Progress<'_>) 
 /// Returns what the user can do now.
 fn banner(address: SocketAddr) -> String {
     format!(
-        "Programs of this machine reach the cluster at {address}, with the rights of your \
+        "Local applications reach the cluster at {address}, with the rights of your \
          certificate:\n\n  \
          tinysql-server --store=tikv --path={address}\n  \
          etcdctl --endpoints {address} get --prefix /tidb/\n\n\

@@ -1,24 +1,24 @@
-//! Lets the programs of one machine use an encrypted cluster without TLS.
+//! A local TLS proxy, for applications that do not support TLS.
 //!
 //! TinySQL, for example, supports neither TLS nor certificates. It learns the addresses of schedulers and stores from
 //! the scheduler's responses. So the proxy replaces the addresses in these responses by its own:
 //!
 //! ```text
-//!   program ── plain, port 2379 ───► calls, one by one ──── TLS ──► the leader of the schedulers
+//!   client ─── plain, port 2379 ───► RPCs, one by one ───── TLS ──► the leader of the schedulers
 //!      ▲                                    │
-//!      └── "store 4 is at 127.0.0.1:41234" ─┘ [answers]
+//!      └── "store 4 is at 127.0.0.1:41234" ─┘ [responses]
 //!      └── plain, port 41234 ──────► bytes ─────────────── TLS ──► store 4                       [tunnels]
 //! ```
 //!
-//! - All schedulers are behind one port. The proxy finds their leader, so a program never needs another address, also
-//!   after a restart of the proxy.
-//! - Calls and streams pass through as they are: their metadata, deadlines, trailers, cancellation and flow control.
+//! - All schedulers are behind one port. The proxy finds their leader, so an application never needs another address,
+//!   also after a restart of the proxy.
+//! - RPCs and streams pass through unchanged: their metadata, deadlines, trailers, cancellation and flow control.
 //! - New connections use new certificates.
 //!
-//! # What is left out
+//! # Limitations
 //!
-//! The proxy accepts connections also while a store is down, and then closes them. So a program cannot always see that
-//! its request was not sent: a raw write then has an unknown outcome.
+//! The proxy accepts connections even while a store is down, and then closes them. So an application cannot always see
+//! that its request was not sent: a raw write then has an unknown outcome.
 
 mod command;
 mod responses;
@@ -46,11 +46,11 @@ pub(crate) use command::run;
 use responses::{Endpoints, rewriter};
 use tunnels::Tunnels;
 
-/// With this header a program permits compressed answers.
+/// The header with which a client accepts compressed responses.
 const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 
-/// Serves a cluster to the programs that reach `listener`, which must have a loopback address. Every such program gets
-/// the rights of the certificate in `security`. Serves until the future is dropped.
+/// Serves a cluster to the applications that reach `listener`, which must have a loopback address. Every such
+/// application gets the rights of the certificate in `security`. Serves until the future is dropped.
 async fn serve(
     listener: TcpListener,
     scheduler: SchedulerClient,
@@ -77,7 +77,7 @@ async fn serve(
     Server::builder().serve_with_incoming(serve, incoming).await
 }
 
-/// Forwards a call to the scheduler, and replaces the addresses in its response.
+/// Forwards a request to the scheduler, and replaces the addresses in its response.
 async fn forward(
     mut call: Request<Body>,
     scheduler: &SchedulerClient,

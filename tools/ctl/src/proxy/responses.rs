@@ -20,13 +20,13 @@ use tonic::body::Body;
 
 use super::tunnels::Tunnels;
 
-/// The limit of gRPC for a response, unless a program sets another one.
+/// The limit of gRPC for a response, unless an application sets another one.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// What precedes a message: whether it is compressed, and its length.
-const HEAD_BYTES: usize = 5;
+/// The length of the gRPC message prefix: the compression flag and the length.
+const PREFIX_BYTES: usize = 5;
 
-/// Where programs reach the servers of the cluster.
+/// Where applications reach the servers of the cluster.
 pub(crate) struct Endpoints {
     /// All schedulers.
     pub(crate) scheduler: SocketAddr,
@@ -47,10 +47,10 @@ impl Endpoints {
     }
 }
 
-/// Replaces the addresses in an encoded answer.
+/// Replaces the addresses in an encoded response.
 pub(crate) type Rewriter = fn(&[u8], &Endpoints) -> io::Result<Vec<u8>>;
 
-/// Returns the rewriter for the responses to a call. Returns `None` if they contain no addresses.
+/// Returns the rewriter for the responses to a request. Returns `None` if they contain no addresses.
 pub(crate) fn rewriter(path: &str) -> Option<Rewriter> {
     let rewriter: Rewriter = match path {
         "/schedulerpb.Scheduler/GetMembers" | "/pdpb.PD/GetMembers" => |response, endpoints| {
@@ -94,7 +94,7 @@ fn change<M: Message + Default>(
     Ok(response.encode_to_vec())
 }
 
-/// Returns a message with its head.
+/// Returns a message with its prefix.
 pub(crate) fn framed(message: &[u8]) -> Bytes {
     let length = u32::try_from(message.len()).expect("no message is this long").to_be_bytes();
     Bytes::from([&[0], &length[..], message].concat())
@@ -113,8 +113,8 @@ pub(crate) async fn rewrite(
     let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(io::Error::other)?;
     let trailers = body.trailers().cloned().map(Ok::<_, Infallible>);
     let mut bytes = body.to_bytes();
-    if let Some(answer) = bytes.get(HEAD_BYTES..) {
-        bytes = framed(&rewriter(answer, endpoints)?);
+    if let Some(message) = bytes.get(PREFIX_BYTES..) {
+        bytes = framed(&rewriter(message, endpoints)?);
     }
     head.headers.remove(CONTENT_LENGTH);
     let body = Full::new(bytes).with_trailers(ready(trailers));
@@ -137,11 +137,11 @@ mod tests {
     /// The messages with an address of their own.
     const ADDRESSES: [&str; 3] = [".metapb.Store", ".schedulerpb.Member", ".etcdserverpb.Member"];
 
-    /// Our schedulers reject these calls.
+    /// Our schedulers reject these requests.
     const REJECTED: [&str; 4] = ["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"];
 
     #[test]
-    fn every_answer_with_an_address_has_a_rewriter() {
+    fn every_response_with_an_address_has_a_rewriter() {
         let described = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET).unwrap();
         let mut parts = BTreeMap::new();
         for file in &described.file {
@@ -184,11 +184,11 @@ mod tests {
         Endpoints { scheduler: SocketAddr::new(ip, 2379), tunnels }
     }
 
-    /// Sends a response through the rewriter of a call.
-    async fn rewritten<M: Message + Default>(path: &str, answer: &M, endpoints: &Endpoints) -> M {
+    /// Sends a response through the rewriter of a request.
+    async fn rewritten<M: Message + Default>(path: &str, message: &M, endpoints: &Endpoints) -> M {
         let mut trailers = http::HeaderMap::new();
         trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
-        let body = Full::new(framed(&answer.encode_to_vec())).with_trailers(ready(Some(Ok::<
+        let body = Full::new(framed(&message.encode_to_vec())).with_trailers(ready(Some(Ok::<
             _,
             Infallible,
         >(
@@ -198,11 +198,11 @@ mod tests {
         let response = rewrite(response, rewriter(path).unwrap(), endpoints).await.unwrap();
         let body = response.into_body().collect().await.unwrap();
         assert_eq!(body.trailers(), Some(&trailers));
-        M::decode(&body.to_bytes()[HEAD_BYTES..]).unwrap()
+        M::decode(&body.to_bytes()[PREFIX_BYTES..]).unwrap()
     }
 
     #[tokio::test]
-    async fn a_store_is_reached_at_the_address_in_the_answer() {
+    async fn store_is_reachable_at_the_rewritten_address() {
         let store = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = store.local_addr().unwrap().to_string();
         let endpoints = endpoints();
@@ -215,18 +215,18 @@ mod tests {
         assert_eq!(rewritten(path, &response, &endpoints).await.store.as_ref(), Some(&local));
         assert!(local.id == 4 && local.address != address, "{local:?}");
 
-        let mut program = TcpStream::connect(&local.address).await.unwrap();
+        let mut client = TcpStream::connect(&local.address).await.unwrap();
         // As long as the preface of HTTP/2, without which a connection is closed.
-        program.write_all(&[7; 24]).await.unwrap();
+        client.write_all(&[7; 24]).await.unwrap();
         let (mut accepted, _) = store.accept().await.unwrap();
         let mut received = [0; 24];
         accepted.read_exact(&mut received).await.unwrap();
         assert_eq!(received, [7; 24]);
-        accepted.write_all(b"answer").await.unwrap();
+        accepted.write_all(b"response").await.unwrap();
         drop(accepted);
         let mut response = Vec::new();
-        program.read_to_end(&mut response).await.unwrap();
-        assert_eq!(response, b"answer");
+        client.read_to_end(&mut response).await.unwrap();
+        assert_eq!(response, b"response");
     }
 
     #[tokio::test]

@@ -16,15 +16,15 @@ use tokio::task::JoinSet;
 use super::responses::framed;
 use super::*;
 
-/// Returns the response of a scheduler at `address`, which is its name. A follower rejects calls in the trailers, as it
-/// does with streams.
+/// Returns the response of a scheduler at `address`, which is its name. A follower rejects requests in the trailers, as
+/// it does with streams.
 fn respond(path: &str, address: &str, leader: &str) -> Response<Body> {
     let (message, status) = if path.ends_with("/GetMembers") {
         let leader = Member { client_urls: vec![leader.to_owned()], ..Member::default() };
         let header = Some(ResponseHeader { cluster_id: 1, error: None });
-        let answer =
+        let members =
             GetMembersResponse { header, leader: Some(leader), ..GetMembersResponse::default() };
-        (framed(&answer.encode_to_vec()), "0")
+        (framed(&members.encode_to_vec()), "0")
     } else if address == leader {
         (Bytes::from(address.to_owned()), "0")
     } else {
@@ -39,7 +39,7 @@ fn respond(path: &str, address: &str, leader: &str) -> Response<Body> {
 }
 
 #[tokio::test]
-async fn calls_follow_the_leader_of_the_schedulers() {
+async fn requests_follow_the_scheduler_leader() {
     let log = Logger::root(Discard, o!());
     let (leader, watching) = watch::channel(String::new());
     let mut addresses = Vec::new();
@@ -72,7 +72,7 @@ async fn calls_follow_the_leader_of_the_schedulers() {
     };
     assert_eq!(ask().await, addresses[0]);
     leader.send_replace(addresses[1].clone());
-    assert_eq!(ask().await, "", "the old leader rejects the call");
+    assert_eq!(ask().await, "", "the old leader rejects the request");
     // The search begins a moment after the rejection.
     while ask().await != addresses[1] {
         tokio::task::yield_now().await;

@@ -1,7 +1,8 @@
 //! Local ports for stores. Everything that arrives at a port goes to its store, and back, as bytes.
 //!
 //! A port belongs to one address for as long as the proxy runs. A store that moves to another address gets another
-//! port, which programs learn as they learn the address itself. So there are as many ports as the stores had addresses.
+//! port, which applications learn from the scheduler's responses. So there are as many ports as the stores had
+//! addresses.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::codegen::tokio_stream::StreamExt as _;
 
-/// How long a connection to a store may take.
+/// The timeout for connecting to a store.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
 /// How many bytes of a connection the proxy holds in each direction.
@@ -74,12 +75,12 @@ async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Log
     let mut connections = JoinSet::new();
     while let Some(accepted) = incoming.next().await {
         while connections.try_join_next().is_some() {}
-        let Ok(program) = accepted else { continue };
+        let Ok(client) = accepted else { continue };
         let store = store.clone();
         let connector = connector.clone();
         let log = log.clone();
         connections.spawn(async move {
-            if let Err(error) = relay(program, &store, &connector).await {
+            if let Err(error) = relay(client, &store, &connector).await {
                 let address = store.authority().map(Authority::as_str);
                 warn!(log, "store cannot be reached"; "address" => address, "error" => %error);
             }
@@ -88,11 +89,11 @@ async fn serve(listener: TcpListener, store: Uri, connector: Connector, log: Log
 }
 
 /// Connects to a store, and carries bytes until both ends have closed. Returns an error if there is no connection.
-async fn relay(mut program: Connection, store: &Uri, connector: &Connector) -> io::Result<()> {
+async fn relay(mut client: Connection, store: &Uri, connector: &Connector) -> io::Result<()> {
     let connecting = timeout(CONNECT_MAX, connector.connect(store));
     let mut store = connecting.await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    // A connection that breaks is an event for the program, which then connects again.
+    // The application handles a broken connection by reconnecting.
     let _ =
-        copy_bidirectional_with_sizes(&mut program, &mut store, BUFFER_BYTES, BUFFER_BYTES).await;
+        copy_bidirectional_with_sizes(&mut client, &mut store, BUFFER_BYTES, BUFFER_BYTES).await;
     Ok(())
 }

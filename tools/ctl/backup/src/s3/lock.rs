@@ -1,10 +1,10 @@
-//! A lock that other machines see: an object that exists while its owner runs.
+//! A distributed lock: an S3 object that exists while its owner runs.
 //!
 //! The owner writes the object again every five minutes. If it has not done so for half an hour, it has probably been
-//! killed, and the next one takes the lock over. S3 compares versions, so only one of several takes it.
+//! killed, and the next one takes the lock over. A conditional write ensures that only one of several succeeds.
 //!
-//! The age of the object is the difference of two clocks, of this machine and of S3. S3 rejects the requests of a machine
-//! whose clock differs by more than a quarter of an hour.
+//! The age of the object is the difference of two clocks, of this machine and of S3. S3 rejects the requests of a
+//! machine whose clock differs by more than a quarter of an hour.
 //!
 //! An owner without a network for half an hour can lose the lock, and continues. So it checks the lock again before it
 //! deletes older backups.
@@ -22,7 +22,7 @@ use util::clock::{Clock as _, SystemClock};
 
 use super::Bucket;
 
-/// The age at which an object has lost its owner.
+/// The age at which the lock expires.
 const EXPIRY: Duration = Duration::from_mins(30);
 
 /// How often the owner writes the object.
@@ -104,7 +104,7 @@ impl Object {
         Ok((found.bytes().await? == self.owner).then_some(version))
     }
 
-    /// Writes the object again and again, until another owner has taken the lock.
+    /// Renews the lock periodically, until another owner has taken it.
     async fn renew(self: Arc<Self>, mut version: UpdateVersion) {
         loop {
             tokio::time::sleep(RENEWAL).await;
@@ -116,7 +116,7 @@ impl Object {
                     Ok(None) => return,
                     Err(_) => {}
                 },
-                // There may be a network again at the next time.
+                // Retried at the next renewal.
                 Err(_) => {}
             }
         }

@@ -1,15 +1,15 @@
-//! A bucket in the place of a file system.
+//! S3 as backup storage.
 //!
 //! ```text
 //!   s3://backups/tinykv/monday/000001.data
 //!        bucket  key of the object
 //! ```
 //!
-//! S3 has no directories: a directory exists while the key of some object begins with its name. Nor does S3 rename objects, so
-//! [`Bucket::rename`] copies the object, and then deletes the old one.
+//! S3 has no directories: a directory exists while the key of some object begins with its name. Nor does S3 rename
+//! objects, so [`Bucket::rename`] copies the object, and then deletes the old one.
 //!
-//! S3 confirms a write when the object is durable, and all later reads return it. An object appears completely or not at
-//! all.
+//! S3 confirms a write when the object is durable, and all later reads return it. An object appears completely or not
+//! at all.
 
 mod lock;
 mod upload;
@@ -31,16 +31,16 @@ use tokio::runtime::{Builder, Runtime};
 use self::lock::Lock;
 use self::upload::Upload;
 
-/// How long a request may take. Data files have about 64 MiB.
+/// The request timeout. Data files have about 64 MiB.
 const REQUEST_MAX: &str = "10m";
 
-/// How often a request is sent that the library does not repeat itself.
+/// Maximum number of attempts for a request that the library does not retry itself.
 pub(crate) const ATTEMPTS: usize = 3;
 
-/// Where a machine of AWS asks for a key if the environment contains none.
+/// The EC2 instance metadata service, which provides credentials if the environment contains none.
 const METADATA: &str = "//169.254.169.254/";
 
-/// Opens a directory in S3. The environment contains the key, the region and the address.
+/// Opens a directory in S3. The environment contains the credentials, the region and the endpoint.
 pub(crate) fn open(path: &Path) -> crate::Result<Location> {
     let opened = parse(path).and_then(|(name, _)| Bucket::new(AmazonS3Builder::from_env(), &name));
     match opened {
@@ -93,7 +93,7 @@ impl Bucket {
         done.map_err(|error| explain(&error))
     }
 
-    /// Deletes an object. The library does not repeat this request after a broken connection.
+    /// Deletes an object. The library does not retry this request after a broken connection.
     pub(crate) async fn delete(&self, key: &Key) -> object_store::Result<()> {
         let mut attempts = 1;
         loop {
@@ -134,7 +134,7 @@ impl Files for Bucket {
         let entry = |key: &Key, is_directory| {
             Some(Entry { name: key.filename()?.to_owned().into(), is_directory })
         };
-        // Some programs create an object with the name of the directory.
+        // Some tools create an object with the name of the directory.
         let files = found.objects.iter().filter(|object| object.location != key);
         let files = files.filter_map(|object| entry(&object.location, false));
         let directories = found.common_prefixes.iter().filter_map(|key| entry(key, true));
@@ -180,7 +180,7 @@ impl Files for Bucket {
         Ok(Box::new(Lock::take(self.clone(), self.key(file)?)?))
     }
 
-    fn is_damage(&self, error: ErrorKind) -> bool {
+    fn is_corruption(&self, error: ErrorKind) -> bool {
         error == ErrorKind::NotFound
     }
 
@@ -204,7 +204,7 @@ fn parse(path: &Path) -> io::Result<(String, Key)> {
     {
         return Ok((bucket.clone(), key));
     }
-    Err(io::Error::new(ErrorKind::InvalidInput, "it has not the form s3://BUCKET/DIRECTORY"))
+    Err(io::Error::new(ErrorKind::InvalidInput, "it does not have the form s3://BUCKET/DIRECTORY"))
 }
 
 fn advice(error: ErrorKind) -> &'static str {
@@ -257,7 +257,7 @@ pub fn explain(error: &object_store::Error) -> io::Error {
     io::Error::new(kind, reason)
 }
 
-/// Returns the text of the error that has caused all others.
+/// Returns the text of the root cause.
 fn innermost(error: &object_store::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,7 +1,8 @@
-//! An object that is being written.
+//! Uploads an object, with a multipart upload if it is large.
 //!
 //! A large object is sent in parts, so an upload needs the memory of one part. S3 keeps the parts of an upload that the
-//! process has neither completed nor cancelled, for example after a crash. A rule of the bucket can delete them.
+//! process has neither completed nor cancelled, for example after a crash. A lifecycle rule of the bucket can delete
+//! them.
 
 use std::io::{self, Write};
 use std::mem;
