@@ -9,7 +9,7 @@ pub(crate) const STORES_MAX: u16 = 32;
 
 /// Start a TinyKV cluster on this machine to try it out: a scheduler, some stores, and a prompt.
 ///
-/// All programs listen on 127.0.0.1 only. Ctrl-d stops the cluster. Without --dir, its data is then deleted. Commands
+/// All servers listen on 127.0.0.1 only. Ctrl-d stops the cluster. Without --dir, its data is then deleted. Commands
 /// can also come from a file or a pipe; the playground stops after the last one.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "tinykv-playground", version)]
@@ -18,7 +18,7 @@ pub(crate) struct CommandLine {
     #[arg(long, value_name = "NUMBER", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(STORES_MAX)))]
     pub(crate) stores: u16,
 
-    /// Number of zones, which get the stores in turn. Without it, the stores have no labels.
+    /// Number of zones, assigned to the stores round-robin. Without it, the stores have no labels.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) zones: Option<u16>,
 
@@ -38,7 +38,7 @@ pub(crate) struct CommandLine {
     #[arg(long, value_name = "PORT", default_value_t = 2382)]
     pub(crate) console_port: u16,
 
-    /// Read no commands, and run until SIGINT or SIGTERM: a fixture for the tests of other programs.
+    /// Read no commands, and run until SIGINT or SIGTERM: a fixture for the tests of applications.
     #[arg(long)]
     pub(crate) no_prompt: bool,
 
@@ -46,7 +46,7 @@ pub(crate) struct CommandLine {
     #[arg(long)]
     pub(crate) raw: bool,
 
-    /// Encrypt the connections to stores and scheduler, with certificates that are made for this cluster. The port of
+    /// Encrypt the connections to stores and scheduler, with certificates that are issued for this cluster. The port of
     /// the console stays open to all users of this machine.
     #[arg(long)]
     pub(crate) tls: bool,

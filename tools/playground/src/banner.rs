@@ -54,7 +54,7 @@ pub(crate) fn print_banner(
     }
     if line.tls {
         print("");
-        print("Connect programs without TLS, such as TinySQL, through a proxy:");
+        print("Connect applications without TLS, such as TinySQL, through a proxy:");
         print("");
         print(&format!("  bin/tinykv-ctl --scheduler {scheduler} proxy --listen {PROXY}"));
     } else {

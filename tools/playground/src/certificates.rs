@@ -1,4 +1,4 @@
-//! The certificates of an encrypted playground. They stay in its directory, with the authority that made them.
+//! The certificates of an encrypted playground. They stay in its directory, with the CA that made them.
 
 use std::path::Path;
 
@@ -15,11 +15,11 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Makes new certificates. The authority may exist from an earlier start.
+    /// Makes new certificates. The CA may exist from an earlier start.
     pub(crate) fn make(dir: &Path) -> Result<Self, CredentialsError> {
         let directory = dir.join("certificates");
         let now = SystemClock.wall();
-        let authority = if directory.join("ca.pem").exists() {
+        let ca = if directory.join("ca.pem").exists() {
             CertificateAuthority::open(&directory)?
         } else {
             CertificateAuthority::create(&directory, "playground", now)?
@@ -31,8 +31,8 @@ impl Certificates {
             ..Files::default()
         };
         Ok(Certificates {
-            servers: files(authority.store(&[], now)?),
-            user: files(authority.client("playground", Role::Admin, now)?),
+            servers: files(ca.store(&[], now)?),
+            user: files(ca.client("playground", Role::Admin, now)?),
         })
     }
 

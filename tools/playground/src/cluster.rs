@@ -19,16 +19,16 @@ use crate::certificates::Certificates;
 use crate::faults::Faults;
 use crate::output::print;
 
-/// The pause between two checks of a server.
+/// The polling interval for a server.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
 
-/// The time limit for the start of a server.
+/// The timeout for starting a server.
 const START_MAX: Duration = Duration::from_mins(1);
 
-/// The time limit for the end of a server. Then the playground kills it.
+/// The timeout for stopping a server. Then the playground kills it.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
-/// The time limit of a command, including elections.
+/// The timeout of a command, including elections.
 const COMMAND_MAX: Duration = Duration::from_secs(20);
 
 /// How long a slow store pauses at a time. Then it runs for a quarter of this time.
@@ -38,7 +38,7 @@ const SLOW_PAUSE: Duration = Duration::from_millis(40);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PlaygroundError {
     /// A port is in use.
-    #[error("port {port} is in use{}; stop that program, or use free ports:\n  bin/tinykv-playground --scheduler-port 0 --store-port 0", by(.listener.as_ref()))]
+    #[error("port {port} is in use{}; stop that process, or use free ports:\n  bin/tinykv-playground --scheduler-port 0 --store-port 0", by(.listener.as_ref()))]
     PortInUse {
         /// The port.
         port: u16,
@@ -55,7 +55,7 @@ pub(crate) enum PlaygroundError {
         /// The file with its log.
         log: PathBuf,
     },
-    /// A server ended by itself.
+    /// A server exited unexpectedly.
     #[error(transparent)]
     Ended(#[from] Ended),
     /// The store does not exist, or the command does not fit its state.
@@ -81,7 +81,7 @@ pub(crate) enum PlaygroundError {
     System(#[from] std::io::Error),
 }
 
-/// A server that ended by itself.
+/// A server that exited unexpectedly.
 #[derive(Debug, thiserror::Error)]
 #[error("{name} ended ({status}); its log is {}", log.display())]
 pub(crate) struct Ended {
@@ -197,7 +197,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns which stores are slow or cut off.
+    /// Returns which stores are slow or partitioned.
     pub(crate) fn faults(&self) -> Faults {
         self.faults.clone()
     }
@@ -217,7 +217,7 @@ impl Cluster {
         self.process(id).map(Process::pause)
     }
 
-    /// Makes a store slow. Returns whether it was not: then the caller has to call [`Self::stall`].
+    /// Throttles a store. Returns `true` if it was not throttled yet: then the caller has to call [`Self::stall`].
     pub(crate) fn slow_down(&mut self, id: u64) -> Result<bool, PlaygroundError> {
         self.process(id)?;
         let is_new = !self.faults.has(id, Fault::Slow);
@@ -225,7 +225,7 @@ impl Cluster {
         Ok(is_new)
     }
 
-    /// Lets a slow store run all the time again.
+    /// Stops throttling a store.
     pub(crate) fn speed_up(&mut self, id: u64) {
         if self.faults.has(id, Fault::Slow) {
             self.faults.end(id);
@@ -267,7 +267,7 @@ impl Cluster {
         if server.process.is_some() {
             return Err(PlaygroundError::Store(format!("store {id} runs; `kill {id}` stops it")));
         }
-        // It may have ended by itself.
+        // It may have exited unexpectedly.
         self.faults.end(id);
         let stores = self.line.stores;
         start(&mut self.store(id)?.server, stores).await
@@ -307,7 +307,7 @@ impl Cluster {
         &self.dir
     }
 
-    /// Returns a server that has ended by itself. `restart` can start it again.
+    /// Returns a server that has exited unexpectedly. `restart` can start it again.
     pub(crate) fn ended(&mut self) -> Option<Ended> {
         let stores = self.stores.iter_mut().map(|store| (Some(store.id), &mut store.server));
         let scheduler = self.scheduler.iter_mut().map(|scheduler| (None, scheduler));
@@ -340,7 +340,7 @@ fn not_running(id: u64) -> PlaygroundError {
     PlaygroundError::Store(format!("store {id} does not run; `restart {id}` starts it"))
 }
 
-/// Starts a server of a cluster with so many stores, and waits until it serves. A server that does not is killed.
+/// Starts a server of a cluster with this many stores, and waits until it serves. A server that does not is killed.
 async fn start(server: &mut Server, stores: u16) -> Result<(), PlaygroundError> {
     let result = timeout(START_MAX, serve(server, stores)).await;
     let late = |_| Err(std::io::Error::other(format!("it does not serve after {START_MAX:?}")));
@@ -350,11 +350,11 @@ async fn start(server: &mut Server, stores: u16) -> Result<(), PlaygroundError> 
     })
 }
 
-/// Starts a server, and waits without a time limit. The error is the reason why the server does not serve.
+/// Starts a server, and waits without a timeout. The error is the reason why the server does not serve.
 async fn serve(server: &mut Server, stores: u16) -> std::io::Result<()> {
     let mut command = server.command();
     if stores == 1 {
-        // Such a cluster is chosen for its size, and huge pages double the memory of an empty server.
+        // Large clusters need to save memory, and huge pages double the memory of an empty server.
         command.env("MALLOC_CONF", "thp:never");
     }
     // The terminal sends ctrl-c to a process group. The servers have their own, because the playground stops them.
@@ -368,7 +368,7 @@ async fn serve(server: &mut Server, stores: u16) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Stops a server, and kills it after a time limit.
+/// Stops a server, and kills it after a timeout.
 async fn stop(mut server: Server) {
     let Some(process) = &mut server.process else { return };
     if process.exit_status().is_none() {

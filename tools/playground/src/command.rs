@@ -47,7 +47,7 @@ pub(crate) enum Input {
     Nothing,
 }
 
-/// A line that is no valid command, with a message for the user.
+/// A line that is not a valid command, with a message for the user.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct UsageError(String);

@@ -20,10 +20,10 @@ use crate::faults::Faults;
 use crate::load::Load;
 use crate::output::print_error;
 
-/// The time limit for the change of a region. It includes an election.
+/// The timeout for the change of a region. It includes an election.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 
-/// The time limit for a store to respond at all.
+/// The timeout for a store to respond at all.
 const RESPONSE_MAX: Duration = Duration::from_secs(1);
 
 /// An open port, which serves nothing yet.
@@ -58,7 +58,7 @@ fn warning(port: u16, error: &Error) -> String {
     format!("{what}; the cluster runs without its console; --console-port 0 uses a free port")
 }
 
-/// Serves the console until the future is dropped or an error occurs. Without a console, waits for ever.
+/// Serves the console until the future is dropped or an error occurs. Without a console, waits forever.
 pub(crate) async fn serve(
     console: Option<Console>,
     session: &Session,
@@ -83,7 +83,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Pauses a slow store again and again.
+/// Throttles a store by pausing it periodically.
 async fn stall(cluster: Arc<Mutex<Cluster>>, store: u64) {
     loop {
         let Some(run) = cluster.lock().await.stall(store).await else { return };
@@ -125,7 +125,7 @@ impl Buttons {
         }
     }
 
-    /// Cuts a store off from the scheduler and from the other stores, or connects it again.
+    /// Partitions a store from the scheduler and from the other stores, or heals the partition.
     async fn cut_off(
         &self,
         store: u64,

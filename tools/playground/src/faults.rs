@@ -1,4 +1,4 @@
-//! Stores that are slow or cut off, because somebody wants to see what happens then.
+//! Injected faults: stores that are throttled or partitioned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ impl Faults {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Fault>> {
-        // Each change is complete at once, also if a thread has panicked.
+        // Each change is a single step, so the map is consistent even after a panic.
         self.0.lock()
     }
 }

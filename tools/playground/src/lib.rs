@@ -1,7 +1,7 @@
 //! `tinykv-playground` starts a cluster on this machine: a scheduler and some stores. It runs commands from a prompt or
 //! a script, and stops the cluster at the end.
 //!
-//! Each server is the real program in a process of its own. Its data and its log are in the playground's directory.
+//! Each server is the real binary in a process of its own. Its data and its log are in the playground's directory.
 //!
 //! ```text
 //!   main ──► banner ──► cluster    the servers
@@ -47,7 +47,7 @@ const REPLICAS: usize = 3;
 /// How long the playground waits for these replicas.
 const REPLICATED_MAX: Duration = Duration::from_secs(10);
 
-/// Runs the program with the arguments of this process.
+/// Runs the binary with the arguments of this process.
 pub fn main() -> ExitCode {
     if let Some(status) = server_common::write_man_pages(CommandLine::command()) {
         return status;
@@ -100,8 +100,8 @@ async fn start(cluster: &Mutex<Cluster>, line: &CommandLine) -> Result<Session, 
     Ok(session)
 }
 
-/// Waits until every region has its replicas, so that the user may kill a store at once. In an older directory, from
-/// which a store is missing, a region may never have them. The cluster is usable without them.
+/// Waits until every region has its replicas, so that the user may kill a store immediately. In an older directory,
+/// from which a store is missing, a region may never have them. The cluster is usable without them.
 async fn wait_for_replicas(session: &Session, stores: usize) -> Result<(), PlaygroundError> {
     let clock = SystemClock;
     let start = clock.now();
@@ -133,7 +133,7 @@ async fn use_cluster(
 enum Event {
     /// The next line, or the end of the input.
     Line(Option<String>),
-    /// A server ended by itself.
+    /// A server exited unexpectedly.
     Ended(Ended),
     /// SIGINT or SIGTERM.
     Signal(SignalKind),
@@ -141,8 +141,8 @@ enum Event {
 
 /// Runs commands until the user or a signal stops the playground.
 ///
-/// At a terminal, ctrl-c clears the line or cancels the command, and a store that ends by itself is only reported. A
-/// script ends in both cases.
+/// At a terminal, ctrl-c clears the line or cancels the command, and a store that exits unexpectedly is only reported.
+/// A script ends in both cases.
 async fn run_commands(
     cluster: &Mutex<Cluster>,
     session: &Session,
@@ -201,7 +201,7 @@ async fn run_commands(
     Ok(())
 }
 
-/// Waits until a server ends by itself.
+/// Waits until a server exits unexpectedly.
 async fn wait(cluster: &Mutex<Cluster>) -> Ended {
     loop {
         if let Some(ended) = cluster.lock().await.ended() {

@@ -1,4 +1,4 @@
-//! A load for the cluster: a few clients that write and read keys of their own, so that the console has something to show.
+//! A demo workload: a few clients that write and read their own keys, so that the console has something to show.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ const KEYS: u32 = 250;
 /// The value of all keys.
 const VALUE: &str = "a value of the playground's load";
 
-/// The pause of a client between two keys. The stores share this machine with the user's other programs.
+/// The pause of a client between two keys. The stores share this machine with the user's other processes.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// How long the load runs, unless somebody stops it earlier.
 const RUN_MAX: Duration = Duration::from_mins(5);
 
-/// The clients. They end with this value.
+/// The clients. They stop when this is dropped.
 #[derive(Default)]
 pub(crate) struct Load(Mutex<JoinSet<()>>);
 
@@ -36,7 +36,7 @@ impl Load {
         for number in 1..=CLIENTS {
             let client = client.clone();
             clients.spawn(async move {
-                // The time limit is how this task ends.
+                // The timeout is how this task ends.
                 let _ = timeout(RUN_MAX, use_keys(&client, number, is_raw)).await;
             });
         }
@@ -60,7 +60,7 @@ impl Load {
     }
 }
 
-/// Writes and reads one key after the other, for ever.
+/// Writes and reads one key after the other, forever.
 async fn use_keys(client: &Client, number: u32, is_raw: bool) {
     for key in (0..KEYS).cycle() {
         let key = format!("load/{number}/{key:03}");

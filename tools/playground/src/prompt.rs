@@ -41,10 +41,10 @@ const PROMPT: &str = "tinykv> ";
 /// The number of lines that the history keeps.
 const HISTORY_MAX: usize = 1000;
 
-/// The time limit for the ids of regions or stores that complete a word.
+/// The timeout for fetching the region or store ids for tab completion.
 const COMPLETION_MAX: Duration = Duration::from_secs(1);
 
-/// The time limit for the editor to restore the terminal.
+/// The timeout for the editor to restore the terminal.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 
 /// The lines of the standard input.
@@ -145,7 +145,7 @@ impl Lines {
                 }
             }
         };
-        // If this takes longer, the terminal has no raw mode.
+        // If this times out, the terminal is not in raw mode.
         let _ = timeout(CLOSE_MAX, interrupt).await;
     }
 }
@@ -195,7 +195,7 @@ fn edit_line(
         match editor.readline(PROMPT) {
             Ok(line) => {
                 if let Some(file) = history {
-                    // The command matters more than its place in the history.
+                    // A failure to save the history must not fail the command.
                     let _ = editor.append_history(file);
                 }
                 return Some(line);

@@ -1,7 +1,7 @@
 //! Starts schedulers and stores as processes of this machine, and watches, pauses, stops, kills and
 //! restarts them.
 //!
-//! The playground, the trials of `bench` and the tests start their clusters with this crate:
+//! The playground, the scenarios of `bench` and the tests start their clusters with this crate:
 //!
 //! ```text
 //! let mut store = Server::store(home, "store1", &scheduler.address, &REPORTS)?;
@@ -14,8 +14,8 @@
 //! - A process is killed when its [`Process`] is dropped, so a caller that fails leaves no process behind.
 //! - A process logs into a file, so it never blocks because its caller does not read the log.
 //!
-//! Left out: time limits, and the reaction to a server that does not start. The playground reacts to signals while
-//! it waits, a trial reports an error, and a test panics.
+//! Out of scope: timeouts, and the reaction to a server that does not start. The playground reacts to signals while it
+//! waits, a benchmark reports an error, and a test panics.
 
 mod process;
 mod server;

@@ -16,15 +16,15 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program. `log` must be open for reading and writing; the process appends to it.
+    /// Starts a binary. `log` must be open for reading and writing; the process appends to it.
     pub fn start(command: &mut Command, log: File) -> Result<Process> {
         let begin = log.metadata()?.len();
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.try_clone()?);
         Ok(Process { child: command.spawn()?, log, begin })
     }
 
-    /// Returns the complete lines that the process has logged. It writes a line in several parts, and the start of a line
-    /// could end in the middle of an address.
+    /// Returns the complete lines that the process has logged. It writes a line in several parts, and the start of a
+    /// line could end in the middle of an address.
     pub fn log(&self) -> String {
         let read = || {
             let length = self.log.metadata()?.len().saturating_sub(self.begin);

@@ -1,4 +1,4 @@
-//! A scheduler or a store: what stays when its process has ended, and its process.
+//! A scheduler or a store: its configuration, which survives restarts, and its process.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind, Result};
@@ -7,7 +7,7 @@ use std::process::{Command, ExitStatus};
 
 use crate::process::Process;
 
-/// Settings of stores that report every second instead of every ten. The scheduler then adds replicas to a new
+/// Settings of stores that send heartbeats every second instead of every ten. The scheduler then adds replicas to a new
 /// cluster within seconds.
 pub const REPORTS: [&str; 2] =
     ["raftstore.region-heartbeat-period=1s", "raftstore.store-heartbeat-period=1s"];
@@ -81,7 +81,7 @@ impl Server {
         })
     }
 
-    /// Starts the program of the same name in this directory from now on, such as an earlier version.
+    /// Starts the binary of the same name in this directory from now on, such as an earlier version.
     pub fn use_program_in(&mut self, directory: &Path) {
         if let Some(name) = self.program.file_name() {
             self.program = directory.join(name);
@@ -120,13 +120,13 @@ impl Server {
         true
     }
 
-    /// Returns how the process ended by itself, or `None` if it runs or was killed.
+    /// Returns how the process exited unexpectedly, or `None` if it runs or was killed.
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.as_mut()?.exit_status()
     }
 }
 
-/// Finds a program of this workspace: beside the running one, or, for tests, one directory above.
+/// Finds a binary of this workspace: next to the running one, or, for tests, one directory above.
 pub fn program(name: &str) -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let mut paths = own.ancestors().skip(1).take(2).map(|dir| dir.join(name));
