@@ -1,4 +1,4 @@
-//! The planted bugs that a student can look for.
+//! The mutants for the exercise "find the bug".
 
 use std::path::Path;
 use std::process::Command;
@@ -40,8 +40,8 @@ pub fn numbered<'a>(bugs: &'a [Bug], number: &str) -> Result<&'a Bug> {
 }
 
 impl Bug {
-    /// Plants the bug in a copy of the sources.
-    pub fn plant(&self, workspace: &Path) -> Result<()> {
+    /// Applies the mutant to a copy of the sources.
+    pub fn apply(&self, workspace: &Path) -> Result<()> {
         let patch = root().join(format!("tests/mutants/{}.patch", self.name));
         // In a directory of some repository, git would skip the patch and report no error.
         let mut git = Command::new("git");
@@ -52,7 +52,7 @@ impl Bug {
         Ok(())
     }
 
-    /// Returns the command that fails until the bug is mended.
+    /// Returns the command that fails until the bug is fixed.
     pub fn command(&self) -> String {
         format!("cargo test --no-default-features -p {}", self.test)
     }

@@ -27,7 +27,7 @@ pub struct Exercise {
     pub file: String,
     /// Its name, or `Type::name` for a method.
     pub function: String,
-    /// What the student should know beside its documentation.
+    /// A hint for the student, in addition to its documentation.
     hint: String,
     /// The tests of an earlier lesson that call the function, but do not depend on it.
     stub: Option<Stub>,

@@ -1,7 +1,7 @@
 //! Writes the workspace in which a student builds TinyKV. `docs/course/README.md` is for this student.
 //!
-//! The workspace is a copy of our sources. [`lesson`] cuts the exercises out of it, or [`bug`] plants a bug in it. The
-//! sources have no marks for this: the files in `tests/course/lessons` name the functions.
+//! The workspace is a copy of our sources. [`lesson`] cuts the exercises out of it, or [`bug`] applies a mutant to it.
+//! The sources have no annotations for this: the files in `tests/course/lessons` name the functions.
 
 pub mod bug;
 pub mod lesson;
@@ -24,7 +24,8 @@ fn read(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()).into())
 }
 
-/// Returns the name and the text of each file with this ending in a directory of the repository, in the order of the names.
+/// Returns the name and the text of each file with this suffix in a directory of the repository, in the order of the
+/// names.
 fn read_all(directory: &str, ending: &str) -> Result<Vec<(String, String)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(root().join(directory))? {

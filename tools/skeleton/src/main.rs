@@ -1,6 +1,6 @@
-//! The program behind `make course`. Its arguments are the values of `DIR`, `FROM` and `BUG`, which may be empty.
+//! The binary behind `make course`. Its arguments are the values of `DIR`, `FROM` and `BUG`, which may be empty.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "it is what the program is for")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool prints")]
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -47,7 +47,7 @@ fn create(directory: &Path, from: &str, bug: &str) -> Result<String> {
     let task =
         format!("This TinyKV has one bug. Find it, so that this passes:\n\n    {}", bug.command());
     workspace::create(directory, |directory| {
-        bug.plant(directory)?;
+        bug.apply(directory)?;
         Ok(std::fs::write(directory.join("README.md"), format!("# Find the bug\n\n{task}\n"))?)
     })?;
     Ok(format!("Go to {shown}. {task}"))

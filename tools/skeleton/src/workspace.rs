@@ -37,7 +37,7 @@ const COPIED: [&str; 28] = [
     "tools/playground",
 ];
 
-/// The files that the student's workspace has of its own.
+/// The files that exist only in the student's workspace.
 const OWN: [(&str, &str); 3] = [
     ("README.md", include_str!("../template/README.txt")),
     ("Makefile", include_str!("../template/Makefile")),
@@ -47,7 +47,8 @@ const OWN: [(&str, &str); 3] = [
 /// The beginning of its manifest.
 const MANIFEST: &str = include_str!("../template/manifest.toml");
 
-/// Creates a solved workspace in a new directory, and calls `change` with it. After an error, the directory is gone again.
+/// Creates a solved workspace in a new directory, and calls `change` with it. After an error, the directory is gone
+/// again.
 pub fn create(directory: &Path, change: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     if directory.symlink_metadata().is_ok() {
         return Err(format!("{} exists already; choose another DIR", directory.display()).into());

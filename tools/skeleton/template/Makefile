@@ -7,7 +7,7 @@ REAL ?= 0
 CLUSTER_OPTIONS := --config=.cargo/optimised.toml
 export CARGO REAL CLUSTER_OPTIONS
 
-PROGRAMS := tinykv-server tinyscheduler-server tinykv-ctl tinykv-playground
+BINARIES := tinykv-server tinyscheduler-server tinykv-ctl tinykv-playground
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: progress playground
@@ -18,5 +18,5 @@ project%:
 playground:
 	@scripts/system-packages
 	$(CARGO) build $(CLUSTER_OPTIONS) -p tinykv
-	@mkdir -p bin && cp -f $(PROGRAMS:%="$(TARGET_DIR)/debug/%") bin/
+	@mkdir -p bin && cp -f $(BINARIES:%="$(TARGET_DIR)/debug/%") bin/
 	@bin/tinykv-playground $(OPTIONS)

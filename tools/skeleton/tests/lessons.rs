@@ -6,10 +6,10 @@ use std::process::Command;
 
 use skeleton::{bug, lesson, root};
 
-/// Runs the program, and returns its output or its error.
+/// Runs the binary, and returns its output or its error.
 fn course(directory: &Path, from: &str, bug: &str) -> Result<String, String> {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_skeleton"));
-    let output = program.arg(directory).args([from, bug]).output().expect("the program starts");
+    let mut binary = Command::new(env!("CARGO_BIN_EXE_skeleton"));
+    let output = binary.arg(directory).args([from, bug]).output().expect("the binary starts");
     let text = |bytes| String::from_utf8(bytes).expect("it prints text");
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
@@ -44,7 +44,7 @@ fn earlier_lessons_stay_solved() {
 }
 
 #[test]
-fn a_bug_is_planted_also_inside_a_repository_and_is_not_named() {
+fn mutant_applies_inside_a_repository_and_is_not_named() {
     let home = tempfile::tempdir().unwrap();
     assert!(Command::new("git").args(["init", "-q"]).arg(home.path()).status().unwrap().success());
     let directory = home.path().join("mine");
