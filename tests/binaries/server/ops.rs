@@ -195,7 +195,7 @@ async fn a_second_signal_ends_at_once() {
     let mut tools = ServerReflectionClient::new(node.channel().await);
     let endless = tools.server_reflection_info(pending()).await.expect("it listens");
     node.process.terminate();
-    node.process.wait_for("a second signal stops at once");
+    node.process.wait_for("a second signal stops immediately");
     node.process.terminate();
     let (status, log) = node.process.finish();
     assert_eq!(status.code(), Some(1), "{log:?}");
