@@ -132,7 +132,7 @@ impl Plan {
         }
         ServiceSafePoint::of_run(client, old.owner, plan.oldest()).release().await;
         let (checkpoint, notice) = if let Some(reason) = obstacle {
-            (plan.checkpoint(), format!("this backup restarts as a full backup: {reason}"))
+            (plan.checkpoint(), format!("this backup restarts, and is full: {reason}"))
         } else {
             let files = manifest.files.len();
             let mib = manifest.bytes() >> 20;
