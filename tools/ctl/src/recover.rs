@@ -21,7 +21,7 @@ use crate::error::CtlError;
 use crate::form::Form;
 use crate::output::{Cell, Output, Table};
 
-const INSTALL_FIRST: &str = "start this store until it logs `snapshot installed` or `the snapshot was damaged`, stop it, \
+const INSTALL_FIRST: &str = "start this store until it logs `snapshot installed` or `the snapshot became corrupt`, stop it, \
                              and run this command again";
 
 /// The named directories are the newest that are left, so the scheduler must accept them even if they are older copies.

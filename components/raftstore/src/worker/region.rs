@@ -123,12 +123,12 @@ impl RegionWorker {
 
     /// Builds a snapshot of the applied state. Returns `None` if the region has no data, or is removed.
     fn build(&self, id: RegionId) -> Result<Option<(Snapshot, Offer)>> {
-        let data = self.engines.kv.snapshot()?;
-        let Some((region, applied)) = load_applied_region(&*data, id)? else { return Ok(None) };
+        let kv = self.engines.kv.snapshot()?;
+        let Some((region, applied)) = load_applied_region(&*kv, id)? else { return Ok(None) };
         let Some(term) = self.term_of(id, &applied)? else { return Ok(None) };
         let key = SnapKey { region: id.get(), term, index: applied.applied_index };
         debug!(self.log, "building a snapshot"; "region" => id.get(), "index" => key.index);
-        let mut data = snapshot::build(&*data, &*self.engines.kv, &region, key, &self.snapshots)?;
+        let mut data = snapshot::build(&*kv, &*self.engines.kv, &region, key, &self.snapshots)?;
         data.safe_point = state::safe_point(&*self.engines.kv)?;
         let offer = self.snapshots.offer(key)?;
         let members = region.conf_state();
