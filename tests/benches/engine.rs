@@ -9,7 +9,7 @@ use engine::{
     Cf, Config, Durability, Engine, KeyRange, Layout, OpenMode, Recovery, Rocks, WriteBatch,
 };
 use rocksdb::{DB, ReadOptions, WriteOptions};
-use rounds::Table;
+use test_support::rounds::Table;
 use util::Rng;
 
 /// The number of keys for the reads.

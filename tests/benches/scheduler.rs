@@ -12,7 +12,7 @@ use proto::schedulerpb::{GetMembersRequest, RequestHeader, TsoRequest};
 use scheduler::cluster::region::RegionInfo;
 use scheduler::core::Core;
 use scheduler::schedule::config::Config;
-use test_cluster::Process;
+use test_support::cluster::Process;
 use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 use util::Rng;

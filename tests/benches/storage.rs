@@ -11,10 +11,10 @@ use std::task::{Context as TaskContext, Poll, Waker};
 use bytes::Bytes;
 use engine::{Cf, Config, Durability, Engine, Layout, OpenMode, Recovery, Rocks, WriteBatch};
 use proto::kvrpcpb::Context;
-use rounds::{Row, Table};
 use storage::mvcc::{Direction, Write, WriteKind, encode_key};
 use storage::txn::{Get, Scan};
 use storage::{Kv, Limits, Standalone};
+use test_support::rounds::{Row, Table};
 use util::Rng;
 
 const KEYS: u64 = 50_000;

@@ -5,7 +5,7 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::kvrpcpb::{CommitRequest, Context, Mutation, PrewriteRequest};
 use proto::tinykvext::GcStats;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use test_cluster::{Cluster, Settings, eventually};
+use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::txn::LEASE_PREFIX;
 use tinykv_client::{Client, Timestamp};
 use tonic::transport::{Channel, Endpoint};

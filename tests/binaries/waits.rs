@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use test_cluster::{Cluster, Settings, eventually};
+use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::Client;
 use tinykv_client::error::Cause;
 use tokio::task::JoinSet;

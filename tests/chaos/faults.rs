@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use test_cluster::DiskFault;
+use test_support::cluster::DiskFault;
 use tinykv_client::{Client, Error};
 
 use crate::Run;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use sim::store::Registers;
-use test_cluster::eventually;
+use test_support::cluster::eventually;
 use tinykv_client::Client;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{Cluster, DiskFault, Settings, SmallDisk, program, status_page};
+use test_support::cluster::{Cluster, DiskFault, Settings, SmallDisk, program, status_page};
 use tinykv_client::Client;
 use util::Rng;
 use util::clock::{Clock, Instant, SystemClock};

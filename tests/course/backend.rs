@@ -17,7 +17,7 @@ use raftstore::{
 };
 use slog::Logger;
 use tempfile::TempDir;
-use test_stores::scheduler::{Scripted, through_router};
+use test_support::stores::scheduler::{Scripted, through_router};
 use util::Rng;
 use util::clock::Clock;
 use util::reply::Reply;

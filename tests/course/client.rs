@@ -13,7 +13,7 @@ use raftstore::{
     Admin, AdminResponse, Command, CommandResponse, CommandResult, Header, LocalRead, RegionError,
     RegionSnapshot,
 };
-use test_stores::scheduler::Operator;
+use test_support::stores::scheduler::Operator;
 use util::reply::Reply;
 
 use crate::cluster::{Cluster, millis};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use engine::{Cf, Engines};
 use proto::{RegionId, StoreId};
 use raftstore::{Config, state};
-use test_stores::scheduler::Scripted;
-use test_trace::Kind;
+use test_support::stores::scheduler::Scripted;
+use test_support::trace::Kind;
 use util::Rng;
 use util::units::Period;
 
@@ -73,7 +73,7 @@ impl Cluster {
     pub(crate) fn run(&self, test: impl Future<Output = ()>) {
         self.tasks.run(test, |until| {
             self.backend.pass(until);
-            test_util::watchdog::feed();
+            test_support::watchdog::feed();
             assert!(self.now() < LIMIT, "A test ends within {LIMIT:?}, but this one still waits.");
         });
         let violations = self.scheduler().violations();

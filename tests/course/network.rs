@@ -13,8 +13,8 @@ use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use proto::{RegionId, StoreId};
 use raftstore::snapshot::{self, SnapKey, SnapManager};
 use raftstore::{Router, SnapshotAccepted, Transport, Unsent};
-use test_stores::trace::record_message;
-use test_trace::Kind;
+use test_support::stores::trace::record_message;
+use test_support::trace::Kind;
 use util::Rng;
 use util::reply::Reply;
 use util::worker::Tasks;
@@ -154,7 +154,7 @@ impl Transport for Network {
 
 /// The stores between which a message goes.
 pub(crate) fn ends(message: &RaftMessage) -> (StoreId, StoreId) {
-    let (from, to) = test_stores::ends(message);
+    let (from, to) = test_support::stores::ends(message);
     (StoreId::new(from), StoreId::new(to))
 }
 

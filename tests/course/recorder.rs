@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use test_trace::{Kind, Recording};
+use test_support::trace::{Kind, Recording};
 
 /// The recording of a run, if there is one. Clones share it.
 #[derive(Clone, Default)]

@@ -22,7 +22,7 @@ use std::sync::{Arc, Once};
 
 use raftstore::Config;
 use slog::Logger;
-use test_trace::{Kind, Page, Test};
+use test_support::trace::{Kind, Page, Test};
 use util::Rng;
 use util::clock::{Instant, ManualClock};
 use util::log::{Capture, Level};

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings, preload_library};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings, preload_library};
 use tinykv_client::{Client, Error, Timestamp, Transaction};
 use tokio::task::JoinSet;
 use util::Rng;

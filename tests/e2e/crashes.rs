@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use test_cluster::eventually;
+use test_support::cluster::eventually;
 use util::clock::{Clock, SystemClock};
 
 use crate::world::{World, key, value};

@@ -2,7 +2,7 @@
 //! region that depends on an almost full disk accepts nothing but deletes. If even these find no space, the store stops
 //! and reports the reason. It can start with its reserve, and with free space it works again and has a new reserve.
 
-use test_cluster::{Cluster, Settings, SmallDisk, eventually};
+use test_support::cluster::{Cluster, Settings, SmallDisk, eventually};
 
 use crate::world::{World, key, quick};
 

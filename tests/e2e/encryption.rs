@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use security::Role;
 use security::ca::{CertificateAuthority, CertificateFiles};
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings};
 use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
 

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use bytes::Bytes;
-use test_cluster::eventually;
-use test_cluster::program;
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::eventually;
+use test_support::cluster::program;
+use test_support::cluster::{Cluster, Settings};
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use test_cluster::{Cluster, Process, eventually};
+use test_support::cluster::{Cluster, Process, eventually};
 
 use crate::world::{World, quick};
 
@@ -27,8 +27,9 @@ impl Prometheus {
         });
         std::fs::write(cluster.home().join("prometheus.yml"), config.to_string()).unwrap();
         std::fs::write(cluster.home().join("alerts.yml"), RULES).unwrap();
-        let address = format!("127.0.0.1:{}", test_etcd::free_port());
-        let program = test_etcd::debian_program("prometheus", "prometheus", &["prometheus"]);
+        let address = format!("127.0.0.1:{}", test_support::etcd::free_port());
+        let program =
+            test_support::etcd::debian_program("prometheus", "prometheus", &["prometheus"]);
         let mut command = Command::new(program);
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=metrics"]);
         command.current_dir(cluster.home()).arg(format!("--web.listen-address={address}"));

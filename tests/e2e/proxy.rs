@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use security::Role;
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
-use test_cluster::{Process, program};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings};
+use test_support::cluster::{Process, program};
 use tinykv_client::Client;
 use util::clock::{Clock as _, SystemClock};
 

@@ -2,8 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use test_cluster::eventually;
-use test_cluster::program;
+use test_support::cluster::eventually;
+use test_support::cluster::program;
 
 use crate::world::World;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings};
 use tinykv_client::Client;
 use tinykv_client::scheduler::RegionAndLeader;
 

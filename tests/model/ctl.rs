@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
-use test_cluster::program;
+use test_support::cluster::program;
 use util::clock::{Clock, SystemClock};
 
 use crate::history::History;

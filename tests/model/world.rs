@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::metapb::Region;
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings};
 use tinykv_client::{Client, Config};
 use util::Rng;
 

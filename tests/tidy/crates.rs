@@ -64,14 +64,9 @@ const ON_TOP: &[&str] = &[
     "workspace-hack",
     "course",
     "raft-bench",
-    "rounds",
     "sim",
     "skeleton",
-    "test-cluster",
-    "test-etcd",
-    "test-stores",
-    "test-trace",
-    "test-util",
+    "test-support",
     "tidy",
 ];
 
@@ -88,7 +83,7 @@ const RESERVED: &[(&str, &[&str])] = &[
             "server",
             "bench",
             "ctl",
-            "test-etcd",
+            "test-support",
         ],
     ),
     ("axum", &["gateway", "server-common"]),
@@ -225,7 +220,12 @@ fn manifests_take_what_is_common_from_the_workspace() {
 #[test]
 fn no_other_package_starts_the_programs_in_its_tests() {
     let mut all = manifests();
-    all.retain(|manifest| manifest.dependencies("dev-dependencies").contains(&"test-cluster"));
+    all.retain(|manifest| {
+        let support =
+            manifest.table.get("dev-dependencies").and_then(|all| all.get("test-support"));
+        let features = support.and_then(|support| support.get("features")?.as_array());
+        features.is_some_and(|features| features.contains(&"cluster".into()))
+    });
     assert_none(all.iter().map(|m| format!("{}: move these tests to tests/binaries", m.name())));
 }
 

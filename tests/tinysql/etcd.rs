@@ -2,7 +2,7 @@
 
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings};
 
 use crate::tinysql::dial;
 
@@ -21,7 +21,7 @@ async fn the_safe_point_can_be_read_without_a_store() {
     kv.clone().put(put).await.unwrap();
     cluster.kill_scheduler();
     cluster.start_scheduler();
-    let found = test_cluster::eventually("a read after the restart", async || {
+    let found = test_support::cluster::eventually("a read after the restart", async || {
         Some(kv.clone().range(read.clone()).await.ok()?.into_inner())
     })
     .await;

@@ -7,7 +7,7 @@ use proto::kvrpcpb::Mutation;
 
 use crate::tinysql::{TinySql, put};
 use crate::{bytes, one_store, quick};
-use test_cluster::Cluster;
+use test_support::cluster::Cluster;
 
 /// Returns a key of the metadata: `m`, a name and a kind.
 fn meta(name: &str, kind: u64) -> Bytes {

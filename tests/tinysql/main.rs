@@ -33,7 +33,7 @@ mod tinysql;
 mod transactions;
 
 use bytes::Bytes;
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings};
 
 use crate::tinysql::TinySql;
 

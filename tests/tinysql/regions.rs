@@ -7,8 +7,8 @@ use proto::errorpb;
 use proto::kvrpcpb::{Context, GetRequest, ScanRequest};
 use proto::metapb::Peer;
 use proto::schedulerpb::GetStoreRequest;
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings, program};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings, program};
 
 use crate::quick;
 use crate::tinysql::{CachedRegion, TinySql, put};

@@ -16,9 +16,9 @@ use engine::{Config, Durability, Engine, Layout, OpenMode, Recovery, Rocks};
 use proto::coprocessor::Request;
 use proto::kvrpcpb::Context;
 use proto::tipb::Executor;
-use rounds::Table;
 use storage::mvcc::{Direction, Scanner};
 use storage::{Kv, Limits, Reader, Standalone, Unlimited};
+use test_support::rounds::Table;
 use util::Rng;
 
 use plans::{TABLE, VERSION};

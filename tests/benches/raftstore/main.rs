@@ -273,7 +273,7 @@ fn reads(dir: &Path) {
     let kv = Arc::clone(&member.expect("the leader is one of them").engines.kv);
     let number = AtomicU64::new(1);
     let next = || number.fetch_add(7919, Ordering::Relaxed) % KEYS;
-    let mut table = rounds::Table::new("lease read", "engine snapshot and get");
+    let mut table = test_support::rounds::Table::new("lease read", "engine snapshot and get");
     table.compare(
         "point read",
         100_000,

@@ -14,8 +14,8 @@ use proto::kvrpcpb::{
     CommitRequest, GetRequest, Mutation, PrewriteRequest, RawGetRequest, RawPutRequest, ScanRequest,
 };
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use rounds::Table;
-use test_cluster::Process;
+use test_support::cluster::Process;
+use test_support::rounds::Table;
 use tokio::runtime::Runtime;
 use tonic::transport::Endpoint;
 use util::clock::{Clock, SystemClock};
@@ -190,7 +190,7 @@ impl<'a> Bench<'a> {
     /// Prints the rows per second of CPU time, which is what a single core can serve.
     fn scan(&self, versions: u64) {
         let clock = SystemClock;
-        let mut figures: Vec<(f64, f64)> = (0..rounds::ROUNDS)
+        let mut figures: Vec<(f64, f64)> = (0..test_support::rounds::ROUNDS)
             .map(|_| {
                 let start = clock.now();
                 let cpu = self.server_cpu();

@@ -9,8 +9,8 @@ use backup::{
     Content, DataFile, Error, Location, Manifest, Options, Restored, mark, restore, resume, save,
 };
 use bytes::Bytes;
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings};
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use backup::{Content, Error, Location, Manifest, Options, restore, save, save_and_keep};
 use bytes::Bytes;
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings};
 use tinykv_client::{Client, Timestamp};
 use tokio::task::JoinSet;
 

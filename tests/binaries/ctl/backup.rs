@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings};
 
 const LINES: &str = "{\"key\":\"a\",\"value\":\"1\"}
 {\"key\":\"b\",\"value\":\"two\\nlines\"}

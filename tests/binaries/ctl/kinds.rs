@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
-use test_cluster::{Cluster, Settings, eventually, program};
+use test_support::cluster::{Cluster, Settings, eventually, program};
 use tinykv_client::Client;
 
 fn attempt(cluster: &Cluster, line: &str) -> Output {

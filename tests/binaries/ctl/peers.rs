@@ -2,7 +2,7 @@
 
 use proto::metapb::{Peer, StoreState};
 use proto::tinykvext::StoreChange;
-use test_cluster::{Cluster, Settings, eventually};
+use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::Client;
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use security::Role;
 use security::ca::{CertificateAuthority, CertificateFiles};
-use test_cluster::{Cluster, Settings, eventually, program};
+use test_support::cluster::{Cluster, Settings, eventually, program};
 use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
 

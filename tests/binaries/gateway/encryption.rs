@@ -5,9 +5,9 @@ use std::process::Command;
 
 use security::Role;
 use security::ca::{CertificateAuthority, CertificateFiles};
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
-use test_cluster::{Process, program};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings};
+use test_support::cluster::{Process, program};
 use util::clock::{Clock as _, SystemClock};
 
 use super::command;

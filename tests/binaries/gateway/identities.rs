@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_cluster::{Cluster, Process, Settings, eventually, program};
+use test_support::cluster::{Cluster, Process, Settings, eventually, program};
 
 use super::command;
 

@@ -11,8 +11,8 @@ mod txn;
 
 use std::process::Command;
 
-use test_cluster::Process;
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::Process;
+use test_support::cluster::{Cluster, Settings};
 
 /// A gateway with a cluster of one store.
 struct World {

@@ -9,8 +9,8 @@ use proto::schedulerpb::scheduler_client::SchedulerClient;
 use proto::schedulerpb::{
     BootstrapRequest, GetGcSafePointRequest, GetMembersRequest, UpdateGcSafePointRequest,
 };
-use test_cluster::{Process, eventually};
-use test_etcd::Etcd;
+use test_support::cluster::{Process, eventually};
+use test_support::etcd::Etcd;
 use tonic::Status;
 use util::clock::{Clock, SystemClock};
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use test_cluster::{Cluster, Process, Settings, eventually, program};
-use test_etcd::Etcd;
+use test_support::cluster::{Cluster, Process, Settings, eventually, program};
+use test_support::etcd::Etcd;
 use tinykv_client::Client;
 
 /// Starts three stores, and waits until each has a replica.

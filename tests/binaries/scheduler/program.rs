@@ -13,7 +13,7 @@ use proto::schedulerpb::{
     AllocIdRequest, BootstrapRequest, GetMembersRequest, GetStoreRequest, RequestHeader, TsoRequest,
 };
 use scheduler::tso::compose;
-use test_cluster::Process;
+use test_support::cluster::Process;
 use tonic::transport::{Channel, Endpoint};
 
 struct Running {

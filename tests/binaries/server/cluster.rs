@@ -6,8 +6,8 @@ use proto::metapb::{Peer, Region};
 use proto::tinykvext::StoreLoadRequest;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings};
 use tinykv_client::SchedulerClient;
 use util::Rng;
 

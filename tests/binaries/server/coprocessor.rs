@@ -10,7 +10,7 @@ use proto::coprocessor::{KeyRange, Request, Response};
 use proto::kvrpcpb::{CommitRequest, Mutation, Op, PrewriteRequest};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
 use proto::tipb::{ColumnInfo, DagRequest, Executor, TableScan};
-use test_cluster::Process;
+use test_support::cluster::Process;
 use tonic::transport::Endpoint;
 
 const SERVES: &str = "the node serves";

@@ -5,7 +5,7 @@ use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{
     CommitRequest, DeleteRangeRequest, Mutation, PrewriteRequest, UnsafeDestroyRangeRequest,
 };
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings};
 use tinykv_client::Client;
 use tonic::transport::Endpoint;
 

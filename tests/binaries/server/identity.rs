@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use test_cluster::{Cluster, Settings, program};
+use test_support::cluster::{Cluster, Settings, program};
 use tinykv_client::Client;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

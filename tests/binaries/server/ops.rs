@@ -16,7 +16,7 @@ use proto::raft_serverpb::{RaftMessage, SnapshotChunk};
 use proto::tinykvext::StoreLoadRequest;
 use proto::tinykvext::tiny_kv_ext_client::TinyKvExtClient;
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use test_cluster::Process;
+use test_support::cluster::Process;
 use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::tokio_stream::{Once, once, pending};
@@ -387,7 +387,7 @@ fn nonsense() -> Vec<RaftMessage> {
 #[tokio::test]
 async fn streams_of_other_clusters_and_invalid_messages_are_rejected() {
     let home = tempfile::tempdir().unwrap();
-    let mut command = Command::new(test_cluster::program("tinyscheduler-server"));
+    let mut command = Command::new(test_support::cluster::program("tinyscheduler-server"));
     command.args(["-client-urls=http://127.0.0.1:0", "--status-addr", ""]);
     let mut scheduler = Process::start(
         command.arg(format!("-data-dir={}", home.path().join("scheduler").display())),

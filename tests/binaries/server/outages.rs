@@ -1,6 +1,6 @@
 //! What clients and `status` make of servers that are gone.
 
-use test_cluster::{Cluster, Settings, eventually};
+use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::Client;
 
 async fn healthy() -> (Cluster, Client) {

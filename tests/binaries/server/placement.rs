@@ -1,7 +1,7 @@
 //! Zones and hot regions, with real stores.
 
 use futures_util::future::try_join_all;
-use test_cluster::{Cluster, Settings, eventually};
+use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::Client;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

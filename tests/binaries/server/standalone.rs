@@ -12,7 +12,7 @@ use proto::kvrpcpb::{
 use proto::tikvpb::tikv_client::TikvClient;
 use proto::tikvpb::{BatchCommandsRequest, BatchedRequest, batched_request};
 use proto::tinykvpb::tiny_kv_client::TinyKvClient;
-use test_cluster::Process;
+use test_support::cluster::Process;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};

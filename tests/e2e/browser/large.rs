@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use proto::metapb::{Peer, Region, RegionEpoch, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, StoreStats};
-use test_cluster::eventually;
-use test_cluster::{Cluster, Settings};
-use test_cluster::{Process, program};
+use test_support::cluster::eventually;
+use test_support::cluster::{Cluster, Settings};
+use test_support::cluster::{Process, program};
 use tinykv_client::scheduler::heartbeats::RegionHeartbeats;
 use tinykv_client::{Config, SchedulerClient};
 use tokio::io::copy_bidirectional;

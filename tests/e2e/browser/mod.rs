@@ -10,8 +10,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use test_cluster::eventually;
-use test_cluster::program;
+use test_support::cluster::eventually;
+use test_support::cluster::program;
 use util::clock::{Clock as _, SystemClock};
 
 use self::driver::Browser;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use test_cluster::{Cluster, Settings};
+use test_support::cluster::{Cluster, Settings};
 
 use super::server::{KEY_ID, SECRET, Server};
 

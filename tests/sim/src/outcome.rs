@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use test_trace::Page;
+use test_support::trace::Page;
 
 use crate::raft::trace::Trace;
 use crate::raft::{Property, Violation};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::{Result, read, root};
 
 /// What the lessons need. The last step of the course, the playground, needs the rest of the servers and two tools.
-const COPIED: [&str; 28] = [
+const COPIED: [&str; 25] = [
     ".cargo",
     ".gitignore",
     "ARCHITECTURE.md",
@@ -29,10 +29,7 @@ const COPIED: [&str; 28] = [
     "scripts/progress",
     "scripts/system-packages",
     "tests/course",
-    "tests/support/etcd",
-    "tests/support/stores",
-    "tests/support/trace",
-    "tests/support/util",
+    "tests/support",
     "tools/ctl",
     "tools/playground",
 ];

@@ -6,7 +6,7 @@ use proto::tipb::{
     Aggregation, AnalyzeColumnsReq, AnalyzeReq, ByItem, DagRequest, ExecType, Executor, IndexScan,
     TopN,
 };
-use test_util::fuzz::{cases, damage};
+use test_support::fuzz::{cases, damage};
 use util::Rng;
 
 use super::bad_input::{dag, fixture, selection, step, table_scan};

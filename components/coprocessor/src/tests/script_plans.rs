@@ -48,7 +48,7 @@ const FLAGS: u64 = 0xe2;
 #[test]
 fn plans_have_the_expected_responses() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts/plans");
-    let count = test_util::scripts::run_all(&directory, || Script { world: World::new() });
+    let count = test_support::scripts::run_all(&directory, || Script { world: World::new() });
     assert!(count > 5, "the scripts are there");
 }
 

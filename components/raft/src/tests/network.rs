@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use test_trace::{Kind, Page, Recording, Test};
+use test_support::trace::{Kind, Page, Recording, Test};
 
 use super::{TestRaft, quiet, test_config};
 use crate::message::{Body, Message};

@@ -40,7 +40,7 @@ type Output = Result<String, Box<dyn Error>>;
 /// Runs all scripts in a directory of `testscripts`, and returns their number.
 fn run_scripts(directory: &str) -> usize {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts").join(directory);
-    test_util::scripts::run_all(&directory, Script::default)
+    test_support::scripts::run_all(&directory, Script::default)
 }
 
 #[test]

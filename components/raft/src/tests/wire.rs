@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 use proto::eraftpb::{self, MessageType};
-use test_util::fuzz::{cases, damage};
+use test_support::fuzz::{cases, damage};
 use util_core::Rng;
 
 use super::*;

@@ -10,7 +10,7 @@ use proto::eraftpb::{ConfChangeType, Entry, EntryType};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::{PeerId, RegionId, StoreId};
 use slog::{Discard, Logger, o};
-use test_util::fuzz::damage;
+use test_support::fuzz::damage;
 use util::clock::{Clock, ManualClock};
 use util::metrics::Registry;
 use util::reply::Reply;

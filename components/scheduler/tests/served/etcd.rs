@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::KeyValue;
 use scheduler::config::Config;
-use test_etcd::Etcd;
+use test_support::etcd::Etcd;
 use tonic::Code;
 use util::Rng;
 use util::clock::SystemClock;

@@ -11,7 +11,7 @@ use scheduler::node::{Environment, Running};
 use security::ca::CertificateAuthority;
 use server_common::{About, Failure};
 use slog::{Discard, Logger, o};
-use test_etcd::{Etcd, free_port};
+use test_support::etcd::{Etcd, free_port};
 use util::clock::{Clock as _, SystemClock};
 use util::shutdown::Stop;
 use util::worker::Worker;

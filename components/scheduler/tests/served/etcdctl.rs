@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::fixture::Fixture;
-use test_etcd::program;
+use test_support::etcd::program;
 
 /// Runs a command, checks that it succeeds, and returns its output.
 fn run(program: &Path, url: &str, arguments: &[&str]) -> String {

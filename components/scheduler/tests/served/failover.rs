@@ -17,7 +17,7 @@ use util::clock::SystemClock;
 use util::units::Period;
 
 use crate::fixture::{Fixture, channel, config, eventually, store};
-use test_etcd::{Etcd, free_port};
+use test_support::etcd::{Etcd, free_port};
 
 fn member(etcd: &[String], name: &str) -> Config {
     Config {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use scheduler::config::Config;
-use test_etcd::Etcd;
+use test_support::etcd::Etcd;
 use tonic::Code;
 use util::clock::SystemClock;
 use util::units::{ByteSize, Period};

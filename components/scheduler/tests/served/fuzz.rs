@@ -15,7 +15,7 @@ use proto::schedulerpb::{
     AllocIdRequest, AskSplitRequest, GetRegionRequest, GetStoreRequest, StoreHeartbeatRequest,
     StoreStats,
 };
-use test_util::fuzz::{cases, damage};
+use test_support::fuzz::{cases, damage};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;

@@ -25,7 +25,7 @@ use server_common::Failure;
 use server_common::limiter::Limiter;
 use slog::{Discard, Logger, o};
 use storage::{Kv, Limits, Standalone, Storage};
-use test_util::fuzz::{cases, damage};
+use test_support::fuzz::{cases, damage};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use util::Rng;

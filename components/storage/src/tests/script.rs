@@ -47,7 +47,7 @@ type Output = Result<String, Box<dyn Error>>;
 #[test]
 fn percolator() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
-    let count = test_util::scripts::run_all(&directory, Script::new);
+    let count = test_support::scripts::run_all(&directory, Script::new);
     assert!(count >= 20, "{count} stories");
 }
 

@@ -118,7 +118,7 @@ mod tests {
 
     use prost::Message as _;
     use proto::lists::{FLAT, of_call};
-    use test_util::fuzz::{cases, damage};
+    use test_support::fuzz::{cases, damage};
     use util::Rng;
 
     use super::*;

@@ -6,7 +6,7 @@
 //! node, and with each message encoded, and decoded from the bytes, as on a real wire.
 //!
 //! raft-rs is measured with its defaults, and as it is fastest here (`batch_append`, and messages of up
-//! to a mebibyte). The ratios come from rounds in turn (`tests/benches/rounds`).
+//! to a mebibyte). The ratios come from rounds in turn (`test_support::rounds`).
 
 #[path = "../../gate/allocations.rs"]
 mod allocations;
@@ -15,7 +15,7 @@ mod ours;
 mod theirs;
 
 use load::{ENTRY_BYTES, Group, Wire};
-use rounds::Table;
+use test_support::rounds::Table;
 
 #[global_allocator]
 static ALLOCATOR: allocations::Counting = allocations::Counting;

@@ -17,7 +17,7 @@ use scheduler::waits::Waits;
 use server::service::Service;
 use storage::mvcc::LOGICAL_BITS;
 use storage::{Kv, Limits, Replicated, WAIT_TICK};
-use test_stores::scheduler::Scripted;
+use test_support::stores::scheduler::Scripted;
 use util::Rng;
 use util::clock::Instant;
 

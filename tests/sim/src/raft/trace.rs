@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use test_trace::{Kind, Recording};
+use test_support::trace::{Kind, Recording};
 
 use super::state::mix;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft::{Body, Message, NodeId, RawNode, Result, Storage};
 use slog::Logger;
-use test_trace::Recording;
+use test_support::trace::Recording;
 use util::Rng;
 
 use super::check::{

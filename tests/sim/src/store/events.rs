@@ -7,9 +7,9 @@ use proto::RegionId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::worker::raft::RaftWorker;
 use raftstore::{Admin, Command, CommandResult, Header, LogWrite, SnapshotAccepted};
-use test_stores::ends;
-use test_stores::trace::{record_message, record_peers};
-use test_trace::Kind;
+use test_support::stores::ends;
+use test_support::stores::trace::{record_message, record_peers};
+use test_support::trace::Kind;
 use util::reply::Reply;
 use util::worker::Inline;
 

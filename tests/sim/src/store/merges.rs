@@ -7,7 +7,7 @@
 use proto::metapb::{Peer, Region};
 use proto::{RegionId, StoreId};
 use raftstore::{Admin, Header, state};
-use test_stores::scheduler::Operator;
+use test_support::stores::scheduler::Operator;
 
 use super::simulation::Simulation;
 

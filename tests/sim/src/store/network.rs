@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use proto::raft_serverpb::RaftMessage;
-use test_stores::ends;
+use test_support::stores::ends;
 use util::Rng;
 
 use super::settings::{Settings, draw};

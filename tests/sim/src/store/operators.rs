@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proto::StoreId;
 use proto::metapb::{Peer, Region};
 use raftstore::{Admin, Header, SchedulerClient as _};
-use test_stores::scheduler::Operator;
+use test_support::stores::scheduler::Operator;
 
 use super::simulation::Simulation;
 use super::workload::name;

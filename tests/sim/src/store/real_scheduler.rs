@@ -33,7 +33,7 @@ use scheduler::cluster::stores::DISCONNECTED_AFTER;
 use scheduler::core::Core;
 use scheduler::schedule::config::Config;
 use scheduler::schedule::controller::Command;
-use test_stores::scheduler::Report;
+use test_support::stores::scheduler::Report;
 use util::Rng;
 use util::clock::Instant;
 use util::units::Period;
@@ -58,7 +58,7 @@ const DOWN_MAX: Duration = Duration::from_mins(2);
 /// The maximum difference between the numbers of leaders on two stores.
 const LEADERS_APART: u64 = 10;
 
-/// The range of ids that the scheduler allocates. [`Scripted`](test_stores::scheduler::Scripted)
+/// The range of ids that the scheduler allocates. [`Scripted`](test_support::stores::scheduler::Scripted)
 /// allocates the ids for splits.
 const IDS: (u64, u64) = (1_000_000, 2_000_000);
 

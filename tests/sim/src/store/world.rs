@@ -23,7 +23,7 @@ use raftstore::{
 };
 use slog::{Logger, o};
 use tempfile::TempDir;
-use test_stores::scheduler::{Handler, Scripted};
+use test_support::stores::scheduler::{Handler, Scripted};
 use util::Rng;
 use util::clock::Instant;
 use util::reply::Reply;

@@ -24,7 +24,7 @@ pub fn debian_program(name: &str, main: &str, packages: &[&str]) -> PathBuf {
     let own = std::env::current_exe().unwrap();
     let directory =
         own.ancestors().nth(3).expect("a test is in TARGET/PROFILE/deps").join("debian");
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../scripts/debian-programs");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/debian-programs");
     let download = Command::new(script).arg(&directory).arg(main).args(packages).output().unwrap();
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = [directory.join("usr/bin")].into_iter().chain(std::env::split_paths(&path));

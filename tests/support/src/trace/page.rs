@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::{Event, Kind, Recording, What};
+use super::{Event, Kind, Recording, What};
 
 macro_rules! console {
     ($name:literal) => {
@@ -40,7 +40,7 @@ impl Page<'_> {
     /// Writes the page into `traces` in the target directory. Returns a line that says where it is, or why it is not
     /// there: the failure of a test matters more than that of its page.
     pub fn write(&self, recording: &Recording) -> String {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(3).expect("the workspace");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("the workspace");
         let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);
         let directory = root.join(target).join("traces");
         let path = directory.join(format!("{}.html", self.name));

@@ -11,7 +11,7 @@ use std::process::{Command, ExitStatus};
 
 use util::clock::{Clock, SystemClock};
 
-use crate::{INTERVAL, TIMEOUT};
+use super::{INTERVAL, TIMEOUT};
 
 /// Returns the path of a program of this workspace.
 pub fn program(name: &str) -> PathBuf {
@@ -82,13 +82,13 @@ impl Deref for Process {
 }
 
 /// Sets the default log level, because the tests wait for lines of this level. The environment may have another level.
-pub(crate) fn at_default_level(command: &mut Command) -> &mut Command {
+pub(super) fn at_default_level(command: &mut Command) -> &mut Command {
     command.env_remove("LOG_LEVEL")
 }
 
 /// Waits for a line that contains `text`, from line `from` on. Returns the number of the line, and the line.
 #[expect(clippy::disallowed_methods, reason = "a file does not notify its readers")]
-pub(crate) fn wait_for(
+pub(super) fn wait_for(
     process: &mut launcher::Process,
     from: usize,
     text: &str,

@@ -88,7 +88,7 @@ pub enum DiskFault {
 impl DiskFault {
     /// Compiles the library into `dir`, and returns the value for `LD_PRELOAD`.
     pub fn library(dir: &Path) -> PathBuf {
-        preload_library("tests/support/cluster/disk.c", dir)
+        preload_library("tests/support/src/cluster/disk.c", dir)
     }
 
     /// Sets the fault of the store with this data directory. The first call must precede the start of the store.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::trace::Recording;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::RaftWorker;
-use test_trace::Recording;
 
 /// Records a message that arrives, or that is lost.
 pub fn record_message(recording: &mut Recording, message: &RaftMessage, is_lost: bool) {
@@ -16,7 +16,7 @@ pub fn record_message(recording: &mut Recording, message: &RaftMessage, is_lost:
             Err(error) => format!("t{} {:?} is dropped: {error}", inner.term, inner.msg_type()),
         },
     };
-    recording.message(message.region_id, crate::ends(message), text, is_lost);
+    recording.message(message.region_id, super::ends(message), text, is_lost);
 }
 
 /// Records those peers of a store that have changed.

@@ -1,0 +1,16 @@
+//! Helpers shared by the tests, simulations and benchmarks of the workspace. None of them needs RocksDB.
+//!
+//! A module with heavy dependencies is behind the feature of the same name.
+
+#[cfg(feature = "cluster")]
+pub mod cluster;
+#[cfg(feature = "etcd")]
+pub mod etcd;
+pub mod fuzz;
+#[cfg(feature = "rounds")]
+pub mod rounds;
+pub mod scripts;
+#[cfg(feature = "stores")]
+pub mod stores;
+pub mod trace;
+pub mod watchdog;
