@@ -152,22 +152,22 @@ check-raft:
 ## Measure (docs/performance.md)
 
 LAYERS := bench-coprocessor bench-engine bench-raftstore bench-scheduler bench-storage
-.PHONY: bench bench-clients bench-cluster bench-trials bench-micro bench-raft $(LAYERS)
-bench: bench-micro bench-raft $(LAYERS) bench-cluster bench-trials ## all benchmarks
-bench-cluster bench-trials: ## three stores beside etcd; crashes and long load
+.PHONY: bench bench-clients bench-cluster bench-scenarios bench-micro bench-raft $(LAYERS)
+bench: bench-micro bench-raft $(LAYERS) bench-cluster bench-scenarios ## all benchmarks
+bench-cluster bench-scenarios: ## three stores beside etcd; crashes and long load
 # SECONDS and ROUNDS of each run; the raw disk rates that bench-raftstore reports are the upper bound.
 LOAD = bin/tinykv-bench --playground 3 --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
 	--rounds $(or $(ROUNDS),3) --note "commit $$(git rev-parse --short HEAD 2>/dev/null || echo unknown)"
-bench-cluster: build etcd redis
-	$(LOAD) --batched --peer etcd,redis,bare --workload put,get --clients 1,256 --json $(TARGET_DIR)/bench-raw.json --html $(TARGET_DIR)/bench-raw.html
+bench-cluster: build etcd
+	$(LOAD) --batched --peer etcd,bare --workload put,get --clients 1,256 --json $(TARGET_DIR)/bench-raw.json --html $(TARGET_DIR)/bench-raw.html
 	$(LOAD) --peer etcd --workload scan --scan-rows 100 --clients 8
 	$(LOAD) --peer etcd --workload scan --scan-rows 1000 --clients 8
 	$(LOAD) --workload timestamps --clients 256
 	$(LOAD) --tls --batched --workload put,get --clients 256
 	$(LOAD) --batched --transactions --workload put,pairs,bank,ycsb-f --clients 256 --json $(TARGET_DIR)/bench-txn.json --html $(TARGET_DIR)/bench-txn.html
-# Each trial starts clusters of its own. A quick look: SECONDS=2 ROUNDS=1 KILLS=2 ENDURANCE=30.
-bench-trials: build etcd
-	bin/tinykv-bench trial $(or $(ONLY),all) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
+# Each scenario starts clusters of its own. A quick look: SECONDS=2 ROUNDS=1 KILLS=2 ENDURANCE=30.
+bench-scenarios: packages etcd
+	$(CARGO) bench --bench scenarios -- $(or $(ONLY),all) --debian $(TARGET_DIR)/debian --seconds $(or $(SECONDS),10) \
 		--rounds $(or $(ROUNDS),3) --kills $(or $(KILLS),10) --endurance $(or $(ENDURANCE),600) \
 		$(if $(ENDURANCE),--steady $(ENDURANCE) --watch $(ENDURANCE))
 bench-clients: $(if $(BIN),,build) etcd
@@ -182,8 +182,8 @@ bench-raft:
 	@scripts/system-packages protoc:protobuf-compiler
 	$(CARGO) run --release --manifest-path tests/benches/raft-bench/Cargo.toml
 
-# What the commands above need. etcd and redis are unpacked into the target directory, not installed.
-.PHONY: packages python compiler etcd redis help
+# What the commands above need. etcd is unpacked into the target directory, not installed.
+.PHONY: packages python compiler etcd help
 packages:
 	@scripts/system-packages
 python:
@@ -192,8 +192,6 @@ compiler:
 	@scripts/system-packages --without-rocksdb
 etcd:
 	@scripts/debian-programs "$(TARGET_DIR)/debian" etcd etcd-server etcd-client
-redis:
-	@scripts/debian-programs "$(TARGET_DIR)/debian" redis-server redis-server redis-tools libatomic1 libjemalloc2 liblzf1
 
 help:
 	@awk -F ':.*## ' '/^## / { print substr($$0, 4) } \

@@ -34,7 +34,7 @@ use crate::workload::{Generator, Workload};
 
 /// Why a benchmark failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BenchError {
+pub enum BenchError {
     /// The command line names no system.
     #[error("name a system: --playground 3, --system NAME=ADDRESS, or --peer etcd")]
     NoSystem,
@@ -82,10 +82,7 @@ struct NamedSystem {
 }
 
 /// Runs a benchmark.
-pub(crate) async fn bench(
-    options: &Options,
-    clock: &Arc<dyn Clock>,
-) -> Result<Results, BenchError> {
+pub async fn bench(options: &Options, clock: &Arc<dyn Clock>) -> Result<Results, BenchError> {
     for workload in &options.workloads {
         if workload.needs_transactions() && !options.transactions {
             return Err(BenchError::NeedsTransactions(workload.name()));
@@ -207,21 +204,12 @@ impl Bench<'_> {
                 return Some(Err(error.into()));
             }
             let transactions = self.options.transactions;
-            last = match System::connect(
-                &started.address,
-                &started.security,
-                &self.values,
-                transactions,
-            )
-            .await
+            match System::connect(&started.address, &started.security, &self.values, transactions)
+                .await
             {
-                // A client of redis opens its connection only with its session.
-                Ok(system) => match system.session().await {
-                    Ok(_) => return Some(Ok(system)),
-                    Err(error) => error,
-                },
-                Err(error) => error,
-            };
+                Ok(system) => return Some(Ok(system)),
+                Err(error) => last = error,
+            }
             None
         };
         let connected = wait_for(self.clock.as_ref(), INTERVAL, "a connection", connect).await;
@@ -340,7 +328,6 @@ fn workload_name(options: &Options, workload: Workload) -> String {
 fn start(peer: Peer, debian: &Path, bytes: usize) -> (&'static str, Result<Started, StartError>) {
     match peer {
         Peer::Etcd => ("etcd", Started::etcd(debian)),
-        Peer::Redis => ("redis", Started::redis(debian)),
         Peer::Bare => ("bare", Started::bare(bytes)),
     }
 }
@@ -356,7 +343,7 @@ fn about(options: &Options, clock: &dyn Clock) -> Vec<String> {
 }
 
 /// Describes the machine, and gives the time in seconds since 1970.
-pub(crate) fn machine(clock: &dyn Clock) -> String {
+pub fn machine(clock: &dyn Clock) -> String {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split(": ").nth(1));

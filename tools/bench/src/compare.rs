@@ -105,14 +105,14 @@ mod tests {
         let mut before = of("ours", &[1000.0, 1000.0, 1000.0]);
         before.runs.push(run("etcd", 1, 500.0, 1.0));
         let mut after = of("ours", &[2000.0, 2000.0, 2000.0]);
-        after.runs.push(run("redis", 1, 500.0, 1.0));
+        after.runs.push(run("other", 1, 500.0, 1.0));
         let expected = "\
 | | per second, before | after | after / before | p50 | p99 | |
 |---|---:|---:|---:|---:|---:|---|
 | ours: put, 64 clients | 1000 | 2000 | **2.00** | 0.50 | 0.50 | faster |
 
 - only before: etcd: put, 64 clients
-- only after: redis: put, 64 clients
+- only after: other: put, 64 clients
 ";
         assert_eq!(compare(&before, &after), expected);
     }

@@ -16,17 +16,17 @@ use crate::workload::Generator;
 
 /// The settings of a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Shape {
+pub struct Shape {
     /// Planned operations per second; `None` for a closed loop.
-    pub(crate) rate: Option<u64>,
-    pub(crate) warm_up: Duration,
-    pub(crate) length: Duration,
-    pub(crate) seed: u64,
+    pub rate: Option<u64>,
+    pub warm_up: Duration,
+    pub length: Duration,
+    pub seed: u64,
 }
 
 /// Why a run failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DriveError {
+pub enum DriveError {
     /// A response was wrong.
     #[error("{0}")]
     Wrong(String),
@@ -38,7 +38,7 @@ pub(crate) enum DriveError {
 type Shared = Arc<Mutex<Recorder>>;
 
 /// Runs a load with one client for each session. `title` is shown with the progress.
-pub(crate) async fn run<S: Perform>(
+pub async fn run<S: Perform>(
     sessions: Vec<S>,
     generator: Arc<Generator>,
     shape: &Shape,

@@ -17,7 +17,7 @@ const TRIES: u32 = 5;
 
 /// Why the keys could not be written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FillError {
+pub enum FillError {
     /// There is no connection to the system.
     #[error(transparent)]
     Connect(#[from] ConnectError),
@@ -27,7 +27,7 @@ pub(crate) enum FillError {
 }
 
 /// Writes the first `keys` keys.
-pub(crate) async fn fill(system: &System, keys: u64, seed: u64) -> Result<(), FillError> {
+pub async fn fill(system: &System, keys: u64, seed: u64) -> Result<(), FillError> {
     let next = Arc::new(AtomicU64::new(0));
     let seed = Rng::new(seed).fork("fill");
     let mut clients = JoinSet::new();

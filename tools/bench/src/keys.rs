@@ -23,7 +23,7 @@ const RANDOM_BYTES: usize = 1 << 20;
 
 /// How often each key is requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Distribution {
+pub enum Distribution {
     /// All keys equally often.
     Uniform,
     /// A few keys much more often than the others.
@@ -95,17 +95,17 @@ fn scatter(number: u64) -> u64 {
 }
 
 /// Returns the key with this number. Keys have 16 bytes, and sort as their numbers do.
-pub(crate) fn key(number: u64) -> Bytes {
+pub fn key(number: u64) -> Bytes {
     format!("key{number:013}").into()
 }
 
 /// Returns the number of a key.
-pub(crate) fn number(key: &[u8]) -> Option<u64> {
+pub fn number(key: &[u8]) -> Option<u64> {
     std::str::from_utf8(key.strip_prefix(b"key")?).ok()?.parse().ok()
 }
 
 /// Creates and checks values.
-pub(crate) struct Values {
+pub struct Values {
     bytes: usize,
     random: Bytes,
 }
@@ -114,7 +114,7 @@ impl Values {
     /// The maximum length of a value.
     pub(crate) const BYTES_MAX: usize = RANDOM_BYTES / 2;
 
-    pub(crate) fn new(bytes: usize) -> Self {
+    pub fn new(bytes: usize) -> Self {
         assert!(bytes <= Self::BYTES_MAX, "the command line allows no longer values");
         let mut rng = Rng::new(1);
         let random = (0..RANDOM_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
@@ -122,7 +122,7 @@ impl Values {
     }
 
     /// Returns one of the valid values for the key with this number.
-    pub(crate) fn of(&self, number: u64, rng: &mut Rng) -> Bytes {
+    pub fn of(&self, number: u64, rng: &mut Rng) -> Bytes {
         let mut value = BytesMut::with_capacity(self.bytes + 8);
         value.put_u64_le(number);
         let from = rng.below((RANDOM_BYTES - self.bytes) as u64);

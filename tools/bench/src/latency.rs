@@ -17,34 +17,34 @@ const MOST_NS: u64 = 300_000_000_000;
 const DIGITS: u8 = 3;
 
 /// A histogram of durations.
-pub(crate) struct Latencies(Histogram<u64>);
+pub struct Latencies(Histogram<u64>);
 
 /// The figures that the results contain, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Summary {
+pub struct Summary {
     /// Number of operations.
-    pub(crate) count: u64,
-    pub(crate) mean_us: f64,
-    pub(crate) p50_us: f64,
-    pub(crate) p90_us: f64,
-    pub(crate) p95_us: f64,
-    pub(crate) p99_us: f64,
-    pub(crate) p999_us: f64,
-    pub(crate) p9999_us: f64,
-    pub(crate) max_us: f64,
+    pub count: u64,
+    pub mean_us: f64,
+    pub p50_us: f64,
+    pub p90_us: f64,
+    pub p95_us: f64,
+    pub p99_us: f64,
+    pub p999_us: f64,
+    pub p9999_us: f64,
+    pub max_us: f64,
 }
 
 impl Latencies {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let histogram = Histogram::new_with_bounds(LEAST_NS, MOST_NS, DIGITS);
         Latencies(histogram.expect("the bounds are constants that fit each other"))
     }
 
-    pub(crate) fn record(&mut self, took: Duration) {
+    pub fn record(&mut self, took: Duration) {
         self.0.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(MOST_NS));
     }
 
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.0.len()
     }
 
@@ -52,7 +52,7 @@ impl Latencies {
         self.0.reset();
     }
 
-    pub(crate) fn summary(&self) -> Summary {
+    pub fn summary(&self) -> Summary {
         // For an empty histogram, the library returns its lower bound as the maximum.
         if self.0.is_empty() {
             return Summary::default();

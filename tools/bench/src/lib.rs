@@ -4,7 +4,6 @@
 //! tinykv-bench --playground 3 --peer etcd,bare --workload put,get --clients 1,256 --json a.json
 //! tinykv-bench --system mine=10.0.0.1:2379 --workload ycsb-a --rate 5000 --html page.html
 //! tinykv-bench compare a.json b.json
-//! tinykv-bench trial growth memory
 //! ```
 //!
 //! # Guarantees
@@ -23,42 +22,45 @@
 //!
 //! ```text
 //!   arguments ─► bench ─► cluster, process   start the systems     results ─► text, CSV, JSON
-//!           │      │  ├─► fill               writes the keys          ├─► compare
-//!           │      │  └─► drive ───────────────────────────────────►  └─► page, for a browser
-//!           │      │        │ clients: pace (when), workload (what), keys (which)
-//!           │      └────► system             a client for each system
-//!           └─► trial                        events in a cluster, measured and compared with targets
+//!                  │  ├─► fill               writes the keys          ├─► compare
+//!                  │  └─► drive ───────────────────────────────────►  └─► page, for a browser
+//!                  │        │ clients: pace (when), workload (what), keys (which)
+//!                  └────► system             a client for each system
 //! ```
 //!
-//! Imports have one direction: `trial` uses `bench`, and `bench` uses the others.
+//! The public modules are for `tests/benches/scenarios`, which runs the same loads while it injects faults.
 //!
 //! # Left out
 //!
 //! More than one thread, and therefore more than about a hundred thousand operations per second. Run the tool twice at
 //! the same time for a higher load.
 
-mod arguments;
-mod bench;
-mod cluster;
+#![expect(
+    missing_docs,
+    reason = "items are public only for the scenarios, which need no comment on each field"
+)]
+
+pub mod arguments;
+pub mod bench;
+pub mod cluster;
 mod compare;
-mod drive;
+pub mod drive;
 mod encryption;
-mod fill;
-mod keys;
-mod latency;
-mod metrics;
-mod number;
-mod output;
+pub mod fill;
+pub mod keys;
+pub mod latency;
+pub mod number;
+pub mod output;
 mod pace;
 mod page;
-mod process;
-mod record;
-mod results;
-mod system;
-mod trial;
-mod usage;
-mod wait;
-mod workload;
+pub mod process;
+pub mod record;
+pub mod results;
+pub mod status;
+pub mod system;
+pub mod usage;
+pub mod wait;
+pub mod workload;
 
 use std::error::Error;
 use std::path::Path;
@@ -97,15 +99,10 @@ pub fn main() -> ExitCode {
 async fn run(line: CommandLine) -> Result<(), Box<dyn Error>> {
     match line.command {
         None => measure(&line.options).await,
-        Some(Command::Trial(trials)) => {
-            let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-            unless_interrupted(Box::pin(trial::run(&trials, &clock))).await
-        }
         Some(Command::Compare { before, after }) => {
             print(&compare::compare(&read(&before)?, &read(&after)?));
             Ok(())
         }
-        Some(Command::Count(count)) => Ok(Box::pin(trial::count(&count)).await?),
         Some(Command::Bare { address, value_bytes }) => {
             Ok(system::bare::serve(address, Values::new(value_bytes)).await?)
         }
@@ -133,7 +130,7 @@ async fn measure(options: &Options) -> Result<(), Box<dyn Error>> {
 }
 
 /// Runs `work` until it ends or a signal arrives. A signal drops `work`, which also stops the started systems.
-async fn unless_interrupted<T, E: Error + 'static>(
+pub async fn unless_interrupted<T, E: Error + 'static>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Box<dyn Error>> {
     let mut signals = Signals::listen()?;

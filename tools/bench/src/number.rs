@@ -2,7 +2,7 @@
 
 /// Converts a count into a fraction; exact below 2^53.
 #[expect(clippy::cast_precision_loss, reason = "the output has far fewer digits")]
-pub(crate) fn float(count: u64) -> f64 {
+pub fn float(count: u64) -> f64 {
     count as f64
 }
 
@@ -12,7 +12,7 @@ pub(crate) fn float(count: u64) -> f64 {
     clippy::cast_sign_loss,
     reason = "the conversion saturates, as it should"
 )]
-pub(crate) fn whole(fraction: f64) -> u64 {
+pub fn whole(fraction: f64) -> u64 {
     fraction as u64
 }
 
@@ -22,7 +22,7 @@ pub(crate) fn tenths(fraction: f64) -> f64 {
 }
 
 /// Returns the median, the minimum and the maximum of some values; zeros if there are none.
-pub(crate) fn spread(values: impl IntoIterator<Item = f64>) -> Spread {
+pub fn spread(values: impl IntoIterator<Item = f64>) -> Spread {
     let mut sorted: Vec<f64> = values.into_iter().collect();
     sorted.sort_by(f64::total_cmp);
     let at = |index: usize| sorted.get(index).copied().unwrap_or_default();
@@ -32,10 +32,10 @@ pub(crate) fn spread(values: impl IntoIterator<Item = f64>) -> Spread {
 
 /// The median, the minimum and the maximum of several rounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(crate) struct Spread {
-    pub(crate) median: f64,
-    pub(crate) min: f64,
-    pub(crate) max: f64,
+pub struct Spread {
+    pub median: f64,
+    pub min: f64,
+    pub max: f64,
 }
 
 #[cfg(test)]

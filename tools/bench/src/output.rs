@@ -2,12 +2,12 @@
 
 /// Prints results.
 #[expect(clippy::print_stdout, reason = "the tables go to the standard output")]
-pub(crate) fn print(text: &str) {
+pub fn print(text: &str) {
     print!("{text}");
 }
 
 /// Prints a line about the progress, or an error.
 #[expect(clippy::print_stderr, reason = "the tool keeps no log")]
-pub(crate) fn report(line: &str) {
+pub fn report(line: &str) {
     eprintln!("{line}");
 }

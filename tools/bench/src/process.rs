@@ -16,10 +16,10 @@ const MEMBERS: usize = 3;
 
 /// Why a system could not be started.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StartError {
-    /// The program does not exist: its path, and a hint.
-    #[error("{0} is missing{1}")]
-    Missing(String, &'static str),
+pub enum StartError {
+    /// The etcd binary is not at this path.
+    #[error("{} is missing; `make etcd` downloads it on Debian", .0.display())]
+    Missing(PathBuf),
     /// A process ended by itself: the system, and the last line of the log.
     #[error("{0} ended: {1}")]
     Ended(String, String),
@@ -29,13 +29,13 @@ pub(crate) enum StartError {
 }
 
 /// A system that this process has started. Its processes are killed when this value is dropped.
-pub(crate) struct Started {
+pub struct Started {
     /// The address, in the form that `--system` accepts.
-    pub(crate) address: String,
+    pub address: String,
     /// The name and the version, for the results.
     pub(crate) about: String,
     /// What clients need for encrypted connections.
-    pub(crate) security: Security,
+    pub security: Security,
     processes: Vec<Process>,
     /// The data, which is deleted after the processes have ended.
     _home: Option<TempDir>,
@@ -43,7 +43,7 @@ pub(crate) struct Started {
 
 impl Started {
     /// Combines the processes of a system. Their data is in `home`.
-    pub(crate) fn new(
+    pub fn new(
         address: String,
         about: String,
         processes: Vec<Process>,
@@ -53,8 +53,11 @@ impl Started {
     }
 
     /// Starts Debian's etcd with three members. Each member syncs its own log.
-    pub(crate) fn etcd(debian: &Path) -> Result<Self, StartError> {
-        let program = find(debian, "etcd", "; `make etcd` downloads it on Debian")?;
+    pub fn etcd(debian: &Path) -> Result<Self, StartError> {
+        let program = debian.join("usr/bin/etcd");
+        if !program.exists() {
+            return Err(StartError::Missing(program));
+        }
         let home = TempDir::new()?;
         let hosts = free_hosts(2 * MEMBERS)?;
         let (clients, peers) = hosts.split_at(MEMBERS);
@@ -78,21 +81,6 @@ impl Started {
         Ok(Started::new(address, about, members, Some(home)))
     }
 
-    /// Starts Debian's redis: one process that does not replicate, and syncs its log before it responds.
-    pub(crate) fn redis(debian: &Path) -> Result<Self, StartError> {
-        let program = find(debian, "redis-server", "; `make redis` downloads it on Debian")?;
-        let home = TempDir::new()?;
-        let host = free_hosts(1)?.remove(0);
-        let port = host.rsplit(':').next().unwrap_or_default();
-        let mut command = with_libraries(&program, debian);
-        command.args(["--bind", "127.0.0.1", "--port", port, "--save", ""]);
-        command.args(["--appendonly", "yes", "--appendfsync", "always", "--dir"]).arg(home.path());
-        let server = start(&mut command)?;
-        let version = version(&mut with_libraries(&program, debian));
-        let about = format!("{version}, synced, not replicated");
-        Ok(Started::new(format!("redis://{host}"), about, vec![server], Some(home)))
-    }
-
     /// Starts this program again, as a server that stores nothing.
     pub(crate) fn bare(value_bytes: usize) -> Result<Self, StartError> {
         let host = free_hosts(1)?.remove(0);
@@ -104,7 +92,7 @@ impl Started {
     }
 
     /// Fails if one of the processes has ended.
-    pub(crate) fn check(&mut self) -> Result<(), StartError> {
+    pub fn check(&mut self) -> Result<(), StartError> {
         for process in &mut self.processes {
             if process.exit_status().is_some() {
                 return Err(StartError::Ended(self.about.clone(), last_line(process)));
@@ -114,37 +102,19 @@ impl Started {
     }
 
     /// Returns the CPU time that all processes have used so far.
-    pub(crate) fn cpu(&self) -> Option<Duration> {
+    pub fn cpu(&self) -> Option<Duration> {
         self.processes.iter().map(|process| usage::cpu(process.id())).sum()
     }
 }
 
 /// Starts a program with a temporary log.
-pub(crate) fn start(command: &mut Command) -> std::io::Result<Process> {
+pub fn start(command: &mut Command) -> std::io::Result<Process> {
     Process::start(command, tempfile::tempfile()?)
 }
 
 /// Returns the last line that a process has logged.
-pub(crate) fn last_line(process: &Process) -> String {
+pub fn last_line(process: &Process) -> String {
     process.log().lines().last().unwrap_or_default().trim().to_owned()
-}
-
-/// Finds a program that `make` has unpacked. `hint` tells the user how to get it.
-fn find(debian: &Path, name: &str, hint: &'static str) -> Result<PathBuf, StartError> {
-    let path = debian.join("usr/bin").join(name);
-    if path.exists() {
-        Ok(path)
-    } else {
-        Err(StartError::Missing(path.display().to_string(), hint))
-    }
-}
-
-/// Lets a program find the libraries that were unpacked with it.
-fn with_libraries(program: &Path, debian: &Path) -> Command {
-    let mut command = Command::new(program);
-    let directory = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
-    command.env("LD_LIBRARY_PATH", debian.join(directory));
-    command
 }
 
 /// Returns the first line that a program prints about its version.

@@ -17,7 +17,7 @@ pub(crate) const SLICE: Duration = Duration::from_secs(1);
 const ERRORS_MAX: usize = 5;
 
 /// Collects the results of all clients of a run.
-pub(crate) struct Recorder {
+pub struct Recorder {
     begin: Instant,
     end: Instant,
     all: Latencies,
@@ -31,44 +31,44 @@ pub(crate) struct Recorder {
 
 /// Counts of operations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// Operations that finished during the run.
-    pub(crate) done: u64,
+    pub done: u64,
     /// Rows that these operations read.
-    pub(crate) rows: u64,
+    pub rows: u64,
     /// Retries of transactions after a conflict.
-    pub(crate) retries: u64,
+    pub retries: u64,
     /// Operations that failed, and certainly had no effect.
-    pub(crate) failed: u64,
+    pub failed: u64,
     /// Operations with an unknown outcome.
-    pub(crate) unknown: u64,
+    pub unknown: u64,
     /// Operations that were due, but did not start before the end of the run.
-    pub(crate) not_started: u64,
+    pub not_started: u64,
 }
 
 /// The operations of one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Slice {
-    pub(crate) done: u64,
-    pub(crate) p50_us: f64,
-    pub(crate) p99_us: f64,
+pub struct Slice {
+    pub done: u64,
+    pub p50_us: f64,
+    pub p99_us: f64,
 }
 
 /// All results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Measurement {
-    pub(crate) counts: Counts,
-    pub(crate) latency: Summary,
+pub struct Measurement {
+    pub counts: Counts,
+    pub latency: Summary,
     /// Latency by kind of operation, if the workload has several kinds.
-    pub(crate) kinds: BTreeMap<String, Summary>,
-    pub(crate) slices: Vec<Slice>,
+    pub kinds: BTreeMap<String, Summary>,
+    pub slices: Vec<Slice>,
     /// The first error messages.
-    pub(crate) errors: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 impl Recorder {
     /// Creates a recorder. Operations that are due before `begin` belong to the warm-up and do not count.
-    pub(crate) fn new(begin: Instant, end: Instant) -> Self {
+    pub fn new(begin: Instant, end: Instant) -> Self {
         Recorder {
             begin,
             end,
@@ -83,13 +83,7 @@ impl Recorder {
     }
 
     /// Records an operation that was due at `due` and has ended at `now`.
-    pub(crate) fn record(
-        &mut self,
-        kind: Kind,
-        due: Instant,
-        now: Instant,
-        ended: Result<Done, Failure>,
-    ) {
+    pub fn record(&mut self, kind: Kind, due: Instant, now: Instant, ended: Result<Done, Failure>) {
         let done = match ended {
             Ok(done) => done,
             Err(failure) => return self.record_failure(due, &failure),
@@ -154,11 +148,11 @@ impl Recorder {
     }
 
     /// Returns the first wrong response, if there was one.
-    pub(crate) fn wrong(&self) -> Option<&str> {
+    pub fn wrong(&self) -> Option<&str> {
         self.wrong.as_deref()
     }
 
-    pub(crate) fn finish(&mut self) -> Measurement {
+    pub fn finish(&mut self) -> Measurement {
         self.complete_slices(self.end);
         let several = self.kinds.len() > 1;
         let kinds = self.kinds.iter().filter(|_| several);

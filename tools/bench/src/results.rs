@@ -9,44 +9,44 @@ use crate::record::Measurement;
 
 /// All results of a benchmark.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Results {
+pub struct Results {
     /// The machine, the load, and the user's note.
     pub(crate) about: Vec<String>,
     /// The name and the description of each system.
-    pub(crate) systems: Vec<(String, String)>,
+    pub systems: Vec<(String, String)>,
     /// Each skipped system or workload, with the reason.
-    pub(crate) skipped: Vec<String>,
+    pub skipped: Vec<String>,
     /// All runs in the order in which they ran.
-    pub(crate) runs: Vec<Run>,
+    pub runs: Vec<Run>,
 }
 
 /// The results of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Run {
-    pub(crate) load: Load,
-    pub(crate) system: String,
+pub struct Run {
+    pub load: Load,
+    pub system: String,
     /// The number of the round, from 1 on.
-    pub(crate) round: u32,
-    pub(crate) seconds: f64,
-    pub(crate) per_second: f64,
+    pub round: u32,
+    pub seconds: f64,
+    pub per_second: f64,
     /// CPU time for each operation.
     pub(crate) client_us: Option<f64>,
     pub(crate) servers_us: Option<f64>,
-    pub(crate) measured: Measurement,
+    pub measured: Measurement,
 }
 
 /// The load, which is the same for all systems in a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Load {
-    pub(crate) workload: String,
-    pub(crate) clients: usize,
+pub struct Load {
+    pub workload: String,
+    pub clients: usize,
     /// Operations per second; `None` for a closed loop.
-    pub(crate) rate: Option<u64>,
+    pub rate: Option<u64>,
 }
 
 impl Load {
     /// Returns the heading of the load's table.
-    pub(crate) fn title(&self) -> String {
+    pub fn title(&self) -> String {
         let Load { workload, clients, rate } = self;
         let clients =
             if *clients == 1 { "1 client".to_owned() } else { format!("{clients} clients") };
@@ -59,7 +59,7 @@ impl Load {
 
 impl Results {
     /// Returns the loads in order of appearance.
-    pub(crate) fn loads(&self) -> Vec<&Load> {
+    pub fn loads(&self) -> Vec<&Load> {
         let mut loads: Vec<&Load> = Vec::new();
         for run in &self.runs {
             if !loads.contains(&&run.load) {
@@ -81,12 +81,12 @@ impl Results {
     }
 
     /// Returns all rounds of one system under one load.
-    pub(crate) fn rounds(&self, load: &Load, system: &str) -> Vec<&Run> {
+    pub fn rounds(&self, load: &Load, system: &str) -> Vec<&Run> {
         self.runs.iter().filter(|run| run.load == *load && run.system == system).collect()
     }
 
     /// Returns the throughput of one system divided by that of another, computed for each round.
-    pub(crate) fn ratio(&self, load: &Load, system: &str, to: &str) -> Spread {
+    pub fn ratio(&self, load: &Load, system: &str, to: &str) -> Spread {
         let others = self.rounds(load, to);
         let ratios = self.rounds(load, system).into_iter().filter_map(|run| {
             let other = others.iter().find(|other| other.round == run.round)?;
@@ -96,7 +96,7 @@ impl Results {
     }
 
     /// Returns the results as tables.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let mut text = String::new();
         for line in &self.about {
             let _ = writeln!(text, "{line}");
@@ -262,7 +262,7 @@ pub(crate) mod tests {
         let mut results = Results {
             about: vec!["2 cores".to_owned()],
             systems: vec![("ours".to_owned(), "TinyKV".to_owned())],
-            skipped: vec!["redis: it is missing".to_owned()],
+            skipped: vec!["other: it is missing".to_owned()],
             runs: vec![
                 run("ours", 1, 3000.0, 9000.0),
                 run("etcd", 1, 1000.0, 20_000.0),
@@ -280,7 +280,7 @@ pub(crate) mod tests {
         let expected = "\
 2 cores
 - ours: TinyKV
-- skipped: redis: it is missing
+- skipped: other: it is missing
 
 put, 64 clients
 

@@ -8,16 +8,16 @@ use util::clock::Clock;
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The usual pause between two checks.
-pub(crate) const INTERVAL: Duration = Duration::from_millis(200);
+pub const INTERVAL: Duration = Duration::from_millis(200);
 
 /// The awaited event did not happen in time.
 #[derive(Debug, thiserror::Error)]
 #[error("timed out after {TIMEOUT:?}: waited for {0}")]
-pub(crate) struct Timeout(pub(crate) String);
+pub struct Timeout(pub String);
 
 /// Calls `check` repeatedly until it returns a value, and returns this value. `what` describes the awaited event in the
 /// error.
-pub(crate) async fn wait_for<T>(
+pub async fn wait_for<T>(
     clock: &dyn Clock,
     interval: Duration,
     what: &str,

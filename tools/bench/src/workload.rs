@@ -29,7 +29,7 @@ const SHORT_SCAN_MAX: u64 = 100;
 
 /// A workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Workload {
+pub enum Workload {
     /// Writes.
     Put,
     /// Reads.
@@ -62,7 +62,7 @@ pub(crate) enum Workload {
 
 impl Workload {
     /// Returns the name that the command line uses.
-    pub(crate) fn name(self) -> String {
+    pub fn name(self) -> String {
         let value = self.to_possible_value().expect("no workload is hidden");
         value.get_name().to_owned()
     }
@@ -122,7 +122,7 @@ impl Workload {
 
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub enum Kind {
     Get,
     Put,
     Insert,
@@ -136,7 +136,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Returns the name that the results use.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Kind::Get => "get",
             Kind::Put => "put",
@@ -152,7 +152,7 @@ impl Kind {
 
 /// The next operation of a client. Keys are numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// Read a key, which must exist if its number is less than `filled`.
     Get { key: u64, filled: u64 },
     /// Write a key.
@@ -170,7 +170,7 @@ pub(crate) enum Operation {
 }
 
 /// Draws operations. All clients share one generator, so each client also reads the keys that others have inserted.
-pub(crate) struct Generator {
+pub struct Generator {
     workload: Workload,
     chooser: Chooser,
     filled: u64,
@@ -180,7 +180,7 @@ pub(crate) struct Generator {
 
 impl Generator {
     /// Creates a generator for a key space that begins with this number of keys; at least two.
-    pub(crate) fn new(
+    pub fn new(
         workload: Workload,
         distribution: Option<Distribution>,
         keys: u64,
@@ -192,7 +192,7 @@ impl Generator {
         Generator { workload, chooser, filled: keys, existing: AtomicU64::new(keys), scan_rows }
     }
 
-    pub(crate) fn next(&self, rng: &mut Rng) -> (Kind, Operation) {
+    pub fn next(&self, rng: &mut Rng) -> (Kind, Operation) {
         let kind = self.kind(rng);
         let existing = self.existing.load(Relaxed);
         let operation = match kind {

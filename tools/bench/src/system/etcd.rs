@@ -3,37 +3,33 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::response_op::Response;
-use proto::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
-};
+use proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
 use tonic::Status;
 use tonic::transport::Endpoint;
 use util::Rng;
 
 use super::outcome::{ConnectError, Done, Failure, check};
-use super::tinykv::{account, amount, money};
 use crate::keys::{Values, key, number};
 use crate::workload::Operation;
 
 /// A client of the leader; clones share its connection.
 #[derive(Clone)]
-pub(crate) struct Etcd {
-    kv: KvClient,
+pub struct Etcd {
+    /// The connection to the leader.
+    pub kv: KvClient,
     values: Arc<Values>,
 }
 
-fn failure(status: &Status) -> Failure {
+/// Converts a gRPC error. The request may have had an effect.
+pub fn failure(status: &Status) -> Failure {
     Failure::Unknown(format!("{:?}: {}", status.code(), status.message()))
 }
 
 impl Etcd {
     /// Connects to the leader among these members. A server that does not report a leader counts as the leader.
-    pub(crate) async fn connect(hosts: &str, values: &Arc<Values>) -> Result<Self, ConnectError> {
+    pub async fn connect(hosts: &str, values: &Arc<Values>) -> Result<Self, ConnectError> {
         for host in hosts.split(',') {
             let rejected = |error| ConnectError(format!("{host}: {error}"));
             let endpoint = Endpoint::try_from(format!("http://{host}")).map_err(rejected)?;
@@ -52,11 +48,7 @@ impl Etcd {
     }
 
     /// Runs an operation.
-    pub(crate) async fn perform(
-        &mut self,
-        operation: Operation,
-        rng: &mut Rng,
-    ) -> Result<Done, Failure> {
+    pub async fn perform(&mut self, operation: Operation, rng: &mut Rng) -> Result<Done, Failure> {
         match operation {
             Operation::Get { key, filled } => self.get(key, filled).await,
             Operation::Put { key: number } => {
@@ -73,49 +65,6 @@ impl Etcd {
                 Err(Failure::Rejected("etcd does not support this operation".to_owned()))
             }
         }
-    }
-
-    /// Adds one to an account by compare-and-swap. A failed swap returns the new value, so a retry is one request.
-    pub(crate) async fn increment(&mut self, number: u64) -> Result<Done, Failure> {
-        let read = RangeRequest { key: account(number), ..RangeRequest::default() };
-        let mut found =
-            self.kv.range(read.clone()).await.map_err(|status| failure(&status))?.into_inner();
-        let mut done = Done::rows(0);
-        loop {
-            let pair = found.kvs.pop().unwrap_or_default();
-            let unchanged = Compare {
-                key: read.key.clone(),
-                target: CompareTarget::Mod.into(),
-                target_union: Some(TargetUnion::ModRevision(pair.mod_revision)),
-                ..Compare::default()
-            };
-            let value = money(amount(Some(&pair.value)) + 1);
-            let put = PutRequest { key: read.key.clone(), value, ..PutRequest::default() };
-            let swap = TxnRequest {
-                compare: vec![unchanged],
-                success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
-                failure: vec![RequestOp { request: Some(Request::RequestRange(read.clone())) }],
-            };
-            let mut swapped =
-                self.kv.txn(swap).await.map_err(|status| failure(&status))?.into_inner();
-            if swapped.succeeded {
-                return Ok(done);
-            }
-            let Some(Response::ResponseRange(newer)) =
-                swapped.responses.pop().and_then(|op| op.response)
-            else {
-                return Err(Failure::Wrong("a failed swap has returned no value".to_owned()));
-            };
-            found = newer;
-            done.retries += 1;
-        }
-    }
-
-    /// Returns the money in an account.
-    pub(crate) async fn balance(&mut self, number: u64) -> Result<u64, Failure> {
-        let read = RangeRequest { key: account(number), ..RangeRequest::default() };
-        let found = self.kv.range(read).await.map_err(|status| failure(&status))?;
-        Ok(amount(found.get_ref().kvs.first().map(|pair| &pair.value)))
     }
 
     async fn get(&mut self, number: u64, filled: u64) -> Result<Done, Failure> {

@@ -5,13 +5,14 @@
 //!            GET /v1/raw/key0000000000042               200, the value; or 404
 //! ```
 
+use std::sync::Arc;
+
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::io::{BufStream, Error, ErrorKind};
 use tokio::net::TcpStream;
 use util::Rng;
 
-use super::address::Address;
 use super::outcome::{ConnectError, Done, Failure, check};
 use crate::keys::{Values, key};
 use crate::workload::Operation;
@@ -19,15 +20,31 @@ use crate::workload::Operation;
 /// The maximum length of the head of a response.
 const HEAD_MAX: u64 = 1 << 16;
 
+/// The address of a gateway, and the values that clients write. Each client opens its own connection.
+#[derive(Clone)]
+pub struct Address {
+    host: String,
+    values: Arc<Values>,
+}
+
+impl Address {
+    pub(super) fn new(host: &str, values: &Arc<Values>) -> Self {
+        Address { host: host.trim_end_matches('/').to_owned(), values: Arc::clone(values) }
+    }
+}
+
 /// A connection to a gateway.
-pub(crate) struct Http {
+pub struct Http {
     stream: BufStream<TcpStream>,
     address: Address,
 }
 
 impl Http {
     pub(super) async fn connect(address: &Address) -> Result<Self, ConnectError> {
-        Ok(Http { stream: address.connect().await?, address: address.clone() })
+        let failed = |error| ConnectError(format!("{}: {error}", address.host));
+        let stream = TcpStream::connect(&address.host).await.map_err(failed)?;
+        stream.set_nodelay(true).map_err(failed)?;
+        Ok(Http { stream: BufStream::new(stream), address: address.clone() })
     }
 
     /// Runs an operation.

@@ -6,30 +6,27 @@
 //! | [`etcd`] | etcd with three members | get, put, scan |
 //! | [`bare`] | a server that answers etcd's messages and stores nothing: the cost of the transport | get, put |
 //! | [`http`] | a TinyKV cluster with raw keys, used through a gateway | get, put |
-//! | [`redis`] | one Redis process without replication, for scale | get, put |
 //!
 //! All systems get the same keys and values, from the same clients in the same thread.
 
-mod address;
 pub(crate) mod bare;
-pub(crate) mod etcd;
+pub mod etcd;
 pub(crate) mod http;
 mod outcome;
-pub(crate) mod redis;
-pub(crate) mod tinykv;
+pub mod tinykv;
 
 use std::sync::Arc;
 
 use security::Security;
 use util::Rng;
 
-use self::address::Address;
-pub(crate) use self::outcome::{ConnectError, Done, Failure};
+use self::http::Address;
+pub use self::outcome::{ConnectError, Done, Failure};
 use crate::keys::Values;
 use crate::workload::{Kind, Operation, Workload};
 
 /// One client of a system.
-pub(crate) trait Perform: Send + 'static {
+pub trait Perform: Send + 'static {
     /// Runs an operation, and waits until it has finished.
     fn perform(
         &mut self,
@@ -40,17 +37,16 @@ pub(crate) trait Perform: Send + 'static {
 
 /// A connection to a system.
 #[derive(Clone)]
-pub(crate) enum System {
+pub enum System {
     TinyKv(tinykv::TinyKv),
     Etcd(etcd::Etcd),
     Http(Address),
-    Redis(Address),
 }
 
 impl System {
-    /// Connects to an address: `etcd://` with one or more members, `redis://`, `http://` of a gateway, or else the address of a TinyKV
-    /// scheduler. The TinyKV client sends each request as a separate call.
-    pub(crate) async fn connect(
+    /// Connects to an address: `etcd://` with one or more members, `http://` of a gateway, or else the address of a
+    /// TinyKV scheduler. The TinyKV client does not batch its requests.
+    pub async fn connect(
         address: &str,
         security: &Security,
         values: &Arc<Values>,
@@ -59,7 +55,6 @@ impl System {
         Ok(match address.split_once("://") {
             Some(("etcd", hosts)) => System::Etcd(etcd::Etcd::connect(hosts, values).await?),
             Some(("http", host)) => System::Http(Address::new(host, values)),
-            Some(("redis", host)) => System::Redis(Address::new(host, values)),
             Some(_) | None => {
                 let connected =
                     tinykv::TinyKv::connect(address, security, values, transactions, false);
@@ -70,7 +65,7 @@ impl System {
 
     /// Connects to the same TinyKV cluster again, with a client that sends requests in batches. Returns `None` for
     /// other systems.
-    pub(crate) async fn batched(
+    pub async fn batched(
         &self,
         address: &str,
         security: &Security,
@@ -97,30 +92,25 @@ impl System {
             System::Etcd(_) if transactions => Some("its transactions are not comparable"),
             System::Etcd(_) => (!only(&scans)).then_some("it supports gets, puts and scans only"),
             System::Http(_) if transactions => Some("the benchmark has no transactions over HTTP"),
-            System::Redis(_) if transactions => Some("it has no transactions that can conflict"),
-            System::Http(_) | System::Redis(_) => {
-                (!only(&simple)).then_some("it supports gets and puts only")
-            }
+            System::Http(_) => (!only(&simple)).then_some("it supports gets and puts only"),
         }
     }
 
     /// Creates a client of the system.
-    pub(crate) async fn session(&self) -> Result<Session, ConnectError> {
+    pub async fn session(&self) -> Result<Session, ConnectError> {
         Ok(match self {
             System::TinyKv(tinykv) => Session::TinyKv(tinykv.clone()),
             System::Etcd(etcd) => Session::Etcd(etcd.clone()),
             System::Http(address) => Session::Http(http::Http::connect(address).await?),
-            System::Redis(address) => Session::Redis(redis::Redis::connect(address).await?),
         })
     }
 }
 
 /// One client of one system.
-pub(crate) enum Session {
+pub enum Session {
     TinyKv(tinykv::TinyKv),
     Etcd(etcd::Etcd),
     Http(http::Http),
-    Redis(redis::Redis),
 }
 
 impl Perform for Session {
@@ -129,7 +119,6 @@ impl Perform for Session {
             Session::TinyKv(tinykv) => tinykv.perform(operation, rng).await,
             Session::Etcd(etcd) => etcd.perform(operation, rng).await,
             Session::Http(http) => http.perform(operation, rng).await,
-            Session::Redis(redis) => redis.perform(operation, rng).await,
         }
     }
 }

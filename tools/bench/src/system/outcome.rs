@@ -4,22 +4,22 @@ use crate::keys::Values;
 
 /// The result of a successful operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Done {
+pub struct Done {
     /// Rows that were read.
-    pub(crate) rows: u64,
+    pub rows: u64,
     /// Number of retries after a conflict.
-    pub(crate) retries: u64,
+    pub retries: u64,
 }
 
 impl Done {
-    pub(crate) fn rows(rows: usize) -> Self {
+    pub fn rows(rows: usize) -> Self {
         Done { rows: rows as u64, retries: 0 }
     }
 }
 
 /// Why an operation failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// It certainly had no effect.
     #[error("rejected: {0}")]
     Rejected(String),
@@ -34,7 +34,7 @@ pub(crate) enum Failure {
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot connect to {0}")]
-pub(crate) struct ConnectError(pub(crate) String);
+pub struct ConnectError(pub String);
 
 /// Checks the value that a get has returned. A key that existed from the beginning must have a value. A key that
 /// another client is inserting may have none.

@@ -20,32 +20,36 @@ const FILL: u64 = 100;
 
 /// A client of the cluster; clones share its connections.
 #[derive(Clone)]
-pub(crate) struct TinyKv {
+pub struct TinyKv {
     client: Client,
     values: Arc<Values>,
     transactions: bool,
 }
 
-fn failure(error: &tinykv_client::Error) -> Failure {
+/// Converts an error of the client library.
+pub fn failure(error: &tinykv_client::Error) -> Failure {
     let text = error.to_string();
     if error.is_undetermined() { Failure::Unknown(text) } else { Failure::Rejected(text) }
 }
 
-pub(super) fn account(number: u64) -> Bytes {
+/// Returns the key of an account of the bank.
+pub fn account(number: u64) -> Bytes {
     format!("acct{number:012}").into()
 }
 
-pub(super) fn amount(found: Option<&Bytes>) -> u64 {
+/// Decodes a balance. A missing account has zero.
+pub fn amount(found: Option<&Bytes>) -> u64 {
     let digits = found.and_then(|value| value.first_chunk::<8>());
     digits.map_or(0, |digits| u64::from_be_bytes(*digits))
 }
 
-pub(super) fn money(amount: u64) -> Bytes {
+/// Encodes a balance.
+pub fn money(amount: u64) -> Bytes {
     Bytes::copy_from_slice(&amount.to_be_bytes())
 }
 
 impl TinyKv {
-    pub(crate) async fn connect(
+    pub async fn connect(
         scheduler: &str,
         security: &Security,
         values: &Arc<Values>,
@@ -59,11 +63,7 @@ impl TinyKv {
     }
 
     /// Runs an operation.
-    pub(crate) async fn perform(
-        &self,
-        operation: Operation,
-        rng: &mut Rng,
-    ) -> Result<Done, Failure> {
+    pub async fn perform(&self, operation: Operation, rng: &mut Rng) -> Result<Done, Failure> {
         match operation {
             Operation::Get { key, filled } => self.get(key, filled).await,
             Operation::Put { key } => self.put(key, self.values.of(key, rng)).await,
@@ -151,17 +151,6 @@ impl TinyKv {
         Ok(Done { rows: 0, retries: runs.into_inner() - 1 })
     }
 
-    /// Reads an account, adds one, and writes it back.
-    pub(crate) async fn increment(&self, number: u64) -> Result<Done, Failure> {
-        self.transact(&Change::Increment { key: account(number) }).await
-    }
-
-    /// Returns the money in an account.
-    pub(crate) async fn balance(&self, number: u64) -> Result<u64, Failure> {
-        let txn = self.client.begin().await.map_err(|error| failure(&error))?;
-        Ok(amount(txn.get(account(number)).await.map_err(|error| failure(&error))?.as_ref()))
-    }
-
     /// Gives each account its initial money.
     pub(crate) async fn create_bank(&self, accounts: u64) -> Result<(), Failure> {
         let mut first = 0;
@@ -194,8 +183,6 @@ enum Change<'a> {
     Write { pairs: &'a [(Bytes, Bytes)] },
     /// Reads a key, then writes it.
     Modify { key: Bytes, value: Bytes },
-    /// Adds one to an account.
-    Increment { key: Bytes },
     /// Transfers an amount, or less if the account has less.
     Transfer { from: Bytes, to: Bytes, wanted: u64 },
 }
@@ -212,10 +199,6 @@ impl Change<'_> {
             Change::Modify { key, value } => {
                 txn.get(key.clone()).await?;
                 txn.put(key.clone(), value.clone())
-            }
-            Change::Increment { key } => {
-                let has = amount(txn.get(key.clone()).await?.as_ref());
-                txn.put(key.clone(), money(has + 1))
             }
             Change::Transfer { from, to, wanted } => {
                 let has = amount(txn.get(from.clone()).await?.as_ref());

@@ -1,7 +1,7 @@
 //! Starts schedulers and stores as processes of this machine, and watches, pauses, stops, kills and
 //! restarts them.
 //!
-//! The playground, the scenarios of `bench` and the tests start their clusters with this crate:
+//! The playground, the benchmarks and the tests start their clusters with this crate:
 //!
 //! ```text
 //! let mut store = Server::store(home, "store1", &scheduler.address, &REPORTS)?;

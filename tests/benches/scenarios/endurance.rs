@@ -1,12 +1,13 @@
 //! Runs puts for ten minutes. The throughput must not fall while memtables are flushed and files are compacted, and the
 //! memory of the stores must not grow. The first minute does not count, because the store is still empty. Memory goes
-//! up and down with the memtables, so the trial compares the peaks of the first and the second half.
+//! up and down with the memtables, so the scenario compares the peaks of the first and the second half.
+
+use bench::cluster::{REPORTS, Settings};
+use bench::number::float;
+use bench::record::Slice;
 
 use super::context::{Context, Result};
 use super::report::{Report, Table, Target, shown};
-use crate::cluster::{REPORTS, Settings};
-use crate::number::float;
-use crate::record::Slice;
 
 /// The run has ten parts: minutes, with the default length.
 const PARTS: u32 = 10;
@@ -20,8 +21,8 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let settings = Settings { stores: &REPORTS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
     let clients = context.clients(&cluster).await?;
-    let length = context.trials.endurance;
-    let load = context.put(clients, context.trials.keys, length, "puts");
+    let length = context.arguments.endurance;
+    let load = context.put(clients, context.arguments.keys, length, "puts");
     let watch_memory = async {
         let mut memory = Vec::new();
         for _ in 0..PARTS {

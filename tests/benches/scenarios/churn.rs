@@ -9,9 +9,9 @@ use tokio::task::JoinSet;
 use util::Rng;
 use util::clock::Clock;
 
-use crate::keys::Values;
-use crate::latency::Latencies;
-use crate::number::float;
+use bench::keys::Values;
+use bench::latency::Latencies;
+use bench::number::float;
 
 /// The number of keys in the queue.
 pub(super) const QUEUE_KEYS: u64 = 500;

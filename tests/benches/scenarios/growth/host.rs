@@ -6,7 +6,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::cluster::Wrapper;
+use bench::cluster::Wrapper;
 
 /// Runs a program to its end, and returns its output.
 pub(super) fn execute(command: &mut Command) -> Result<String> {
@@ -57,7 +57,7 @@ impl Ceiling {
             Some((_, group)) => (format!("/sys/fs/cgroup/memory{group}"), "memory.limit_in_bytes"),
             None => ("/sys/fs/cgroup".to_owned(), "memory.max"),
         };
-        let path = format!("{parent}/tinykv-bench-{}-{number}", std::process::id());
+        let path = format!("{parent}/tinykv-scenario-{}-{number}", std::process::id());
         std::fs::create_dir(&path)?;
         let ceiling = Ceiling(path.into());
         std::fs::write(ceiling.0.join(limit), (mib << 20).to_string())?;

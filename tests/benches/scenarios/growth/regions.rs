@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bench::keys::key;
+use bench::wait::INTERVAL;
 use bytes::Bytes;
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 
-use crate::cluster::Cluster;
-use crate::keys::key;
-use crate::trial::context::{Context, Result};
-use crate::wait::INTERVAL;
+use super::super::cluster::Cluster;
+use super::super::context::{Context, Result};
 
 /// Splits of different regions share their syncs.
 const SPLITS_AT_ONCE: usize = 96;

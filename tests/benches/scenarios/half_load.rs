@@ -2,19 +2,20 @@
 //! systems get the same rate: half of the slower system's maximum. In the second, each system gets half of its own
 //! maximum.
 
-use super::contest::{contest, median};
-use super::context::{Context, Result, TrialError};
+use bench::cluster::{REPORTS, Settings};
+use bench::number::{float, whole};
+use bench::process::StartError;
+use bench::results::{Results, Run};
+use bench::workload::Workload;
+
+use super::comparison::{compare, median};
+use super::context::{Context, Result, ScenarioError};
 use super::report::{Report, Table, Target};
-use crate::cluster::{REPORTS, Settings};
-use crate::number::{float, whole};
-use crate::process::StartError;
-use crate::results::{Results, Run};
-use crate::workload::Workload;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let etcd = match context.start_etcd().await {
         Ok(etcd) => etcd,
-        Err(TrialError::Start(missing @ StartError::Missing(..))) => {
+        Err(ScenarioError::Start(missing @ StartError::Missing(..))) => {
             return Ok(Report::new(Table::sentence(format!("skipped: {missing}"))));
         }
         Err(error) => return Err(error),
@@ -23,12 +24,12 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let cluster = context.start_cluster(settings).await?;
     let ours = ("tinykv", cluster.address.as_str());
     let theirs = ("etcd", etcd.address.as_str());
-    let full = contest(context, &[ours, theirs], Workload::Put, None).await?;
+    let full = compare(context, &[ours, theirs], Workload::Put, None).await?;
     let half = |name| half(median(&full, name, |run| run.per_second));
     let slower = half("tinykv").min(half("etcd"));
-    let both = contest(context, &[ours, theirs], Workload::Put, Some(slower)).await?;
+    let both = compare(context, &[ours, theirs], Workload::Put, Some(slower)).await?;
     let own = if half("tinykv") > slower { ours } else { theirs };
-    let faster = contest(context, &[own], Workload::Put, Some(half(own.0))).await?;
+    let faster = compare(context, &[own], Workload::Put, Some(half(own.0))).await?;
 
     let mut table =
         Table::new(&["", "planned puts/s", "p50, ms", "p99, ms", "p99.9, ms", "puts/s"]);

@@ -1,11 +1,12 @@
 //! Compares gets without leases with gets under a lease. Without a lease, the leader asks a majority whether it still
 //! leads. Gets that arrive together share one such round.
 
-use super::contest::{contest, ratio, table};
+use bench::cluster::{REPORTS, Settings};
+use bench::workload::Workload;
+
+use super::comparison::{compare, ratio, table};
 use super::context::{Context, Result};
 use super::report::{Report, Target};
-use crate::cluster::{REPORTS, Settings};
-use crate::workload::Workload;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let [regions, stores] = REPORTS;
@@ -16,7 +17,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let read_index = context.start_cluster(read_index).await?;
     let systems =
         [("with leases", lease.address.as_str()), ("without leases", &read_index.address)];
-    let results = contest(context, &systems, Workload::Get, None).await?;
+    let results = compare(context, &systems, Workload::Get, None).await?;
     let ratio = ratio(&results, "without leases", "with leases");
     let what = "gets/s without leases, divided by gets/s with leases";
     Ok(Report::new(table(&results)).figure(what, ratio, Target::AtLeast(0.5)))

@@ -1,11 +1,12 @@
 //! Measures the memory of a store after a million puts of a hundred bytes. Most of it are the memtables; the block
 //! cache is still empty.
 
+use bench::cluster::{REPORTS, Settings};
+use bench::fill::fill;
+use bench::number::float;
+
 use super::context::{Context, Result, VALUE_BYTES};
 use super::report::{Report, Table, Target};
-use crate::cluster::{REPORTS, Settings};
-use crate::fill::fill;
-use crate::number::float;
 
 const MIB: f64 = 1_048_576.0;
 
@@ -14,7 +15,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let cluster = context.start_cluster(settings).await?;
     let empty = cluster.memory()?;
     let system = cluster.system(VALUE_BYTES, true).await?;
-    fill(&system, context.trials.puts, 1).await?;
+    fill(&system, context.arguments.puts, 1).await?;
     let full = cluster.memory()?;
     let mut table =
         Table::new(&["store", "MiB before the puts", "MiB after the puts", "peak, MiB"]);
@@ -24,6 +25,6 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         table.row(std::iter::once(store.id.to_string()).chain(cells));
     }
     let most = full.iter().map(|(now, _)| mib(*now)).fold(0.0, f64::max);
-    let what = format!("memory of the largest store after {} puts, MiB", context.trials.puts);
+    let what = format!("memory of the largest store after {} puts, MiB", context.arguments.puts);
     Ok(Report::new(table).figure(what, most, Target::AtMost(600.0)))
 }

@@ -10,27 +10,28 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bench::cluster::{REPORTS, Settings, Wrapper};
+use bench::drive::{self, Shape};
+use bench::fill::fill;
+use bench::keys::{Values, key};
+use bench::number::{float, spread};
+use bench::output;
+use bench::process::StartError;
+use bench::wait::INTERVAL;
+use bench::workload::{Generator, Workload};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use util::Rng;
 
 use self::host::{Ceiling, Disk, execute};
 use self::regions::{divide, idle_start, place_leaders, split, starts, terms};
-use super::contest::{contest, median};
-use super::context::{Context, Result, TrialError};
+use super::arguments::{Arguments, Row};
+use super::cluster::Cluster;
+use super::comparison::{compare, median};
+use super::context::{Context, Result, ScenarioError};
 use super::report::Target::{AtLeast, AtMost};
 use super::report::{Report, Table, Target, shown};
 use super::watch::Watch;
-use crate::arguments::{Row, Trials};
-use crate::cluster::{Cluster, REPORTS, Settings, Wrapper};
-use crate::drive::{self, Shape};
-use crate::fill::fill;
-use crate::keys::{Values, key};
-use crate::number::{float, spread};
-use crate::output;
-use crate::process::StartError;
-use crate::wait::INTERVAL;
-use crate::workload::{Generator, Workload};
 
 const NO_MERGES: &str = "schedule.merge-schedule-limit=0";
 
@@ -53,29 +54,29 @@ const SECOND: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let table = Table::new(&["", "median", "min to max"]);
-    let mut trial = Growth { context, trials: context.trials, table, figures: Vec::new() };
+    let mut scenario = Growth { context, arguments: context.arguments, table, figures: Vec::new() };
     let shares_cluster = |row: &Row| matches!(row, Row::Idle | Row::Beside | Row::Crash);
-    let mut rows = context.trials.rows.clone();
+    let mut rows = context.arguments.rows.clone();
     rows.sort_unstable();
     rows.dedup_by(|a, b| shares_cluster(a) && shares_cluster(b));
     let mut outcome = Ok(());
     for row in rows {
         let measured = match row {
-            Row::Idle | Row::Beside | Row::Crash => Box::pin(trial.idle_regions()).await,
-            Row::Spread => Box::pin(trial.spread_puts()).await,
-            Row::SlowDisk => Box::pin(trial.slow_disk()).await,
-            Row::Latency => Box::pin(trial.latency()).await,
-            Row::Ceiling => Box::pin(trial.ceiling()).await,
-            Row::Restore => Box::pin(trial.restore()).await,
-            Row::Zones => Box::pin(trial.zones()).await,
+            Row::Idle | Row::Beside | Row::Crash => Box::pin(scenario.idle_regions()).await,
+            Row::Spread => Box::pin(scenario.spread_puts()).await,
+            Row::SlowDisk => Box::pin(scenario.slow_disk()).await,
+            Row::Latency => Box::pin(scenario.latency()).await,
+            Row::Ceiling => Box::pin(scenario.ceiling()).await,
+            Row::Restore => Box::pin(scenario.restore()).await,
+            Row::Zones => Box::pin(scenario.zones()).await,
         };
         if let Err(error) = measured {
-            trial.note(&format!("{row:?} failed: {error}"));
+            scenario.note(&format!("{row:?} failed: {error}"));
             outcome = Err(error);
         }
     }
     let add = |report: Report, (name, figure, target)| report.figure(name, figure, target);
-    let report = trial.figures.into_iter().fold(Report::new(trial.table), add);
+    let report = scenario.figures.into_iter().fold(Report::new(scenario.table), add);
     if outcome.is_err() {
         output::print(&format!("\n{report}"));
     }
@@ -84,7 +85,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
 
 struct Growth<'a> {
     context: &'a Context<'a>,
-    trials: &'a Trials,
+    arguments: &'a Arguments,
     table: Table,
     figures: Vec<(String, f64, Target)>,
 }
@@ -92,19 +93,19 @@ struct Growth<'a> {
 impl Growth<'_> {
     async fn idle_regions(&mut self) -> Result<()> {
         let context = self.context;
-        let trials = self.trials;
-        let count = self.trials.idle_regions;
+        let arguments = self.arguments;
+        let count = self.arguments.idle_regions;
         let mut cluster = self.start(USUAL, vec![Vec::new(); 3]).await?;
-        let mut active = starts(trials.keys, ACTIVE);
+        let mut active = starts(arguments.keys, ACTIVE);
         active[0] = idle_start(count);
         divide(context, &cluster, &active).await?;
         let mut puts = None;
         let mut downtime = None;
-        if trials.rows.contains(&Row::Beside) {
+        if arguments.rows.contains(&Row::Beside) {
             place_leaders(context, &cluster, &active).await?;
             puts = Some(self.puts(&cluster, "into 8 regions, alone").await?);
         }
-        if trials.rows.contains(&Row::Crash) {
+        if arguments.rows.contains(&Row::Crash) {
             downtime = Some(self.crashes(&mut cluster, "alone").await?);
         }
         let begin = context.clock.now();
@@ -116,9 +117,9 @@ impl Growth<'_> {
         let took = context.clock.now().since(begin).as_secs_f64();
         self.add(&format!("time to make {count} regions, s"), &[took]);
         self.rest(&cluster).await?;
-        if trials.rows.contains(&Row::Idle) {
+        if arguments.rows.contains(&Row::Idle) {
             let name = format!("cores for {count} idle regions");
-            let cores = cores(&cluster, trials.watch).await?;
+            let cores = cores(&cluster, arguments.watch).await?;
             self.add(&name, &[cores]);
             self.figure(&name, cores, AtMost(0.1));
             self.memory(&cluster, "with idle regions")?;
@@ -140,20 +141,20 @@ impl Growth<'_> {
     /// Returns the median downtime of one region: the longest time in which no client gets a response to a put.
     async fn crashes(&mut self, cluster: &mut Cluster<'_>, name: &str) -> Result<f64> {
         let context = self.context;
-        let trials = self.trials;
-        let length = SECOND + trials.seconds.max(AFTER_CRASH);
+        let arguments = self.arguments;
+        let length = SECOND + arguments.seconds.max(AFTER_CRASH);
         let mut gaps = Vec::new();
-        for _ in 0..trials.kills {
+        for _ in 0..arguments.kills {
             self.rest(cluster).await?;
             let clients = context.clients(cluster).await?;
             let watch = Watch::new(&context.clock, length);
-            let keys = (trials.keys / ACTIVE).max(2);
+            let keys = (arguments.keys / ACTIVE).max(2);
             let load = context.put(watch.over(clients), keys, length, "puts");
             let crash = async {
                 sleep(SECOND).await;
                 let (leader, _) = cluster.leader(&key(0)).await?;
                 cluster.kill(leader);
-                Result::Ok(leader)
+                Result::<u64>::Ok(leader)
             };
             let (measured, leader) = tokio::join!(load, crash);
             measured?;
@@ -169,8 +170,8 @@ impl Growth<'_> {
     async fn spread_puts(&mut self) -> Result<()> {
         let cluster = self.start(USUAL, vec![Vec::new(); 3]).await?;
         let one = self.puts(&cluster, "into one region").await?;
-        for (count, least) in [(ACTIVE, 0.8), (self.trials.busy_regions, 0.5)] {
-            let starts = starts(self.trials.keys, count);
+        for (count, least) in [(ACTIVE, 0.8), (self.arguments.busy_regions, 0.5)] {
+            let starts = starts(self.arguments.keys, count);
             divide(self.context, &cluster, &starts).await?;
             let name = format!("over {} regions", starts.len());
             let ratio = self.puts(&cluster, &name).await? / one;
@@ -181,17 +182,17 @@ impl Growth<'_> {
 
     async fn slow_disk(&mut self) -> Result<()> {
         let context = self.context;
-        let trials = self.trials;
+        let arguments = self.arguments;
         let disk = Disk::new()?;
         let cluster = self.start(USUAL, vec![disk.wrapper(), Vec::new(), Vec::new()]).await?;
-        let active = starts(trials.keys, ACTIVE);
+        let active = starts(arguments.keys, ACTIVE);
         divide(context, &cluster, &active).await?;
         let before = self.puts(&cluster, "before the slow syncs").await?;
         place_leaders(context, &cluster, &active).await?;
-        disk.slow_down(cluster.stores[0].process().expect("the store runs"))?;
-        let first = self.rate(&cluster, Duration::ZERO, trials.watch).await?;
-        self.add(&format!("puts/s in the first {:?} of slow syncs", trials.watch), &[first]);
-        let name = format!("after {:?} of slow syncs", trials.watch);
+        disk.slow_down(cluster.stores[0].server.process.as_ref().expect("the store runs").id())?;
+        let first = self.rate(&cluster, Duration::ZERO, arguments.watch).await?;
+        self.add(&format!("puts/s in the first {:?} of slow syncs", arguments.watch), &[first]);
+        let name = format!("after {:?} of slow syncs", arguments.watch);
         let ratio = self.puts(&cluster, &name).await? / before;
         self.figure(&format!("puts {name} / before"), ratio, AtLeast(0.7));
         Ok(())
@@ -199,17 +200,17 @@ impl Growth<'_> {
 
     async fn latency(&mut self) -> Result<()> {
         let etcd = match self.context.start_etcd().await {
-            Err(TrialError::Start(missing @ StartError::Missing(..))) => {
+            Err(ScenarioError::Start(missing @ StartError::Missing(..))) => {
                 self.note(&format!("latency skipped: {missing}"));
                 return Ok(());
             }
             started => started?,
         };
         let cluster = self.start(QUICK, vec![Vec::new(); 3]).await?;
-        let trials = Trials { clients: 1, ..self.trials.clone() };
-        let context = Context { trials: &trials, clock: Arc::clone(&self.context.clock) };
+        let arguments = Arguments { clients: 1, ..self.arguments.clone() };
+        let context = Context { arguments: &arguments, clock: Arc::clone(&self.context.clock) };
         let systems = [("tinykv", cluster.address.as_str()), ("etcd", etcd.address.as_str())];
-        let results = contest(&context, &systems, Workload::Put, None).await?;
+        let results = compare(&context, &systems, Workload::Put, None).await?;
         let [ours, theirs] = systems.map(|(name, _)| {
             let p50 = median(&results, name, |run| run.measured.latency.p50_us);
             self.add(&format!("p50 of one client's put, {name}, ms"), &[p50 / 1e3])
@@ -220,8 +221,8 @@ impl Growth<'_> {
 
     async fn ceiling(&mut self) -> Result<()> {
         let context = self.context;
-        let trials = self.trials;
-        let ceilings = (0..3).map(|number| Ceiling::new(number, trials.ceiling_mib));
+        let arguments = self.arguments;
+        let ceilings = (0..3).map(|number| Ceiling::new(number, arguments.ceiling_mib));
         let ceilings = match ceilings.collect::<std::io::Result<Vec<_>>>() {
             Ok(ceilings) => ceilings,
             Err(error) => {
@@ -233,24 +234,25 @@ impl Growth<'_> {
         let settings =
             Settings { scheduler: &[NO_MERGES, "schedule.leader-schedule-limit=0"], ..QUICK };
         let cluster = self.start(settings, ceilings.iter().map(Ceiling::wrapper).collect()).await?;
-        let keys = (trials.data_mib << 20) / LARGE_VALUE as u64;
-        let starts = starts(keys, trials.data_mib.div_ceil(96));
+        let keys = (arguments.data_mib << 20) / LARGE_VALUE as u64;
+        let starts = starts(keys, arguments.data_mib.div_ceil(96));
         divide(context, &cluster, &starts).await?;
         let empty = terms(&cluster, &starts).await?;
         let system = cluster.system(LARGE_VALUE, true).await?;
         fill(&system, keys, 1).await?;
         let full = terms(&cluster, &starts).await?;
-        let name = format!("{} MiB under a ceiling of {} MiB", trials.data_mib, trials.ceiling_mib);
+        let name =
+            format!("{} MiB under a ceiling of {} MiB", arguments.data_mib, arguments.ceiling_mib);
         self.add(&format!("{name}: elections while filling"), &[float(full) - float(empty)]);
         let mut clients = Vec::new();
-        for _ in 0..trials.clients {
+        for _ in 0..arguments.clients {
             clients.push(system.session().await?);
         }
         let generator = Arc::new(Generator::new(Workload::Mixed, None, keys, 1));
-        let shape = Shape { rate: None, warm_up: Duration::ZERO, length: trials.watch, seed: 1 };
+        let shape = Shape { rate: None, warm_up: Duration::ZERO, length: arguments.watch, seed: 1 };
         let mixed =
             drive::run(clients, generator, &shape, Arc::clone(&context.clock), "mixed").await?;
-        let rate = float(mixed.counts.done) / trials.watch.as_secs_f64();
+        let rate = float(mixed.counts.done) / arguments.watch.as_secs_f64();
         self.add(&format!("{name}: gets and puts/s"), &[rate]);
         self.add(&format!("{name}: p99, ms"), &[mixed.latency.p99_us / 1e3]);
         self.memory(&cluster, "under the ceiling")?;
@@ -266,7 +268,7 @@ impl Growth<'_> {
 
     async fn restore(&mut self) -> Result<()> {
         let clock = &self.context.clock;
-        let mib = self.trials.backup_mib;
+        let mib = self.arguments.backup_mib;
         let mut cluster = self.start(QUICK, vec![Vec::new(); 3]).await?;
         // A key and its value have 1 KiB.
         let values = Values::new(1008);
@@ -280,7 +282,7 @@ impl Growth<'_> {
         }
         let mut backups = Vec::new();
         let mut restores = Vec::new();
-        for _ in 0..self.trials.rounds {
+        for _ in 0..self.arguments.rounds {
             let home = tempfile::TempDir::new()?;
             let directory = home.path().join("backup").display().to_string();
             self.rest(&cluster).await?;
@@ -302,7 +304,7 @@ impl Growth<'_> {
     async fn zones(&mut self) -> Result<()> {
         let labels = "aabbcc".chars().map(|zone| vec![format!("TINYKV_LABELS=zone={zone}")]);
         let mut cluster = self.start(QUICK, labels.collect()).await?;
-        let starts = starts(self.trials.keys, 60);
+        let starts = starts(self.arguments.keys, 60);
         divide(self.context, &cluster, &starts).await?;
         let promise = async || {
             let status = ctl(&cluster, &["status"]).ok()?;
@@ -342,12 +344,12 @@ impl Growth<'_> {
             // Earlier versions ignore an unknown variable, but reject an unknown flag.
             wrapper.insert(0, "TINYKV_HOT_REGIONS_CALLS=0".to_owned());
         }
-        Ok(Box::pin(Cluster::start_wrapped(&self.context.clock, stores, settings)).await?)
+        Box::pin(self.context.start_wrapped(stores, settings)).await
     }
 
     /// Waits for a quiet second, but no longer than `--watch`.
     async fn rest(&self, cluster: &Cluster<'_>) -> Result<()> {
-        for _ in 0..self.trials.watch.as_secs() {
+        for _ in 0..self.arguments.watch.as_secs() {
             if cores(cluster, SECOND).await? < 0.1 {
                 break;
             }
@@ -358,8 +360,8 @@ impl Growth<'_> {
     /// Returns the median of the rounds, in puts a second.
     async fn puts(&mut self, cluster: &Cluster<'_>, name: &str) -> Result<f64> {
         let mut rates = Vec::new();
-        for _ in 0..self.trials.rounds {
-            rates.push(self.rate(cluster, self.trials.warm_up, self.trials.seconds).await?);
+        for _ in 0..self.arguments.rounds {
+            rates.push(self.rate(cluster, self.arguments.warm_up, self.arguments.seconds).await?);
         }
         Ok(self.add(&format!("puts/s {name}"), &rates))
     }
@@ -371,7 +373,7 @@ impl Growth<'_> {
         length: Duration,
     ) -> Result<f64> {
         let clients = self.context.clients(cluster).await?;
-        let generator = Arc::new(Generator::new(Workload::Put, None, self.trials.keys, 1));
+        let generator = Arc::new(Generator::new(Workload::Put, None, self.arguments.keys, 1));
         let shape = Shape { rate: None, warm_up, length, seed: 1 };
         let clock = Arc::clone(&self.context.clock);
         let measured = drive::run(clients, generator, &shape, clock, "puts").await?;
@@ -385,7 +387,7 @@ impl Growth<'_> {
         Ok(())
     }
 
-    /// Adds measurements to the table, and returns their median. The trial is long, so they are also shown at once.
+    /// Adds measurements to the table, and returns their median. The scenario is long, so they are also shown at once.
     fn add(&mut self, name: &str, values: &[f64]) -> f64 {
         let all = spread(values.iter().copied());
         let range = (values.len() > 1).then(|| format!("{} to {}", shown(all.min), shown(all.max)));

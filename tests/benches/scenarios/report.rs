@@ -1,4 +1,4 @@
-//! The report of a trial, in Markdown: a table of measurements, and figures with their targets.
+//! The report of a scenario, in Markdown: a table of measurements, and figures with their targets.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// The results of a trial.
+/// The results of a scenario.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Report {
     table: Table,

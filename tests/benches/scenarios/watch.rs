@@ -12,8 +12,8 @@ use parking_lot::{Mutex, MutexGuard};
 use util::Rng;
 use util::clock::{Clock, Instant};
 
-use crate::system::{Done, Failure, Perform};
-use crate::workload::Operation;
+use bench::system::{Done, Failure, Perform};
+use bench::workload::Operation;
 
 /// Watches the responses to clients from now on. Clones share their counts.
 #[derive(Clone)]

@@ -1,13 +1,14 @@
 //! Measures how many synced writes a put needs. Puts that arrive at the same time should share one sync.
 //!
-//! The trial counts the synced writes that a store requests from its engines. It does not count the syncs of RocksDB's
+//! The scenario counts the synced writes that a store requests from its engines. It does not count the syncs of RocksDB's
 //! own flushes, of which there are a few for tens of megabytes.
+
+use bench::cluster::{REPORTS, Settings};
+use bench::keys::key;
+use bench::number::float;
 
 use super::context::{Context, Result};
 use super::report::{Report, Table, Target, shown};
-use crate::cluster::{REPORTS, Settings};
-use crate::keys::key;
-use crate::number::float;
 
 /// Synced writes to the Raft log.
 const LOG: &str = "tinykv_engine_raft_write_seconds_count{durability=\"synced\"}";
@@ -18,13 +19,15 @@ const DATA: &str = "tinykv_engine_kv_write_seconds_count{durability=\"synced\"}"
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let settings = Settings { stores: &REPORTS, ..Settings::default() };
     let cluster = context.start_cluster(settings).await?;
-    let trials = context.trials;
-    let keys = context.trials.keys;
-    context.put(context.clients(&cluster).await?, keys, trials.warm_up, "puts to warm up").await?;
+    let arguments = context.arguments;
+    let keys = context.arguments.keys;
+    context
+        .put(context.clients(&cluster).await?, keys, arguments.warm_up, "puts to warm up")
+        .await?;
     let clients = context.clients(&cluster).await?;
     let (leader, _) = cluster.leader(&key(0)).await?;
     let before = (cluster.counts(LOG).await?, cluster.counts(DATA).await?);
-    let measured = context.put(clients, keys, trials.seconds, "puts").await?;
+    let measured = context.put(clients, keys, arguments.seconds, "puts").await?;
     let after = (cluster.counts(LOG).await?, cluster.counts(DATA).await?);
     let puts = float(measured.counts.done);
     let log = differences(&before.0, &after.0);

@@ -1,17 +1,17 @@
 //! Compares systems that take turns, as `bench` does.
 
+use bench::arguments::{CommandLine, Named, Options};
+use bench::bench::bench;
+use bench::number::spread;
+use bench::results::Results;
+use bench::workload::Workload;
 use clap::Parser as _;
 
 use super::context::{Context, Result, VALUE_BYTES};
 use super::report::Table;
-use crate::arguments::{CommandLine, Named, Options};
-use crate::bench::bench;
-use crate::number::spread;
-use crate::results::Results;
-use crate::workload::Workload;
 
 /// Compares these systems under one workload. Each has a name and an address.
-pub(super) async fn contest(
+pub(super) async fn compare(
     context: &Context<'_>,
     systems: &[(&str, &str)],
     workload: Workload,
@@ -21,16 +21,16 @@ pub(super) async fn contest(
         name: (*name).to_owned(),
         address: (*address).to_owned(),
     };
-    let trials = context.trials;
+    let arguments = context.arguments;
     let options = Options {
         systems: systems.iter().map(named).collect(),
         workloads: vec![workload],
-        clients: vec![trials.clients],
+        clients: vec![arguments.clients],
         rate,
-        seconds: trials.seconds,
-        warm_up: trials.warm_up,
-        rounds: trials.rounds,
-        keys: trials.keys,
+        seconds: arguments.seconds,
+        warm_up: arguments.warm_up,
+        rounds: arguments.rounds,
+        keys: arguments.keys,
         value_bytes: VALUE_BYTES,
         ..CommandLine::parse_from(["tinykv-bench"]).options
     };
@@ -41,7 +41,7 @@ pub(super) async fn contest(
 pub(super) fn median(
     results: &Results,
     system: &str,
-    figure: fn(&crate::results::Run) -> f64,
+    figure: fn(&bench::results::Run) -> f64,
 ) -> f64 {
     let rounds = results.runs.iter().filter(|run| run.system == system);
     spread(rounds.map(figure)).median
@@ -50,7 +50,7 @@ pub(super) fn median(
 /// Returns the throughput of one system divided by that of another: the median of the rounds.
 pub(super) fn ratio(results: &Results, system: &str, to: &str) -> f64 {
     let loads = results.loads();
-    let load = loads.first().expect("a contest has a load");
+    let load = loads.first().expect("a comparison has a load");
     results.ratio(load, system, to).median
 }
 

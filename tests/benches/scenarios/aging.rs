@@ -1,18 +1,20 @@
 //! Checks that the cost of a cluster follows its live data, and not its history.
 //!
 //! Each measurement has a new cluster, and runs alone. Disk and memory are sums of all stores. Under load they go up and
-//! down with compactions, so the trial compares their means.
+//! down with compactions, so the scenario compares their means.
 
 use std::time::Duration;
 
+use bench::cluster::{REPORTS, Settings};
+use bench::latency::Latencies;
+use bench::number::float;
+use bench::output;
+
+use super::arguments::Part;
 use super::churn::{Load, QUEUE_KEYS, Writer, drive};
+use super::cluster::Cluster;
 use super::context::{Context, Result};
 use super::report::{Report, Table, Target, shown};
-use crate::arguments::Part;
-use crate::cluster::{Cluster, REPORTS, Settings};
-use crate::latency::Latencies;
-use crate::number::float;
-use crate::output;
 
 const HEAD: [&str; 7] =
     ["", "transactions/s", "p99, ms", "first key, ms", "disk, MiB", "memory, MiB", "regions"];
@@ -27,32 +29,32 @@ const MIB: f64 = 1_048_576.0;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let periods = ["gc.life-time", "gc.period", "schedule.split-merge-interval"];
-    let periods = periods.map(|name| format!("{name}={}ms", context.trials.period.as_millis()));
+    let periods = periods.map(|name| format!("{name}={}ms", context.arguments.period.as_millis()));
     let periods = periods.each_ref().map(String::as_str);
     let on = Settings { scheduler: &periods, stores: &REPORTS, tls: false };
     let off = Settings { scheduler: &["gc.enabled=false"], ..on };
-    let has = |part| context.trials.parts.contains(&part);
-    let mut trial = Aging { context, table: Table::new(&HEAD), figures: Vec::new() };
+    let has = |part| context.arguments.parts.contains(&part);
+    let mut scenario = Aging { context, table: Table::new(&HEAD), figures: Vec::new() };
     if has(Part::Rest) {
-        trial.rest(on).await?;
+        scenario.rest(on).await?;
     }
     for (part, load) in [(Part::Overwrites, Load::Overwrites), (Part::Queue, Load::Queue)] {
         if !has(part) && !has(Part::Cost) {
             continue;
         }
-        let top = trial.top_rate(on, load, "on").await?;
+        let top = scenario.top_rate(on, load, "on").await?;
         if has(Part::Cost) {
-            let ratio = top / trial.top_rate(off, load, "off").await?;
+            let ratio = top / scenario.top_rate(off, load, "off").await?;
             let name =
                 format!("{}: transactions/s with collection on, divided by off", load.name());
-            trial.figures.push((name, ratio, Target::AtLeast(0.8)));
+            scenario.figures.push((name, ratio, Target::AtLeast(0.8)));
         }
         if has(part) {
-            trial.steady(on, load, top / 2.0).await?;
+            scenario.steady(on, load, top / 2.0).await?;
         }
     }
     let add = |report: Report, (name, figure, target)| report.figure(name, figure, target);
-    Ok(trial.figures.into_iter().fold(Report::new(trial.table), add))
+    Ok(scenario.figures.into_iter().fold(Report::new(scenario.table), add))
 }
 
 /// A row of the table, in the units of [`HEAD`]. Zero is not measured.
@@ -74,18 +76,18 @@ struct Aging<'a> {
 
 impl Aging<'_> {
     async fn rest(&mut self, settings: Settings<'_>) -> Result<()> {
-        let trials = self.context.trials;
+        let arguments = self.context.arguments;
         let cluster = self.context.start_cluster(settings).await?;
         let mut writer = Load::Queue.writers(&cluster.client).remove(0);
         writer.write().await?;
         let young = self.idle(&cluster, "queue, young").await?;
-        for _ in 1..trials.puts / QUEUE_KEYS {
+        for _ in 1..arguments.puts / QUEUE_KEYS {
             writer.write().await?;
         }
-        let rested = tokio::time::sleep(trials.rest);
-        self.idle(&cluster, &format!("queue, after {} keys", trials.puts)).await?;
+        let rested = tokio::time::sleep(arguments.rest);
+        self.idle(&cluster, &format!("queue, after {} keys", arguments.puts)).await?;
         rested.await;
-        let old = self.idle(&cluster, &format!("queue, {:?} later", trials.rest)).await?;
+        let old = self.idle(&cluster, &format!("queue, {:?} later", arguments.rest)).await?;
         for (name, figure, most) in [
             ("first key, divided by the young one", old.first_key / young.first_key, 3.0),
             ("disk minus the young one, MiB", old.disk - young.disk, 300.0),
@@ -100,17 +102,17 @@ impl Aging<'_> {
     async fn top_rate(&mut self, settings: Settings<'_>, load: Load, state: &str) -> Result<f64> {
         let cluster = self.context.start_cluster(settings).await?;
         let mut writers = load.writers(&cluster.client);
-        let period = self.context.trials.period;
+        let period = self.context.arguments.period;
         drive(&self.context.clock, &mut writers, None, period * 2).await?;
         let name = format!("{}, top rate, collection {state}", load.name());
-        let length = period * self.context.trials.rounds;
+        let length = period * self.context.arguments.rounds;
         Ok(self.busy(&cluster, &name, &mut writers, None, length).await?.rate)
     }
 
     async fn steady(&mut self, settings: Settings<'_>, load: Load, rate: f64) -> Result<()> {
         let cluster = self.context.start_cluster(settings).await?;
         let mut writers = load.writers(&cluster.client);
-        let length = self.context.trials.steady / 4;
+        let length = self.context.arguments.steady / 4;
         let mut rows = Vec::new();
         for quarter in 1..=4 {
             let name = format!("{}, half rate, until {:?}", load.name(), length * quarter);
@@ -161,7 +163,7 @@ impl Aging<'_> {
         self.add(cluster, name, Row { rate, p99, ..usage? }).await
     }
 
-    /// Counts the regions, and adds a row. The trial is long, so the row is also shown at once.
+    /// Counts the regions, and adds a row. The scenario is long, so the row is also shown at once.
     async fn add(&mut self, cluster: &Cluster<'_>, name: &str, row: Row) -> Result<Row> {
         let regions = cluster.client.scheduler().scan_regions(b"", b"", 0).await?.len() as u64;
         let cell = |figure: f64| if figure > 0.0 { shown(figure) } else { String::new() };

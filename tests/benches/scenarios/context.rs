@@ -1,21 +1,22 @@
-//! What all trials share: their settings, their errors, and the start of clusters and loads.
+//! What all scenarios share: their settings, their errors, and the start of clusters and loads.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bench::bench::BenchError;
+use bench::cluster::{ClusterError, Settings, Wrapper};
+use bench::drive::{self, DriveError, Shape};
+use bench::fill::FillError;
+use bench::keys::Values;
+use bench::process::{StartError, Started};
+use bench::record::Measurement;
+use bench::system::{ConnectError, Failure, Perform, Session, System};
+use bench::wait::{INTERVAL, Timeout, wait_for};
+use bench::workload::{Generator, Workload};
 use util::clock::Clock;
 
-use crate::arguments::Trials;
-use crate::bench::BenchError;
-use crate::cluster::{Cluster, ClusterError, Settings};
-use crate::drive::{self, DriveError, Shape};
-use crate::fill::FillError;
-use crate::keys::Values;
-use crate::process::{StartError, Started};
-use crate::record::Measurement;
-use crate::system::{ConnectError, Failure, Perform, Session, System};
-use crate::wait::{INTERVAL, Timeout, wait_for};
-use crate::workload::{Generator, Workload};
+use super::arguments::Arguments;
+use super::cluster::Cluster;
 
 /// The size of the values that the loads write, in bytes.
 pub(super) const VALUE_BYTES: usize = 100;
@@ -23,9 +24,9 @@ pub(super) const VALUE_BYTES: usize = 100;
 /// The number of stores in a cluster.
 const STORES: usize = 3;
 
-/// Why a trial failed.
+/// Why a scenario failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TrialError {
+pub(super) enum ScenarioError {
     /// An expected state was not reached in time.
     #[error(transparent)]
     Timeout(#[from] Timeout),
@@ -47,6 +48,9 @@ pub(crate) enum TrialError {
     /// The comparison of systems failed.
     #[error(transparent)]
     Bench(#[from] BenchError),
+    /// A store does not report a figure: the store's id, and the name of the figure.
+    #[error("store {0} does not report {1}")]
+    Unreported(u64, &'static str),
     /// A request failed.
     #[error(transparent)]
     Client(#[from] tinykv_client::Error),
@@ -56,28 +60,37 @@ pub(crate) enum TrialError {
     /// The operating system reported an error.
     #[error(transparent)]
     System(#[from] std::io::Error),
-    /// Some of the trials failed.
-    #[error("failed trials: {0}")]
+    /// Some of the scenarios failed.
+    #[error("failed scenarios: {0}")]
     Failed(usize),
 }
 
-pub(super) type Result<T> = std::result::Result<T, TrialError>;
+pub(super) type Result<T, E = ScenarioError> = std::result::Result<T, E>;
 
-/// The settings and the clock of all trials.
+/// The settings and the clock of all scenarios.
 pub(super) struct Context<'a> {
-    pub(super) trials: &'a Trials,
+    pub(super) arguments: &'a Arguments,
     pub(super) clock: Arc<dyn Clock>,
 }
 
 impl Context<'_> {
     /// Starts a cluster of three stores.
     pub(super) async fn start_cluster<'a>(&self, settings: Settings<'a>) -> Result<Cluster<'a>> {
-        Ok(Cluster::start(&self.clock, STORES, settings).await?)
+        self.start_wrapped(vec![Wrapper::new(); STORES], settings).await
+    }
+
+    /// Starts a cluster with one store for each wrapper.
+    pub(super) async fn start_wrapped<'a>(
+        &self,
+        wrappers: Vec<Wrapper>,
+        settings: Settings<'a>,
+    ) -> Result<Cluster<'a>> {
+        Ok(Cluster(bench::cluster::Cluster::start_wrapped(&self.clock, wrappers, settings).await?))
     }
 
     /// Starts etcd, and waits until it has a leader.
     pub(super) async fn start_etcd(&self) -> Result<Started> {
-        let etcd = Started::etcd(&self.trials.debian)?;
+        let etcd = Started::etcd(&self.arguments.debian)?;
         let values = Arc::new(Values::new(VALUE_BYTES));
         let connect =
             async || System::connect(&etcd.address, &etcd.security, &values, false).await.ok();
@@ -89,7 +102,7 @@ impl Context<'_> {
     pub(super) async fn clients(&self, cluster: &Cluster<'_>) -> Result<Vec<Session>> {
         let system = cluster.system(VALUE_BYTES, false).await?;
         let mut sessions = Vec::new();
-        for _ in 0..self.trials.clients {
+        for _ in 0..self.arguments.clients {
             sessions.push(system.session().await?);
         }
         Ok(sessions)

@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bench::cluster::{REPORTS, Settings};
+use bench::drive::{self, Shape};
+use bench::keys::Values;
+use bench::number::{float, spread};
+use bench::output;
+use bench::process::StartError;
+use bench::record::Measurement;
+use bench::system::tinykv::TinyKv;
+use bench::system::{Done, Failure, Perform};
+use bench::workload::{Generator, Operation, Workload};
 use security::Security;
 use util::Rng;
 
-use super::context::{Context, Result, TrialError, VALUE_BYTES};
+use super::context::{Context, Result, ScenarioError, VALUE_BYTES};
 use super::counters::contend;
 use super::report::Target::{AtLeast, AtMost};
 use super::report::{Report, Table};
-use crate::cluster::{REPORTS, Settings};
-use crate::drive::{self, Shape};
-use crate::keys::Values;
-use crate::number::{float, spread};
-use crate::output;
-use crate::process::StartError;
-use crate::record::Measurement;
-use crate::system::tinykv::TinyKv;
-use crate::system::{Done, Failure, Perform};
-use crate::workload::{Generator, Operation, Workload};
 
 /// The second key of each pair has a number from this one on, so [`BOUNDARY`] lies between the two keys.
 const SECOND_KEYS: u64 = 2_000_000_000_000;
@@ -44,8 +44,8 @@ enum Load {
 
 impl Load {
     fn title(self, context: &Context<'_>) -> String {
-        let clients = context.trials.clients;
-        let processes = context.trials.processes;
+        let clients = context.arguments.clients;
+        let processes = context.arguments.processes;
         match self {
             Load::LonePuts => "raw puts, 1 client".to_owned(),
             Load::LonePairs => "two-key transactions, 1 client".to_owned(),
@@ -95,14 +95,14 @@ type Round = BTreeMap<Load, Figures>;
 
 pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     let mut rounds = Vec::new();
-    for _ in 0..context.trials.rounds {
+    for _ in 0..context.arguments.rounds {
         let mut round = measure_cluster(context).await?;
         match context.start_etcd().await {
             Ok(etcd) => {
-                let measured = contend(context, &etcd.address, context.trials.processes).await?;
-                round.insert(Load::Etcd, Figures::of(&measured, context.trials.seconds));
+                let measured = contend(context, &etcd.address, context.arguments.processes).await?;
+                round.insert(Load::Etcd, Figures::of(&measured, context.arguments.seconds));
             }
-            Err(TrialError::Start(missing @ StartError::Missing(..))) => {
+            Err(ScenarioError::Start(missing @ StartError::Missing(..))) => {
                 output::report(&format!("skipped: {missing}"));
             }
             Err(error) => return Err(error),
@@ -113,38 +113,39 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
 }
 
 async fn measure_cluster(context: &Context<'_>) -> Result<Round> {
-    let trials = context.trials;
+    let arguments = context.arguments;
     let scheduler = &["schedule.merge-schedule-limit=0"];
     let stores = [&REPORTS[..], &["raftstore.region-size-max=2TiB"]].concat();
     let cluster =
         context.start_cluster(Settings { scheduler, stores: &stores, tls: false }).await?;
     let mut round = Round::new();
-    for (load, processes) in [(Load::Alone, 1), (Load::Contended, trials.processes)] {
+    for (load, processes) in [(Load::Alone, 1), (Load::Contended, arguments.processes)] {
         let measured = contend(context, &cluster.address, processes).await?;
-        round.insert(load, Figures::of(&measured, trials.seconds));
+        round.insert(load, Figures::of(&measured, arguments.seconds));
     }
     let values = Arc::new(Values::new(VALUE_BYTES));
     let plain = Security::default();
     let raw = TinyKv::connect(&cluster.address, &plain, &values, false, true).await?;
     let transactional = TinyKv::connect(&cluster.address, &plain, &values, true, true).await?;
-    let shape = Shape { rate: None, warm_up: trials.warm_up, length: trials.seconds, seed: 1 };
+    let shape =
+        Shape { rate: None, warm_up: arguments.warm_up, length: arguments.seconds, seed: 1 };
     for (load, system, workload, clients) in [
         (Load::LonePuts, &raw, Workload::Put, 1),
         (Load::LonePairs, &transactional, Workload::Pairs, 1),
-        (Load::Puts, &raw, Workload::Put, trials.clients),
-        (Load::OneKey, &transactional, Workload::Put, trials.clients),
-        (Load::Pairs, &transactional, Workload::Pairs, trials.clients),
-        (Load::TwoRegions, &transactional, Workload::Pairs, trials.clients),
+        (Load::Puts, &raw, Workload::Put, arguments.clients),
+        (Load::OneKey, &transactional, Workload::Put, arguments.clients),
+        (Load::Pairs, &transactional, Workload::Pairs, arguments.clients),
+        (Load::TwoRegions, &transactional, Workload::Pairs, arguments.clients),
     ] {
         if load == Load::TwoRegions {
             cluster.client.admin().split(BOUNDARY).await?;
         }
         let sessions = (0..clients).map(|_| AcrossBoundary(system.clone())).collect();
-        let generator = Arc::new(Generator::new(workload, None, trials.keys, 1));
+        let generator = Arc::new(Generator::new(workload, None, arguments.keys, 1));
         let clock = Arc::clone(&context.clock);
         let title = load.title(context);
         let measured = drive::run(sessions, generator, &shape, clock, &title).await?;
-        round.insert(load, Figures::of(&[measured], trials.seconds));
+        round.insert(load, Figures::of(&[measured], arguments.seconds));
     }
     Ok(round)
 }
@@ -218,9 +219,9 @@ fn report(table: Table, rounds: &[Round]) -> Report {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys::key;
-    use crate::latency::Summary;
-    use crate::record::Counts;
+    use bench::keys::key;
+    use bench::latency::Summary;
+    use bench::record::Counts;
 
     #[test]
     fn a_starved_process_shows_in_the_tail_and_in_the_fairness() {

@@ -11,18 +11,19 @@
 
 use std::time::Duration;
 
+use bench::cluster::{REPORTS, Settings};
+use bench::fill::fill;
+use bench::keys::key;
+use bench::number::{float, spread};
+use bench::wait::Timeout;
 use proto::metapb::Region;
 use tinykv_client::Admin;
 use util::clock::Instant;
 
+use super::cluster::Cluster;
 use super::context::{Context, Result};
 use super::report::{Report, Table, Target, shown};
 use super::watch::Watch;
-use crate::cluster::{Cluster, REPORTS, Settings};
-use crate::fill::fill;
-use crate::keys::key;
-use crate::number::{float, spread};
-use crate::wait::Timeout;
 
 /// The size of a row in the region, including its key.
 const ROW_BYTES: u64 = 1024;
@@ -31,7 +32,7 @@ const KEY_BYTES: u64 = 16;
 /// The number of keys that the load writes. It is small, so that the load does not change the size of the region.
 const LOAD_KEYS: u64 = 1000;
 
-/// The maximum length of the load. The trial stops the load earlier.
+/// The maximum length of the load. The scenario stops the load earlier.
 const LOAD_MAX: Duration = Duration::from_mins(30);
 
 /// The pause between two requests for the state of the snapshot.
@@ -57,7 +58,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         "ratio",
     ]);
     let mut ratios = Vec::new();
-    for round in 1..=context.trials.rounds {
+    for round in 1..=context.arguments.rounds {
         let Snapshot { before, during, length, mib } = measure(context).await?;
         ratios.push(during / before);
         table.row([
@@ -80,7 +81,7 @@ async fn measure(context: &Context<'_>) -> Result<Snapshot> {
         Settings { scheduler: &["replication.max-replicas=4"], stores: &stores, tls: false };
     let mut cluster = context.start_cluster(settings).await?;
     let value_bytes = usize::try_from(ROW_BYTES - KEY_BYTES).expect("a row is small");
-    let rows = context.trials.region_mib * (1 << 20) / ROW_BYTES;
+    let rows = context.arguments.region_mib * (1 << 20) / ROW_BYTES;
     fill(&cluster.system(value_bytes, true).await?, LOAD_KEYS + rows, 1).await?;
     let watch = Watch::new(&context.clock, LOAD_MAX);
     let clients = watch.over(context.clients(&cluster).await?);
@@ -103,9 +104,9 @@ async fn add_store(
 ) -> Result<Snapshot> {
     let mark = || (context.clock.now(), watch.count());
     let led = cluster.leader(&key(0)).await?;
-    tokio::time::sleep(context.trials.warm_up).await;
+    tokio::time::sleep(context.arguments.warm_up).await;
     let quiet = mark();
-    tokio::time::sleep(context.trials.seconds).await;
+    tokio::time::sleep(context.arguments.seconds).await;
     let before = rate(quiet, mark());
     // `add_store` returns only after the snapshot, so follow the snapshot at the same time.
     let admin = cluster.client.admin();

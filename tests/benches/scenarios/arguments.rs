@@ -1,0 +1,191 @@
+//! The command line.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bench::arguments::{seconds, some_seconds};
+use clap::{Parser, ValueEnum};
+
+/// A scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Scenario {
+    /// Memory of a store after a million puts.
+    Memory,
+    /// Number of disk syncs for each put.
+    Syncs,
+    /// Throughput while a store receives a snapshot.
+    Snapshot,
+    /// Many regions, leader crashes, a slow disk, a memory ceiling, a restore, and the loss of a zone.
+    Growth,
+    /// Latency at half of the maximum load, compared with etcd.
+    HalfLoad,
+    /// Throughput of reads that a majority confirms, compared with reads under a lease.
+    ReadIndex,
+    /// Throughput and memory during ten minutes of puts.
+    Endurance,
+    /// Latency, disk and memory while transactions overwrite and delete keys.
+    Aging,
+    /// Transactions, compared with raw puts; many processes on two keys, compared with one process and with etcd.
+    Transactions,
+    /// All scenarios.
+    All,
+}
+
+/// A row of the scenario `growth`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(super) enum Row {
+    /// Cores that idle regions take.
+    Idle,
+    /// Puts beside idle regions, compared with puts alone.
+    Beside,
+    /// Downtime after a leader crash, beside idle regions and alone.
+    Crash,
+    /// Puts into many regions, compared with one.
+    Spread,
+    /// Puts while the syncs of one store take 200 ms. Needs `cc`.
+    SlowDisk,
+    /// Latency of one client's put, compared with etcd.
+    Latency,
+    /// Elections and pauses with more data than memory. Needs the right to make cgroups.
+    Ceiling,
+    /// Speed of a restore, compared with a backup.
+    Restore,
+    /// Regions that stop when one of three zones dies.
+    Zones,
+}
+
+/// A part of the scenario `aging`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Part {
+    /// First key, disk and regions of a queue after a rest, compared with the young queue.
+    Rest,
+    /// Growth of disk, memory and p99 under steady overwrites.
+    Overwrites,
+    /// Growth of disk, memory and p99 under a steady queue.
+    Queue,
+    /// Throughput with garbage collection, compared with none.
+    Cost,
+}
+
+/// Start clusters, cause events such as the crash of a leader, and compare the measured effects with targets.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "scenarios")]
+pub(super) struct Arguments {
+    /// Ignored; `cargo bench` passes it.
+    #[arg(long, hide = true)]
+    pub(super) bench: bool,
+
+    /// Scenarios to run.
+    #[arg(value_name = "NAME", required = true)]
+    pub(super) names: Vec<Scenario>,
+
+    /// Directory in which `make etcd` unpacks etcd.
+    #[arg(long, value_name = "DIR", default_value = "target/debian")]
+    pub(super) debian: PathBuf,
+
+    /// Number of concurrent clients.
+    #[arg(long, value_name = "NUMBER", default_value_t = 256,
+          value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub(super) clients: u32,
+
+    /// Length of each measurement, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = some_seconds)]
+    pub(super) seconds: Duration,
+
+    /// Length of the warm-up before each measurement, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = seconds)]
+    pub(super) warm_up: Duration,
+
+    /// Number of rounds of a comparison, and of snapshots in the scenario `snapshot`.
+    #[arg(long, value_name = "NUMBER", default_value_t = 3,
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(super) rounds: u32,
+
+    /// Number of keys that the clients write and read.
+    #[arg(long, value_name = "NUMBER", default_value_t = 100_000,
+          value_parser = clap::value_parser!(u64).range(8..=1_000_000_000))]
+    pub(super) keys: u64,
+
+    /// Scenarios `memory` and `aging`: number of keys to write.
+    #[arg(long, value_name = "NUMBER", default_value_t = 1_000_000,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
+    pub(super) puts: u64,
+
+    /// Scenario `snapshot`: size of the region, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 96,
+          value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub(super) region_mib: u64,
+
+    /// Scenario `growth`: rows to measure, separated by commas.
+    #[arg(
+        long,
+        value_name = "ROW",
+        value_delimiter = ',',
+        default_value = "idle,beside,crash,spread,slow-disk,latency,ceiling,restore,zones"
+    )]
+    pub(super) rows: Vec<Row>,
+
+    /// Scenario `growth`: how long to watch idle regions, a slow disk, and the load under the ceiling, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = some_seconds)]
+    pub(super) watch: Duration,
+
+    /// Scenario `growth`: number of idle regions.
+    #[arg(long, value_name = "NUMBER", default_value_t = 10_000,
+          value_parser = clap::value_parser!(u64).range(1..1_000_000))]
+    pub(super) idle_regions: u64,
+
+    /// Scenario `growth`: number of regions over which puts are spread.
+    #[arg(long, value_name = "NUMBER", default_value_t = 1000,
+          value_parser = clap::value_parser!(u64).range(8..1_000_000))]
+    pub(super) busy_regions: u64,
+
+    /// Scenario `growth`: data of each store under the ceiling, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 5120,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(super) data_mib: u64,
+
+    /// Scenario `growth`: memory ceiling of each store, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 1024,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(super) ceiling_mib: u64,
+
+    /// Scenario `growth`: size of the backup, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 512,
+          value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    pub(super) backup_mib: u64,
+
+    /// Scenario `growth`: number of leaders to kill.
+    #[arg(long, value_name = "NUMBER", default_value_t = 10,
+          value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(super) kills: u32,
+
+    /// Scenario `transactions`: number of processes that change the same two keys.
+    #[arg(long, value_name = "NUMBER", default_value_t = 32,
+          value_parser = clap::value_parser!(u32).range(2..=256))]
+    pub(super) processes: u32,
+
+    /// Scenario `endurance`: length of the load, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "600", value_parser = some_seconds)]
+    pub(super) endurance: Duration,
+
+    /// Scenario `aging`: parts to run, separated by commas.
+    #[arg(
+        long,
+        value_name = "PART",
+        value_delimiter = ',',
+        default_value = "rest,overwrites,queue,cost"
+    )]
+    pub(super) parts: Vec<Part>,
+
+    /// Scenario `aging`: life time of old versions, period of their collection, and pause before a merge, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = some_seconds)]
+    pub(super) period: Duration,
+
+    /// Scenario `aging`: length of the rest after the last write, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "180", value_parser = seconds)]
+    pub(super) rest: Duration,
+
+    /// Scenario `aging`: length of each steady load, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value = "1200", value_parser = some_seconds)]
+    pub(super) steady: Duration,
+}
