@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,8 +32,6 @@ const NEXT_STORE: Duration = millis(1);
 /// Pause before a client looks up the region again.
 const NEXT_TRY: Duration = millis(100);
 
-const UNPOISONED: &str = "no thread panics while it answers";
-
 impl Cluster {
     /// The region of a key, as the scheduler knows it.
     pub(crate) async fn region(&self, key: &str) -> Region {
@@ -62,18 +59,12 @@ impl Cluster {
 
     /// Sends a command to one store, and waits for the response until the timeout.
     pub(crate) async fn ask(&self, store: StoreId, header: Header, command: Command) -> CallResult {
-        let slot = Arc::new(Mutex::new(None));
-        let answered = Arc::clone(&slot);
-        let notifier = Arc::clone(&self.notifier);
-        let reply = Reply::from_fn(move |CommandResult(result): CommandResult| {
-            *answered.lock().expect(UNPOISONED) = Some(result);
-            notifier.notify();
-        });
+        let (reply, response) = Reply::new();
         let asked = Asked(command.clone());
         self.note(|| format!("a client asks store {store}: {asked}"));
         self.backend().command(store, header, command, reply);
-        let until = self.now() + COMMAND_LIMIT;
-        let result = self.wait_until(until, || slot.lock().expect(UNPOISONED).take()).await;
+        let result =
+            self.timeout(COMMAND_LIMIT, response).await.map(|CommandResult(result)| result);
         self.note(|| format!("store {store}, asked to {asked}: {}", describe(&result)));
         result
     }

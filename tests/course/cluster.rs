@@ -1,24 +1,22 @@
 //! A cluster under test. A test starts and stops stores, advances the time, and inspects the engines.
 
-use std::cell::RefCell;
-use std::future::poll_fn;
-use std::path::Path;
+use std::cell::{RefCell, RefMut};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use engine::{Cf, Engines};
 use proto::{RegionId, StoreId};
 use raftstore::{Config, state};
+use test_support::executor::{Executor, JoinHandle, Time};
+use test_support::stores::Network;
 use test_support::stores::scheduler::Scripted;
-use test_support::trace::Kind;
+use test_support::trace::{Kind, Recording};
 use util::Rng;
 use util::units::Period;
 
-use crate::backend::{Backend, Disks, Environment};
-use crate::network::Network;
-use crate::tasks::{Notifier, Spawned, Tasks};
+use crate::backend::Backend;
 
 /// The settings of the course's tests.
 pub(crate) fn settings() -> Config {
@@ -45,34 +43,40 @@ const LIMIT: Duration = Duration::from_mins(10);
 /// Time limit for a write or a delete to reach the disk of a replica.
 const DISK_LIMIT: Duration = Duration::from_secs(6);
 
-/// The stores and their clients.
+/// The share of the messages that each call of [`Cluster::add_message_loss`] drops, in thousandths.
+const LOSS_PER_MILLE: u64 = 101;
+
+/// The stores and their clients. Network faults affect only the messages between stores.
 pub(crate) struct Cluster {
-    backend: Box<dyn Backend>,
-    env: Rc<Environment>,
-    tasks: Tasks,
-    pub(super) notifier: Arc<Notifier>,
+    backend: RefCell<Box<dyn Backend>>,
+    stores: u64,
+    scheduler: Arc<Scripted>,
+    executor: Executor,
+    time: Arc<Time>,
     rng: RefCell<Rng>,
 }
 
 impl Cluster {
-    /// A cluster on `env` whose stores all run. The backend must use the same notifier.
-    pub(crate) fn start_all(
-        env: Rc<Environment>,
-        backend: Box<dyn Backend>,
-        notifier: Arc<Notifier>,
-    ) -> Rc<Self> {
-        let rng = RefCell::new(env.rng.fork("test"));
-        let cluster = Cluster { backend, env, tasks: Tasks::default(), notifier, rng };
-        for store in cluster.stores() {
-            cluster.start(store);
-        }
-        Rc::new(cluster)
+    /// Creates a cluster whose stores do not run yet.
+    pub(crate) fn new(backend: impl Backend + 'static, stores: u64, seed: u64) -> Rc<Self> {
+        Rc::new(Cluster {
+            scheduler: backend.scheduler(),
+            backend: RefCell::new(Box::new(backend)),
+            stores,
+            executor: Executor::default(),
+            time: Arc::default(),
+            rng: RefCell::new(Rng::new(seed).fork("test")),
+        })
     }
 
-    /// Runs a test to its end, and whatever it has started beside it.
+    /// Starts all stores, and runs a test to completion, together with the tasks that it spawns.
     pub(crate) fn run(&self, test: impl Future<Output = ()>) {
-        self.tasks.run(test, |until| {
-            self.backend.pass(until);
+        self.stores().into_iter().for_each(|store| self.start(store));
+        self.time.pass_to(self.backend().now());
+        self.executor.block_on(test, || {
+            let deadline = self.time.next_timer().expect("every wait has a timeout");
+            self.backend().run_until(deadline, &self.executor);
+            self.time.pass_to(self.backend().now());
             test_support::watchdog::feed();
             assert!(self.now() < LIMIT, "A test ends within {LIMIT:?}, but this one still waits.");
         });
@@ -80,93 +84,110 @@ impl Cluster {
         assert!(violations.is_empty(), "Reports contradict each other: {}.", violations[0]);
     }
 
-    /// Ends what still runs beside the test, which otherwise would keep the cluster for ever.
+    /// Drops the remaining tasks, which would keep the cluster alive.
     pub(crate) fn abandon_tasks(&self) {
-        self.tasks.clear();
+        self.executor.clear();
     }
 
-    /// The scheduler of all stores.
+    /// Returns the scheduler of all stores.
     pub(crate) fn scheduler(&self) -> &Scripted {
-        &self.env.scheduler
+        &self.scheduler
     }
 
-    /// The network between them.
-    pub(crate) fn network(&self) -> &Network {
-        &self.env.network
+    /// Borrows the backend. Do not hold it across an await.
+    pub(super) fn backend(&self) -> RefMut<'_, Box<dyn Backend>> {
+        self.backend.borrow_mut()
     }
 
-    pub(super) fn backend(&self) -> &dyn Backend {
-        &*self.backend
-    }
-
-    /// All stores, those that are down included.
+    /// Returns all stores, running or not.
     pub(crate) fn stores(&self) -> Vec<StoreId> {
-        self.env.disks.iter().map(|disks| disks.store).collect()
+        (1..=self.stores).map(StoreId::new).collect()
     }
 
-    /// Where a store keeps its files.
-    pub(crate) fn home(&self, store: u64) -> &Path {
-        self.env.home(store.into())
+    /// Returns the directory of a store.
+    pub(crate) fn home(&self, store: u64) -> PathBuf {
+        self.backend().home(store.into())
     }
 
     pub(crate) fn start(&self, store: StoreId) {
-        self.env.recorder.text(Kind::Fault, || format!("store {store} starts"));
-        self.backend.start(store);
+        self.backend().start(store);
     }
 
     pub(crate) fn stop(&self, store: StoreId) {
-        self.env.recorder.text(Kind::Fault, || format!("store {store} loses its power"));
-        self.env.recorder.record(|recording| recording.stop_peers(store.get()));
-        self.backend.stop(store);
+        self.backend().stop(store);
     }
 
-    /// Lets the page of a failure open at an earlier time.
+    /// Drops all messages between two sets of stores.
+    pub(crate) fn partition(
+        &self,
+        one: impl IntoIterator<Item = StoreId>,
+        other: impl IntoIterator<Item = StoreId>,
+    ) {
+        let one: Vec<u64> = one.into_iter().map(StoreId::get).collect();
+        let other: Vec<u64> = other.into_iter().map(StoreId::get).collect();
+        self.record_fault(format!("a partition separates the stores {one:?} from {other:?}"));
+        self.backend().change_network(&|network| network.partition(&one, &other));
+    }
+
+    /// Drops about a tenth of the messages that would arrive so far.
+    pub(crate) fn add_message_loss(&self) {
+        self.record_fault("the network loses a tenth more of the messages".to_owned());
+        self.backend().change_network(&|network| network.add_loss(LOSS_PER_MILLE));
+    }
+
+    /// Ends all partitions and the loss of messages.
+    pub(crate) fn heal_network(&self) {
+        self.record_fault("the network is repaired".to_owned());
+        self.backend().change_network(&Network::heal);
+    }
+
+    /// Calls `record`, if this run is recorded.
+    pub(super) fn record<T>(&self, record: impl FnOnce(&mut Recording) -> T) -> Option<T> {
+        self.backend().recording().map(record)
+    }
+
+    fn record_fault(&self, text: String) {
+        self.record(|recording| recording.text(Kind::Fault, text));
+    }
+
+    /// Makes the page of a failure open at an earlier time.
     pub(super) fn went_wrong_at(&self, time: Duration) {
-        self.env.recorder.record(|recording| recording.open_at(time));
+        self.record(|recording| recording.open_at(time));
     }
 
     /// Records what a client does.
-    pub(super) fn note(&self, tell: impl FnOnce() -> String) {
-        self.env.recorder.text(Kind::Note, tell);
+    pub(super) fn note(&self, text: impl FnOnce() -> String) {
+        self.record(|recording| recording.text(Kind::Note, text()));
     }
 
-    /// The test's random number generator. Do not hold it across an await.
+    /// Draws from the test's random number generator.
     pub(crate) fn chance<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         draw(&mut self.rng.borrow_mut())
     }
 
     pub(crate) fn now(&self) -> Duration {
-        self.backend.now()
+        self.time.now()
     }
 
-    /// Starts a task beside the test.
-    pub(crate) fn spawn<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> Spawned<T> {
-        self.tasks.spawn(task)
-    }
-
-    /// Lets time pass.
-    pub(crate) async fn sleep(&self, time: Duration) {
-        let until = self.now() + time;
-        self.wait_until(until, || None::<()>).await;
-    }
-
-    /// Waits for something that a response may bring, or until a time has come.
-    pub(super) async fn wait_until<T>(
+    /// Spawns a task that runs concurrently with the test.
+    pub(crate) fn spawn<T: 'static>(
         &self,
-        until: Duration,
-        mut look: impl FnMut() -> Option<T>,
+        task: impl Future<Output = T> + 'static,
+    ) -> JoinHandle<T> {
+        self.executor.spawn_with_handle((), task)
+    }
+
+    pub(crate) async fn sleep(&self, time: Duration) {
+        self.time.sleep(time).await;
+    }
+
+    /// Returns the output of a future, or `None` after the timeout.
+    pub(super) async fn timeout<T>(
+        &self,
+        limit: Duration,
+        future: impl Future<Output = T>,
     ) -> Option<T> {
-        poll_fn(|_| {
-            if let Some(found) = look() {
-                return Poll::Ready(Some(found));
-            }
-            if self.now() >= until {
-                return Poll::Ready(None);
-            }
-            self.tasks.note_deadline(until);
-            Poll::Pending
-        })
-        .await
+        self.time.within(limit, future).await
     }
 
     /// Polls every `pause` until there is a result or the time limit is reached.
@@ -190,7 +211,7 @@ impl Cluster {
 
     /// The engines of a store, running or not.
     pub(crate) fn engines(&self, store: StoreId) -> Engines {
-        self.env.disks(store).engines()
+        self.backend().engines(store)
     }
 
     fn value(&self, store: u64, cf: Cf, key: &str) -> Option<String> {
@@ -226,13 +247,13 @@ impl Cluster {
     /// For each store that has the region: the index that is applied, and that up to which the log is
     /// cut, with its term.
     pub(crate) fn apply_states(&self, region: RegionId) -> Vec<(StoreId, u64, (u64, u64))> {
-        let known = |disks: &Disks| {
+        let known = |store| {
             let state =
-                state::apply_state(&*disks.engines().kv, region).expect("the disk works")?;
+                state::apply_state(&*self.engines(store).kv, region).expect("the disk works")?;
             let cut = state.truncated_state.unwrap_or_default();
-            Some((disks.store, state.applied_index, (cut.index, cut.term)))
+            Some((store, state.applied_index, (cut.index, cut.term)))
         };
-        self.env.disks.iter().filter_map(known).collect()
+        self.stores().into_iter().filter_map(known).collect()
     }
 
     /// No replica of the region holds more than `most` applied entries.

@@ -14,8 +14,7 @@ use raftstore::Config;
 use util::units::ByteSize;
 
 use crate::cluster::{Cluster, millis, settings};
-use crate::filter::Filter;
-use crate::world::run;
+use crate::runner::run;
 
 /// The faults to inject, and the number of clients.
 #[derive(Clone, Copy, Debug, Default)]
@@ -102,7 +101,7 @@ impl Faults {
         regions_are_still.set(true);
         if let Some(chaos) = chaos {
             chaos.await;
-            cluster.network().clear_filters();
+            cluster.heal_network();
             cluster.sleep(millis(500)).await;
         }
         let mut written = Vec::new();
@@ -156,11 +155,11 @@ async fn disturb_network(cluster: Rc<Cluster>, faults: Faults, stop: Stop) {
         if faults.partitions {
             let is_here = |_: &StoreId| cluster.chance(|rng| rng.chance(1, 2));
             let (here, there): (Vec<_>, Vec<_>) = cluster.stores().into_iter().partition(is_here);
-            cluster.network().clear_filters();
-            cluster.network().add_filter(Filter::partition(here, there));
+            cluster.heal_network();
+            cluster.partition(here, there);
         }
         if faults.unreliable {
-            cluster.network().add_filter(Filter::Lossy);
+            cluster.add_message_loss();
         }
         let pause = cluster.chance(|rng| rng.below(200));
         cluster.sleep(millis(500 + pause)).await;

@@ -1,8 +1,8 @@
 //! The course's tests of clusters: lessons 2B, 2C and 3B. `docs/course.md` says which test is which.
 //!
-//! Every test is written once and runs in two worlds, see [`world`]: in simulated time, where a
+//! Every test is written once and runs on two backends, see [`runner`]: in simulated time, where a
 //! minute of faults takes a moment and can be replayed from its seed, and on real threads and disks.
-//! A test is a future; [`tasks`] runs several of them side by side in one thread.
+//! A test and its clients are futures in one thread.
 //!
 //! Stricter than the original: scans use log reads, read index and lease reads. Contradictory reports
 //! to the scheduler fail a test. In simulated time, a crash also loses unsynced writes.
@@ -12,22 +12,15 @@
 //! long as for a response. A membership change that begins on an unreliable network gets five more
 //! seconds after the network has healed. The keys of several clients are deleted concurrently.
 
-// Without RocksDB, what only real threads and disks need is unused.
-#![cfg_attr(not(feature = "rocksdb"), expect(dead_code))]
-
 mod backend;
 mod client;
 mod cluster;
-mod filter;
 mod generic;
-mod network;
 mod project2b;
 mod project2c;
 mod project3b;
 #[cfg(feature = "rocksdb")]
 mod real;
-mod recorder;
+mod runner;
 mod simulated;
-mod tasks;
 mod unlabelled;
-mod world;

@@ -3,9 +3,8 @@
 use proto::StoreId;
 
 use crate::cluster::settings;
-use crate::filter::Filter;
 use crate::generic::{Faults, generic};
-use crate::world::run;
+use crate::runner::run;
 
 #[test]
 fn basic() {
@@ -32,22 +31,22 @@ fn one_partition() {
         let [first, second, third, fourth] = others[..] else { panic!("{region:?}") };
 
         // The leader is with the majority.
-        cluster.network().add_filter(Filter::partition([leader, first, second], [third, fourth]));
+        cluster.partition([leader, first, second], [third, fourth]);
         cluster.put("k1", "v1").await;
         assert_eq!(cluster.get("k1").await.as_deref(), Some("v1"));
         for store in [third, fourth] {
             cluster.must_lack(store.get(), engine::Cf::Default, "k1").await;
         }
-        cluster.network().clear_filters();
+        cluster.heal_network();
 
         // The old leader is with the minority, and the others elect another one.
-        cluster.network().add_filter(Filter::partition([leader, first], [second, third, fourth]));
+        cluster.partition([leader, first], [second, third, fourth]);
         assert_eq!(cluster.get("k1").await.as_deref(), Some("v1"));
         cluster.put("k1", "changed").await;
         for store in [leader, first] {
             cluster.must_hold(store.get(), engine::Cf::Default, "k1", "v1").await;
         }
-        cluster.network().clear_filters();
+        cluster.heal_network();
 
         // The old leader follows.
         cluster.put("k2", "v2").await;

@@ -6,9 +6,8 @@ use proto::StoreId;
 use raftstore::Config;
 
 use crate::cluster::{millis, settings};
-use crate::filter::Filter;
 use crate::generic::{Faults, generic};
-use crate::world::run;
+use crate::runner::run;
 
 const SNAPSHOT: Faults = Faults {
     clients: 5,
@@ -35,14 +34,14 @@ fn one_snapshot() {
         }
 
         let [one, two, three] = [1, 2, 3].map(StoreId::new);
-        cluster.network().add_filter(Filter::partition([one], [two, three]));
+        cluster.partition([one], [two, three]);
         for number in 100..115 {
             cluster.put_cf(Cf::Lock, &format!("k{number}"), &format!("v{number}")).await;
         }
         cluster.delete_cf(Cf::Lock, "k2").await;
         cluster.sleep(millis(500)).await;
         cluster.must_lack(1, Cf::Lock, "k100").await;
-        cluster.network().clear_filters();
+        cluster.heal_network();
 
         // The log does not have it any more.
         cluster.must_hold(1, Cf::Lock, "k1", "v1").await;

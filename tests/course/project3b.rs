@@ -9,9 +9,8 @@ use util::units::ByteSize;
 
 use crate::client::get;
 use crate::cluster::{millis, settings};
-use crate::filter::Filter;
 use crate::generic::{Faults, generic};
-use crate::world::run;
+use crate::runner::run;
 
 /// The peer of a number on the store of the same number.
 fn own(number: u64) -> Peer {
@@ -160,12 +159,12 @@ fn one_split() {
         assert_eq!(whole.id, cluster.region("k2").await.id);
 
         let fifth = [StoreId::new(5)];
-        cluster.network().add_filter(Filter::partition((1..=4).map(StoreId::new), fifth));
+        cluster.partition((1..=4).map(StoreId::new), fifth);
         for number in 100..200 {
             cluster.put(&format!("k{number}"), &format!("v{number}")).await;
         }
         cluster.sleep(millis(200)).await;
-        cluster.network().clear_filters();
+        cluster.heal_network();
 
         let left = cluster.region("k1").await;
         let right = cluster.region("k2").await;

@@ -1,92 +1,111 @@
-//! The cluster as it is: threads, RocksDB in temporary directories, and the clock on the wall.
+//! The real backend: threads, RocksDB in temporary directories, and the system clock.
+//!
+//! A message is handed to the router of its store by the thread that sends it. Snapshot files are copied by a thread of
+//! their own, before their message is delivered.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Engines, OpenMode};
-use proto::StoreId;
+use parking_lot::Mutex;
 use proto::raft_serverpb::RaftMessage;
-use raftstore::{Command, CommandResult, Header, LocalRead, Node};
+use proto::{RegionId, StoreId};
+use raftstore::snapshot::{self, SnapManager};
+use raftstore::{
+    Command, CommandResult, Config, Header, LocalRead, Node, Router, Setup, SnapshotAccepted,
+    Transport, Unsent,
+};
+use slog::Logger;
+use tempfile::TempDir;
+use test_support::executor::Executor;
+use test_support::stores::scheduler::{Scripted, through_router};
+use test_support::stores::settings::snapshot_limits;
+use test_support::stores::{Network, bootstrap, ends, snapshot_files};
+use test_support::trace::Recording;
+use util::Rng;
 use util::clock::{Clock, Instant, SystemClock};
 use util::metrics::Registry;
 use util::reply::Reply;
 use util::units::ByteSize;
-use util::worker::{Alarm, Runner, Worker};
+use util::worker::{Alarm, Runner, Tasks, Worker};
 
-use crate::backend::{Backend, Environment, Medium};
-use crate::network::{Delivery, Network};
-use crate::tasks::Notifier;
+use crate::backend::Backend;
+
+/// The number of snapshots that may wait to be copied. More are rejected, and requested again.
+const SNAPSHOT_QUEUE: usize = 64;
 
 /// Stores with threads.
 pub(crate) struct Real {
-    env: Rc<Environment>,
-    notifier: Arc<Notifier>,
-    nodes: RefCell<BTreeMap<StoreId, Node>>,
-    /// How often each store was started.
-    starts: RefCell<BTreeMap<StoreId, u64>>,
+    config: Config,
+    engines: BTreeMap<StoreId, Engines>,
+    nodes: BTreeMap<StoreId, Node>,
+    transport: Arc<LocalTransport>,
+    scheduler: Arc<Scripted>,
+    rng: Rng,
+    log: Logger,
     /// The message of a thread that panicked.
     panicked: Arc<Mutex<Option<String>>>,
     alarm: Alarm,
     snapshot_sender: Option<Worker>,
     began: Instant,
+    /// Dropped last, after the engines in it.
+    directory: TempDir,
 }
-
-/// Copies the files of snapshots, so that no store waits for them.
-struct SnapshotSender(Arc<Network>);
-
-impl Runner for SnapshotSender {
-    type Task = RaftMessage;
-
-    fn run(&mut self, message: RaftMessage) {
-        self.0.deliver(message);
-    }
-}
-
-/// Snapshots that wait to be copied; more are rejected, and requested again.
-const FILES_WAITING: usize = 64;
-
-const UNPOISONED: &str = "no thread panics while it tells of a panic";
 
 /// Opens the engines of a store, with little memory, because five stores share a machine.
-pub(crate) fn open(home: &Path) -> Medium {
+fn open(home: &Path) -> Engines {
     let config = engine::Config {
         block_cache: ByteSize::mib(8),
         background_jobs: 2,
         ..engine::Config::default()
     };
-    let engines = Engines::open(home, &config, OpenMode::CreateIfMissing);
-    Medium::Files(engines.expect("a new directory can be opened"))
+    Engines::open(home, &config, OpenMode::CreateIfMissing).expect("a new directory can be opened")
 }
 
 impl Real {
-    /// A cluster of which no store runs yet.
-    pub(crate) fn new(env: Rc<Environment>, notifier: Arc<Notifier>) -> Self {
+    /// Creates stores that do not run yet.
+    pub(crate) fn new(stores: u64, config: Config, log: Logger) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        let engines: Vec<Engines> =
+            (1..=stores).map(|store| open(&directory.path().join(store.to_string()))).collect();
+        let scheduler = Arc::new(bootstrap(&engines, stores).expect("the disks are empty"));
         let panicked = Arc::new(Mutex::new(None));
-        let told = Arc::clone(&panicked);
-        let on_panic = Arc::clone(&notifier);
+        let first_panic = Arc::clone(&panicked);
         let alarm = Alarm::new(move |panic| {
-            told.lock().expect(UNPOISONED).get_or_insert(panic.to_string());
-            on_panic.notify();
+            first_panic.lock().get_or_insert(panic.to_string());
         });
-        let snapshot_sender = SnapshotSender(Arc::clone(&env.network));
-        let (files, snapshot_sender) =
-            Worker::spawn("snap-sender", FILES_WAITING, &alarm, snapshot_sender)
-                .expect("a thread starts");
-        env.network.set_delivery(Delivery::Sender(files));
+        let rng = Rng::new(0);
+        let transport = Arc::new(LocalTransport(Mutex::new(Links {
+            network: Network::default(),
+            rng: rng.fork("network"),
+            endpoints: BTreeMap::new(),
+            snapshot_queue: None,
+        })));
+        let sender = SnapshotSender(Arc::clone(&transport));
+        let (queue, sender) =
+            Worker::spawn("snap-sender", SNAPSHOT_QUEUE, &alarm, sender).expect("a thread starts");
+        transport.0.lock().snapshot_queue = Some(queue);
         Real {
-            env,
-            notifier,
-            nodes: RefCell::default(),
-            starts: RefCell::default(),
+            config,
+            engines: (1..).map(StoreId::new).zip(engines).collect(),
+            nodes: BTreeMap::new(),
+            transport,
+            scheduler,
+            rng,
+            log,
             panicked,
             alarm,
-            snapshot_sender: Some(snapshot_sender),
+            snapshot_sender: Some(sender),
             began: SystemClock.now(),
+            directory,
         }
+    }
+
+    fn disconnect(&self, store: StoreId) {
+        self.transport.0.lock().endpoints.remove(&store.get());
+        self.scheduler.detach(store);
     }
 }
 
@@ -95,54 +114,147 @@ impl Backend for Real {
         SystemClock.now().since(self.began)
     }
 
-    fn pass(&self, until: Duration) {
-        self.notifier.wait(until.saturating_sub(self.now()));
-        if let Some(panic) = self.panicked.lock().expect(UNPOISONED).take() {
+    fn run_until(&mut self, deadline: Duration, executor: &Executor) {
+        executor.park(deadline.saturating_sub(self.now()));
+        if let Some(panic) = self.panicked.lock().take() {
             panic!("a store has panicked: {panic}");
         }
     }
 
-    fn start(&self, store: StoreId) {
-        let turn =
-            *self.starts.borrow_mut().entry(store).and_modify(|turn| *turn += 1).or_default();
-        let (setup, snapshots) = self.env.setup(store, turn, Arc::new(SystemClock));
+    fn start(&mut self, store: StoreId) {
+        let limits = snapshot_limits(&self.config);
+        let snapshots = SnapManager::open(self.home(store).join("snap"), limits, self.log.clone());
+        let snapshots = Arc::new(snapshots.expect("the directory can be used"));
+        let setup = Setup {
+            config: self.config.clone(),
+            engines: self.engines(store),
+            store,
+            transport: self.transport.clone(),
+            scheduler: self.scheduler.clone(),
+            snapshots: Arc::clone(&snapshots),
+            clock: Arc::new(SystemClock),
+            rng: Rng::new(self.rng.next_u64()),
+            log: self.log.clone(),
+        };
         let node =
             Node::start(setup, &self.alarm, &Registry::new("unread")).expect("the store starts");
-        self.env.connect(node.router(), snapshots);
-        self.nodes.borrow_mut().insert(store, node);
+        let endpoint = Endpoint { router: node.router().clone(), snapshots };
+        self.transport.0.lock().endpoints.insert(store.get(), endpoint);
+        self.scheduler.attach(store, through_router(node.router().clone()));
+        self.nodes.insert(store, node);
     }
 
-    fn stop(&self, store: StoreId) {
-        self.env.disconnect(store);
-        let node = self.nodes.borrow_mut().remove(&store).expect("it runs");
+    fn stop(&mut self, store: StoreId) {
+        self.disconnect(store);
+        let node = self.nodes.remove(&store).expect("the store runs");
         node.stop().expect("a store stops without an error");
     }
 
     fn command(
-        &self,
+        &mut self,
         store: StoreId,
         header: Header,
         command: Command,
         reply: Reply<CommandResult>,
     ) {
-        self.nodes.borrow()[&store].router().command(header, command, reply);
+        self.nodes[&store].router().command(header, command, reply);
     }
 
-    fn read(&self, store: StoreId, header: &Header) -> LocalRead {
-        self.nodes.borrow()[&store].router().read(header)
+    fn read(&mut self, store: StoreId, header: &Header) -> LocalRead {
+        self.nodes[&store].router().read(header)
+    }
+
+    fn engines(&self, store: StoreId) -> Engines {
+        self.engines[&store].clone()
+    }
+
+    fn home(&self, store: StoreId) -> PathBuf {
+        self.directory.path().join(store.get().to_string())
+    }
+
+    fn scheduler(&self) -> Arc<Scripted> {
+        Arc::clone(&self.scheduler)
+    }
+
+    fn change_network(&mut self, change: &dyn Fn(&mut Network)) {
+        change(&mut self.transport.0.lock().network);
+    }
+
+    fn recording(&mut self) -> Option<&mut Recording> {
+        None
     }
 }
 
 impl Drop for Real {
-    /// Also after a failure no thread is left, so that the directories can go.
+    /// Joins all threads, also after a failure, so that the directories can be deleted.
     fn drop(&mut self) {
-        for (store, node) in self.nodes.take() {
-            self.env.disconnect(store);
+        for (store, node) in std::mem::take(&mut self.nodes) {
+            self.disconnect(store);
             drop(node.stop());
         }
-        self.env.network.set_delivery(Delivery::Backend);
+        self.transport.0.lock().snapshot_queue = None;
         if let Some(snapshot_sender) = self.snapshot_sender.take() {
             drop(snapshot_sender.join());
+        }
+    }
+}
+
+/// The transport between the stores of one process.
+struct LocalTransport(Mutex<Links>);
+
+struct Links {
+    network: Network,
+    rng: Rng,
+    /// The running stores.
+    endpoints: BTreeMap<u64, Endpoint>,
+    snapshot_queue: Option<Tasks<RaftMessage>>,
+}
+
+#[derive(Clone)]
+struct Endpoint {
+    router: Router,
+    snapshots: Arc<SnapManager>,
+}
+
+impl Transport for LocalTransport {
+    fn send(&self, message: RaftMessage) -> Result<(), Unsent> {
+        let mut guard = self.0.lock();
+        let links = &mut *guard;
+        if links.network.drops(&message, &mut links.rng) {
+            return Err(Unsent { why: "the network dropped it" });
+        }
+        let receiver = links.endpoints.get(&ends(&message).1);
+        let router = receiver.ok_or(Unsent { why: "the store is down" })?.router.clone();
+        if snapshot_files::of(&message).is_some() {
+            let queue =
+                links.snapshot_queue.as_ref().ok_or(Unsent { why: "the test has ended" })?;
+            return queue.try_send(message).map_err(|_| Unsent { why: "too many snapshots" });
+        }
+        drop(guard);
+        router.raft_message(Box::new(message));
+        Ok(())
+    }
+}
+
+/// Copies snapshot files, so that no store waits for them.
+struct SnapshotSender(Arc<LocalTransport>);
+
+impl Runner for SnapshotSender {
+    type Task = RaftMessage;
+
+    fn run(&mut self, message: RaftMessage) {
+        let endpoint = |store| self.0.0.lock().endpoints.get(&store).cloned();
+        let (from, to) = ends(&message);
+        let Some((from, to)) = endpoint(from).zip(endpoint(to)) else { return };
+        let (key, data) = snapshot_files::of(&message).expect("only snapshots are queued");
+        let is_copied = snapshot::transfer(&from.snapshots, &to.snapshots, key, &data).is_ok();
+        let peer = message.to_peer.unwrap_or_default().id;
+        // Dropping the reply reports a failure.
+        let reply = Reply::from_fn(move |SnapshotAccepted(is_accepted)| {
+            from.router.snapshot_sent(RegionId::new(key.region), peer, key, is_accepted);
+        });
+        if is_copied {
+            to.router.snapshot_arrived(Box::new(message), reply);
         }
     }
 }

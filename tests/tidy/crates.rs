@@ -106,6 +106,7 @@ const RESERVED: &[(&str, &[&str])] = &[
             "scheduler",
             "server",
             "sim",
+            "test-support",
             "raft-bench",
         ],
     ),

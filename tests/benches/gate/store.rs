@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::{Cf, WriteBatch};
 use raftstore::{Command, CommandResult, Header};
-use sim::store::{Settings, World};
+use test_support::stores::SimulatedCluster;
+use test_support::stores::settings::Settings;
 use util::reply::Reply;
 
 use crate::{Figures, allocations, each};
@@ -22,16 +23,16 @@ const WARM: usize = 8;
 /// of the simulated network and disks are included, but do not change.
 pub(crate) fn puts(figures: &mut Figures) {
     for batch in [1, 64] {
-        let mut world = World::new(1, Settings::calm(raftstore::Config::default()), 0);
-        world.bootstrap(3, 3).expect("memory does not fail");
-        (1..=3).for_each(|store| world.start(store).expect("memory does not fail"));
-        let (store, header) = leader(&mut world);
+        let mut cluster = SimulatedCluster::new(1, Settings::calm(raftstore::Config::default()), 0);
+        cluster.bootstrap(3, 3).expect("memory does not fail");
+        (1..=3).for_each(|store| cluster.start(store).expect("memory does not fail"));
+        let (store, header) = leader(&mut cluster);
         let mut count = 0;
         for round in 0..ROUNDS {
             if round == WARM {
                 count = allocations::count();
             }
-            put(&mut world, store, &header, batch);
+            put(&mut cluster, store, &header, batch);
         }
         let operations = (ROUNDS - WARM) * batch;
         figures.insert(
@@ -42,10 +43,10 @@ pub(crate) fn puts(figures: &mut Figures) {
 }
 
 /// Returns the store of the leader, and the header of commands for the region.
-fn leader(world: &mut World) -> (u64, Header) {
-    let found = world.run_until(Duration::from_secs(30), |world| {
-        let region = world.scheduler().region_by_key(b"")?;
-        let leader = world.scheduler().leader(region.region_id())?;
+fn leader(cluster: &mut SimulatedCluster) -> (u64, Header) {
+    let found = cluster.run_until(Duration::from_secs(30), |cluster| {
+        let region = cluster.scheduler().region_by_key(b"")?;
+        let leader = cluster.scheduler().leader(region.region_id())?;
         let id = region.region_id();
         let epoch = region.epoch();
         Some((leader.store_id, Header { region: id, peer: Some(leader), epoch, term: 0 }))
@@ -53,18 +54,18 @@ fn leader(world: &mut World) -> (u64, Header) {
     found.expect("nothing is wrong").expect("a leader is elected")
 }
 
-fn put(world: &mut World, store: u64, header: &Header, batch: usize) {
+fn put(cluster: &mut SimulatedCluster, store: u64, header: &Header, batch: usize) {
     let mut responses = Vec::new();
     for number in 0..batch {
         let key = Bytes::from(format!("key-{number:08}"));
         let mut batch = WriteBatch::new();
         batch.put(Cf::Default, key, Bytes::from_static(&[7; 256]));
         let (reply, response) = Reply::new();
-        world.command(store, *header, Command::Write(batch), reply);
+        cluster.command(store, *header, Command::Write(batch), reply);
         responses.push(response);
     }
     for mut response in responses {
-        let done = world.run_until(Duration::from_secs(10), |_| response.try_take());
+        let done = cluster.run_until(Duration::from_secs(10), |_| response.try_take());
         let CommandResult(done) = done.expect("nothing is wrong").expect("it is answered");
         done.expect("the command succeeds");
     }

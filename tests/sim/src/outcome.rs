@@ -4,9 +4,8 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use test_support::trace::Page;
+use test_support::trace::{Page, Trace};
 
-use crate::raft::trace::Trace;
 use crate::raft::{Property, Violation};
 
 /// The result of a successful run.

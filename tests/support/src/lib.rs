@@ -1,12 +1,15 @@
 //! Helpers shared by the tests, simulations and benchmarks of the workspace. None of them needs RocksDB.
 //!
-//! A module with heavy dependencies is behind the feature of the same name.
+//! A module with heavy dependencies is behind a feature.
 
 #[cfg(feature = "cluster")]
 pub mod cluster;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+#[cfg(feature = "stores")]
+pub mod executor;
 pub mod fuzz;
+pub mod property;
 #[cfg(feature = "rounds")]
 pub mod rounds;
 pub mod scripts;

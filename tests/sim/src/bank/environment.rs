@@ -17,28 +17,38 @@ use scheduler::waits::Waits;
 use server::service::Service;
 use storage::mvcc::LOGICAL_BITS;
 use storage::{Kv, Limits, Replicated, WAIT_TICK};
+use test_support::executor::{Executor, Sleep, Time};
+use test_support::stores::SimulatedCluster;
 use test_support::stores::scheduler::Scripted;
+use test_support::stores::settings::{draw, random_duration, whole_micros};
 use util::Rng;
 use util::clock::Instant;
 
 use super::counts::Counts;
-use super::executor::{Executor, Owner};
 use super::garbage::Garbage;
 use super::history::{History, Outcome};
 use super::link::{Jobs, Link};
 use super::slow::SlowStorage;
-use super::time::{Sleep, Time};
 use super::transfer::Transfer;
-use crate::store::World;
-use crate::store::settings::{draw, random_duration, whole_micros};
 
 /// The faults of clients and their requests are so many times rarer in a calm phase.
 const CALM: u64 = 30;
 
+/// What a task belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Owner {
+    /// The process of a client. All its tasks end when it crashes.
+    Process(u64),
+    /// A request, which continues after its client has given up or crashed.
+    Request,
+    /// A store, whose tasks never end by themselves.
+    Store,
+}
+
 /// The state of a store since its last start, as the clients know it.
 #[derive(Default)]
-struct StoreLife {
-    life: u64,
+struct StoreState {
+    incarnation: u64,
     kv: Option<Arc<Kv>>,
     router: Option<Router>,
     service: Option<Rc<Service>>,
@@ -55,8 +65,8 @@ pub(super) struct Environment {
     /// Whether all faults are repaired. Clients then never give up.
     pub(super) is_healed: Cell<bool>,
     pub(super) scheduler: Arc<Scripted>,
-    lives: RefCell<BTreeMap<u64, StoreLife>>,
-    pub(super) executor: Executor,
+    stores: RefCell<BTreeMap<u64, StoreState>>,
+    pub(super) executor: Executor<Owner>,
     jobs: Jobs,
     /// The factor by which the time of clients is faster.
     speed: u32,
@@ -78,16 +88,16 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    pub(super) fn new(world: &World, rng: Rng, speed: u32) -> Rc<Self> {
-        let config = &world.settings().config;
+    pub(super) fn new(cluster: &SimulatedCluster, rng: Rng, speed: u32) -> Rc<Self> {
+        let config = &cluster.settings().config;
         Rc::new(Environment {
             time: Arc::default(),
             history: RefCell::default(),
             garbage: RefCell::default(),
             election: config.tick.get() * config.election_ticks * speed,
             is_healed: Cell::new(false),
-            scheduler: Arc::clone(world.scheduler()),
-            lives: RefCell::default(),
+            scheduler: Arc::clone(cluster.scheduler()),
+            stores: RefCell::default(),
             executor: Executor::default(),
             jobs: Jobs::default(),
             speed,
@@ -101,7 +111,7 @@ impl Environment {
             last_ts: Cell::new(0),
             hints: RefCell::default(),
             remembered: RefCell::default(),
-            is_recorded: world.trace.recording().is_some(),
+            is_recorded: cluster.trace.recording().is_some(),
             events: RefCell::default(),
         })
     }
@@ -160,23 +170,20 @@ impl Environment {
     }
 
     /// Polls all tasks that were woken by the last event of the simulation. A client may crash after each poll.
-    pub(super) fn poll_tasks(self: &Rc<Self>, world: &mut World) {
-        let now = world.now();
-        self.time.pass_to(now * self.speed);
-        self.update_stores(world);
+    pub(super) fn poll_tasks(self: &Rc<Self>, cluster: &mut SimulatedCluster) {
+        self.time.pass_to(cluster.now() * self.speed);
+        self.update_stores(cluster);
         if !self.executor.has_woken() {
             return;
         }
         // Whether a lease is valid depends on the clock of its store.
-        for machine in world.machines.values_mut() {
-            let _ = machine.clock_at(now);
-        }
+        cluster.sync_clocks();
         while let Some(owner) = self.executor.poll_next() {
             if let Owner::Process(process) = owner
                 && self.fault(1, 200)
             {
                 self.record(process, || format!("client {process} crashes"));
-                self.executor.crash(process);
+                self.executor.crash(owner);
             }
             let jobs = std::mem::take(&mut *self.jobs.lock());
             for job in jobs {
@@ -184,39 +191,41 @@ impl Environment {
             }
         }
         for (word, text) in self.events.take() {
-            world.trace.event(word, || text);
+            cluster.trace.event(word, || text);
         }
         for store in self.active.take() {
-            world.schedule_work(store);
+            cluster.schedule_work(store);
         }
     }
 
     /// Records which stores have started or stopped, and wakes all tasks, because their store may
     /// have stopped.
-    fn update_stores(self: &Rc<Self>, world: &World) {
-        let mut lives = self.lives.borrow_mut();
-        for (store, machine) in &world.machines {
-            let known = lives.entry(*store).or_default();
-            known.paused_until = machine.paused_until * self.speed;
-            let life = if machine.running.is_some() { machine.life } else { 0 };
-            if known.life == life {
+    fn update_stores(self: &Rc<Self>, cluster: &SimulatedCluster) {
+        let mut stores = self.stores.borrow_mut();
+        for store in cluster.stores() {
+            let known = stores.entry(store).or_default();
+            known.paused_until = cluster.paused_until(store) * self.speed;
+            let incarnation = if cluster.is_up(store) { cluster.incarnation(store) } else { 0 };
+            if known.incarnation == incarnation {
                 continue;
             }
-            known.life = life;
-            known.router = machine.running.as_ref().map(|it| it.router.clone());
+            known.incarnation = incarnation;
+            known.router = cluster.router(store).cloned();
             known.kv =
-                machine.running.as_ref().map(|it| self.start_store(*store, life, &it.router));
+                cluster.router(store).map(|router| self.start_store(store, incarnation, router));
             known.service = known.kv.clone().map(Service::detached).map(Rc::new);
             self.executor.wake_all();
         }
     }
 
     /// Starts what a server runs on top of its regions.
-    fn start_store(self: &Rc<Self>, store: u64, life: u64, router: &Router) -> Arc<Kv> {
+    fn start_store(self: &Rc<Self>, store: u64, incarnation: u64, router: &Router) -> Arc<Kv> {
         let slow = SlowStorage {
             inner: Replicated::new(router.clone()),
             time: Arc::clone(&self.time),
-            rng: Mutex::new(self.rng.borrow().fork(&format!("life {life} of store {store}"))),
+            rng: Mutex::new(
+                self.rng.borrow().fork(&format!("life {incarnation} of store {store}")),
+            ),
             stalls: Arc::clone(&self.stalls),
             most: self.election * 8,
         };
@@ -226,13 +235,18 @@ impl Environment {
         }
         let timestamps = Arc::new(self.link(Owner::Store));
         let kv = Arc::new(Kv::new(Arc::new(slow), limits).with_timestamps(timestamps));
-        self.spawn_on(store, life, Rc::clone(self).collect(router.clone()));
-        self.spawn_on(store, life, Rc::clone(self).tick_waits(store, Arc::clone(&kv)));
+        self.spawn_on(store, incarnation, Rc::clone(self).collect(router.clone()));
+        self.spawn_on(store, incarnation, Rc::clone(self).tick_waits(store, Arc::clone(&kv)));
         kv
     }
 
-    fn spawn_on(self: &Rc<Self>, store: u64, life: u64, work: impl Future<Output = ()> + 'static) {
-        let work = Rc::clone(self).on_store(store, life, work);
+    fn spawn_on(
+        self: &Rc<Self>,
+        store: u64,
+        incarnation: u64,
+        work: impl Future<Output = ()> + 'static,
+    ) {
+        let work = Rc::clone(self).on_store(store, incarnation, work);
         self.executor.spawn(Owner::Store, async { work.await.unwrap_or_default() });
     }
 
@@ -291,24 +305,24 @@ impl Environment {
     /// Returns the number of the store's current start, or zero if the store is down, and the time
     /// until which it is paused.
     pub(super) fn state_of(&self, store: u64) -> (u64, Duration) {
-        let lives = self.lives.borrow();
-        lives.get(&store).map_or((0, Duration::ZERO), |of| (of.life, of.paused_until))
+        let stores = self.stores.borrow();
+        stores.get(&store).map_or((0, Duration::ZERO), |of| (of.incarnation, of.paused_until))
     }
 
     /// Returns the access to a store, and the number of its current start.
     pub(super) fn kv_of(&self, store: u64) -> (Option<Arc<Kv>>, u64) {
-        let lives = self.lives.borrow();
-        lives.get(&store).map_or((None, 0), |of| (of.kv.clone(), of.life))
+        let stores = self.stores.borrow();
+        stores.get(&store).map_or((None, 0), |of| (of.kv.clone(), of.incarnation))
     }
 
     /// Returns the routers of the running stores.
     pub(super) fn routers(&self) -> Vec<Router> {
-        self.lives.borrow().values().filter_map(|of| of.router.clone()).collect()
+        self.stores.borrow().values().filter_map(|of| of.router.clone()).collect()
     }
 
     /// Returns the handlers of a running store, and the number of its current start.
     pub(super) fn service_of(&self, store: u64) -> Option<(Rc<Service>, u64)> {
-        self.lives.borrow().get(&store).and_then(|of| Some((of.service.clone()?, of.life)))
+        self.stores.borrow().get(&store).and_then(|of| Some((of.service.clone()?, of.incarnation)))
     }
 
     /// Starts a request, which continues even if its client crashes.

@@ -13,16 +13,15 @@ use proto::metapb::{Peer, Region};
 use proto::tikvpb::batched_request::Request as AnyRequest;
 use proto::tikvpb::batched_response::Response as AnyResponse;
 use storage::{Pending, RegionError, Timestamps};
+use test_support::executor::Time;
 use tinykv_client::error::Cause;
 use tinykv_client::failure::Failure;
 use tinykv_client::{Error, Result, Rpc, Timestamp};
 use util::reply::{Reply, ResponseFuture};
 
 use super::counts::Counts;
-use super::environment::Environment;
-use super::executor::Owner;
+use super::environment::{Environment, Owner};
 use super::requests::Response;
-use super::time::Time;
 
 /// The jobs that the environment has not started yet.
 pub(super) type Jobs = Arc<Mutex<Vec<Box<dyn FnOnce(&Rc<Environment>) + Send>>>>;
@@ -125,7 +124,7 @@ impl Environment {
         store: u64,
         request: AnyRequest,
     ) -> Option<Result<AnyResponse, Failure>> {
-        let Some((service, life)) = self.service_of(store) else {
+        let Some((service, incarnation)) = self.service_of(store) else {
             return Some(Err(Failure::Unreachable("the store is down".to_owned())));
         };
         let environment = Rc::clone(&self);
@@ -137,7 +136,7 @@ impl Environment {
             environment.update_counts(|counts| count(counts, is_one_phase, &response));
             response
         };
-        self.send(store, life, call).await.map(Ok)
+        self.send(store, incarnation, call).await.map(Ok)
     }
 }
 

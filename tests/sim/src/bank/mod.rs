@@ -36,7 +36,6 @@
 mod counts;
 mod course;
 mod environment;
-mod executor;
 mod garbage;
 mod history;
 mod link;
@@ -46,7 +45,6 @@ mod rules;
 mod slow;
 #[cfg(test)]
 mod tests;
-mod time;
 mod transfer;
 
 use std::rc::Rc;
@@ -58,8 +56,7 @@ use tinykv_client::{Client, Config};
 use util::Rng;
 use util::units::ByteSize;
 
-use self::environment::Environment;
-use self::executor::Owner;
+use self::environment::{Environment, Owner};
 use self::history::History;
 use self::program::Program;
 use self::rules::{Archive, Records};
@@ -120,8 +117,8 @@ pub fn play(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
     let mut bank = Bank::new(kind, seed, lines).map_err(|violation| plan.failure(violation))?;
     let judged = outcome::catch_panic(&STORES, || bank.run());
     bank.environment.end();
-    let world = bank.simulation.world;
-    plan.finish(judged, format!("{:?}", world.now()), &world.trace)
+    let cluster = bank.simulation.cluster;
+    plan.finish(judged, format!("{:?}", cluster.now()), &cluster.trace)
 }
 
 /// The simulated stores of a seed, and their clients.
@@ -158,7 +155,7 @@ impl Bank {
         // of transactions.
         simulation.is_quiet = true;
         Bank {
-            environment: Environment::new(&simulation.world, rng.fork("environment"), speed),
+            environment: Environment::new(&simulation.cluster, rng.fork("environment"), speed),
             accounts: (0..simulation.params.rates.keys.min(ACCOUNTS_MAX)).map(name).collect(),
             simulation,
             archive: Archive::default(),
@@ -195,9 +192,9 @@ impl Bank {
     fn phase(&mut self, is_stormy: bool, limit: Duration) -> Verdict {
         self.environment.set_stormy(is_stormy);
         self.simulation.check_period = CHECK_PERIODS[usize::from(is_stormy)];
-        let end = self.simulation.world.now() + limit;
+        let end = self.simulation.cluster.now() + limit;
         let enough = self.archive.committed() + PHASE_COMMITS;
-        while self.simulation.world.now() < end && self.archive.committed() < enough {
+        while self.simulation.cluster.now() < end && self.archive.committed() < enough {
             if self.processes < self.clients + self.environment.executor.crashes() {
                 self.start_program();
             }
@@ -227,21 +224,19 @@ impl Bank {
     }
 
     fn records(&self) -> Verdict<Records> {
-        Records::read(&self.simulation.world, self.simulation.newest()?.values())
+        Records::read(&self.simulation.cluster, self.simulation.newest()?.values())
     }
 
     /// Performs one event, and polls the clients.
     fn step(&mut self) -> Verdict {
         let wakeup = self.environment.next_wakeup();
-        if !wakeup.is_some_and(|at| self.simulation.world.skip_to(at)) {
+        if !wakeup.is_some_and(|at| self.simulation.cluster.skip_to(at)) {
             self.simulation.step()?;
-            for machine in self.simulation.world.machines.values() {
-                for batch in machine.faults[0].take_batches() {
-                    self.archive.observe(&batch, &self.environment.garbage.borrow())?;
-                }
+            for batch in self.simulation.cluster.take_kv_batches() {
+                self.archive.observe(&batch, &self.environment.garbage.borrow())?;
             }
         }
-        self.environment.poll_tasks(&mut self.simulation.world);
+        self.environment.poll_tasks(&mut self.simulation.cluster);
         let violation = self.environment.history.borrow_mut().violation.take();
         violation.map_or(Ok(()), Err)
     }
@@ -279,7 +274,7 @@ impl Bank {
         self.step()?;
         let limit = self.environment.election * TIMEOUTS_MAX;
         let end = self.environment.time.now() + limit;
-        while !self.environment.executor.is_idle() {
+        while !self.environment.executor.runs_only(Owner::Store) {
             ENDS.require(self.environment.time.now() < end, || format!("{what} after {limit:?}"))?;
             self.step()?;
         }
@@ -289,7 +284,7 @@ impl Bank {
     fn verify(&mut self) -> Verdict<Counts> {
         let history: History = self.environment.history.take();
         let (committed, rolled_back) = std::mem::take(&mut self.archive).verify(&history)?;
-        let crate::store::Counts { crashes, splits, merges, .. } = self.simulation.world.counts;
+        let crate::store::Counts { crashes, splits, merges, .. } = self.simulation.cluster.counts;
         let deaths = self.environment.executor.crashes();
         Ok(Counts {
             seeds: 1,

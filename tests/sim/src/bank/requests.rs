@@ -50,14 +50,14 @@ impl Environment {
     pub(super) fn on_store<T>(
         self: Rc<Self>,
         store: u64,
-        life: u64,
+        incarnation: u64,
         work: impl Future<Output = T>,
     ) -> impl Future<Output = Option<T>> {
         let mut work = Box::pin(work);
         let mut pause = None;
         poll_fn(move |context| {
             let (current, paused_until) = self.state_of(store);
-            if current != life {
+            if current != incarnation {
                 return Poll::Ready(None);
             }
             if Pin::new(pause.insert(self.time.sleep_until(paused_until)))
@@ -121,10 +121,10 @@ impl Environment {
                 let (batch, others): (Vec<I>, Vec<I>) = left.iter().cloned().partition(is_here);
                 let id = target.region.id;
                 let store = target.store;
-                let (kv, life) = self.kv_of(store);
+                let (kv, incarnation) = self.kv_of(store);
                 let call = kv.map(|kv| request(kv, target.context, batch.clone()));
                 let response = match call {
-                    Some(call) => self.send(store, life, call).await,
+                    Some(call) => self.send(store, incarnation, call).await,
                     None => None,
                 };
                 match response {
@@ -154,7 +154,7 @@ impl Environment {
     pub(super) async fn send<T: 'static>(
         self: &Rc<Self>,
         store: u64,
-        life: u64,
+        incarnation: u64,
         call: impl Future<Output = T> + 'static,
     ) -> Option<T> {
         let (reply, answer) = Reply::new();
@@ -166,7 +166,7 @@ impl Environment {
         self.responses_until_loss.set(left.and_then(|left| left.checked_sub(1)));
         let is_lost = self.fault(LOST, 100) || left == Some(0);
         let environment = Rc::clone(self);
-        let call = Rc::clone(self).on_store(store, life, call);
+        let call = Rc::clone(self).on_store(store, incarnation, call);
         self.begin_request(async move {
             environment.time.sleep(there).await;
             let outcome = environment.time.within(deadline, call).await.flatten();

@@ -8,10 +8,11 @@ use engine::{Cf, Engine, KeyRange, Op, WriteBatch};
 use proto::metapb::Region;
 use storage::mvcc::{Write, WriteKind, decode_user_key, split_key};
 use storage::txn::Mutation;
+use test_support::stores::SimulatedCluster;
 
 use super::garbage::{Garbage, RECEIPTS};
 use super::history::{History, Outcome, Read, Transaction};
-use crate::store::{Property, Violation, World};
+use crate::store::{Property, Violation};
 
 type Verdict<T = ()> = Result<T, Violation>;
 
@@ -77,14 +78,14 @@ fn unreadable(error: impl std::fmt::Display) -> Violation {
 impl Records {
     /// Reads all regions, each from the store with the newest state.
     pub(super) fn read<'a>(
-        world: &World,
+        cluster: &SimulatedCluster,
         regions: impl Iterator<Item = &'a Region>,
     ) -> Verdict<Self> {
         let mut records = Records::default();
         for region in regions {
             let mut newest = None;
             for peer in &region.peers {
-                let kv = world.engines(peer.store_id).kv;
+                let kv = cluster.engines(peer.store_id).kv;
                 let state = raftstore::state::apply_state(&*kv, region.region_id());
                 let applied = state.map_err(unreadable)?.map_or(0, |state| state.applied_index);
                 if newest.as_ref().is_none_or(|(most, _)| applied > *most) {

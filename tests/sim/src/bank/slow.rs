@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use proto::kvrpcpb::Context;
 use storage::{Pending, Reader, Replicated, Storage, Wrapper};
+use test_support::executor::{Sleep, Time};
+use test_support::stores::settings::random_duration;
 use util::Rng;
-
-use super::time::{Sleep, Time};
-use crate::store::settings::random_duration;
 
 /// The storage of a store, until the store stops.
 pub(super) struct SlowStorage {

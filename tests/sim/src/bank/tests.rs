@@ -5,6 +5,7 @@ use std::cell::Cell;
 use proto::metapb::Region;
 use raftstore::{Admin, Command, CommandResult, Header, SchedulerClient as _};
 use storage::mvcc::encode_user_key;
+use test_support::stores::settings::Settings;
 use tinykv_client::error::Cause;
 use tinykv_client::{Options, Result, Transaction};
 use util::reply::Reply;
@@ -13,7 +14,6 @@ use super::link::Link;
 use super::program::{Access, Mode};
 use super::transfer::Transfer;
 use super::*;
-use crate::store::Settings;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -82,7 +82,7 @@ impl Bank {
         let peer = self.environment.scheduler.leader(region.region_id());
         let header = Header { region: region.region_id(), peer, epoch: region.epoch(), term: 0 };
         let (reply, response) = Reply::new();
-        self.simulation.world.command(store, header, Command::Admin(admin), reply);
+        self.simulation.cluster.command(store, header, Command::Admin(admin), reply);
         let CommandResult(result) = self.wait(response);
         result.unwrap();
     }
@@ -144,7 +144,7 @@ fn a_thousand_locks_last_while_their_client_lives_and_end_soon_after_it() {
     bank.pass(10 * SECOND);
     assert!(waiter.take().is_none());
 
-    bank.environment.executor.crash(process);
+    bank.environment.executor.crash(Owner::Process(process));
     let crashed = bank.now();
     bank.join(&waiter).unwrap();
     drop(bank.lock(&keys));

@@ -3,7 +3,7 @@
 use std::fmt::{self, Debug, Write};
 use std::hash::{BuildHasherDefault, Hasher};
 
-use crate::raft::state::mix;
+use test_support::trace::mix;
 
 /// A fast map whose order is the same in every run.
 #[expect(clippy::disallowed_types, reason = "with this hasher, the order is the same in every run")]

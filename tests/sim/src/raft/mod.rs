@@ -37,7 +37,6 @@ mod nemesis;
 mod network;
 mod params;
 pub(crate) mod state;
-pub(crate) mod trace;
 mod world;
 
 pub use check::{Property, Violation};

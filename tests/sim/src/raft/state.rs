@@ -4,6 +4,7 @@ use std::fmt;
 
 use proto::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, Joint, Snapshot};
 use raft::{Index, NodeId, Position, Term};
+use test_support::trace::mix;
 
 /// A set of machines, as bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -141,12 +142,6 @@ pub(crate) fn digest(entry: &Entry) -> u64 {
 
 fn chain(hash: u64, entry: &Entry) -> u64 {
     mix(mix(hash, entry.index), digest(entry))
-}
-
-/// Returns a hash of two numbers. The order of the numbers matters.
-pub(crate) fn mix(left: u64, right: u64) -> u64 {
-    let word = (left.rotate_left(25) ^ right).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    word ^ (word >> 29)
 }
 
 #[cfg(test)]

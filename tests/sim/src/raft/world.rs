@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft::{Body, Message, NodeId, RawNode, Result, Storage};
 use slog::Logger;
-use test_support::trace::Recording;
+use test_support::trace::{Recording, Trace};
 use util::Rng;
 
 use super::check::{
@@ -17,7 +17,6 @@ use super::nemesis::Nemesis;
 use super::network::{Fate, Network};
 use super::params::{Action, Params, Reads};
 use super::state::{Members, State};
-use super::trace::Trace;
 use super::{FIRST_INDEX, FIRST_TERM};
 
 /// The simulated environment; see the [module](self).

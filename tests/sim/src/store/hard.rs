@@ -18,12 +18,12 @@ use proto::eraftpb::ConfChangeType;
 use proto::metapb::Peer;
 use proto::{RegionId, StoreId};
 use raftstore::{Admin, Header, ReadDelegate};
+use test_support::stores::Worker;
+use test_support::stores::settings::{StoreSettings, draw, micros, whole_micros};
 use util::Rng;
 use util::units::{ByteSize, Period};
 
-use super::events::Worker;
 use super::params::{self, Params, pick, small};
-use super::settings::{StoreSettings, draw, micros, whole_micros};
 use super::simulation::Simulation;
 
 /// The maximum number of stores.
@@ -120,12 +120,12 @@ impl Simulation {
     pub(super) fn change_settings(&mut self, store: u64) {
         if let Some(hard) = &mut self.hard
             && !self.is_healed
-            && !self.world.is_up(store)
+            && !self.cluster.is_up(store)
             && hard.rng.chance(1, 4)
         {
             let own = hard.draw_settings();
-            self.world.trace.event(store, || format!("store {store} gets new settings: {own:?}"));
-            self.world.settings_mut().per_store.insert(store, own);
+            self.cluster.trace.event(store, || format!("store {store} gets new settings: {own:?}"));
+            self.cluster.settings_mut().per_store.insert(store, own);
         }
     }
 
@@ -134,10 +134,10 @@ impl Simulation {
         let Some(mut hard) = self.hard.take() else { return };
         if hard.rng.chance(hard.reads, 1000) {
             let store = self.some_store();
-            let workers = [Worker::Turn, Worker::Apply, Worker::Region];
+            let workers = [Worker::Raft, Worker::Apply, Worker::Region];
             let worker = *hard.rng.pick(&workers).expect("not empty");
             let most = pick(&mut hard.rng, &[1, 4, 20]);
-            self.world.fail_reads(store, worker, hard.rng.below(most));
+            self.cluster.fail_reads(store, worker, hard.rng.below(most));
         }
         match hard.repaired {
             Some((region, left)) => {
@@ -145,7 +145,7 @@ impl Simulation {
                 self.repair(&mut hard, region);
             }
             None if hard.rng.chance(hard.repairs, 1000) => {
-                let region = self.world.scheduler().random_region(&mut hard.rng);
+                let region = self.cluster.scheduler().random_region(&mut hard.rng);
                 let changes = hard.rng.range(2..12);
                 hard.repaired = region.map(|region| (region.region_id(), changes));
             }
@@ -167,9 +167,9 @@ impl Simulation {
         let (fewest, most) = PEERS;
         let grows = peers.len() <= fewest || (peers.len() < most && hard.rng.chance(1, 2));
         let change = if grows {
-            let id = self.world.scheduler().next_id();
+            let id = self.cluster.scheduler().next_id();
             let store = hard.rng.pick(&free).copied();
-            self.world.scheduler().expect_learners();
+            self.cluster.scheduler().expect_learners();
             let kinds = [ConfChangeType::AddNode, ConfChangeType::AddLearnerNode];
             let kind = kinds[usize::from(hard.rng.chance(1, 2))];
             store.map(|store_id| (kind, Peer { id, store_id }))
@@ -180,7 +180,7 @@ impl Simulation {
         } else {
             // An older operator must not add this peer again, because the id of a removed peer
             // never returns.
-            self.world.scheduler().clear_operator(id);
+            self.cluster.scheduler().clear_operator(id);
             hard.rng.pick(peers).map(|peer| (ConfChangeType::RemoveNode, *peer))
         };
         if let Some((change, peer)) = change {
@@ -191,7 +191,7 @@ impl Simulation {
                 Some(old) => Admin::ReplacePeer { old: *old, new: peer },
                 None => Admin::ChangePeer { change, peer },
             };
-            self.workload.change(&mut self.world, leader.peer.store_id, header, admin);
+            self.workload.change(&mut self.cluster, leader.peer.store_id, header, admin);
         }
         if hard.rng.chance(1, hard.calm) {
             self.disturb_a_repair(hard, &leader);
@@ -203,19 +203,19 @@ impl Simulation {
         let from = leader.peer.store_id;
         let to = peer.store_id;
         let kind = hard.rng.below(6);
-        self.world
+        self.cluster
             .trace
             .event(kind, || format!("repairing region {}: {kind}, {to}", leader.region.id));
         match kind {
             0 => self.crash_one(to),
             1 | 2 if from != to => {
                 let (from, to) = if kind == 1 { (from, to) } else { (to, from) };
-                self.world.counts.cuts += 1;
-                self.world.network().set_cut(from, to, true);
+                self.cluster.counts.cuts += 1;
+                self.cluster.network().set_cut(from, to, true);
             }
-            3 => self.world.slow_down(to, 1, 100),
-            4 => self.world.slow_down(to, 1, 1),
-            _ => self.world.network().heal(),
+            3 => self.cluster.slow_down(to, 1, 100),
+            4 => self.cluster.slow_down(to, 1, 1),
+            _ => self.cluster.network().heal(),
         }
     }
 

@@ -21,8 +21,8 @@ impl Simulation {
     /// clients.
     pub(crate) fn recover(&mut self) -> Verdict {
         self.is_healed = true;
-        self.world.trace.fault(11, || "all faults are repaired".to_owned());
-        self.world.heal();
+        self.cluster.trace.fault(11, || "all faults are repaired".to_owned());
+        self.cluster.heal();
         for store in self.stores() {
             self.start(store)?;
         }
@@ -36,14 +36,14 @@ impl Simulation {
         })?;
         self.workload.begin_final_reads();
         self.wait_until("a key cannot be read", |simulation| {
-            Ok(simulation.workload.read_what_is_left(&mut simulation.world))
+            Ok(simulation.workload.read_what_is_left(&mut simulation.cluster))
         })?;
         self.wait_until("the replicas are not equal", Self::unequal)?;
         self.wait_until("a snapshot file is left over", |simulation| {
             Ok(simulation.leftover_file())
         })?;
         self.wait_until("data is left over", |simulation| simulation.leftover_key())?;
-        self.world.counts.silent = self.world.scheduler().removed();
+        self.cluster.counts.silent = self.cluster.scheduler().removed();
         self.checks.registers.verify()?;
         self.checks.lists.verify(&self.workload.finally)
     }
@@ -55,16 +55,16 @@ impl Simulation {
     ) -> Verdict {
         let limit = self.recovery_timeout();
         let often = self.params.settings.config.tick.get() * 2;
-        let end = self.world.now() + limit;
+        let end = self.cluster.now() + limit;
         loop {
             let missing = unfinished(self)?;
             let Some(missing) = missing else { return Ok(()) };
-            if self.world.now() >= end {
+            if self.cluster.now() >= end {
                 let what = format!("{what} after {limit:?}: {missing}");
                 return Err(PROPERTY.violated(what));
             }
-            let next = self.world.now() + often;
-            while self.world.now() < next {
+            let next = self.cluster.now() + often;
+            while self.cluster.now() < next {
                 self.step()?;
             }
         }
@@ -85,7 +85,7 @@ impl Simulation {
             }
         }
         for store in self.living_stores() {
-            let kv = self.world.engines(store).kv;
+            let kv = self.cluster.engines(store).kv;
             let living =
                 records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
             for region in living {
@@ -100,7 +100,7 @@ impl Simulation {
                 .values()
                 .filter(|region| region.peer_on_store(StoreId::new(store)).is_some());
             let wanted = of_newest.count();
-            let found = self.world.peers(store).map_or(0, RaftWorker::peers);
+            let found = self.cluster.peers(store).map_or(0, RaftWorker::peers);
             if wanted != found {
                 return Ok(Some(format!("store {store} has {found} peers, not {wanted}")));
             }
@@ -142,7 +142,7 @@ impl Simulation {
     /// Returns a key that a store keeps outside its regions.
     fn leftover_key(&self) -> Verdict<Option<String>> {
         for store in self.living_stores() {
-            let orphan = records::orphan(&*self.world.engines(store).kv);
+            let orphan = records::orphan(&*self.cluster.engines(store).kv);
             if let Some(key) = orphan.map_err(|error| STORES.violated(error.to_string()))? {
                 return Ok(Some(format!("{key} on store {store}")));
             }
@@ -155,9 +155,9 @@ impl Simulation {
         let mut stores = self.living_stores();
         // Some stores would delete their files long after the end of the run.
         stores.retain(|store| {
-            self.world.settings().of(*store).snapshots.age <= self.recovery_timeout()
+            self.cluster.settings().of(*store).snapshots.age <= self.recovery_timeout()
         });
-        let file = stores.into_iter().find_map(|store| self.world.snapshot_file(store))?;
+        let file = stores.into_iter().find_map(|store| self.cluster.snapshot_file(store))?;
         Some(file.display().to_string())
     }
 
@@ -167,10 +167,10 @@ impl Simulation {
             return Ok(Some(missing));
         }
         for region in self.newest()?.values() {
-            let leader = self.world.scheduler().leader(region.region_id());
+            let leader = self.cluster.scheduler().leader(region.region_id());
             let mut applied = BTreeMap::new();
             for peer in &region.peers {
-                let kv = self.world.engines(peer.store_id).kv;
+                let kv = self.cluster.engines(peer.store_id).kv;
                 let seen = self.checks.replicas.observe(peer.store_id, &*kv, region)?;
                 let Some(seen) = seen else {
                     return Ok(Some(format!("{peer:?} of {region:?} has no data")));
@@ -181,7 +181,7 @@ impl Simulation {
                 let cut = state.unwrap_or_default().truncated_state.unwrap_or_default().index;
                 // A log is compacted when the leader's log is too long. Logs of followers may be
                 // longer until the next write, if the leader's log began with a snapshot.
-                let config = self.world.settings().of(peer.store_id).config;
+                let config = self.cluster.settings().of(peer.store_id).config;
                 let log_max = 2 * config.log_gc_count.max(10);
                 if leader == Some(*peer) && seen.applied - cut > log_max {
                     return Ok(Some(format!("{peer:?} has a log from {cut} to {seen:?}")));

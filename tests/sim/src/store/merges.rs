@@ -34,16 +34,16 @@ impl Simulation {
             self.merge_source = None;
         }
         if self.merge_source.is_none() && self.rng.chance(self.params.merges, 1000) {
-            let region = self.world.scheduler().random_region(&mut self.rng);
+            let region = self.cluster.scheduler().random_region(&mut self.rng);
             if let Some(region) = &region
-                && self.world.scheduler().regions().len() < 3
+                && self.cluster.scheduler().regions().len() < 3
             {
                 self.split(region);
             }
             self.merge_source = region.map(|region| region.id);
         }
         let Some(id) = self.merge_source else { return };
-        let scheduler = self.world.scheduler();
+        let scheduler = self.cluster.scheduler();
         let regions = scheduler.regions();
         let Some([target, source]) = regions.windows(2).find(|pair| pair[1].id == id) else {
             self.merge_source = None;
@@ -71,10 +71,10 @@ impl Simulation {
 
     fn prepare_merge(&mut self, source: &Region, target: &Region) {
         let region = source.region_id();
-        let Some(leader) = self.world.scheduler().leader(region) else { return };
+        let Some(leader) = self.cluster.scheduler().leader(region) else { return };
         let header = Header { region, peer: Some(leader), epoch: source.epoch(), term: 0 };
         let admin = Admin::PrepareMerge { target: Box::new(target.clone()) };
-        self.workload.change(&mut self.world, leader.store_id, header, admin);
+        self.workload.change(&mut self.cluster, leader.store_id, header, admin);
     }
 
     /// Changes the target of a merge while a store is cut off, so that the store needs a snapshot.
@@ -86,14 +86,14 @@ impl Simulation {
         let Some(leader) = self.leading(region) else { return };
         let store = leader.peer.store_id;
         let epoch = leader.region.epoch();
-        let applied = state::apply_state(&*self.world.engines(store).kv, region);
+        let applied = state::apply_state(&*self.cluster.engines(store).kv, region);
         match (self.rng.below(40), applied) {
             (0, _) => self.split(&leader.region),
             (1, _) if self.real_scheduler.is_none() => self.operate_on(&leader.region),
             (2..8, Ok(Some(applied))) => {
                 let header = Header { region, peer: Some(leader.peer), epoch, term: 0 };
                 let admin = Admin::CompactLog { index: applied.applied_index, term: leader.term };
-                self.workload.change(&mut self.world, store, header, admin);
+                self.workload.change(&mut self.cluster, store, header, admin);
             }
             _ => {}
         }
@@ -110,24 +110,24 @@ impl Simulation {
         }
         let Some(&Peer { store_id: victim, .. }) = self.rng.pick(&region.peers) else { return };
         let kind = self.rng.below(10);
-        self.world.trace.event(kind, || format!("disturbing the merge of {}: {kind}", region.id));
-        self.world.counts.merges_disturbed += 1;
+        self.cluster.trace.event(kind, || format!("disturbing the merge of {}: {kind}", region.id));
+        self.cluster.counts.merges_disturbed += 1;
         match kind {
             0 | 1 => self.crash_one(victim),
-            2 if self.world.is_up(victim) => {
+            2 if self.cluster.is_up(victim) => {
                 let is_kv = self.rng.chance(2, 3);
                 let is_sync = self.rng.chance(1, 2);
-                self.world.fail_disk(victim, is_kv, is_sync, self.rng.below(3));
+                self.cluster.fail_disk(victim, is_kv, is_sync, self.rng.below(3));
             }
             3..7 => {
                 // The store misses the end of the merge, and what follows.
                 let target = if region.is_frozen() { merge.partner_id } else { region.id };
                 self.missed_target = Some(RegionId::new(target));
                 for other in self.stores() {
-                    self.world.network().set_cut(other, victim, other != victim);
+                    self.cluster.network().set_cut(other, victim, other != victim);
                 }
             }
-            7 => self.world.slow_down(victim, 1, 100),
+            7 => self.cluster.slow_down(victim, 1, 100),
             _ if self.real_scheduler.is_some() => self.split(region),
             _ => self.operate_on(region),
         }

@@ -2,69 +2,44 @@
 //! scheduler.
 //!
 //! ```text
-//!          ┌──────────────────────────── World ─────────────────────────────┐
-//! seed ──► │ Machine    the production structs, disks that lose data, clock │
-//!          │ Network    links that lose, repeat, delay, break               │ ──► trace hash
-//!          │ Files      the files of snapshots, on a real file system       │ ──► counts
-//!          │ Scripted   a scheduler that follows the test's instructions    │
-//!          │ events     one queue, ordered by time                          │
-//!          └────────────────────────────────────────────────────────────────┘
+//!          ┌────── test_support::stores::SimulatedCluster ──────┐ ──► trace hash
+//! seed ──► │ machines, network, snapshot files, scheduler, time │ ──► counts
+//!          └────────────────────────────────────────────────────┘
 //!              ▲ commands          ▲ faults, operators       │ after each event
 //!          Workload             Nemesis                      ▼
 //!          registers, lists     crashes, cuts, splits      Checks ──► or a violation
 //! ```
 //!
-//! [`World`] can be used alone, by a test that controls every step. [`run`] lets a seed decide
-//! everything. In the first phase every fault may occur, and every property must hold after each
+//! [`run`] lets a seed decide everything.
+//! In the first phase every fault may occur, and every property must hold after each
 //! event. In the final phase all faults are repaired. Then every region must get a leader, every
 //! command a response, removed peers must be gone, and all replicas must be equal. At the end, the
 //! simulation checks the history of the clients. [`run_in`] does the same in another variant
 //! ([`Kind`]): with harder faults, or with the real scheduler instead of random operators.
 //!
-//! The stores use the production structs, which the simulation calls step by step instead of using
-//! threads. One iteration of the raft thread is one event, so a crash occurs between iterations.
-//! But a disk may also fail at its nth write, and then the crash occurs between two writes. The
-//! other workers do their work at one event and report it to the raft thread at a later one. So a
-//! region may split while its snapshot is built.
-//!
 //! The simulation does not include RocksDB, gRPC, transactions, and disks that lose synced data.
 
 pub(crate) mod check;
-mod counts;
-mod events;
-mod halt;
 mod hard;
 mod liveness;
-mod log_lines;
-mod machine;
 mod merges;
 mod nemesis;
-mod network;
 mod operators;
-mod outbox;
-mod pairs;
 mod params;
 mod real_scheduler;
-pub(crate) mod settings;
 pub(crate) mod simulation;
 mod sleep;
-mod slow;
-mod snapshot_files;
 mod trial;
 pub(crate) mod workload;
-mod world;
 
 pub use check::zones::{Moment, Registers};
 pub use check::{Property, Verdict, Violation};
-pub use counts::Counts;
-pub use network::Network;
-pub use pairs::Pairs;
 pub use real_scheduler::SchedulerCounts;
-pub use settings::{Settings, StoreSettings};
-pub use world::{EventOutcome, World};
+pub use test_support::stores::Counts;
 
-use simulation::Simulation;
+use test_support::stores::settings;
 
+use self::simulation::Simulation;
 use crate::outcome::{self, Failure, Plan};
 
 /// The result of a successful run.
@@ -118,10 +93,10 @@ pub fn play(kind: Kind, seed: u64, lines: usize) -> Result<(Run, SchedulerCounts
         .as_ref()
         .map(|real_scheduler| real_scheduler.counts)
         .unwrap_or_default();
-    let world = simulation.world;
-    let at = world.now();
-    let mut counts = world.counts;
+    let cluster = simulation.cluster;
+    let at = cluster.now();
+    let mut counts = cluster.counts;
     counts.millis = settings::whole_micros(at) / 1000;
     let after = format!("{} events, at {at:?}", counts.events);
-    Ok((plan.finish(judged.map(|()| counts), after, &world.trace)?, scheduler_counts))
+    Ok((plan.finish(judged.map(|()| counts), after, &cluster.trace)?, scheduler_counts))
 }

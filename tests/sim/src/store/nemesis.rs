@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use raftstore::{Admin, Header};
+use test_support::stores::Worker;
+use test_support::stores::settings::{Settings, draw};
+use test_support::stores::snapshot_files;
 
 use super::Verdict;
 use super::check::STORES;
-use super::events::Worker;
-use super::settings::{Settings, draw};
 use super::simulation::{DAMAGE_RETRIES, RESTARTS, Simulation};
-use super::snapshot_files;
 
 /// The number of ticks for which the nemesis tries to find a received file.
 const DAMAGE_TRIES: u64 = 100;
@@ -68,7 +68,7 @@ impl Simulation {
             is_here
         });
         let Some((fault, _)) = fault else { return Ok(()) };
-        self.world.trace.fault(*fault as u64, || format!("nemesis: {fault:?}"));
+        self.cluster.trace.fault(*fault as u64, || format!("nemesis: {fault:?}"));
         match fault {
             Fault::Crash => self.crash_some(1),
             Fault::CrashSeveral => {
@@ -82,19 +82,19 @@ impl Simulation {
             Fault::Pause => {
                 let store = self.some_store();
                 let length = self.some_time(4);
-                self.world.counts.pauses += 1;
-                self.world.pause(store, length);
+                self.cluster.counts.pauses += 1;
+                self.cluster.pause(store, length);
             }
             Fault::Slow => {
                 let store = self.some_store();
                 let which = self.rng.below(4);
                 let factor = *self.rng.pick(&[1, 1, 10, 100]).expect("not empty");
-                self.world.slow_down(store, which, factor);
+                self.cluster.slow_down(store, which, factor);
             }
             Fault::Offline => {
                 let store = self.some_store();
                 let is_offline = self.rng.chance(2, 3);
-                self.world.set_offline(store, is_offline);
+                self.cluster.set_offline(store, is_offline);
             }
             Fault::DamageBuiltFile => self.damage_a_file(),
             Fault::DamageReceivedFile => return self.damage_received_file(DAMAGE_TRIES),
@@ -104,9 +104,9 @@ impl Simulation {
 
     /// Repairs all faults, and adds none until the next storm.
     pub(crate) fn begin_calm(&mut self) -> Verdict {
-        self.world.trace.fault(12, || "a calm phase begins".to_owned());
+        self.cluster.trace.fault(12, || "a calm phase begins".to_owned());
         self.is_calm = true;
-        self.world.calm();
+        self.cluster.calm();
         self.stores().into_iter().try_for_each(|store| self.start(store))
     }
 
@@ -114,19 +114,17 @@ impl Simulation {
     pub(crate) fn begin_storm(&mut self) -> Verdict {
         self.is_calm = false;
         if self.rng.chance(1, 2) {
-            let per_store = std::mem::take(&mut self.world.settings.per_store);
-            self.world.settings = Settings { per_store, ..self.params.settings.clone() };
+            let per_store = std::mem::take(&mut self.cluster.settings_mut().per_store);
+            *self.cluster.settings_mut() = Settings { per_store, ..self.params.settings.clone() };
         }
-        for machine in self.world.machines.values_mut() {
-            machine.halts = self.params.settings.halts;
-        }
+        self.cluster.set_halts(self.params.settings.halts);
         self.disturb()
     }
 
     /// Repairs the network.
     pub(super) fn reconnect(&mut self) {
-        self.world.network().heal();
-        self.stores().into_iter().for_each(|store| self.world.set_offline(store, false));
+        self.cluster.network().heal();
+        self.stores().into_iter().for_each(|store| self.cluster.set_offline(store, false));
     }
 
     pub(super) fn stores(&self) -> Vec<u64> {
@@ -155,18 +153,18 @@ impl Simulation {
 
     /// Crashes a machine, if its store runs.
     pub(super) fn crash_one(&mut self, store: u64) {
-        if self.world.is_up(store) {
-            self.world.counts.crashes += 1;
-            self.world.crash(store);
+        if self.cluster.is_up(store) {
+            self.cluster.counts.crashes += 1;
+            self.cluster.crash(store);
             self.schedule_restart(store);
         }
     }
 
     fn stop_one(&mut self) -> Verdict {
         let store = self.some_store();
-        if self.world.is_up(store) && !self.world.has_disk_fault(store) {
-            self.world.counts.stops += 1;
-            let stopped = self.world.stop(store);
+        if self.cluster.is_up(store) && !self.cluster.has_disk_fault(store) {
+            self.cluster.counts.stops += 1;
+            let stopped = self.cluster.stop(store);
             stopped.map_err(|error| STORES.violated(format!("store {store} stops: {error}")))?;
             self.schedule_restart(store);
         }
@@ -177,22 +175,22 @@ impl Simulation {
     pub(super) fn schedule_restart(&mut self, store: u64) {
         self.workload.forget(store);
         let after = if self.rng.chance(1, 2) { self.some_time(1) } else { self.some_time(10) };
-        self.world.alarm(after, RESTARTS + store);
+        self.cluster.alarm(after, RESTARTS + store);
     }
 
     fn fail_a_disk(&mut self) {
         let store = self.some_store();
-        if self.world.is_up(store) {
+        if self.cluster.is_up(store) {
             let disk = self.rng.below(2);
             let is_sync = self.rng.chance(1, 2);
             let most = *self.rng.pick(&[2, 10, 100]).expect("not empty");
             let after = self.rng.below(most);
-            self.world.fail_disk(store, disk == 0, is_sync, after);
+            self.cluster.fail_disk(store, disk == 0, is_sync, after);
         }
     }
 
     fn cut(&mut self) {
-        self.world.counts.cuts += 1;
+        self.cluster.counts.cuts += 1;
         let stores = self.stores();
         let kind = self.rng.below(6);
         if kind == 5 {
@@ -216,7 +214,7 @@ impl Simulation {
                     // Single links are cut.
                     _ => self.rng.chance(share, 8),
                 };
-                self.world.network().set_cut(*from, *to, is_cut && from != to);
+                self.cluster.network().set_cut(*from, *to, is_cut && from != to);
             }
         }
     }
@@ -224,12 +222,12 @@ impl Simulation {
     /// Cuts all links to a leader, and asks the leader for a transfer. The transferee may then
     /// become leader before the old leader learns of it.
     fn cut_leader_during_transfer(&mut self) {
-        let scheduler = self.world.scheduler();
+        let scheduler = self.cluster.scheduler();
         let Some(region) = scheduler.random_region(&mut self.rng) else { return };
         let Some(leader) = scheduler.leader(region.region_id()) else { return };
         for other in self.stores() {
             if other != leader.store_id {
-                self.world.network().set_cut(other, leader.store_id, true);
+                self.cluster.network().set_cut(other, leader.store_id, true);
             }
         }
         let Some(to) = self.rng.pick(&region.peers).copied() else { return };
@@ -237,21 +235,21 @@ impl Simulation {
         let epoch = region.epoch();
         let header = Header { region: id, peer: Some(leader), epoch, term: 0 };
         let admin = Admin::TransferLeader { to };
-        self.workload.change(&mut self.world, leader.store_id, header, admin);
+        self.workload.change(&mut self.cluster, leader.store_id, header, admin);
     }
 
     /// Returns a store with a leader of some region.
     fn leader(&mut self) -> Option<u64> {
-        let region = self.world.scheduler().random_region(&mut self.rng)?;
-        Some(self.world.scheduler().leader(region.region_id())?.store_id)
+        let region = self.cluster.scheduler().random_region(&mut self.rng)?;
+        Some(self.cluster.scheduler().leader(region.region_id())?.store_id)
     }
 
     fn damage_a_file(&mut self) {
         let store = self.some_store();
         let which = self.rng.next_u64();
         let place = self.rng.next_u64();
-        if self.world.damage_built_file(store, which, place) {
-            self.world.counts.snapshots_damaged += 1;
+        if self.cluster.damage_built_file(store, which, place) {
+            self.cluster.counts.snapshots_damaged += 1;
         }
     }
 
@@ -269,12 +267,12 @@ impl Simulation {
         let mut stores = self.stores();
         self.rng.shuffle(&mut stores);
         for store in stores {
-            if self.world.machines[&store].is_halted()[Worker::Region as usize] {
+            if self.cluster.is_halted(store, Worker::Region) {
                 // The store verifies the files immediately before it installs them, and not again
                 // after that.
                 continue;
             }
-            let mut files = self.world.received_files(store);
+            let mut files = self.cluster.received_files(store);
             files.retain(|(region, _)| {
                 let voters = newest.get(region).into_iter().flat_map(proto::metapb::Region::voters);
                 voters.filter(|peer| peer.store_id != store).count() >= 3
@@ -282,14 +280,15 @@ impl Simulation {
             });
             let Some((region, file)) = self.rng.pick(&files) else { continue };
             let place = self.rng.next_u64();
-            self.world.trace.event(place, || format!("{} changes", file.display()));
-            self.world.scheduler().clear_operator((*region).into());
+            self.cluster.trace.event(place, || format!("{} changes", file.display()));
+            self.cluster.scheduler().clear_operator((*region).into());
             self.damaged_regions.insert(*region);
-            self.world.counts.damaged_at_rest += u64::from(snapshot_files::flip_a_bit(file, place));
+            self.cluster.counts.damaged_at_rest +=
+                u64::from(snapshot_files::flip_a_bit(file, place));
             return Ok(());
         }
         if tries > 1 {
-            self.world.alarm(self.params.settings.config.tick.get(), DAMAGE_RETRIES + tries - 1);
+            self.cluster.alarm(self.params.settings.config.tick.get(), DAMAGE_RETRIES + tries - 1);
         }
         Ok(())
     }

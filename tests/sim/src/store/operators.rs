@@ -18,7 +18,7 @@ const PEERS_MIN: usize = 2;
 impl Simulation {
     /// Starts a random operator.
     pub(super) fn operate(&mut self) {
-        let Some(region) = self.world.scheduler().random_region(&mut self.rng) else { return };
+        let Some(region) = self.cluster.scheduler().random_region(&mut self.rng) else { return };
         self.operate_on(&region);
     }
 
@@ -41,10 +41,10 @@ impl Simulation {
             }
         };
         if let Some(operator) = operator {
-            self.world.trace.event(region.id, || format!("region {}: {operator}", region.id));
-            self.world.scheduler().set_operator(region.region_id(), operator);
+            self.cluster.trace.event(region.id, || format!("region {}: {operator}", region.id));
+            self.cluster.scheduler().set_operator(region.region_id(), operator);
         } else if self.rng.chance(1, 4) {
-            self.world.scheduler().clear_operator(region.region_id());
+            self.cluster.scheduler().clear_operator(region.region_id());
         }
     }
 
@@ -54,11 +54,11 @@ impl Simulation {
         if is_here || region.peers.len() >= PEERS_MAX {
             return None;
         }
-        let peer = Peer { id: self.world.scheduler().next_id(), store_id };
+        let peer = Peer { id: self.cluster.scheduler().next_id(), store_id };
         if self.rng.chance(1, 3) {
             return Some(Operator::AddPeer(peer));
         }
-        self.world.scheduler().expect_learners();
+        self.cluster.scheduler().expect_learners();
         if self.rng.chance(1, 2) {
             return Some(Operator::AddLearner(peer));
         }
@@ -79,7 +79,7 @@ impl Simulation {
         if self.rng.chance(1, 2) {
             return None;
         }
-        let scheduler = self.world.scheduler();
+        let scheduler = self.cluster.scheduler();
         let mut regions = scheduler.regions();
         regions.retain(|region| !scheduler.pending_peers(region.region_id()).is_empty());
         self.rng.pick(&regions).cloned()
@@ -87,7 +87,7 @@ impl Simulation {
 
     /// Asks a leader to split its region, sometimes with an invalid key.
     pub(super) fn split(&mut self, region: &Region) {
-        let scheduler = self.world.scheduler();
+        let scheduler = self.cluster.scheduler();
         let Some(leader) = scheduler.leader(region.region_id()) else { return };
         let Ok((new_region, mut new_peers)) = scheduler.ask_split(region) else { return };
         let keys = self.params.rates.keys as u64;
@@ -113,6 +113,6 @@ impl Simulation {
             term: 0,
         };
         let split = Admin::Split { key, new_region, new_peers };
-        self.workload.change(&mut self.world, leader.store_id, header, split);
+        self.workload.change(&mut self.cluster, leader.store_id, header, split);
     }
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use raftstore::Config;
 use raftstore::snapshot::Limits;
+use test_support::stores::settings::{Settings, StoreSettings, micros};
 use util::Rng;
 use util::units::{ByteSize, Period};
 
-use super::settings::{Settings, StoreSettings, micros};
 use super::workload::Rates;
 
 /// The parameters of one run.
@@ -103,7 +103,7 @@ fn settings(rng: &mut Rng) -> Settings {
         stragglers: pick(rng, &[0, 0, 1, 10]),
         snapshot_delay: micros(100..pick(rng, &[tick, 5 * tick, 30 * tick])),
         damage: pick(rng, &[0, 0, 10, 30]),
-        turn: micros(1..pick(rng, &[tick / 100, tick / 100, tick / 10, tick])),
+        raft: micros(1..pick(rng, &[tick / 100, tick / 100, tick / 10, tick])),
         tick_delay: micros(0..pick(rng, &[1, 1, tick / 4, tick])),
         apply: micros(1..pick(rng, &[slow[0], slow[0], slow[1], slow[2], slow[3]])),
         region: micros(1..pick(rng, &[slow[0], slow[1], slow[2], 20 * slow[3]])),
@@ -173,8 +173,8 @@ mod tests {
 
     #[test]
     fn a_seed_determines_the_parameters() {
-        let world = |seed| format!("{:?}", Params::draw(&mut Rng::new(seed)));
-        assert_eq!(world(1), world(1));
-        assert_ne!(world(1), world(2));
+        let cluster = |seed| format!("{:?}", Params::draw(&mut Rng::new(seed)));
+        assert_eq!(cluster(1), cluster(1));
+        assert_ne!(cluster(1), cluster(2));
     }
 }

@@ -34,6 +34,7 @@ use scheduler::core::Core;
 use scheduler::schedule::config::Config;
 use scheduler::schedule::controller::Command;
 use test_support::stores::scheduler::Report;
+use test_support::stores::settings::whole_micros;
 use util::Rng;
 use util::clock::Instant;
 use util::units::Period;
@@ -42,7 +43,6 @@ use super::check::majority::Majority;
 use super::check::{STORES, Verdict, emptied, votes};
 use super::nemesis::Fault;
 use super::params::Params;
-use super::settings::whole_micros;
 use super::simulation::Simulation;
 
 /// The number of replicas of a region.
@@ -173,7 +173,7 @@ impl RealScheduler {
     }
 
     /// Converts a duration of the scheduler's time to simulated time.
-    fn world_time(&self, time: Duration) -> Duration {
+    fn simulated_time(&self, time: Duration) -> Duration {
         Duration::from_micros(whole_micros(time) * self.report / whole_micros(STORE_REPORT))
     }
 
@@ -256,8 +256,8 @@ impl Simulation {
     /// Passes all new reports to the scheduler, and sends its commands.
     pub(super) fn deliver_reports(&mut self) -> Verdict {
         let Some(mut real_scheduler) = self.real_scheduler.take() else { return Ok(()) };
-        let now = real_scheduler.clock(self.world.now());
-        let reports = self.world.scheduler().take_reports();
+        let now = real_scheduler.clock(self.cluster.now());
+        let reports = self.cluster.scheduler().take_reports();
         let commands: Vec<Command> =
             reports.into_iter().filter_map(|report| real_scheduler.receive(report, now)).collect();
         let outcome =
@@ -270,11 +270,11 @@ impl Simulation {
     pub(super) fn tick_scheduler(&mut self) -> Verdict {
         let Some(mut real_scheduler) = self.real_scheduler.take() else { return Ok(()) };
         for store in self.stores() {
-            if self.world.is_up(store) {
-                real_scheduler.majority.record_alive(store, self.world.now());
+            if self.cluster.is_up(store) {
+                real_scheduler.majority.record_alive(store, self.cluster.now());
             }
         }
-        let now = real_scheduler.clock(self.world.now());
+        let now = real_scheduler.clock(self.cluster.now());
         let commands = real_scheduler.core.tick(now);
         for id in real_scheduler.core.cluster.emptied_stores(now) {
             emptied::check(id, self.newest()?.values())?;
@@ -300,7 +300,7 @@ impl Simulation {
         let kind = match &admin {
             Admin::ChangePeer { change: ConfChangeType::AddLearnerNode, .. }
             | Admin::ReplacePeer { .. } => {
-                self.world.scheduler().expect_learners();
+                self.cluster.scheduler().expect_learners();
                 0
             }
             Admin::ChangePeer { change: ConfChangeType::RemoveNode, peer } => {
@@ -319,7 +319,7 @@ impl Simulation {
         };
         real_scheduler.counts.commands[kind] += 1;
         if self.is_healed || !real_scheduler.rng.chance(1, 10) {
-            self.world.send_command(command.store, header, admin);
+            self.cluster.send_command(command.store, header, admin);
         }
         Ok(())
     }
@@ -328,19 +328,23 @@ impl Simulation {
         let Some(region) = real_scheduler.core.cluster.regions.get(region) else { return Ok(()) };
         // The time after which a store counts as disconnected, and the same time again for messages
         // in transit and slow clocks.
-        let patience = real_scheduler.world_time(2 * DISCONNECTED_AFTER);
+        let patience = real_scheduler.simulated_time(2 * DISCONNECTED_AFTER);
         let has_data = |peer: &Peer| self.has_data(region.id(), peer);
-        real_scheduler.majority.check((&region.meta, gone), (self.world.now(), patience), has_data)
+        real_scheduler.majority.check(
+            (&region.meta, gone),
+            (self.cluster.now(), patience),
+            has_data,
+        )
     }
 
     /// Returns whether this peer has the data of its region, or will install it after any crash. A
     /// snapshot from before the peer was a member does not list the peer yet. The peer will receive
     /// the missing entries like any follower.
     fn has_data(&self, region: u64, peer: &Peer) -> Verdict<bool> {
-        if self.world.has_failed_disk(peer.store_id) {
+        if self.cluster.has_failed_disk(peer.store_id) {
             return Ok(true);
         }
-        let kv = self.world.engines(peer.store_id).kv;
+        let kv = self.cluster.engines(peer.store_id).kv;
         let states = state::region_states(&*kv).map_err(|e| STORES.violated(e.to_string()))?;
         let state = states.iter().find(|(id, _)| id.get() == region);
         let known = state.and_then(|(_, state)| state.region.as_ref());
@@ -354,9 +358,9 @@ impl Simulation {
     /// Adds an event to which the scheduler must react.
     pub(super) fn disturb_scheduler(&mut self) -> Verdict {
         let Some(mut real_scheduler) = self.real_scheduler.take() else { return Ok(()) };
-        let now = real_scheduler.clock(self.world.now());
-        if self.world.scheduler().regions().len() < real_scheduler.regions
-            && let Some(region) = self.world.scheduler().random_region(&mut self.rng)
+        let now = real_scheduler.clock(self.cluster.now());
+        if self.cluster.scheduler().regions().len() < real_scheduler.regions
+            && let Some(region) = self.cluster.scheduler().random_region(&mut self.rng)
         {
             self.split(&region);
         }
@@ -367,14 +371,14 @@ impl Simulation {
         let may_go = staying.len() > REPLICAS && staying.contains(&store);
         match place {
             0 if may_go && self.survives(&real_scheduler, store)? => {
-                self.world.trace.fault(store, || format!("store {store} fails permanently"));
+                self.cluster.trace.fault(store, || format!("store {store} fails permanently"));
                 real_scheduler.lost.insert(store);
                 real_scheduler.counts.trials[0] += 1;
-                self.world.crash(store);
+                self.cluster.crash(store);
                 self.workload.forget(store);
             }
             1 | 3 if may_go => {
-                self.world
+                self.cluster
                     .trace
                     .event(store, || format!("store {store} is asked to leave the cluster"));
                 let cluster = &real_scheduler.core.cluster;
@@ -394,7 +398,7 @@ impl Simulation {
     /// Restarts the scheduler with its records: the stores, and the regions at that time. With an
     /// external etcd, the records contain no regions.
     fn forget(&mut self, real_scheduler: &mut RealScheduler, now: Instant) {
-        self.world.trace.fault(0, || "the scheduler restarts".to_owned());
+        self.cluster.trace.fault(0, || "the scheduler restarts".to_owned());
         real_scheduler.counts.trials[2] += 1;
         let core = &real_scheduler.core.cluster;
         let regions = core.regions.scan(b"", b"").map(|region| region.meta.clone()).collect();

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use proto::RegionId;
 use raftstore::ReadDelegate;
+use test_support::stores::settings::draw;
+use test_support::stores::{EventOutcome, SimulatedCluster};
 use util::Rng;
 
 use super::check::{Checks, STORES, cover, leaders, records};
 use super::hard::Hard;
 use super::params::Params;
 use super::real_scheduler::RealScheduler;
-use super::settings::draw;
 use super::trial::Malfunction;
 use super::workload::{APPENDS, Workload};
-use super::world::{EventOutcome, World};
 use super::{Counts, Kind, Verdict};
 
 /// The numbers of the alarms. Higher numbers belong to appends.
@@ -33,7 +33,7 @@ pub(super) const RESTARTS: u64 = 1000;
 
 /// A run of the simulation; see the [module](self).
 pub(crate) struct Simulation {
-    pub(crate) world: World,
+    pub(crate) cluster: SimulatedCluster,
     pub(crate) params: Params,
     pub(super) rng: Rng,
     pub(super) workload: Workload,
@@ -83,15 +83,15 @@ impl Simulation {
         let real_scheduler =
             kind.has_real_scheduler.then(|| RealScheduler::new(&mut params, rng.fork("governor")));
         adjust(&mut params);
-        let mut world = World::new(seed, params.settings.clone(), lines);
-        world.trace.event(seed, || format!("seed {seed}: {params:?}"));
-        world.counts = Counts { seeds: 1, ..Counts::default() };
+        let mut cluster = SimulatedCluster::new(seed, params.settings.clone(), lines);
+        cluster.trace.event(seed, || format!("seed {seed}: {params:?}"));
+        cluster.counts = Counts { seeds: 1, ..Counts::default() };
         let failed = |error: raftstore::Error| STORES.violated(error.to_string());
-        world.bootstrap(params.stores, params.members).map_err(failed)?;
+        cluster.bootstrap(params.stores, params.members).map_err(failed)?;
         let mut simulation = Simulation {
             workload: Workload::new(params.rates.clone(), rng.fork("clients")),
             rng: rng.fork("nemesis"),
-            world,
+            cluster,
             params,
             checks: Checks::default(),
             is_healed: false,
@@ -108,21 +108,21 @@ impl Simulation {
             members: BTreeMap::new(),
         };
         if simulation.real_scheduler.is_some() {
-            simulation.world.scheduler().keep_reports();
-            simulation.world.alarm(Duration::from_millis(1), SCHEDULER_TICKS);
+            simulation.cluster.scheduler().keep_reports();
+            simulation.cluster.alarm(Duration::from_millis(1), SCHEDULER_TICKS);
         }
         for store in simulation.stores() {
             simulation.start(store)?;
         }
         for alarm in [CLIENTS, FAULTS, OPERATORS, CHECKS] {
-            simulation.world.alarm(Duration::from_millis(1), alarm);
+            simulation.cluster.alarm(Duration::from_millis(1), alarm);
         }
         if simulation.hard.is_some() {
-            simulation.world.alarm(Duration::from_millis(1), HARD_FAULTS);
+            simulation.cluster.alarm(Duration::from_millis(1), HARD_FAULTS);
         }
         if simulation.params.merges > 0 {
-            simulation.world.scheduler().expect_merges();
-            simulation.world.alarm(Duration::from_millis(1), MERGES);
+            simulation.cluster.scheduler().expect_merges();
+            simulation.cluster.alarm(Duration::from_millis(1), MERGES);
         }
         Ok(simulation)
     }
@@ -134,7 +134,7 @@ impl Simulation {
             return Ok(());
         }
         self.change_settings(store);
-        self.world
+        self.cluster
             .start(store)
             .map_err(|error| STORES.violated(format!("store {store} does not start: {error}")))?;
         self.check_disk(store)
@@ -142,7 +142,7 @@ impl Simulation {
 
     /// The phase with faults.
     pub(crate) fn disturbed(&mut self) -> Verdict {
-        while self.world.now() < self.params.length {
+        while self.cluster.now() < self.params.length {
             self.step()?;
         }
         Ok(())
@@ -150,17 +150,17 @@ impl Simulation {
 
     /// Performs one event, and the checks that it requires.
     pub(crate) fn step(&mut self) -> Verdict {
-        self.world.crashes_receivers = !self.is_healed && !self.is_calm;
-        let happened = self.world.step()?;
+        self.cluster.crashes_receivers = !self.is_healed && !self.is_calm;
+        let happened = self.cluster.step()?;
         self.deliver_reports()?;
-        self.workload.collect(&mut self.world, &mut self.checks)?;
-        let is_checked = self.world.counts.events.is_multiple_of(self.check_period);
+        self.workload.collect(&mut self.cluster, &mut self.checks)?;
+        let is_checked = self.cluster.counts.events.is_multiple_of(self.check_period);
         match happened {
             EventOutcome::Peers(store) if is_checked => self.check_peers(store),
             EventOutcome::Data(store) if is_checked => self.check_disk(store),
             EventOutcome::Crashed(store) => {
                 self.schedule_restart(store);
-                self.workload.collect(&mut self.world, &mut self.checks)
+                self.workload.collect(&mut self.cluster, &mut self.checks)
             }
             EventOutcome::Alarm(number) => self.alarm(number),
             EventOutcome::Peers(_) | EventOutcome::Data(_) | EventOutcome::Nothing => Ok(()),
@@ -170,16 +170,16 @@ impl Simulation {
     fn alarm(&mut self, number: u64) -> Verdict {
         match number {
             CLIENTS if !self.is_quiet => {
-                self.workload.begin(&mut self.world, &mut self.checks)?;
+                self.workload.begin(&mut self.cluster, &mut self.checks)?;
                 let pause = self.workload.pause();
-                self.world.alarm(pause, CLIENTS);
+                self.cluster.alarm(pause, CLIENTS);
             }
             FAULTS if !self.is_healed => {
                 if !self.is_calm {
                     self.disturb()?;
                 }
                 let pause = draw(&mut self.rng, &(Duration::ZERO..self.params.fault_pace));
-                self.world.alarm(pause, FAULTS);
+                self.cluster.alarm(pause, FAULTS);
             }
             OPERATORS if !self.is_healed => {
                 if self.real_scheduler.is_some() {
@@ -188,43 +188,43 @@ impl Simulation {
                     self.operate();
                 }
                 let pause = draw(&mut self.rng, &(Duration::ZERO..self.params.operator_pace));
-                self.world.alarm(pause, OPERATORS);
+                self.cluster.alarm(pause, OPERATORS);
             }
             SCHEDULER_TICKS => {
                 self.tick_scheduler()?;
-                self.world.alarm(self.params.settings.config.tick.get(), SCHEDULER_TICKS);
+                self.cluster.alarm(self.params.settings.config.tick.get(), SCHEDULER_TICKS);
             }
             HARD_FAULTS if !self.is_healed => {
                 if !self.is_calm {
                     self.inject_hard_fault();
                 }
                 let pause = self.hard.as_mut().map(Hard::pause).unwrap_or_default();
-                self.world.alarm(pause, HARD_FAULTS);
+                self.cluster.alarm(pause, HARD_FAULTS);
             }
             MERGES if !self.is_healed => {
                 self.advance_merge();
                 let most = self.params.settings.config.tick.get() * 2;
-                self.world.alarm(draw(&mut self.rng, &(Duration::ZERO..most)), MERGES);
+                self.cluster.alarm(draw(&mut self.rng, &(Duration::ZERO..most)), MERGES);
             }
             CHECKS => {
                 self.check_all()?;
-                self.world.alarm(self.params.settings.config.tick.get() * 10, CHECKS);
+                self.cluster.alarm(self.params.settings.config.tick.get() * 10, CHECKS);
             }
             APPENDS.. => {
-                self.workload.write_back(&mut self.world, &mut self.checks, number - APPENDS);
+                self.workload.write_back(&mut self.cluster, &mut self.checks, number - APPENDS);
             }
             DAMAGE_RETRIES..RESTARTS => return self.damage_received_file(number - DAMAGE_RETRIES),
             RESTARTS.. => return self.start(number - RESTARTS),
             _ => {}
         }
-        self.workload.collect(&mut self.world, &mut self.checks)
+        self.workload.collect(&mut self.cluster, &mut self.checks)
     }
 
     fn check_peers(&mut self, store: u64) -> Verdict {
-        let Some(peers) = self.world.peers(store) else { return Ok(()) };
+        let Some(peers) = self.cluster.peers(store) else { return Ok(()) };
         peers.check_invariants();
         let elected = self.checks.leaders.observe(peers)?;
-        self.world.counts.elections += elected;
+        self.cluster.counts.elections += elected;
         self.check_leases(store)
     }
 
@@ -245,20 +245,20 @@ impl Simulation {
     }
 
     fn leases(&mut self, store: u64) -> Vec<ReadDelegate> {
-        let now = self.world.clock_of(store);
+        let now = self.cluster.clock_of(store);
         let mut views =
-            self.world.router(store).map(raftstore::Router::delegates).unwrap_or_default();
+            self.cluster.router(store).map(raftstore::Router::delegates).unwrap_or_default();
         views.retain(|view| view.lease_until.is_some_and(|until| now < until));
         views
     }
 
     /// Checks the records of a store, and the data of one of its regions.
     fn check_disk(&mut self, store: u64) -> Verdict {
-        if self.world.has_failed_disk(store) {
+        if self.cluster.has_failed_disk(store) {
             return Ok(());
         }
-        let kv = self.world.engines(store).kv;
-        self.checks.records.observe(store, &*kv, &mut self.world.counts)?;
+        let kv = self.cluster.engines(store).kv;
+        self.checks.records.observe(store, &*kv, &mut self.cluster.counts)?;
         let regions = records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
         if let Some(region) = self.rng.pick(&regions) {
             self.checks.replicas.observe(store, &*kv, region)?;
@@ -272,13 +272,13 @@ impl Simulation {
     /// Performs the checks that concern all stores together.
     fn check_all(&mut self) -> Verdict {
         let newest = self.newest()?;
-        let violations = self.world.scheduler().violations();
+        let violations = self.cluster.scheduler().violations();
         STORES.require(violations.is_empty(), || violations.join("; "))?;
-        if self.stores().into_iter().any(|store| self.world.has_failed_disk(store)) {
+        if self.stores().into_iter().any(|store| self.cluster.has_failed_disk(store)) {
             return Ok(());
         }
         cover::check(&newest)?;
-        let counts = &mut self.world.counts;
+        let counts = &mut self.cluster.counts;
         for region in newest.values() {
             let now: BTreeSet<u64> = region.peers.iter().map(|peer| peer.id).collect();
             if let Some(before) = self.members.insert(region.id, now.clone()) {
@@ -296,10 +296,10 @@ impl Simulation {
         let mut all = Vec::new();
         let mut merged = BTreeSet::new();
         for store in self.stores() {
-            if self.world.has_failed_disk(store) {
+            if self.cluster.has_failed_disk(store) {
                 continue;
             }
-            let kv = self.world.engines(store).kv;
+            let kv = self.cluster.engines(store).kv;
             all.extend(records::living(&*kv).map_err(failed)?);
             merged.extend(records::merged(&*kv).map_err(failed)?);
         }
@@ -309,6 +309,6 @@ impl Simulation {
 
     /// Returns the published state of a region on a store.
     pub(super) fn view(&self, store: u64, region: RegionId) -> Option<ReadDelegate> {
-        self.world.router(store)?.delegate(region)
+        self.cluster.router(store)?.delegate(region)
     }
 }

@@ -20,7 +20,7 @@ impl Simulation {
     /// Checks that regions sleep and wake, if the settings of all stores allow sleep.
     pub(super) fn check_sleep(&mut self) -> Verdict {
         let stores = self.living_stores();
-        let settings = self.world.settings();
+        let settings = self.cluster.settings();
         let is_off = |store: &u64| settings.of(*store).config.ticks().hibernate_after.is_none();
         if self.real_scheduler.is_some() || stores.iter().any(is_off) {
             return Ok(());
@@ -28,8 +28,8 @@ impl Simulation {
         let mut slept = BTreeSet::new();
         self.wait_until("an idle region does not sleep", |simulation| {
             // An operator that cannot succeed would send commands for ever.
-            for region in simulation.world.scheduler().regions() {
-                simulation.world.scheduler().clear_operator(region.region_id());
+            for region in simulation.cluster.scheduler().regions() {
+                simulation.cluster.scheduler().clear_operator(region.region_id());
             }
             let sleepers = simulation.sleepers().into_iter();
             let leaders = sleepers.filter(|view| view.leader == Some(view.peer));
@@ -38,8 +38,8 @@ impl Simulation {
             Ok(awake.map(|region| format!("{region:?}")))
         })?;
         let Some(&lost) = self.rng.pick(&stores) else { return Ok(()) };
-        self.world.trace.fault(lost, || format!("store {lost} is cut off while regions sleep"));
-        self.world.network().partition(&[lost], &stores);
+        self.cluster.trace.fault(lost, || format!("store {lost} is cut off while regions sleep"));
+        self.cluster.network().partition(&[lost], &stores);
         self.pass(self.slowest_election() * TIMEOUTS)?;
         for view in self.sleepers() {
             let is_lost = view.leader.is_some_and(|leader| leader.store_id == lost);
@@ -47,14 +47,14 @@ impl Simulation {
                 format!("store {lost} is cut off, but this peer sleeps: {view:?}")
             })?;
         }
-        self.world.network().heal();
+        self.cluster.network().heal();
         self.wait_until("the replicas are not equal after their sleep", Self::unequal)
     }
 
     fn sleepers(&self) -> Vec<ReadDelegate> {
         let mut views = Vec::new();
         for store in self.living_stores() {
-            let regions = self.world.peers(store).map(RaftWorker::hibernated).unwrap_or_default();
+            let regions = self.cluster.peers(store).map(RaftWorker::hibernated).unwrap_or_default();
             views.extend(regions.into_iter().filter_map(|region| self.view(store, region)));
         }
         views

@@ -72,11 +72,11 @@ impl Simulation {
         }
         let Some(mut rng) = self.hard.as_ref().map(Hard::trial) else { return Ok(()) };
         self.is_healed = true;
-        self.world.calm();
+        self.cluster.calm();
         for store in self.stores() {
             if rng.chance(1, 3) {
                 let malfunction = *rng.pick(&MALFUNCTIONS).expect("there are some");
-                self.world.trace.event(malfunction as u64, || {
+                self.cluster.trace.event(malfunction as u64, || {
                     format!("trial: store {store} is {malfunction:?}")
                 });
                 self.malfunctions.insert(store, malfunction);
@@ -89,21 +89,21 @@ impl Simulation {
         for _ in 0..ROUNDS {
             self.wait_for_majorities(&mut rng)?;
         }
-        self.world.counts.trials += 1;
+        self.cluster.counts.trials += 1;
         self.malfunctions.clear();
         Ok(())
     }
 
     fn break_store(&mut self, store: u64, malfunction: Malfunction) {
         if malfunction == Malfunction::Stalling {
-            self.world.halt_often(store);
+            self.cluster.halt_often(store);
         }
-        if malfunction == Malfunction::Down && self.world.is_up(store) {
+        if malfunction == Malfunction::Down && self.cluster.is_up(store) {
             self.crash_one(store);
         }
         for other in self.stores() {
             if other != store {
-                let network = self.world.network();
+                let network = self.cluster.network();
                 if matches!(malfunction, Malfunction::CannotSend | Malfunction::Isolated) {
                     network.set_cut(store, other, true);
                 }
@@ -133,8 +133,8 @@ impl Simulation {
                     continue;
                 }
                 is_missing = true;
-                let since = *round.since.entry(id).or_insert(self.world.now());
-                let waited = self.world.now().saturating_sub(since);
+                let since = *round.since.entry(id).or_insert(self.cluster.now());
+                let waited = self.cluster.now().saturating_sub(since);
                 TRIAL.require(waited < timeout * TIMEOUTS_MAX, || {
                     format!(
                         "{region:?} has not answered since {since:?}, with the broken stores {:?}",
@@ -149,7 +149,7 @@ impl Simulation {
             for store in self.stores() {
                 if self.malfunctions.get(&store) == Some(&Malfunction::Restarting)
                     && rng.chance(1, 10)
-                    && self.world.is_up(store)
+                    && self.cluster.is_up(store)
                 {
                     self.crash_one(store);
                 }
@@ -159,8 +159,8 @@ impl Simulation {
     }
 
     pub(super) fn pass(&mut self, time: Duration) -> Verdict {
-        let end = self.world.now() + time;
-        while self.world.now() < end {
+        let end = self.cluster.now() + time;
+        while self.cluster.now() < end {
             self.step()?;
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Simulation {
                     answered.lock().expect("no thread panics with the lock").insert(id.get());
                 }
             });
-            self.world.command(store, header, Command::LogRead { keys: Vec::new() }, reply);
+            self.cluster.command(store, header, Command::LogRead { keys: Vec::new() }, reply);
         }
     }
 
@@ -212,7 +212,7 @@ impl Simulation {
     /// Returns the region as this peer knows it, if the peer has all data.
     fn data_of(&self, peer: &Peer, id: RegionId) -> Verdict<Option<Region>> {
         let failed = |error: raftstore::Error| STORES.violated(error.to_string());
-        let kv = self.world.engines(peer.store_id).kv;
+        let kv = self.cluster.engines(peer.store_id).kv;
         if state::applying_state(&*kv, id).map_err(failed)?.is_some() {
             return Ok(None);
         }
@@ -224,7 +224,7 @@ impl Simulation {
 
     /// Returns the longest election timeout of all stores.
     pub(super) fn slowest_election(&self) -> Duration {
-        let settings = self.world.settings();
+        let settings = self.cluster.settings();
         let of = |store| {
             let config = settings.of(store).config;
             config.tick.get() * config.election_ticks

@@ -9,36 +9,37 @@ use bytes::Bytes;
 use proto::kvrpcpb::Context;
 use proto::metapb::Region;
 use raftstore::{Admin, Command, CommandResult, Config, Header, SchedulerClient as _};
-use sim::store::{Settings, World};
 use storage::mvcc::{TS_MAX, encode_user_key};
 use storage::txn::{CheckStatus, Get, Mutation, Prewrite, ResolveLock, ScanLocks, TxnStatus};
 use storage::{KeyError, Kv, Limits, Replicated};
+use test_support::stores::SimulatedCluster;
+use test_support::stores::settings::Settings;
 use util::reply::Reply;
 
 /// Lets time pass until a request is answered.
-fn wait<T>(world: &mut World, request: impl Future<Output = T>) -> T {
+fn wait<T>(cluster: &mut SimulatedCluster, request: impl Future<Output = T>) -> T {
     let mut request = pin!(request);
     for _ in 0..1000 {
         let mut context = TaskContext::from_waker(Waker::noop());
         if let Poll::Ready(response) = request.as_mut().poll(&mut context) {
             return response;
         }
-        world.run_for(Duration::from_millis(100)).unwrap();
+        cluster.run_for(Duration::from_millis(100)).unwrap();
     }
     panic!("no response");
 }
 
 /// Returns the region of a user key and the access to its leader, as soon as there is one.
-fn region_of(world: &mut World, user_key: &[u8]) -> (Region, Kv, Context) {
+fn region_of(cluster: &mut SimulatedCluster, user_key: &[u8]) -> (Region, Kv, Context) {
     let key = encode_user_key(user_key);
     let limit = Duration::from_mins(1);
-    let found = world.run_until(limit, |world| {
-        let region = world.scheduler().region_by_key(&key)?;
-        let leader = world.scheduler().leader(region.region_id())?;
+    let found = cluster.run_until(limit, |cluster| {
+        let region = cluster.scheduler().region_by_key(&key)?;
+        let leader = cluster.scheduler().leader(region.region_id())?;
         Some((region, leader))
     });
     let (region, leader) = found.unwrap().expect("there is a leader");
-    let router = world.router(leader.store_id).unwrap().clone();
+    let router = cluster.router(leader.store_id).unwrap().clone();
     let storage = Replicated::new(router);
     let context = Context {
         region_id: region.id,
@@ -50,66 +51,66 @@ fn region_of(world: &mut World, user_key: &[u8]) -> (Region, Kv, Context) {
 }
 
 /// Returns the keys of the locks in the region of a user key.
-fn locks_around(world: &mut World, user_key: &[u8]) -> Vec<Bytes> {
-    let (_, kv, context) = region_of(world, user_key);
+fn locks_around(cluster: &mut SimulatedCluster, user_key: &[u8]) -> Vec<Bytes> {
+    let (_, kv, context) = region_of(cluster, user_key);
     let scan = ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts: TS_MAX, limit: 10 };
-    let found = wait(world, kv.scan_locks(&context, scan)).unwrap();
+    let found = wait(cluster, kv.scan_locks(&context, scan)).unwrap();
     found.locks.into_iter().map(|locked| locked.key).collect()
 }
 
-fn split(world: &mut World, user_key: &[u8]) {
-    let (region, _, context) = region_of(world, user_key);
+fn split(cluster: &mut SimulatedCluster, user_key: &[u8]) {
+    let (region, _, context) = region_of(cluster, user_key);
     let leader = context.peer.unwrap();
-    let (new_region, new_peers) = world.scheduler().ask_split(&region).unwrap();
+    let (new_region, new_peers) = cluster.scheduler().ask_split(&region).unwrap();
     let id = region.region_id();
     let epoch = region.epoch();
     let header = Header { region: id, peer: Some(leader), epoch, term: 0 };
     let key = Bytes::from(encode_user_key(user_key));
     let (reply, response) = Reply::new();
     let command = Command::Admin(Admin::Split { key, new_region, new_peers });
-    world.command(leader.store_id, header, command, reply);
-    let CommandResult(done) = wait(world, response);
+    cluster.command(leader.store_id, header, command, reply);
+    let CommandResult(done) = wait(cluster, response);
     done.unwrap();
     let limit = Duration::from_mins(1);
-    let is_led = |world: &mut World| {
-        let is_known = world.scheduler().regions().len() == 2;
-        (is_known && world.scheduler().leader(new_region).is_some()).then_some(())
+    let is_led = |cluster: &mut SimulatedCluster| {
+        let is_known = cluster.scheduler().regions().len() == 2;
+        (is_known && cluster.scheduler().leader(new_region).is_some()).then_some(())
     };
-    world.run_until(limit, is_led).unwrap().expect("the new region is led");
+    cluster.run_until(limit, is_led).unwrap().expect("the new region is led");
 }
 
 #[test]
 fn after_a_split_a_lock_is_found_in_the_region_of_its_key() {
-    let mut world = World::new(1, Settings::calm(Config::default()), 0);
-    world.bootstrap(3, 3).unwrap();
-    (1..=3).for_each(|store| world.start(store).unwrap());
+    let mut cluster = SimulatedCluster::new(1, Settings::calm(Config::default()), 0);
+    cluster.bootstrap(3, 3).unwrap();
+    (1..=3).for_each(|store| cluster.start(store).unwrap());
     let [a, b, c, d] = ["a", "b", "c", "d"].map(Bytes::from);
     let put = |key: &Bytes| Mutation::Put(key.clone(), "v".into());
     let mutations = [&a, &b, &c, &d].map(put).to_vec();
-    let (_, kv, context) = region_of(&mut world, &a);
+    let (_, kv, context) = region_of(&mut cluster, &a);
     let prewrite = Prewrite { mutations, primary: a.clone(), start_ts: 10, ttl: 1000 };
-    assert_eq!(wait(&mut world, kv.run(&context, prewrite)).unwrap(), []);
+    assert_eq!(wait(&mut cluster, kv.run(&context, prewrite)).unwrap(), []);
 
-    split(&mut world, &c);
-    assert_eq!(locks_around(&mut world, &a), [&a, &b]);
-    assert_eq!(locks_around(&mut world, &d), [&c, &d]);
-    let (_, right, right_context) = region_of(&mut world, &c);
+    split(&mut cluster, &c);
+    assert_eq!(locks_around(&mut cluster, &a), [&a, &b]);
+    assert_eq!(locks_around(&mut cluster, &d), [&c, &d]);
+    let (_, right, right_context) = region_of(&mut cluster, &c);
     let get = Get { key: c.clone(), version: 20 };
-    let rejected = wait(&mut world, right.read(&right_context, get.clone())).unwrap_err();
+    let rejected = wait(&mut cluster, right.read(&right_context, get.clone())).unwrap_err();
     let Some(KeyError::Locked(locked)) = rejected.as_key_error() else { panic!("{rejected}") };
     assert_eq!((&locked.key, &locked.lock.primary), (&c, &a));
 
     // A client that finds the lock checks the primary key, which is in the other region, and
     // resolves only this lock.
-    let (_, left, left_context) = region_of(&mut world, &a);
+    let (_, left, left_context) = region_of(&mut cluster, &a);
     let check = CheckStatus { primary: a, lock_ts: 10, current_ts: TS_MAX };
-    let status = wait(&mut world, left.run(&left_context, check)).unwrap();
+    let status = wait(&mut cluster, left.run(&left_context, check)).unwrap();
     assert_eq!(status, TxnStatus::Expired);
     let resolve = ResolveLock::new(10, None);
-    wait(&mut world, right.resolve_lock(&right_context, resolve.clone())).unwrap();
-    assert_eq!(locks_around(&mut world, &c), Vec::<Bytes>::new());
-    assert_eq!(wait(&mut world, right.read(&right_context, get)).unwrap(), None);
-    assert_eq!(locks_around(&mut world, &b), [&b], "the left region keeps its lock");
-    wait(&mut world, left.resolve_lock(&left_context, resolve)).unwrap();
-    assert_eq!(locks_around(&mut world, &b), Vec::<Bytes>::new());
+    wait(&mut cluster, right.resolve_lock(&right_context, resolve.clone())).unwrap();
+    assert_eq!(locks_around(&mut cluster, &c), Vec::<Bytes>::new());
+    assert_eq!(wait(&mut cluster, right.read(&right_context, get)).unwrap(), None);
+    assert_eq!(locks_around(&mut cluster, &b), [&b], "the left region keeps its lock");
+    wait(&mut cluster, left.resolve_lock(&left_context, resolve)).unwrap();
+    assert_eq!(locks_around(&mut cluster, &b), Vec::<Bytes>::new());
 }

@@ -51,13 +51,10 @@ fn a_removal_that_overtakes_a_merge_keeps_the_version_of_the_region() {
 }
 
 #[test]
-fn stale_command_of_the_scheduler_is_no_violation() {
-    check(vec![1_798_276_854_150], |seed| store::run_in(SCHEDULED, seed, LINES));
-}
-
-#[test]
-fn late_learner_on_a_tombstone_store_is_removed() {
-    check(vec![1_798_277_606_021], |seed| store::run_in(SCHEDULED, seed, LINES));
+fn regression_seeds_with_the_real_scheduler_pass() {
+    check(listed(include_str!("../../real-scheduler-seeds.txt")), |seed| {
+        store::run_in(SCHEDULED, seed, LINES)
+    });
 }
 
 #[test]

@@ -7,7 +7,7 @@ use proto::raft_serverpb::RaftMessage;
 use raftstore::RaftWorker;
 
 /// Records a message that arrives, or that is lost.
-pub fn record_message(recording: &mut Recording, message: &RaftMessage, is_lost: bool) {
+pub(super) fn record_message(recording: &mut Recording, message: &RaftMessage, is_lost: bool) {
     let text = match &message.message {
         None if message.signal != 0 => message.signal().as_str_name().to_owned(),
         None => "you are gone".to_owned(),
@@ -20,7 +20,7 @@ pub fn record_message(recording: &mut Recording, message: &RaftMessage, is_lost:
 }
 
 /// Records those peers of a store that have changed.
-pub fn record_peers(recording: &mut Recording, store: u64, worker: &RaftWorker) {
+pub(super) fn record_peers(recording: &mut Recording, store: u64, worker: &RaftWorker) {
     let mut regions = BTreeSet::new();
     for (region, node) in worker.nodes() {
         let log = node.raft().log();

@@ -3,15 +3,17 @@
 //! A [`Recording`] is a list of events. The page computes from them the state of all peers at any step, and draws it
 //! with the console's pictures of messages and logs.
 //!
-//! The crate does not use `raft`, so that the tests of `raft` can use this crate. Messages and peers therefore arrive as
+//! The module does not use `raft`, so that the tests of `raft` can use it. Messages and peers therefore arrive as
 //! the text of `raft::Message` and `raft::Status`, which `page.js` reads.
 
+mod hashed;
 mod page;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
+pub use hashed::{Trace, mix};
 pub use page::{Page, Test};
 
 /// The number of events that a recording keeps. A page with so many has about 10 MB.

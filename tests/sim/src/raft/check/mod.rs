@@ -33,48 +33,9 @@ pub(crate) mod register;
 pub(crate) mod vote_once;
 pub(crate) mod vote_up_to_date;
 
-use std::fmt;
-
 use raft::Error;
-
-/// A property that must always hold.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Property {
-    /// The property, as a sentence.
-    pub name: &'static str,
-    /// The source that states or proves the property.
-    pub source: &'static str,
-}
-
-/// A violation of a property.
-#[derive(Clone, Debug)]
-pub struct Violation {
-    /// The violated property.
-    pub property: &'static Property,
-    /// The observed state.
-    pub detail: String,
-}
-
-/// The result of a check.
-pub(crate) type Verdict<T = ()> = Result<T, Violation>;
-
-impl Property {
-    /// Returns a violation of this property.
-    pub(crate) fn violated(&'static self, detail: impl Into<String>) -> Violation {
-        Violation { property: self, detail: detail.into() }
-    }
-
-    /// Returns a violation unless `holds` is true. `detail` is called only for a violation.
-    pub(crate) fn require(&'static self, holds: bool, detail: impl FnOnce() -> String) -> Verdict {
-        if holds { Ok(()) } else { Err(self.violated(detail())) }
-    }
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}): {}", self.property.name, self.property.source, self.detail)
-    }
-}
+pub(crate) use test_support::property::Verdict;
+pub use test_support::property::{Property, Violation};
 
 /// The assertions of the core itself, and errors that correct nodes never cause.
 pub(crate) static CORE: Property = Property {

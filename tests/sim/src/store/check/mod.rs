@@ -3,14 +3,14 @@
 //!
 //! | property | file | when it is checked |
 //! |---|---|---|
-//! | no store stops without a fault or violates its own invariants | here | after each event |
+//! | no store stops without a fault or violates its own invariants | `test_support::stores` | after each event |
 //! | a region has at most one leader in a term | `leaders` | after each step of the raft thread |
 //! | a key has at most one lease | `leaders` | after each step of the raft thread |
 //! | the regions of a store do not overlap, epochs never go back, tombstones remain | `records` | after each change of the disk |
 //! | a sealed merge is never rolled back, and its source never returns | `merges` | after each change of the disk |
 //! | the newest regions cover all keys | `cover` | periodically, and at the end |
 //! | replicas with the same applied index have the same data | `replicas` | after each change of the disk, and at the end |
-//! | a snapshot is sent only in the epoch that it contains | `shown` | when its files arrive |
+//! | a snapshot is sent only in the epoch that it contains | `test_support::stores` | when its files arrive |
 //! | a command is answered, in the epoch of its request | `answers` | at each response, and at the end |
 //! | each key is a linearizable register | `zones` | at the end |
 //! | appended values remain, once, in the same order for all readers | `lists` | at each read, and at the end |
@@ -29,20 +29,11 @@ pub(crate) mod merges;
 pub(crate) mod records;
 pub(crate) mod replicas;
 pub(crate) mod responses;
-pub(crate) mod shown;
 pub(crate) mod votes;
 pub(crate) mod zones;
 
-pub use crate::raft::{Property, Violation};
-
-/// The result of a check.
-pub type Verdict<T = ()> = Result<T, Violation>;
-
-/// The assertions of the stores themselves, and errors without a fault.
-pub(crate) static STORES: Property = Property {
-    name: "no store stops without a fault",
-    source: "the invariants in components/raftstore",
-};
+pub use test_support::property::{Property, Verdict, Violation};
+pub(crate) use test_support::stores::STORES;
 
 /// The data that the checks keep between events.
 #[derive(Debug, Default)]

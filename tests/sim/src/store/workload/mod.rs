@@ -25,12 +25,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::metapb::{Peer, Region};
 use raftstore::{Command, CommandResult, Header};
+use test_support::stores::SimulatedCluster;
 use util::Rng;
 use util::reply::Reply;
 
 use super::check::Checks;
 use super::check::zones::Moment;
-use super::world::World;
+
 pub(crate) use operation::Operation;
 pub(crate) use outcome::APPENDS;
 
@@ -169,7 +170,7 @@ impl Workload {
 
     fn send(
         &mut self,
-        world: &mut World,
+        cluster: &mut SimulatedCluster,
         store: u64,
         header: Header,
         operation: Operation,
@@ -177,8 +178,8 @@ impl Workload {
     ) {
         let begun = self.now();
         let number = self.id();
-        let since = world.now();
-        world.trace.event(number << 8 | store, || {
+        let since = cluster.now();
+        cluster.trace.event(number << 8 | store, || {
             let region = header.region;
             let epoch = header.epoch;
             format!("client to store {store}, region {region} {epoch:?}: {number} {command:?}")
@@ -192,11 +193,15 @@ impl Workload {
                 responses.lock().expect("no thread panics while it holds a response");
             responses.push((number, response));
         });
-        world.command(store, header, command, reply);
+        cluster.command(store, header, command, reply);
     }
 
     /// Handles the new responses.
-    pub(crate) fn collect(&mut self, world: &mut World, checks: &mut Checks) -> super::Verdict {
+    pub(crate) fn collect(
+        &mut self,
+        cluster: &mut SimulatedCluster,
+        checks: &mut Checks,
+    ) -> super::Verdict {
         loop {
             let mut responses = self.responses.lock().expect("no thread panics while it holds one");
             let came = std::mem::take(&mut *responses);
@@ -208,7 +213,7 @@ impl Workload {
                 let pending = self.pending.remove(&number).ok_or_else(|| {
                     super::check::responses::ANSWERED.violated(format!("{number} came twice"))
                 })?;
-                self.answered(world, checks, number, pending, response)?;
+                self.answered(cluster, checks, number, pending, response)?;
             }
         }
     }

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use engine::{Cf, WriteBatch};
 use proto::metapb::{Peer, Region};
 use raftstore::{Admin, Command, Header, LocalRead};
+use test_support::stores::SimulatedCluster;
 
 use super::{Computed, PENDING_MAX, Workload, is_list, name};
 use crate::store::Verdict;
 use crate::store::check::Checks;
-use crate::store::world::World;
 
 /// The method of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,12 +58,12 @@ impl Target {
 
 impl Workload {
     /// Starts a random operation.
-    pub(crate) fn begin(&mut self, world: &mut World, checks: &mut Checks) -> Verdict {
+    pub(crate) fn begin(&mut self, cluster: &mut SimulatedCluster, checks: &mut Checks) -> Verdict {
         if self.pending.len() >= PENDING_MAX {
             return Ok(());
         }
         let key = self.some_key();
-        let Some(target) = self.pick_target(world, &name(key)) else { return Ok(()) };
+        let Some(target) = self.pick_target(cluster, &name(key)) else { return Ok(()) };
         let mut place = self.rng.below(self.rates.weights.iter().sum());
         let kind = self.rates.weights.iter().position(|weight| {
             let is_here = place < *weight;
@@ -71,13 +71,13 @@ impl Workload {
             is_here
         });
         match kind {
-            Some(0) => self.write(world, checks, &target),
-            Some(1) => return self.read(world, checks, &target, ReadMethod::Local),
-            Some(2) => return self.read(world, checks, &target, ReadMethod::Index),
-            Some(3) => return self.read(world, checks, &target, ReadMethod::Log),
-            Some(4) => self.begin_append(world, &target),
-            Some(_) if self.rng.chance(1, 8) => self.delete_range(world, &target, key),
-            Some(_) | None => self.scratch(world, &target),
+            Some(0) => self.write(cluster, checks, &target),
+            Some(1) => return self.read(cluster, checks, &target, ReadMethod::Local),
+            Some(2) => return self.read(cluster, checks, &target, ReadMethod::Index),
+            Some(3) => return self.read(cluster, checks, &target, ReadMethod::Log),
+            Some(4) => self.begin_append(cluster, &target),
+            Some(_) if self.rng.chance(1, 8) => self.delete_range(cluster, &target, key),
+            Some(_) | None => self.scratch(cluster, &target),
         }
         Ok(())
     }
@@ -87,8 +87,8 @@ impl Workload {
     }
 
     /// Returns a target for a key, which is usually correct.
-    fn pick_target(&mut self, world: &World, key: &[u8]) -> Option<Target> {
-        let scheduler = world.scheduler();
+    fn pick_target(&mut self, cluster: &SimulatedCluster, key: &[u8]) -> Option<Target> {
+        let scheduler = cluster.scheduler();
         let known = scheduler.region_by_key(key).and_then(|region| {
             let leader = scheduler.leader(region.region_id())?;
             Some((region, leader))
@@ -118,8 +118,8 @@ impl Workload {
             2..8 => {
                 // All stores that believe to be the leader, also if they no longer are.
                 let mut leaders = Vec::new();
-                for store in world.stores() {
-                    let views = world.router(store).map(raftstore::Router::delegates);
+                for store in cluster.stores() {
+                    let views = cluster.router(store).map(raftstore::Router::delegates);
                     leaders.extend(views.into_iter().flatten().filter(|view| {
                         view.region.contains(key) && view.leader == Some(view.peer)
                     }));
@@ -144,7 +144,7 @@ impl Workload {
         keys
     }
 
-    fn write(&mut self, world: &mut World, checks: &mut Checks, target: &Target) {
+    fn write(&mut self, cluster: &mut SimulatedCluster, checks: &mut Checks, target: &Target) {
         let Target { store, region, header } = target;
         let keys = self.keys_of(region, 3, |key| !is_list(key));
         if keys.is_empty() {
@@ -160,28 +160,28 @@ impl Workload {
             checks.registers.begin(*key, id, now);
         }
         let operation = Operation::Write { id, keys };
-        self.send(world, *store, *header, operation, Command::Write(batch));
+        self.send(cluster, *store, *header, operation, Command::Write(batch));
         if self.rng.chance(1, 8) {
             // The entries of both are applied together.
             let keys = self.keys_of(region, 2, |_| true);
-            self.read_through_log(world, *store, *header, keys);
+            self.read_through_log(cluster, *store, *header, keys);
         }
     }
 
     fn read_through_log(
         &mut self,
-        world: &mut World,
+        cluster: &mut SimulatedCluster,
         store: u64,
         header: Header,
         keys: Vec<usize>,
     ) {
         let command = Command::LogRead { keys: keys.iter().map(|key| name(*key)).collect() };
-        self.send(world, store, header, Operation::Read { keys }, command);
+        self.send(cluster, store, header, Operation::Read { keys }, command);
     }
 
     fn read(
         &mut self,
-        world: &mut World,
+        cluster: &mut SimulatedCluster,
         checks: &mut Checks,
         target: &Target,
         method: ReadMethod,
@@ -192,27 +192,33 @@ impl Workload {
             return Ok(());
         }
         let command = match method {
-            ReadMethod::Local => match world.read(*store, header) {
+            ReadMethod::Local => match cluster.read(*store, header) {
                 Some(LocalRead::Served(Ok(snapshot))) => {
-                    world.counts.lease_reads += 1;
-                    return self.found_locally(world, checks, header, &snapshot, &keys);
+                    cluster.counts.lease_reads += 1;
+                    return self.found_locally(cluster, checks, header, &snapshot, &keys);
                 }
                 Some(LocalRead::Served(Err(_))) => return Ok(()),
                 Some(LocalRead::Ask) | None => Command::Read,
             },
             ReadMethod::Index => Command::Read,
             ReadMethod::Log => {
-                self.read_through_log(world, *store, *header, keys);
+                self.read_through_log(cluster, *store, *header, keys);
                 return Ok(());
             }
         };
-        self.send(world, *store, *header, Operation::Read { keys }, command);
+        self.send(cluster, *store, *header, Operation::Read { keys }, command);
         Ok(())
     }
 
     /// Requests a change of a region.
-    pub(crate) fn change(&mut self, world: &mut World, store: u64, header: Header, admin: Admin) {
-        self.send(world, store, header, Operation::Admin, Command::Admin(admin));
+    pub(crate) fn change(
+        &mut self,
+        cluster: &mut SimulatedCluster,
+        store: u64,
+        header: Header,
+        admin: Admin,
+    ) {
+        self.send(cluster, store, header, Operation::Admin, Command::Admin(admin));
     }
 
     /// From now on, only keys that are read again count as read.
@@ -221,9 +227,9 @@ impl Workload {
     }
 
     /// Reads a key that was not read since the final reads have begun. Returns it, if there is one.
-    pub(crate) fn read_what_is_left(&mut self, world: &mut World) -> Option<String> {
+    pub(crate) fn read_what_is_left(&mut self, cluster: &mut SimulatedCluster) -> Option<String> {
         let key = (0..self.rates.keys).find(|key| !self.read.contains(key))?;
-        let scheduler = world.scheduler();
+        let scheduler = cluster.scheduler();
         let region = scheduler.region_by_key(&name(key));
         let known = region.and_then(|region| {
             let leader = scheduler.leader(region.region_id())?;
@@ -232,12 +238,12 @@ impl Workload {
         if let Some(Target { store, region, header }) = known {
             let keys: Vec<usize> =
                 (0..self.rates.keys).filter(|key| region.contains(&name(*key))).collect();
-            self.read_through_log(world, store, header, keys);
+            self.read_through_log(cluster, store, header, keys);
         }
         Some(format!("key {key}"))
     }
 
-    fn begin_append(&mut self, world: &mut World, target: &Target) {
+    fn begin_append(&mut self, cluster: &mut SimulatedCluster, target: &Target) {
         let Target { store, region, header } = target;
         let mut keys = self.keys_of(region, 2, is_list);
         keys.retain(|key| !self.latches.contains(&(*store, *key)));
@@ -248,11 +254,16 @@ impl Workload {
             self.latches.insert((*store, *key));
         }
         let id = self.id();
-        self.send(world, *store, *header, Operation::ReadLists { id, keys }, Command::Read);
+        self.send(cluster, *store, *header, Operation::ReadLists { id, keys }, Command::Read);
     }
 
     /// Performs the second part of an append.
-    pub(crate) fn write_back(&mut self, world: &mut World, checks: &mut Checks, id: u64) {
+    pub(crate) fn write_back(
+        &mut self,
+        cluster: &mut SimulatedCluster,
+        checks: &mut Checks,
+        id: u64,
+    ) {
         let Some(Computed { id, store, header, lists }) = self.computed.remove(&id) else { return };
         let mut batch = WriteBatch::new();
         for (key, list) in &lists {
@@ -265,17 +276,17 @@ impl Workload {
             checks.registers.begin(*key, id, now);
         }
         checks.lists.begin(id, &keys);
-        self.send(world, store, header, Operation::Append { id, keys }, Command::Write(batch));
+        self.send(cluster, store, header, Operation::Append { id, keys }, Command::Write(batch));
     }
 
     /// Deletes a range that begins at `key`, and may end in another region, which must keep its data.
-    fn delete_range(&mut self, world: &mut World, target: &Target, key: usize) {
+    fn delete_range(&mut self, cluster: &mut SimulatedCluster, target: &Target, key: usize) {
         let cf = if self.rng.chance(1, 2) { Cf::Write } else { Cf::Lock };
         let end = (key + 1 + self.some_key()).min(self.rates.keys);
         let mut batch = WriteBatch::new();
         batch.delete_range(cf, name(key), name(end));
         self.send(
-            world,
+            cluster,
             target.store,
             target.header,
             Operation::DeleteRange,
@@ -283,7 +294,7 @@ impl Workload {
         );
     }
 
-    fn scratch(&mut self, world: &mut World, target: &Target) {
+    fn scratch(&mut self, cluster: &mut SimulatedCluster, target: &Target) {
         let Target { store, region, header } = target;
         let keys = self.keys_of(region, 3, |_| true);
         let mut batch = WriteBatch::new();
@@ -302,7 +313,7 @@ impl Workload {
             }
         }
         if !batch.is_empty() {
-            self.send(world, *store, *header, Operation::Scratch, Command::Write(batch));
+            self.send(cluster, *store, *header, Operation::Scratch, Command::Write(batch));
         }
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use engine::Cf;
 use raftstore::{Command, CommandResponse, CommandResult, Header, RegionError, RegionSnapshot};
+use test_support::stores::SimulatedCluster;
+use test_support::stores::settings::draw;
 
 use super::{
     Computed, LIST_MAX, Operation, PendingOperation, Workload, is_list, list_of, name, register_of,
@@ -11,8 +13,6 @@ use super::{
 use crate::store::Verdict;
 use crate::store::check::zones::Moment;
 use crate::store::check::{Checks, STORES, responses};
-use crate::store::settings::draw;
-use crate::store::world::World;
 
 /// The first alarm for an append. The difference is the number of the append, which must now write
 /// its lists.
@@ -21,22 +21,22 @@ pub(crate) const APPENDS: u64 = 1 << 32;
 impl Workload {
     pub(super) fn answered(
         &mut self,
-        world: &mut World,
+        cluster: &mut SimulatedCluster,
         checks: &mut Checks,
         number: u64,
         pending: PendingOperation,
         response: CommandResult,
     ) -> Verdict {
         let PendingOperation { operation, header, command, store, begun, .. } = pending;
-        world.trace.event(number, || format!("answer to {number}: {response:?}"));
+        cluster.trace.event(number, || format!("answer to {number}: {response:?}"));
         let outcome = response.0;
         match &outcome {
             Ok(done) => {
-                world.counts.done += 1;
+                cluster.counts.done += 1;
                 responses::check_epoch(header.epoch, &command, done)?;
             }
-            Err(RegionError::StaleCommand) => world.counts.unknown += 1,
-            Err(_) => world.counts.rejected += 1,
+            Err(RegionError::StaleCommand) => cluster.counts.unknown += 1,
+            Err(_) => cluster.counts.rejected += 1,
         }
         match operation {
             Operation::Write { id, keys } => self.settle_write(checks, id, &keys, &outcome),
@@ -63,20 +63,20 @@ impl Workload {
                     self.computed.insert(id, Computed { id, store, header, lists });
                     let thinking =
                         draw(&mut self.rng, &(std::time::Duration::ZERO..self.rates.thinking));
-                    world.alarm(thinking, APPENDS + id);
+                    cluster.alarm(thinking, APPENDS + id);
                 }
             }
             Operation::Append { id, keys } => {
                 self.unlatch(store, &keys);
                 self.settle_write(checks, id, &keys, &outcome);
                 if outcome.is_ok() {
-                    world.counts.appends += 1;
+                    cluster.counts.appends += 1;
                     for key in &keys {
                         checks.lists.appended(*key, id);
                     }
                 }
             }
-            Operation::DeleteRange => world.counts.range_deletes += u64::from(outcome.is_ok()),
+            Operation::DeleteRange => cluster.counts.range_deletes += u64::from(outcome.is_ok()),
             Operation::Scratch | Operation::Admin => {}
         }
         Ok(())
@@ -108,7 +108,7 @@ impl Workload {
     /// Handles a read that the store has answered at once.
     pub(super) fn found_locally(
         &mut self,
-        world: &mut World,
+        cluster: &mut SimulatedCluster,
         checks: &mut Checks,
         header: &Header,
         snapshot: &RegionSnapshot,
@@ -116,7 +116,7 @@ impl Workload {
     ) -> Verdict {
         // No other operation has begun or ended since the read began.
         let begun = self.now();
-        world.trace.event(begun, || format!("read under a lease by {header:?}: {snapshot:?}"));
+        cluster.trace.event(begun, || format!("read under a lease by {header:?}: {snapshot:?}"));
         let done = CommandResponse::Read(snapshot.clone());
         responses::check_epoch(header.epoch, &Command::Read, &done)?;
         self.found(checks, snapshot, keys, begun).map(drop)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use raftstore::Config;
 use raftstore::snapshot::Limits;
 use util::Rng;
+use util::log::Level;
 
 /// The settings that are constant while the simulation runs. A test may change them at any time,
 /// but the settings of a store take effect only at its next start.
@@ -22,6 +23,8 @@ pub struct Settings {
     pub queues: (usize, usize),
     /// The maximum error of a store's clock, in thousandths. Each store has a constant error.
     pub skew: u64,
+    /// The minimum level of the log lines in a recording.
+    pub log_level: Level,
 
     /// The delay of a message.
     pub latency: Range<Duration>,
@@ -33,13 +36,15 @@ pub struct Settings {
     pub duplicates: u64,
     /// The probability that a message takes up to thirty seconds, in thousandths.
     pub stragglers: u64,
+    /// Whether the sender learns of every lost message. Otherwise it learns of only a few.
+    pub reports_losses: bool,
     /// The time for the transfer of snapshot files.
     pub snapshot_delay: Range<Duration>,
     /// The percentage of snapshots that are damaged, incomplete or lost during the transfer.
     pub damage: u64,
 
     /// The time for an iteration of the raft thread, and again for a write of the log.
-    pub turn: Range<Duration>,
+    pub raft: Range<Duration>,
     /// The delay of a tick.
     pub tick_delay: Range<Duration>,
     /// The time until a batch is applied, and again until the raft thread receives the report.
@@ -71,53 +76,57 @@ pub struct StoreSettings {
 }
 
 /// Returns a range of durations. The arguments are microseconds, and the end is exclusive.
-pub(crate) fn micros(range: Range<u64>) -> Range<Duration> {
+pub fn micros(range: Range<u64>) -> Range<Duration> {
     Duration::from_micros(range.start)..Duration::from_micros(range.end)
 }
 
 /// Returns a duration in microseconds.
-pub(crate) fn whole_micros(duration: Duration) -> u64 {
+pub fn whole_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).expect("no world lasts for centuries")
 }
 
 /// Returns a random duration below `most`. Short durations are as likely as long ones: a thousandth
 /// of `most` is as likely as a half.
-pub(crate) fn random_duration(rng: &mut Rng, most: Duration) -> Duration {
+pub fn random_duration(rng: &mut Rng, most: Duration) -> Duration {
     let most = most / (1 << rng.below(11));
     draw(rng, &(Duration::ZERO..most))
 }
 
 /// Returns a random duration from a range.
-pub(crate) fn draw(rng: &mut Rng, range: &Range<Duration>) -> Duration {
+pub fn draw(rng: &mut Rng, range: &Range<Duration>) -> Duration {
     let [start, end] = [range.start, range.end].map(whole_micros);
     Duration::from_micros(rng.range(start..end.max(start + 1)))
+}
+
+/// Returns the limits on snapshots that a server derives from this configuration.
+pub fn snapshot_limits(config: &Config) -> Limits {
+    Limits {
+        space_bytes: config.snapshot_space_max.get(),
+        builds: config.snapshots_at_once,
+        sends: config.snapshots_at_once,
+        receives: config.snapshots_at_once,
+        age: config.snapshot_age_max.get(),
+    }
 }
 
 impl Settings {
     /// Returns settings without faults and with typical delays.
     pub fn calm(config: Config) -> Self {
-        let space_bytes = config.snapshot_space_max.get();
-        let at_once = config.snapshots_at_once;
-        let age = config.snapshot_age_max.get();
         Settings {
+            snapshots: snapshot_limits(&config),
             config,
-            snapshots: Limits {
-                space_bytes,
-                builds: at_once,
-                sends: at_once,
-                receives: at_once,
-                age,
-            },
             queues: (256, 4096),
             skew: 0,
+            log_level: Level::Debug,
             latency: micros(200..1000),
             is_reordering: false,
             loss: 0,
             duplicates: 0,
             stragglers: 0,
+            reports_losses: false,
             snapshot_delay: micros(2000..5000),
             damage: 0,
-            turn: micros(20..200),
+            raft: micros(20..200),
             tick_delay: micros(0..1),
             apply: micros(20..200),
             region: micros(100..1000),
@@ -129,7 +138,7 @@ impl Settings {
     }
 
     /// Returns the settings with which a store starts.
-    pub(crate) fn of(&self, store: u64) -> StoreSettings {
+    pub fn of(&self, store: u64) -> StoreSettings {
         self.per_store.get(&store).cloned().unwrap_or_else(|| StoreSettings {
             config: self.config.clone(),
             snapshots: self.snapshots,

@@ -1,45 +1,39 @@
 //! The simulated environment: machines, a network, a scheduler, the time, and a queue of events.
 //!
 //! The queue contains all future events with their times: a message arrives, a tick is due, a
-//! worker performs its next step. [`World::step`] performs the next event, and adds the events that
+//! worker performs its next step. [`SimulatedCluster::step`] performs the next event, and adds the events that
 //! follow from it. Events at the same time occur in the order in which they were added. So a run
 //! depends only on its seed and on the calls of the test.
 //!
-//! A test lets time pass with [`World::run_for`] and [`World::run_until`], and sends commands with
-//! [`World::command`]. It adds faults with [`World::crash`], [`World::network`] and similar
-//! functions. [`World::alarm`] adds an event of the test to the queue.
+//! A test lets time pass with [`SimulatedCluster::run_for`] and [`SimulatedCluster::run_until`], and sends commands with
+//! [`SimulatedCluster::command`]. It adds faults with [`SimulatedCluster::crash`], [`SimulatedCluster::network`] and similar
+//! functions. [`SimulatedCluster::alarm`] adds an event of the test to the queue.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use engine::{Engine as _, Engines};
-use proto::metapb::{Peer, Region, Store};
-use proto::{RegionId, StoreId};
+use engine::{Engine as _, Engines, WriteBatch};
+use proto::StoreId;
 use raftstore::worker::raft::RaftWorker;
-use raftstore::{
-    Admin, Command, CommandResult, Header, LocalRead, Router, SchedulerClient as _, bootstrap,
-};
+use raftstore::{Admin, Command, CommandResult, Header, LocalRead, Router};
 use slog::{Logger, o};
 use tempfile::TempDir;
-use test_support::stores::scheduler::{Handler, Scripted};
 use util::Rng;
-use util::clock::Instant;
+use util::clock::{Instant, ManualClock};
+use util::log::Capture;
 use util::reply::Reply;
 
-use super::check::Verdict;
 use super::counts::Counts;
 use super::events::{Event, Worker};
-use super::log_lines::LogLines;
 use super::machine::{Machine, Running, Start};
 use super::network::Network;
 use super::pairs::Interruption;
+use super::scheduler::{Handler, Scripted};
 use super::settings::Settings;
-use crate::raft::trace::Trace;
-
-/// The id of the cluster.
-const CLUSTER: u64 = 1;
+use crate::property::Verdict;
+use crate::trace::Trace;
 
 /// The probability that a worker of a broken store stops in a step, in thousandths.
 const FREQUENT_HALTS: [u64; 4] = [100, 500, 500, 500];
@@ -62,8 +56,8 @@ pub enum EventOutcome {
 /// The commands of the scheduler that are not sent yet, each with its store and region.
 type Commands = Arc<Mutex<Vec<(u64, Header, Admin)>>>;
 
-/// The simulated environment of whole stores. The head of `store/world.rs` explains its use.
-pub struct World {
+/// Whole stores in simulated time. The module comment of `cluster.rs` explains its use.
+pub struct SimulatedCluster {
     pub(super) settings: Settings,
     pub(crate) rng: Rng,
     pub(super) now: Duration,
@@ -74,24 +68,35 @@ pub struct World {
     scheduler: Arc<Scripted>,
     pub(super) commands: Commands,
     directory: TempDir,
-    pub(crate) trace: Trace,
-    pub(super) log_lines: LogLines,
-    pub(crate) counts: Counts,
+    /// The hash of the events so far, and their recording.
+    pub trace: Trace,
+    log: Logger,
+    /// The log lines that are not in the recording yet.
+    pub(super) log_lines: Option<Capture>,
+    /// The counts of the events so far.
+    pub counts: Counts,
     /// Whether a store may crash while it receives a snapshot.
-    pub(super) crashes_receivers: bool,
+    pub crashes_receivers: bool,
 }
 
-impl World {
+impl SimulatedCluster {
     /// Creates an environment without stores. Unless `lines` is zero, it records its events.
     pub fn new(seed: u64, settings: Settings, lines: usize) -> Self {
         // The snapshot files are real files. In memory they are fast.
-        let memory = std::path::Path::new("/dev/shm");
+        let memory = Path::new("/dev/shm");
         let directory = if memory.is_dir() {
             TempDir::with_prefix_in("tinykv-sim-", memory)
         } else {
             TempDir::with_prefix("tinykv-sim-")
         };
-        World {
+        let (log, log_lines) = if lines > 0 {
+            let (log, capture) =
+                Capture::open(settings.log_level, usize::MAX, Arc::new(ManualClock::new()));
+            (log, Some(capture))
+        } else {
+            (Logger::root(slog::Discard, o!()), None)
+        };
+        SimulatedCluster {
             settings,
             rng: Rng::new(seed).fork("world"),
             now: Duration::ZERO,
@@ -103,7 +108,8 @@ impl World {
             commands: Commands::default(),
             directory: directory.expect("a directory for snapshots can be made"),
             trace: Trace::new(lines > 0),
-            log_lines: LogLines::default(),
+            log,
+            log_lines,
             counts: Counts::default(),
             crashes_receivers: false,
         }
@@ -112,9 +118,6 @@ impl World {
     /// Adds machines for the stores 1 to `stores`, and creates region 1 on the first `members` of
     /// them. Each peer has the id of its store. The stores are not started.
     pub fn bootstrap(&mut self, stores: u64, members: u64) -> raftstore::Result<()> {
-        self.scheduler = Arc::new(Scripted::new(stores + 1));
-        let peers = (1..=members).map(|id| Peer { id, store_id: id });
-        let region = Region::new(RegionId::new(1), "", "").with_peers(peers);
         for id in 1..=stores {
             let skew = self.settings.skew;
             let rate = self.rng.range(1000 - skew..1001 + skew);
@@ -122,17 +125,11 @@ impl World {
             if !self.settings.per_store.is_empty() {
                 machine.watch();
             }
-            let engines = machine.engines();
-            bootstrap::bootstrap_store(&engines, CLUSTER, StoreId::new(id))?;
-            if id <= members {
-                bootstrap::write_initial_region(&engines, &region, false)?;
-            }
             self.machines.insert(id, machine);
         }
-        let store = |id: u64| Store { id, address: format!("store-{id}"), ..Store::default() };
-        let rejected = |error: raftstore::SchedulerError| raftstore::Error::Scheduler(error.0);
-        self.scheduler.bootstrap(&store(1), &region).map_err(rejected)?;
-        (1..=stores).try_for_each(|id| self.scheduler.put_store(&store(id)).map_err(rejected))
+        let engines: Vec<Engines> = self.machines.values().map(Machine::engines).collect();
+        self.scheduler = Arc::new(super::bootstrap(&engines, members)?);
+        Ok(())
     }
 
     /// Returns the simulated time since the start.
@@ -175,6 +172,38 @@ impl World {
         self.machines[&store].engines()
     }
 
+    /// Returns the directory with the snapshot files of a store.
+    pub fn directory(&self, store: u64) -> &Path {
+        self.machines[&store].directory()
+    }
+
+    /// Returns how often a store was started.
+    pub fn incarnation(&self, store: u64) -> u64 {
+        self.machines[&store].incarnation
+    }
+
+    /// Returns the time at which the last pause of a store ends.
+    pub fn paused_until(&self, store: u64) -> Duration {
+        self.machines[&store].paused_until
+    }
+
+    /// Returns whether a worker is halted in the middle of a step.
+    pub fn is_halted(&self, store: u64, worker: Worker) -> bool {
+        self.machines[&store].is_halted()[worker as usize]
+    }
+
+    /// Returns the batches that the kv engines have written since the last call.
+    pub fn take_kv_batches(&self) -> impl Iterator<Item = WriteBatch> {
+        self.machines.values().flat_map(|machine| machine.faults[0].take_batches())
+    }
+
+    /// Brings the clocks of all stores up to the simulated time, for a caller that uses their routers directly.
+    pub fn sync_clocks(&mut self) {
+        for machine in self.machines.values_mut() {
+            let _ = machine.clock_at(self.now);
+        }
+    }
+
     /// Returns the router of a running store.
     pub fn router(&self, store: u64) -> Option<&Router> {
         Some(&self.running(store)?.router)
@@ -185,7 +214,7 @@ impl World {
         self.running(store)?.raft.idle()
     }
 
-    pub(crate) fn running(&self, store: u64) -> Option<&Running> {
+    pub(super) fn running(&self, store: u64) -> Option<&Running> {
         self.machines.get(&store)?.running.as_ref()
     }
 
@@ -199,17 +228,13 @@ impl World {
             return Ok(());
         }
         self.trace.fault(store, || format!("store {store} starts"));
-        let life = self.machines[&store].life + 1;
+        let incarnation = self.machines[&store].incarnation + 1;
         let now = self.now;
         let start = Start {
             settings: self.settings.of(store),
             scheduler: Arc::clone(&self.scheduler) as _,
-            rng: self.rng.fork(&format!("life {life} of store {store}")),
-            log: if self.trace.recording().is_some() {
-                Logger::root(self.log_lines.clone(), o!())
-            } else {
-                Logger::root(slog::Discard, o!())
-            },
+            rng: self.rng.fork(&format!("life {incarnation} of store {store}")),
+            log: self.log.clone(),
         };
         self.machine(store).start(start, now)?;
         let commands = Arc::clone(&self.commands);
@@ -218,7 +243,7 @@ impl World {
             commands.push((store, header, admin));
         });
         self.scheduler.attach(StoreId::new(store), handler);
-        self.plan_tick(store);
+        self.schedule_tick(store);
         self.schedule_work(store);
         Ok(())
     }
@@ -296,7 +321,7 @@ impl World {
     }
 
     /// Makes a write or sync of the kv disk or the raft disk fail after `after` successful ones.
-    /// The store stops at that point, and [`World::step`] reports it.
+    /// The store stops at that point, and [`SimulatedCluster::step`] reports it.
     pub fn fail_disk(&mut self, store: u64, is_kv: bool, is_sync: bool, after: u64) {
         self.trace.fault(after, || {
             format!("a disk of store {store} will fail: kv {is_kv}, sync {is_sync}, after {after}")
@@ -313,7 +338,7 @@ impl World {
 
     /// Makes reads of one worker fail, each time after `after` successful ones, until the store
     /// stops.
-    pub(super) fn fail_reads(&mut self, store: u64, worker: Worker, after: u64) {
+    pub fn fail_reads(&mut self, store: u64, worker: Worker, after: u64) {
         self.trace
             .fault(after, || format!("store {store}: reads of {worker:?} fail after {after}"));
         let machine = self.machine(store);
@@ -321,8 +346,15 @@ impl World {
         machine.has_disk_fault = true;
     }
 
+    /// Sets the probabilities with which the workers of all stores halt; see [`Settings::halts`].
+    pub fn set_halts(&mut self, halts: [u64; 4]) {
+        for machine in self.machines.values_mut() {
+            machine.halts = halts;
+        }
+    }
+
     /// Makes all workers of a store stop often during their steps.
-    pub(super) fn halt_often(&mut self, store: u64) {
+    pub fn halt_often(&mut self, store: u64) {
         self.machine(store).halts = FREQUENT_HALTS;
     }
 
@@ -374,7 +406,7 @@ impl World {
     }
 
     /// Like `heal`, but the scheduler does not remove peers that have been down for long.
-    pub(super) fn calm(&mut self) {
+    pub fn calm(&mut self) {
         for store in self.stores() {
             if self.has_disk_fault(store) && self.is_up(store) {
                 self.crash(store);
@@ -392,13 +424,13 @@ impl World {
         }
     }
 
-    /// Adds an alarm to the queue. [`World::step`] reports it when it is due.
+    /// Adds an alarm to the queue. [`SimulatedCluster::step`] reports it when it is due.
     pub fn alarm(&mut self, after: Duration, number: u64) {
         self.push(self.now + after, Event::Alarm(number));
     }
 
     /// Advances the time to `at`, unless an event is due before. Returns whether it has done so.
-    pub(crate) fn skip_to(&mut self, at: Duration) -> bool {
+    pub fn skip_to(&mut self, at: Duration) -> bool {
         let is_free = self.queue.first_key_value().is_none_or(|((due, _), _)| at < *due);
         if is_free {
             self.now = self.now.max(at);
@@ -445,46 +477,46 @@ mod tests {
 
     use super::*;
 
-    fn header(world: &World) -> Option<(u64, Header)> {
-        let region = world.scheduler().region_by_key(b"k")?;
-        let leader = world.scheduler().leader(region.region_id())?;
+    fn header(cluster: &SimulatedCluster) -> Option<(u64, Header)> {
+        let region = cluster.scheduler().region_by_key(b"k")?;
+        let leader = cluster.scheduler().leader(region.region_id())?;
         let id = region.region_id();
         let epoch = region.epoch();
         Some((leader.store_id, Header { region: id, peer: Some(leader), epoch, term: 0 }))
     }
 
-    fn ask(world: &mut World, command: &Command) -> CommandResponse {
+    fn ask(cluster: &mut SimulatedCluster, command: &Command) -> CommandResponse {
         for _ in 0..100 {
-            let Some((store, header)) = header(world) else {
-                world.run_for(Duration::from_millis(100)).unwrap();
+            let Some((store, header)) = header(cluster) else {
+                cluster.run_for(Duration::from_millis(100)).unwrap();
                 continue;
             };
             let (reply, mut response) = Reply::new();
-            world.command(store, header, command.clone(), reply);
+            cluster.command(store, header, command.clone(), reply);
             let limit = Duration::from_secs(1);
-            let answered = world.run_until(limit, |_| response.try_take()).unwrap();
+            let answered = cluster.run_until(limit, |_| response.try_take()).unwrap();
             if let Some(CommandResult(Ok(done))) = answered {
                 return done;
             }
-            world.run_for(Duration::from_millis(100)).unwrap();
+            cluster.run_for(Duration::from_millis(100)).unwrap();
         }
         panic!("no response to {command:?}");
     }
 
     #[test]
     fn acknowledged_writes_survive_the_crash_of_all_stores() {
-        let mut world = World::new(1, Settings::calm(raftstore::Config::default()), 0);
-        world.bootstrap(3, 3).unwrap();
-        (1..=3).for_each(|store| world.start(store).unwrap());
+        let mut cluster = SimulatedCluster::new(1, Settings::calm(raftstore::Config::default()), 0);
+        cluster.bootstrap(3, 3).unwrap();
+        (1..=3).for_each(|store| cluster.start(store).unwrap());
         let cf = Cf::Default;
         let key = Bytes::from("k");
         let value = Bytes::from("v");
         let mut batch = WriteBatch::new();
         batch.put(cf, key.clone(), value.clone());
-        assert!(matches!(ask(&mut world, &Command::Write(batch)), CommandResponse::Written));
-        (1..=3).for_each(|store| world.crash(store));
-        (1..=3).for_each(|store| world.start(store).unwrap());
-        let done = ask(&mut world, &Command::LogRead { keys: vec![key.clone()] });
+        assert!(matches!(ask(&mut cluster, &Command::Write(batch)), CommandResponse::Written));
+        (1..=3).for_each(|store| cluster.crash(store));
+        (1..=3).for_each(|store| cluster.start(store).unwrap());
+        let done = ask(&mut cluster, &Command::LogRead { keys: vec![key.clone()] });
         let CommandResponse::Read(view) = done else { panic!("{done:?}") };
         assert_eq!(view.snapshot.get(cf, &key).unwrap(), Some(value));
     }

@@ -5,31 +5,22 @@
 //! arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
 use proto::raft_serverpb::RaftMessage;
-use test_support::stores::ends;
 use util::Rng;
 
+use super::ends;
 use super::settings::{Settings, draw};
 
-/// Returns whether a message may pass.
-type Filter = Box<dyn FnMut(&RaftMessage) -> bool>;
-
 /// All links.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Network {
     cut: BTreeSet<(u64, u64)>,
-    filter: Option<Filter>,
+    /// The probability of a loss in addition to that of the settings, in thousandths.
+    added_loss: u64,
     /// The arrival time of the last message on each link, if messages must keep their order.
     last: BTreeMap<(u64, u64), Duration>,
-}
-
-impl fmt::Debug for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Network(cut: {:?})", self.cut)
-    }
 }
 
 impl Network {
@@ -50,15 +41,21 @@ impl Network {
         }
     }
 
-    /// Repairs all links, and removes the filter.
+    /// Repairs all links, and ends the loss of [`Network::add_loss`].
     pub fn heal(&mut self) {
         self.cut.clear();
-        self.filter = None;
+        self.added_loss = 0;
     }
 
-    /// Sets a filter: only messages for which `may_pass` returns true are sent.
-    pub fn set_filter(&mut self, may_pass: impl FnMut(&RaftMessage) -> bool + 'static) {
-        self.filter = Some(Box::new(may_pass));
+    /// Drops this many thousandths of the messages that would arrive so far.
+    pub fn add_loss(&mut self, per_mille: u64) {
+        self.added_loss += (1000 - self.added_loss) * per_mille / 1000;
+    }
+
+    /// Decides whether a message that is sent now is dropped by a cut or by the added loss.
+    pub fn drops(&self, message: &RaftMessage, rng: &mut Rng) -> bool {
+        self.cut.contains(&ends(message))
+            || (self.added_loss > 0 && rng.chance(self.added_loss, 1000))
     }
 
     /// Returns whether the link from one store to another is cut.
@@ -76,8 +73,7 @@ impl Network {
         rng: &mut Rng,
     ) -> Vec<Duration> {
         let link = ends(message);
-        let may_pass = self.filter.as_mut().is_none_or(|filter| filter(message));
-        if !may_pass || self.cut.contains(&link) || rng.chance(settings.loss, 1000) {
+        if self.drops(message, rng) || rng.chance(settings.loss, 1000) {
             return Vec::new();
         }
         let mut arrivals = vec![now + draw(rng, &settings.latency)];
@@ -103,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_goes_one_way_and_a_partition_both() {
+    fn cuts_are_directed_and_losses_add_up() {
         let message = |from, to| RaftMessage {
             from_peer: Some(Peer { id: from, store_id: from }),
             to_peer: Some(Peer { id: to, store_id: to }),
@@ -121,7 +117,10 @@ mod tests {
         network.partition(&[1], &[3]);
         assert!(!arrives(&mut network, 1, 3) && !arrives(&mut network, 3, 1));
         network.heal();
-        network.set_filter(|message| message.to_peer.is_some_and(|peer| peer.store_id != 3));
-        assert!(arrives(&mut network, 1, 2) && !arrives(&mut network, 1, 3));
+        assert!(arrives(&mut network, 1, 2) && arrives(&mut network, 1, 3));
+        network.add_loss(100);
+        network.add_loss(100);
+        let lost = (0..10_000).filter(|_| !arrives(&mut network, 1, 2)).count();
+        assert!((1_750..2_050).contains(&lost), "{lost}");
     }
 }

@@ -15,6 +15,7 @@
 //! crashes, its stopped workers never make their next call: their threads unwind.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -23,8 +24,6 @@ use engine::{Faults, Observer};
 use raftstore::Result;
 use util::mark;
 use util::worker::{Alarm, Thread};
-
-use crate::marks::Reached;
 
 /// The faults in one step of a worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,7 +56,7 @@ enum StepEvent<W> {
     /// The thread has stopped after this number of writes.
     Halted(usize),
     /// The step is complete, with its result and the marks that it has reached.
-    Done(std::thread::Result<(W, Result<()>)>, Reached),
+    Done(std::thread::Result<(W, Result<()>)>, BTreeMap<&'static str, u64>),
 }
 
 /// The faults of the current thread.

@@ -7,48 +7,54 @@ use proto::RegionId;
 use proto::raft_serverpb::RaftMessage;
 use raftstore::worker::raft::RaftWorker;
 use raftstore::{Admin, Command, CommandResult, Header, LogWrite, SnapshotAccepted};
-use test_support::stores::ends;
-use test_support::stores::trace::{record_message, record_peers};
-use test_support::trace::Kind;
+use util::log::Capture;
 use util::reply::Reply;
 use util::worker::Inline;
 
-use super::check::{STORES, Verdict, shown};
+use super::cluster::{EventOutcome, SimulatedCluster};
+use super::ends;
 use super::halt::{StepFaults, WorkerSlot};
 use super::settings::{draw, random_duration};
 use super::slow::Progress;
 use super::snapshot_files::{self, Damage};
-use super::world::{EventOutcome, World};
+use super::trace::{record_message, record_peers};
+use super::{STORES, snapshot_epoch};
+use crate::property::Verdict;
+use crate::trace::Kind;
 
 /// The delay before the raft thread repeats a task for which the queue of a worker was full.
 pub(super) const RETRY: Duration = Duration::from_millis(1);
 
 /// The workers of a store, in the order of `Running::is_due`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Worker {
-    Turn,
+pub enum Worker {
+    /// The raft thread.
+    Raft,
+    /// The apply worker.
     Apply,
+    /// The region worker, which builds and installs snapshots.
     Region,
+    /// The scheduler worker, which sends heartbeats.
     Scheduler,
 }
 
 impl Worker {
-    const ALL: [Worker; 4] = [Worker::Turn, Worker::Apply, Worker::Region, Worker::Scheduler];
+    const ALL: [Worker; 4] = [Worker::Raft, Worker::Apply, Worker::Region, Worker::Scheduler];
 }
 
 /// A future event.
 #[derive(Debug)]
 pub(super) enum Event {
     /// A worker of a store performs its next step.
-    Work { store: u64, life: u64, worker: Worker },
+    Work { store: u64, incarnation: u64, worker: Worker },
     /// A write of the log reaches the disk.
-    Sync { store: u64, life: u64 },
+    Sync { store: u64, incarnation: u64 },
     /// A tick of a store is due.
-    Tick { store: u64, life: u64 },
+    Tick { store: u64, incarnation: u64 },
     /// A message arrives.
     Message(Box<RaftMessage>),
     /// The files of a snapshot arrive, together with its message.
-    SnapshotFiles { message: Box<RaftMessage>, life: u64 },
+    SnapshotFiles { message: Box<RaftMessage>, incarnation: u64 },
     /// A command of the scheduler arrives at a store.
     Command { store: u64, header: Header, admin: Admin },
     /// An alarm of the caller.
@@ -69,7 +75,7 @@ impl Event {
     }
 }
 
-impl World {
+impl SimulatedCluster {
     /// Performs the next event.
     pub fn step(&mut self) -> Verdict<EventOutcome> {
         self.counts.events += 1;
@@ -88,16 +94,24 @@ impl World {
             return Ok(EventOutcome::Nothing);
         }
         match event {
-            Event::Work { store, life, worker } if self.is_same_life(store, life) => {
+            Event::Work { store, incarnation, worker }
+                if self.is_same_incarnation(store, incarnation) =>
+            {
                 self.work(store, worker)
             }
-            Event::Tick { store, life } if self.is_same_life(store, life) => self.tick(store),
-            Event::Sync { store, life } if self.is_same_life(store, life) => self.sync(store),
+            Event::Tick { store, incarnation } if self.is_same_incarnation(store, incarnation) => {
+                self.tick(store)
+            }
+            Event::Sync { store, incarnation } if self.is_same_incarnation(store, incarnation) => {
+                self.sync(store)
+            }
             Event::Work { .. } | Event::Sync { .. } | Event::Tick { .. } => {
                 Ok(EventOutcome::Nothing)
             }
             Event::Message(message) => Ok(self.arrive(message)),
-            Event::SnapshotFiles { message, life } => self.receive_files(message, life),
+            Event::SnapshotFiles { message, incarnation } => {
+                self.receive_files(message, incarnation)
+            }
             Event::Command { store, header, admin } => {
                 self.trace.event(store, || format!("scheduler -> store {store}: {admin:?}"));
                 self.command(
@@ -112,9 +126,9 @@ impl World {
         }
     }
 
-    fn is_same_life(&self, store: u64, life: u64) -> bool {
+    fn is_same_incarnation(&self, store: u64, incarnation: u64) -> bool {
         let machine = &self.machines[&store];
-        machine.life == life && machine.running.is_some()
+        machine.incarnation == incarnation && machine.running.is_some()
     }
 
     pub(super) fn push(&mut self, at: Duration, event: Event) {
@@ -131,7 +145,7 @@ impl World {
         running.is_due[worker as usize] = false;
         let mut result = Ok(());
         let (progress, happened) = match worker {
-            Worker::Turn => {
+            Worker::Raft => {
                 // A worker that was stopped first completes its previous step.
                 let is_tick =
                     running.raft.idle().is_some() && std::mem::take(&mut running.owes_tick);
@@ -154,16 +168,16 @@ impl World {
             }
         };
         let number = store << 3 | (progress as u64) << 2 | worker as u64;
-        self.trace.work(number, || format!("store {store}: {worker:?}, {progress:?}"));
+        self.trace.work(number, || format!("store {store}: {worker:?} worker, {progress:?}"));
         // The caller has already checked the changes on the disks that are reported now.
         let happened = if progress == Progress::Report { EventOutcome::Nothing } else { happened };
         self.after(store, result, happened)
     }
 
     /// Begins the next write of a store's log, if there is one. The store continues meanwhile.
-    fn plan_sync(&mut self, store: u64) {
+    fn schedule_sync(&mut self, store: u64) {
         let machine = self.machine(store);
-        let life = machine.life;
+        let incarnation = machine.incarnation;
         let slowness = machine.slowness[3];
         let halts = machine.halts[0];
         let Some(running) = &mut machine.running else { return };
@@ -173,10 +187,10 @@ impl World {
         let delay = if halts > 0 && self.rng.chance(halts, 1000) {
             random_duration(&mut self.rng, self.settings.halt)
         } else {
-            draw(&mut self.rng, &self.settings.turn) * slowness
+            draw(&mut self.rng, &self.settings.raft) * slowness
         };
         let delay = delay.min(self.settings.config.tick.get() * 200);
-        self.push(self.now + delay, Event::Sync { store, life });
+        self.push(self.now + delay, Event::Sync { store, incarnation });
     }
 
     fn sync(&mut self, store: u64) -> Verdict<EventOutcome> {
@@ -201,7 +215,7 @@ impl World {
 
     fn tick(&mut self, store: u64) -> Verdict<EventOutcome> {
         let now = self.now;
-        let faults = self.faults_for(store, Worker::Turn);
+        let faults = self.faults_for(store, Worker::Raft);
         let machine = self.machine(store);
         let clock = machine.clock_at(now);
         let Some(running) = &mut machine.running else { return Ok(EventOutcome::Nothing) };
@@ -213,7 +227,7 @@ impl World {
             running.owes_tick = true;
         }
         self.trace.work(store, || format!("store {store}: tick"));
-        self.plan_tick(store);
+        self.schedule_tick(store);
         self.after(store, result, EventOutcome::Peers(store))
     }
 
@@ -225,7 +239,7 @@ impl World {
         result: raftstore::Result<()>,
         happened: EventOutcome,
     ) -> Verdict<EventOutcome> {
-        for line in self.log_lines.take() {
+        for line in self.log_lines.iter().flat_map(Capture::take) {
             self.trace.record(|recording| recording.text(Kind::Note, format!("    {line}")));
         }
         match result {
@@ -254,31 +268,31 @@ impl World {
         }
     }
 
-    pub(super) fn plan_tick(&mut self, store: u64) {
+    pub(super) fn schedule_tick(&mut self, store: u64) {
         let now = self.now;
         let late = draw(&mut self.rng, &self.settings.tick_delay);
         let machine = self.machine(store);
         let local = machine.local_time(now);
-        let life = machine.life;
+        let incarnation = machine.incarnation;
         let Some(running) = &mut machine.running else { return };
         // Missed ticks are skipped.
         while running.next_tick <= local {
             running.next_tick += running.tick;
         }
         let next = running.next_tick;
-        let at = machine.world_time(next) + late;
-        self.push(at, Event::Tick { store, life });
+        let at = machine.simulated_time(next) + late;
+        self.push(at, Event::Tick { store, incarnation });
     }
 
     /// Sends the messages of a store, and adds events for its workers to the queue.
-    pub(crate) fn schedule_work(&mut self, store: u64) {
+    pub fn schedule_work(&mut self, store: u64) {
         for message in self.machines[&store].outbox.take() {
             self.send(&message);
         }
         self.send_commands();
-        self.plan_sync(store);
+        self.schedule_sync(store);
         let machine = &self.machines[&store];
-        let life = machine.life;
+        let incarnation = machine.incarnation;
         let slowness = machine.slowness;
         let Some(running) = &machine.running else { return };
         let owes_tick = running.owes_tick;
@@ -297,7 +311,7 @@ impl World {
                 continue;
             }
             let (range, slowness) = match worker {
-                Worker::Turn => (&self.settings.turn, slowness[0]),
+                Worker::Raft => (&self.settings.raft, slowness[0]),
                 Worker::Apply => (&self.settings.apply, slowness[1]),
                 Worker::Region => (&self.settings.region, slowness[2]),
                 Worker::Scheduler => (&self.settings.scheduler, 1),
@@ -307,12 +321,12 @@ impl World {
             } else {
                 draw(&mut self.rng, range) * slowness
             };
-            if worker == Worker::Turn && !has_arrivals {
+            if worker == Worker::Raft && !has_arrivals {
                 delay = delay.max(RETRY);
             }
             // Even a slow worker performs its next step after a limited time.
             delay = delay.min(self.settings.config.tick.get() * 200);
-            self.push(self.now + delay, Event::Work { store, life, worker });
+            self.push(self.now + delay, Event::Work { store, incarnation, worker });
             if let Some(running) = &mut self.machine(store).running {
                 running.is_due[place] = true;
             }
@@ -330,7 +344,7 @@ impl World {
     }
 
     /// Sends a command of the scheduler to a store.
-    pub(super) fn send_command(&mut self, store: u64, header: Header, admin: Admin) {
+    pub fn send_command(&mut self, store: u64, header: Header, admin: Admin) {
         let delay = draw(&mut self.rng, &self.settings.scheduler);
         self.push(self.now + delay, Event::Command { store, header, admin });
     }
@@ -340,17 +354,32 @@ impl World {
         let has_files = snapshot_files::of(message).is_some();
         if arrivals.is_empty() {
             self.trace.record(|recording| record_message(recording, message, true));
+            if self.settings.reports_losses {
+                self.report_loss(message);
+            }
         }
         for at in arrivals {
             let message = Box::new(message.clone());
             if has_files {
-                let life = self.machines[&ends(&message).0].life;
+                let incarnation = self.machines[&ends(&message).0].incarnation;
                 let at = at + draw(&mut self.rng, &self.settings.snapshot_delay);
-                self.push(at, Event::SnapshotFiles { message, life });
+                self.push(at, Event::SnapshotFiles { message, incarnation });
             } else {
                 self.push(at, Event::Message(message));
             }
         }
+    }
+
+    /// Tells the sender that a message was lost.
+    fn report_loss(&self, message: &RaftMessage) {
+        let (Some(router), Some(peer)) = (self.router(ends(message).0), message.to_peer) else {
+            return;
+        };
+        let region = RegionId::new(message.region_id);
+        if let Some((key, _)) = snapshot_files::of(message) {
+            router.snapshot_sent(region, peer.id, key, false);
+        }
+        router.unreachable(region, peer.id);
     }
 
     fn arrive(&mut self, message: Box<RaftMessage>) -> EventOutcome {
@@ -362,10 +391,8 @@ impl World {
         self.trace.add(word, |recording| record_message(recording, &message, is_lost));
         if is_lost {
             // The sender may notice a broken connection, but often does not.
-            if self.rng.chance(1, 4)
-                && let (Some(running), Some(peer)) = (self.running(from), message.to_peer)
-            {
-                running.router.unreachable(RegionId::new(message.region_id), peer.id);
+            if (self.rng.chance(1, 4) || self.settings.reports_losses) && self.is_up(from) {
+                self.report_loss(&message);
                 self.schedule_work(from);
             }
             return EventOutcome::Nothing;
@@ -379,13 +406,17 @@ impl World {
     }
 
     /// Delivers the files of a snapshot, perhaps damaged or not at all.
-    fn receive_files(&mut self, message: Box<RaftMessage>, life: u64) -> Verdict<EventOutcome> {
+    fn receive_files(
+        &mut self,
+        message: Box<RaftMessage>,
+        incarnation: u64,
+    ) -> Verdict<EventOutcome> {
         let (from, to) = ends(&message);
         let damage = Damage::draw(&mut self.rng, self.settings.damage);
         let Some((key, data)) = snapshot_files::of(&message) else {
             return Ok(EventOutcome::Nothing);
         };
-        shown::check(&message, &data)?;
+        snapshot_epoch::check(&message, &data)?;
         if self.crashes_receivers
             && self.rng.chance(1, 20)
             && self.crash_receiver((from, to), key, &data)
@@ -394,7 +425,7 @@ impl World {
         }
         let is_cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let managers = self.running(from).zip(self.running(to));
-        let managers = managers.filter(|_| !is_cut && self.is_same_life(from, life));
+        let managers = managers.filter(|_| !is_cut && self.is_same_incarnation(from, incarnation));
         let has_arrived = managers.is_some_and(|(source, target)| {
             snapshot_files::transfer_files(
                 (&source.snapshots, &target.snapshots),
@@ -412,7 +443,7 @@ impl World {
         self.counts.snapshots_damaged += u64::from(damage != Damage::None);
         let region = RegionId::new(message.region_id);
         let peer = message.to_peer;
-        let sender = self.running(from).filter(|_| self.is_same_life(from, life));
+        let sender = self.running(from).filter(|_| self.is_same_incarnation(from, incarnation));
         let sender = sender.map(|running| running.router.clone());
         // The sender receives the result when the receiver has verified the files, or when the
         // transfer has failed.

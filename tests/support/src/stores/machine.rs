@@ -38,7 +38,7 @@ pub(crate) struct Machine {
     /// The simulated time up to which the clock has advanced.
     shown: Duration,
     /// The number of starts of the store. It identifies events from before a restart.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     pub(crate) running: Option<Running>,
     /// All events of the store wait until this time.
     pub(crate) paused_until: Duration,
@@ -93,7 +93,7 @@ impl Machine {
             clock: ManualClock::new(),
             rate,
             shown: Duration::ZERO,
-            life: 0,
+            incarnation: 0,
             running: None,
             paused_until: Duration::ZERO,
             slowness: [1; 4],
@@ -140,7 +140,7 @@ impl Machine {
     }
 
     /// Returns the simulated time at which the machine's clock shows `local`.
-    pub(crate) fn world_time(&self, local: Duration) -> Duration {
+    pub(crate) fn simulated_time(&self, local: Duration) -> Duration {
         Duration::from_micros((whole_micros(local) * 1000).div_ceil(self.rate))
     }
 
@@ -151,7 +151,7 @@ impl Machine {
 
     /// Starts the store from the data on its disks.
     pub(crate) fn start(&mut self, start: Start, now: Duration) -> Result<()> {
-        self.life += 1;
+        self.incarnation += 1;
         let _ = self.clock_at(now);
         let Start { settings: StoreSettings { config, snapshots, queues }, scheduler, rng, log } =
             start;

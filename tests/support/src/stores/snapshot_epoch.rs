@@ -7,9 +7,9 @@
 use proto::metapb::Region;
 use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 
-use super::{Property, Verdict};
+use crate::property::{Property, Verdict};
 
-pub(crate) static PROPERTY: Property = Property {
+static PROPERTY: Property = Property {
     name: "a snapshot is sent only in the epoch that it contains",
     source: "docs/regions.md, A snapshot",
 };
@@ -17,9 +17,12 @@ pub(crate) static PROPERTY: Property = Property {
 /// Checks a message with a snapshot.
 pub(crate) fn check(message: &RaftMessage, data: &RaftSnapshotData) -> Verdict {
     let sent = message.region_epoch;
-    let shown = data.region.as_ref().map(Region::epoch);
-    PROPERTY.require(sent == shown, || {
-        format!("region {} is in {sent:?}, but its snapshot contains {shown:?}", message.region_id)
+    let contained = data.region.as_ref().map(Region::epoch);
+    PROPERTY.require(sent == contained, || {
+        format!(
+            "region {} is in {sent:?}, but its snapshot contains {contained:?}",
+            message.region_id
+        )
     })
 }
 

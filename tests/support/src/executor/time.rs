@@ -1,16 +1,18 @@
-//! The simulated time for futures, with functions to sleep and to limit a wait.
+//! The simulated time for futures, with sleeps and timeouts.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use util::clock::Instant;
 
 /// The current time, and the wakers of sleeping tasks.
 #[derive(Default)]
-pub(super) struct Time(Mutex<Clock>);
+pub struct Time(AssertUnwindSafe<Mutex<Clock>>);
 
 #[derive(Default)]
 struct Clock {
@@ -21,16 +23,16 @@ struct Clock {
 
 impl Time {
     fn clock(&self) -> MutexGuard<'_, Clock> {
-        self.0.lock().expect("no thread panics with the lock")
+        self.0.lock()
     }
 
     /// Returns the current time.
-    pub(super) fn now(&self) -> Duration {
+    pub fn now(&self) -> Duration {
         self.clock().now
     }
 
     /// Advances the time to `now`, and wakes the tasks that slept until then.
-    pub(super) fn pass_to(&self, now: Duration) {
+    pub fn pass_to(&self, now: Duration) {
         let mut clock = self.clock();
         clock.now = now;
         while let Some(timer) = clock.timers.first_entry().filter(|timer| timer.key().0 <= now) {
@@ -39,22 +41,22 @@ impl Time {
     }
 
     /// Returns the time at which the next task wakes up.
-    pub(super) fn next_timer(&self) -> Option<Duration> {
+    pub fn next_timer(&self) -> Option<Duration> {
         self.clock().timers.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Returns a future that is ready after `length`.
-    pub(super) fn sleep(self: &Arc<Self>, length: Duration) -> Sleep {
+    pub fn sleep(self: &Arc<Self>, length: Duration) -> Sleep {
         self.sleep_until(self.now() + length)
     }
 
     /// Returns a future that is ready at the time `until`.
-    pub(super) fn sleep_until(self: &Arc<Self>, until: Duration) -> Sleep {
+    pub fn sleep_until(self: &Arc<Self>, until: Duration) -> Sleep {
         Sleep { time: Arc::clone(self), until, timer: None }
     }
 
     /// Returns the result of `future`, or `None` if it takes longer than `limit`.
-    pub(super) fn within<F: Future>(self: &Arc<Self>, limit: Duration, future: F) -> Within<F> {
+    pub fn within<F: Future>(self: &Arc<Self>, limit: Duration, future: F) -> Within<F> {
         Within { future: Box::pin(future), end: self.sleep(limit) }
     }
 }
@@ -70,7 +72,7 @@ impl util::clock::Clock for Time {
 }
 
 /// The future of [`Time::sleep`].
-pub(super) struct Sleep {
+pub struct Sleep {
     time: Arc<Time>,
     until: Duration,
     timer: Option<u64>,
@@ -101,7 +103,7 @@ impl Drop for Sleep {
 }
 
 /// The future of [`Time::within`].
-pub(super) struct Within<F> {
+pub struct Within<F> {
     future: Pin<Box<F>>,
     end: Sleep,
 }

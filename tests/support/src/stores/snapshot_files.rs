@@ -8,7 +8,7 @@ use proto::raft_serverpb::{RaftMessage, RaftSnapshotData};
 use raftstore::snapshot::{Error, Incoming, Outgoing, Result, SnapKey, SnapManager};
 use util::Rng;
 
-use super::world::World;
+use super::cluster::SimulatedCluster;
 
 /// The size of a chunk. It is so small that even a small snapshot has several chunks.
 const CHUNK_BYTES: usize = 64;
@@ -42,7 +42,7 @@ impl Damage {
 }
 
 /// Returns the snapshot in a message, if there is one.
-pub(crate) fn of(message: &RaftMessage) -> Option<(SnapKey, RaftSnapshotData)> {
+pub fn of(message: &RaftMessage) -> Option<(SnapKey, RaftSnapshotData)> {
     let snapshot = message.message.as_ref()?.snapshot.as_ref()?;
     let data = RaftSnapshotData::decode(snapshot.data.clone()).ok()?;
     Some((SnapKey::of(snapshot, message.region_id), data))
@@ -80,7 +80,7 @@ fn name(path: &Path) -> String {
 }
 
 /// Changes one bit of a file. Returns whether the file exists and is not empty.
-pub(crate) fn flip_a_bit(path: &Path, place: u64) -> bool {
+pub fn flip_a_bit(path: &Path, place: u64) -> bool {
     let Ok(mut bytes) = fs::read(path) else { return false };
     let length = bytes.len();
     let Some(byte) = bytes.get_mut(index(place >> 3, length)) else { return false };
@@ -120,7 +120,7 @@ pub(crate) fn transfer_files(
     incoming.finish()
 }
 
-impl World {
+impl SimulatedCluster {
     /// Transfers a part of the files, and crashes the receiver. Returns whether the transfer could begin.
     pub(super) fn crash_receiver(
         &mut self,
