@@ -93,8 +93,8 @@ test-all: test test-long test-docs test-course e2e chaos model browser abuse che
 test-long test-docs e2e: packages ## many seeds; the tutorial; directed faults and S3
 test-long:
 	$(TEST) --release --test long
-	for world in raft stores "stores --hard" "bank --real-scheduler"; do \
-		$(CARGO) run --release --bin simulate -- $$world --seconds $(or $(SECONDS),60) || exit 1; done
+	for simulation in raft stores "stores --hard" "stores --real-scheduler" bank; do \
+		$(CARGO) run --release --bin simulate -- $$simulation --seconds $(or $(SECONDS),60) || exit 1; done
 test-docs:
 	$(TEST) --test docs
 test-course: packages ## every lesson in a new skeleton
@@ -136,13 +136,13 @@ fuzz:
 SIMULATE = $(CARGO) run --release --bin simulate --
 option = $(if $($(2)),--$(1) $($(2)))
 seeds = $(call option,seed,SEED) $(call option,from,FROM) $(call option,count,COUNT) $(call option,lines,LINES)
-world = $(if $(filter hard,$(WORLD)),--hard) $(if $(filter real,$(SCHEDULER)),--real-scheduler)
+scenario = $(if $(filter hard,$(SCENARIO)),--hard) $(if $(filter real,$(SCHEDULER)),--real-scheduler)
 
 .PHONY: simulate simulate-bank soak simulate-raft check-raft
-simulate simulate-bank: packages ## stores; transactions; SEED=n SECONDS=n WORLD=hard
-	$(SIMULATE) $(if $(filter simulate,$@),stores,bank) $(world) $(seeds) $(call option,seconds,SECONDS)
+simulate simulate-bank: packages ## stores; transactions; SEED=n SECONDS=n SCENARIO=hard
+	$(SIMULATE) $(if $(filter simulate,$@),stores,bank) $(scenario) $(seeds) $(call option,seconds,SECONDS)
 soak: packages
-	$(SIMULATE) stores $(world) --seconds $(or $(SECONDS),3600) --keep-going
+	$(SIMULATE) stores $(scenario) --seconds $(or $(SECONDS),3600) --keep-going
 simulate-raft check-raft: packages ## Raft groups: random histories; all short ones
 simulate-raft:
 	$(SIMULATE) raft $(seeds) $(call option,steps,STEPS) --seconds $(or $(SECONDS),120)

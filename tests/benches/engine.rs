@@ -17,8 +17,8 @@ const KEYS: u64 = 200_000;
 const VALUE_BYTES: usize = 100;
 
 fn main() {
-    let home = tempfile::tempdir().expect("a place for the data");
-    Bench::new(home.path()).in_turn();
+    let home = tempfile::tempdir().expect("a temporary directory");
+    Bench::new(home.path()).compare();
 }
 
 /// Two databases. Each side writes to its own, and both read from the first.
@@ -61,7 +61,7 @@ impl Bench {
         (0..count).map(|_| key(self.random.below(KEYS))).collect()
     }
 
-    fn in_turn(&mut self) {
+    fn compare(&mut self) {
         let mut table = Table::new("engine", "bare");
         let keys = self.keys(100_000);
         let ours = &self.ours;
@@ -106,7 +106,7 @@ impl Bench {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "a bench is a program that prints")]
+#[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 fn print(table: &Table) {
     println!("{table}");
 }

@@ -25,7 +25,7 @@ const REQUESTS: usize = 5_000;
 
 fn main() {
     regions();
-    let home = tempfile::tempdir().expect("a place for the data");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -84,7 +84,7 @@ async fn timestamps(url: &str, count: u32) {
         let asked = SystemClock.now();
         let header = Some(RequestHeader { cluster_id });
         sender.send(TsoRequest { header, count }).await.expect("it listens");
-        responses.message().await.expect("it answers").expect("it goes on");
+        responses.message().await.expect("a response").expect("the stream is open");
         took.push(SystemClock.now().since(asked));
     }
     let rate = per_second(REQUESTS as u64 * u64::from(count), SystemClock.now().since(start));

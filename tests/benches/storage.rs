@@ -23,7 +23,7 @@ const SCAN_ROWS: u32 = 1000;
 const OPERATIONS: u64 = 20_000;
 
 fn main() {
-    let home = tempfile::tempdir().expect("a place for the data");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let mut table = Table::new("transactional", "raw");
     let mut rates = Vec::new();
     let raw = Bench::new(&home.path().join("raw"), 0);
@@ -39,7 +39,7 @@ fn main() {
     }
     print(&format!("{table}\n"));
     for (versions, rate) in rates {
-        print(&format!("{rate:.0} rows a second at {versions} versions of each key\n"));
+        print(&format!("{rate:.0} rows/s at {versions} versions of each key\n"));
     }
 }
 

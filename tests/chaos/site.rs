@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::cluster::{Cluster, DiskFault, Settings, SmallDisk, program, status_page};
+use test_support::cluster::{Cluster, DiskFault, Settings, SmallDisk, binary, status_page};
 use tinykv_client::Client;
 use util::Rng;
 use util::clock::{Clock, Instant, SystemClock};
@@ -150,7 +150,7 @@ impl Site {
 
     /// Runs `tinykv-ctl`. Returns its output, or its error.
     pub(crate) fn ctl(&self, line: &str) -> Result<Value, String> {
-        let mut command = Command::new(program("tinykv-ctl"));
+        let mut command = Command::new(binary("tinykv-ctl"));
         command.args(["--output=json", "--scheduler", self.cluster.address()]);
         command.args(line.split_whitespace()).current_dir(self.cluster.home());
         let output = command.output().unwrap();

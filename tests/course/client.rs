@@ -18,7 +18,7 @@ use util::reply::Reply;
 use crate::cluster::{Cluster, millis};
 
 /// The response of a store, or `None` after a timeout.
-pub(crate) type CallResult = Option<Result<CommandResponse, RegionError>>;
+pub(crate) type RequestResult = Option<Result<CommandResponse, RegionError>>;
 
 /// Timeout of one request to a store.
 const COMMAND_LIMIT: Duration = Duration::from_secs(1);
@@ -33,20 +33,20 @@ const NEXT_STORE: Duration = millis(1);
 const NEXT_TRY: Duration = millis(100);
 
 impl Cluster {
-    /// The region of a key, as the scheduler knows it.
+    /// Returns the region of a key, as the scheduler knows it.
     pub(crate) async fn region(&self, key: &str) -> Region {
         let found = self.find_region(key).await;
         found.unwrap_or_else(|| panic!("The regions cover all keys, but none reports {key:?}."))
     }
 
-    /// The same, or `None`. The scheduler learns of a new region only after that region has elected a
+    /// Like `region`, but may return `None`. The scheduler learns of a new region only after that region has elected a
     /// leader, which can take long on an unreliable network.
     async fn find_region(&self, key: &str) -> Option<Region> {
         let look = || self.scheduler().region_by_key(key.as_bytes());
         self.poll_within(millis(2000), millis(20), look).await
     }
 
-    /// The leader of a region, as the scheduler knows it.
+    /// Returns the leader of a region, as the scheduler knows it.
     pub(crate) async fn leader(&self, region: u64) -> Peer {
         let look = || self.scheduler().leader(region.into());
         let found = self.poll_within(REQUEST_LIMIT, millis(10), look);
@@ -58,9 +58,14 @@ impl Cluster {
     }
 
     /// Sends a command to one store, and waits for the response until the timeout.
-    pub(crate) async fn ask(&self, store: StoreId, header: Header, command: Command) -> CallResult {
+    pub(crate) async fn ask(
+        &self,
+        store: StoreId,
+        header: Header,
+        command: Command,
+    ) -> RequestResult {
         let (reply, response) = Reply::new();
-        let asked = Asked(command.clone());
+        let asked = Described(command.clone());
         self.note(|| format!("a client asks store {store}: {asked}"));
         self.backend().command(store, header, command, reply);
         let result =
@@ -76,7 +81,7 @@ impl Cluster {
         region: &Region,
         command: Command,
         limit: Duration,
-    ) -> CallResult {
+    ) -> RequestResult {
         let until = self.now() + limit;
         let mut leader = self.leader(region.id).await;
         while self.now() < until {
@@ -96,7 +101,7 @@ impl Cluster {
         &self,
         region: &Region,
         asked: Peer,
-        result: CallResult,
+        result: RequestResult,
     ) -> ControlFlow<Result<CommandResponse, RegionError>, Peer> {
         let known = self.scheduler().leader(region.region_id()).unwrap_or(asked);
         match result {
@@ -129,10 +134,10 @@ impl Cluster {
         }
         self.went_wrong_at(began + COMMAND_LIMIT);
         panic!(
-            "A region with a majority answers every command, but for {:.0?} a client could not {}.\n\
+            "A region with a majority responds to every command, but for {:.0?} a client could not {}.\n\
              The last result: {}.",
             self.now().saturating_sub(began),
-            Asked(command),
+            Described(command),
             describe(&last),
         );
     }
@@ -141,7 +146,7 @@ impl Cluster {
         let mut batch = WriteBatch::new();
         batch.put(cf, bytes(key), bytes(value));
         let done = self.request(key, Command::Write(batch)).await;
-        assert!(matches!(done, CommandResponse::Written), "a put is answered by {done:?}");
+        assert!(matches!(done, CommandResponse::Written), "unexpected response to a put: {done:?}");
     }
 
     pub(crate) async fn put(&self, key: &str, value: &str) {
@@ -152,56 +157,62 @@ impl Cluster {
         let mut batch = WriteBatch::new();
         batch.delete(cf, bytes(key));
         let done = self.request(key, Command::Write(batch)).await;
-        assert!(matches!(done, CommandResponse::Written), "a delete is answered by {done:?}");
+        assert!(
+            matches!(done, CommandResponse::Written),
+            "unexpected response to a delete: {done:?}"
+        );
     }
 
     pub(crate) async fn delete(&self, key: &str) {
         self.delete_cf(Cf::Default, key).await;
     }
 
-    /// The value that a read through the log finds.
+    /// Reads a key through the log.
     pub(crate) async fn get(&self, key: &str) -> Option<String> {
-        let view = self.log_view(key).await;
-        let value = view.snapshot.get(Cf::Default, key.as_bytes()).expect("the disk works");
+        let snapshot = self.log_read(key).await;
+        let value = snapshot.snapshot.get(Cf::Default, key.as_bytes()).expect("the disk works");
         value.map(|value| String::from_utf8_lossy(&value).into_owned())
     }
 
-    /// A view of the region of a key, read through the log.
-    async fn log_view(&self, key: &str) -> RegionSnapshot {
+    /// Returns a snapshot of the region of a key, read through the log.
+    async fn log_read(&self, key: &str) -> RegionSnapshot {
         let done = self.request(key, get(key)).await;
-        done.into_snapshot().expect("a read is answered by a snapshot")
+        done.into_snapshot().expect("a read returns a snapshot")
     }
 
-    /// The values of all keys in `[start, end)`, region after region.
+    /// Returns the values of all keys in `[start, end)`, region by region.
     pub(crate) async fn scan(&self, start: &str, end: &str) -> Vec<String> {
         let mut values = Vec::new();
         let mut key = bytes(start);
         let end = bytes(end);
         while key < end {
-            let view = self.view(std::str::from_utf8(&key).expect("keys are text")).await;
-            assert!(view.region.contains(&key), "a view of {:?} for {key:?}", view.region);
-            let until = match &view.region.end_key {
+            let snapshot = self.snapshot(std::str::from_utf8(&key).expect("keys are text")).await;
+            assert!(
+                snapshot.region.contains(&key),
+                "a snapshot of {:?} for {key:?}",
+                snapshot.region
+            );
+            let until = match &snapshot.region.end_key {
                 here if here.is_empty() => &end,
                 here => here.min(&end),
             };
             let range = KeyRange::new(&key, until);
-            let mut cursor = view.snapshot.cursor(Cf::Default, range).expect("the disk works");
+            let mut cursor = snapshot.snapshot.cursor(Cf::Default, range).expect("the disk works");
             let mut is_valid = cursor.seek_to_first().expect("the disk works");
             while is_valid {
                 values.push(String::from_utf8_lossy(cursor.value()).into_owned());
                 is_valid = cursor.next().expect("the disk works");
             }
-            if view.region.end_key.is_empty() {
+            if snapshot.region.end_key.is_empty() {
                 break;
             }
-            key = view.region.end_key.clone();
+            key = snapshot.region.end_key.clone();
         }
         values
     }
 
-    /// A view of the region of a key, in one of the three ways to get one: through the log, by a proof
-    /// of leadership, or under a lease if there is one.
-    async fn view(&self, key: &str) -> RegionSnapshot {
+    /// Returns a snapshot of the region of a key, by a random method: log read, `ReadIndex`, or lease read.
+    async fn snapshot(&self, key: &str) -> RegionSnapshot {
         let way = self.chance(|rng| rng.below(3));
         for _ in 0..50 {
             if way == 0 {
@@ -210,32 +221,32 @@ impl Cluster {
             let Some(region) = self.find_region(key).await else { break };
             let leader = self.leader(region.id).await;
             if way == 2
-                && let LocalRead::Served(Ok(view)) =
+                && let LocalRead::Served(Ok(snapshot)) =
                     self.backend().read(leader.store_id.into(), &header(&region, leader))
             {
-                return view;
+                return snapshot;
             }
             match self.ask_leader(&region, Command::Read, REQUEST_LIMIT).await {
-                Some(Ok(CommandResponse::Read(view))) => return view,
+                Some(Ok(CommandResponse::Read(snapshot))) => return snapshot,
                 Some(_) => self.sleep(NEXT_TRY).await,
                 // A read through the log tries for longer, and then fails the test.
                 None => break,
             }
         }
-        self.log_view(key).await
+        self.log_read(key).await
     }
 
-    /// Asks once for another leader. The response comes at once, as nothing is replicated.
+    /// Requests a leader transfer once. The response is immediate, because nothing is replicated.
     async fn transfer_leader(&self, region: RegionId, to: Peer) {
         let Some(region) = self.scheduler().region_by_id(region) else { return };
         let command = Command::Admin(Admin::TransferLeader { to });
         match self.ask_leader(&region, command, REQUEST_LIMIT).await {
-            // Where it is rejected, one is under way already, or the region has changed meanwhile.
+            // A rejection means that a transfer is already in progress, or that the region has changed.
             Some(
                 Ok(CommandResponse::Admin(AdminResponse::TransferLeader))
                 | Err(RegionError::Busy(_) | RegionError::EpochNotMatch { .. }),
             ) => {}
-            other => panic!("a transfer of leadership is answered by {other:?}"),
+            other => panic!("unexpected response to a leader transfer: {other:?}"),
         }
     }
 
@@ -304,10 +315,10 @@ impl Cluster {
     }
 }
 
-/// A command, for people.
-struct Asked(Command);
+/// Displays a command.
+struct Described(Command);
 
-impl fmt::Display for Asked {
+impl fmt::Display for Described {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Command::Write(batch) => batch.ops().iter().try_for_each(|op| match op {
@@ -323,7 +334,7 @@ impl fmt::Display for Asked {
     }
 }
 
-fn describe(result: &CallResult) -> String {
+fn describe(result: &RequestResult) -> String {
     match result {
         None => "no response in time".to_owned(),
         Some(Ok(_)) => "done".to_owned(),
@@ -331,7 +342,7 @@ fn describe(result: &CallResult) -> String {
     }
 }
 
-/// A read of one key through the log.
+/// Returns a command that reads one key through the log.
 pub(crate) fn get(key: &str) -> Command {
     Command::LogRead { keys: vec![bytes(key)] }
 }

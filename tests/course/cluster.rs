@@ -209,7 +209,7 @@ impl Cluster {
         }
     }
 
-    /// The engines of a store, running or not.
+    /// Returns the engines of a store, running or not.
     pub(crate) fn engines(&self, store: StoreId) -> Engines {
         self.backend().engines(store)
     }
@@ -220,7 +220,7 @@ impl Cluster {
         Some(String::from_utf8_lossy(&value).into_owned())
     }
 
-    /// The value arrives on the disk of a store.
+    /// Asserts that the value reaches the disk of a store in time.
     pub(crate) async fn must_hold(&self, store: u64, cf: Cf, key: &str, value: &str) {
         let found = || (self.value(store, cf, key).as_deref() == Some(value)).then_some(());
         if self.poll_within(DISK_LIMIT, millis(20), found).await.is_none() {
@@ -232,7 +232,7 @@ impl Cluster {
         }
     }
 
-    /// The key is not, or no longer, on the disk of a store.
+    /// Asserts that the key is absent from the disk of a store, or is deleted in time.
     pub(crate) async fn must_lack(&self, store: u64, cf: Cf, key: &str) {
         let gone = || self.value(store, cf, key).is_none().then_some(());
         if self.poll_within(DISK_LIMIT, millis(20), gone).await.is_none() {
@@ -244,25 +244,24 @@ impl Cluster {
         }
     }
 
-    /// For each store that has the region: the index that is applied, and that up to which the log is
-    /// cut, with its term.
+    /// Returns the applied index, and the truncated index and term, for each store that has the region.
     pub(crate) fn apply_states(&self, region: RegionId) -> Vec<(StoreId, u64, (u64, u64))> {
         let known = |store| {
             let state =
                 state::apply_state(&*self.engines(store).kv, region).expect("the disk works")?;
-            let cut = state.truncated_state.unwrap_or_default();
-            Some((store, state.applied_index, (cut.index, cut.term)))
+            let truncated = state.truncated_state.unwrap_or_default();
+            Some((store, state.applied_index, (truncated.index, truncated.term)))
         };
         self.stores().into_iter().filter_map(known).collect()
     }
 
-    /// No replica of the region holds more than `most` applied entries.
+    /// Asserts that no replica of the region keeps more than `most` applied entries in its log.
     pub(crate) fn check_logs(&self, region: RegionId, most: u64) {
-        for (store, applied, (cut, _)) in self.apply_states(region) {
+        for (store, applied, (truncated, _)) in self.apply_states(region) {
             assert!(
-                applied - cut <= most,
+                applied - truncated <= most,
                 "A compacted log has at most {most} applied entries, but store {store} has \
-                 the log of region {region} from {cut} to {applied}."
+                 the log of region {region} from {truncated} to {applied}."
             );
         }
     }

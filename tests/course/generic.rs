@@ -1,8 +1,8 @@
-//! The test that most lessons run with other parameters: clients write and read, and things go wrong.
+//! The course's `GenericTest`, which most tests run with different faults.
 //!
-//! Three rounds. In each, for five seconds, every client puts keys of its own and now and then scans
-//! them all and compares; meanwhile the network and the regions are changed under them. Then the
-//! network is made whole, perhaps all stores are restarted, and every client finds what it wrote.
+//! It has three rounds. In each, for five seconds, every client puts its own keys and checks them with scans, while
+//! faults are injected and regions change. Then the network heals, all stores may restart, and every client checks
+//! that its writes have survived.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use crate::runner::run;
 #[expect(clippy::struct_excessive_bools, reason = "any of them may go with any other")]
 pub(crate) struct Faults {
     pub(crate) clients: u64,
-    /// Messages are lost; more and more of them, where nothing else clears the network.
+    /// Messages are lost. The loss grows during a round, unless a new partition resets it.
     pub(crate) unreliable: bool,
     /// All stores are stopped and started after each round.
     pub(crate) crash: bool,
@@ -29,19 +29,19 @@ pub(crate) struct Faults {
     pub(crate) partitions: bool,
     /// The log is compacted at this number of entries.
     pub(crate) max_log: Option<u64>,
-    /// Peers come and go, in the first round.
+    /// Peers are added and removed, in the first round.
     pub(crate) conf_change: bool,
-    /// Regions are split when they are a few hundred bytes large.
+    /// Regions split at a size of a few hundred bytes.
     pub(crate) split: bool,
 }
 
 const ROUNDS: u32 = 3;
 
-/// How long a change of a region's peers may take: the five seconds in which the network may be such
-/// that nobody can be elected, and as many in which it is whole again.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout of a membership change: five seconds in which faults may prevent an election, and five more on the healed
+/// network.
+const CONF_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Tells tasks that they should end.
+/// A flag that tells tasks to stop.
 type Stop = Rc<Cell<bool>>;
 
 /// Runs the test.
@@ -59,9 +59,9 @@ pub(crate) fn generic(faults: Faults) {
     }
     run(5, &config, async |cluster| {
         cluster.sleep(millis(1000)).await;
-        let regions_are_still = Stop::default();
+        let stop_conf_changes = Stop::default();
         for _ in 0..ROUNDS {
-            let written = faults.disturb(&cluster, &regions_are_still).await;
+            let written = faults.disturb(&cluster, &stop_conf_changes).await;
             if faults.crash {
                 restart(&cluster).await;
             }
@@ -79,8 +79,8 @@ pub(crate) fn generic(faults: Faults) {
 }
 
 impl Faults {
-    /// One round of writing while things go wrong. Answers how many keys each client has put.
-    async fn disturb(self, cluster: &Rc<Cluster>, regions_are_still: &Stop) -> Vec<u64> {
+    /// Runs one round of writes under faults. Returns how many keys each client has put.
+    async fn disturb(self, cluster: &Rc<Cluster>, stop_conf_changes: &Stop) -> Vec<u64> {
         let stop = Stop::default();
         let clients: Vec<_> = (0..self.clients)
             .map(|id| cluster.spawn(client(Rc::clone(cluster), id, Rc::clone(&stop))))
@@ -93,12 +93,12 @@ impl Faults {
         }
         if self.conf_change {
             cluster.sleep(millis(100)).await;
-            let task = change_peers(Rc::clone(cluster), Rc::clone(regions_are_still));
+            let task = change_peers(Rc::clone(cluster), Rc::clone(stop_conf_changes));
             drop(cluster.spawn(task));
         }
         cluster.sleep(millis(5000)).await;
         stop.set(true);
-        regions_are_still.set(true);
+        stop_conf_changes.set(true);
         if let Some(chaos) = chaos {
             chaos.await;
             cluster.heal_network();
@@ -134,7 +134,7 @@ async fn client(cluster: Rc<Cluster>, id: u64, stop: Stop) -> u64 {
     count
 }
 
-/// A client finds each of its `count` values once, and in order.
+/// Checks that a scan returns each of a client's `count` values once, and in order.
 async fn check_scan(cluster: &Cluster, id: u64, count: u64) {
     let mut found = cluster.scan(&key(id, 0), &key(id, count)).await.into_iter();
     for number in 0..=count {
@@ -176,13 +176,15 @@ async fn change_peers(cluster: Rc<Cluster>, stop: Stop) {
             match region.peer_on_store(store).copied() {
                 Some(peer) if region.peers.len() > 1 => {
                     let id = region.region_id();
-                    cluster.must_remove_peer_within(PATIENCE, id, peer).await;
+                    cluster.must_remove_peer_within(CONF_CHANGE_TIMEOUT, id, peer).await;
                 }
                 Some(_) => {}
                 None => {
                     let id = cluster.scheduler().next_id();
                     let peer = Peer { id, store_id: store.get() };
-                    cluster.must_add_peer_within(PATIENCE, region.region_id(), peer).await;
+                    cluster
+                        .must_add_peer_within(CONF_CHANGE_TIMEOUT, region.region_id(), peer)
+                        .await;
                 }
             }
         }
@@ -201,7 +203,7 @@ async fn restart(cluster: &Cluster) {
     }
 }
 
-/// Every value is there once and in order. Then all are deleted, each client's one by one.
+/// Checks the values of all clients, and then deletes them.
 async fn check_and_delete(cluster: &Rc<Cluster>, written: &[u64]) {
     let mut deletions = Vec::new();
     for (id, count) in (0..).zip(written.iter().copied()) {
@@ -219,7 +221,7 @@ async fn check_and_delete(cluster: &Rc<Cluster>, written: &[u64]) {
     }
 }
 
-/// No region's log is longer than it may be, on any store.
+/// Checks that the logs of all regions are compacted on all stores.
 async fn check_logs(cluster: &Cluster, most: u64) {
     let mut from = String::new();
     loop {

@@ -1,5 +1,5 @@
 //! The course's tests of lesson 2C that need a cluster: logs are compacted, and a lagging follower gets
-//! a snapshot. The others of this lesson are about Raft alone.
+//! a snapshot. The other tests of this lesson are in the crate `raft`.
 
 use engine::Cf;
 use proto::StoreId;
@@ -29,8 +29,8 @@ fn one_snapshot() {
         cluster.must_hold(1, Cf::Lock, "k2", "v2").await;
         let states = cluster.apply_states(1.into());
         assert_eq!(states.len(), 3);
-        for (store, _, cut) in states {
-            assert_eq!(cut, (5, 5), "the log of {store:?} is cut already");
+        for (store, _, truncated) in states {
+            assert_eq!(truncated, (5, 5), "the log of {store:?} must not be compacted yet");
         }
 
         let [one, two, three] = [1, 2, 3].map(StoreId::new);
@@ -43,7 +43,7 @@ fn one_snapshot() {
         cluster.must_lack(1, Cf::Lock, "k100").await;
         cluster.heal_network();
 
-        // The log does not have it any more.
+        // The log is compacted, so store 1 needs a snapshot.
         cluster.must_hold(1, Cf::Lock, "k1", "v1").await;
         cluster.must_hold(1, Cf::Lock, "k100", "v100").await;
         cluster.must_lack(1, Cf::Lock, "k2").await;

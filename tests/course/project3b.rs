@@ -1,4 +1,4 @@
-//! The course's tests of lesson 3B: leaders and peers are moved about, and regions are split.
+//! The course's tests of lesson 3B: leader transfers, membership changes and splits.
 
 use bytes::Bytes;
 use engine::Cf;
@@ -12,7 +12,7 @@ use crate::cluster::{millis, settings};
 use crate::generic::{Faults, generic};
 use crate::runner::run;
 
-/// The peer of a number on the store of the same number.
+/// Returns the peer with this id on the store with the same id.
 fn own(number: u64) -> Peer {
     Peer { id: number, store_id: number }
 }
@@ -52,11 +52,11 @@ fn basic_conf_change() {
         for (key, value) in [("k1", "v1"), ("k2", "v2"), ("k3", "v3")] {
             cluster.must_hold(3, Cf::Default, key, value).await;
         }
-        // A peer that is removed takes its data with it.
+        // The data of a removed peer is deleted.
         cluster.must_lack(2, Cf::Default, "k1").await;
         cluster.must_lack(2, Cf::Default, "k2").await;
 
-        // The same peer may come again, though its tombstone is there.
+        // The same peer can be added again, despite its tombstone.
         cluster.must_add_peer(1, own(2)).await;
         for (key, value) in [("k1", "v1"), ("k2", "v2"), ("k3", "v3")] {
             cluster.must_hold(2, Cf::Default, key, value).await;
@@ -90,7 +90,7 @@ fn conf_change_remove_leader() {
         for number in 2..=4 {
             cluster.must_remove_peer(1, own(number)).await;
         }
-        // It leads a group of two: the other one must learn that it is alone.
+        // The leader of a group of two is removed. The other peer must learn that it is the only voter.
         cluster.must_remove_peer(1, own(1)).await;
         cluster.put("k2", "v2").await;
         cluster.must_lack(1, Cf::Default, "k2").await;
@@ -168,7 +168,7 @@ fn one_split() {
 
         let left = cluster.region("k1").await;
         let right = cluster.region("k2").await;
-        assert_ne!(left.id, right.id, "it is split and reported within a moment");
+        assert_ne!(left.id, right.id, "the region must be split and reported by now");
         assert_eq!(left.start_key, whole.start_key);
         assert_eq!(left.end_key, right.start_key);
         assert_eq!(right.end_key, whole.end_key);
@@ -178,7 +178,7 @@ fn one_split() {
             Some(Err(RegionError::KeyNotInRegion { key, .. })) => {
                 assert_eq!(key, Bytes::from_static(b"k2"));
             }
-            other => panic!("a key of the right part is asked of the left one: {other:?}"),
+            other => panic!("the left region must reject a key of the right one: {other:?}"),
         }
         cluster.must_hold(5, Cf::Default, "k100", "v100").await;
     });

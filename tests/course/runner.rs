@@ -93,7 +93,7 @@ impl<B: AsyncFn(Rc<Cluster>)> Scenario<'_, B> {
         let backend = Real::new(self.stores, self.config.clone(), log);
         let result = self.run_on(&Cluster::new(backend, self.stores, 0));
         let Err(panic) = result else { return };
-        eprintln!("the last of the logs:");
+        eprintln!("the last log lines:");
         for entry in capture.take() {
             eprintln!("{:?} {entry}", entry.at);
         }

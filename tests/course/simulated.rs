@@ -1,4 +1,4 @@
-//! The simulated backend: the [`SimulatedCluster`] of the simulations, with fixed ranges of delays and no random faults.
+//! The simulated backend: a [`SimulatedCluster`] with short random delays and no other faults of its own.
 //!
 //! A stop is a power failure: each of the store's two disks loses a random suffix of its unsynced writes.
 

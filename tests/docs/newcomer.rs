@@ -119,7 +119,7 @@ fn clone_repository() -> TempDir {
     ] {
         symlink(root.join(part), clone.join(part)).expect("the name is free");
     }
-    let ctl = test_support::cluster::program("tinykv-ctl");
+    let ctl = test_support::cluster::binary("tinykv-ctl");
     symlink(ctl, clone.join("bin/tinykv-ctl")).expect("the name is free");
     home
 }

@@ -14,7 +14,7 @@ pub(crate) struct Playground {
 impl Playground {
     /// Starts a playground on free ports, and waits until the user may type.
     pub(crate) fn start(flags: &[&str]) -> Self {
-        let program = test_support::cluster::program("tinykv-playground");
+        let program = test_support::cluster::binary("tinykv-playground");
         let mut command = Command::new(program);
         command
             .args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"])

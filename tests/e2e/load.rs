@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use bytes::Bytes;
+use test_support::cluster::binary;
 use test_support::cluster::eventually;
-use test_support::cluster::program;
 use test_support::cluster::{Cluster, Settings};
 use tinykv_client::Client;
 use tokio::task::JoinSet;
@@ -128,9 +128,9 @@ impl World {
 /// `EARLIER` names a directory with the binaries of an earlier version. Without it, both versions are this one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cluster_is_upgraded_and_no_write_fails() {
-    let own = program("tinykv-server").parent().unwrap().to_owned();
+    let own = binary("tinykv-server").parent().unwrap().to_owned();
     let earlier = std::env::var_os("EARLIER").map_or(own.clone(), PathBuf::from);
-    let settings = Settings { programs: Some(earlier.clone()), ..quick() };
+    let settings = Settings { binaries: Some(earlier.clone()), ..quick() };
     let mut world = World::with(Cluster::start(3, &settings)).await;
     world.wait_for_replicas().await;
     let load = Load::start(&world.client);
@@ -138,7 +138,7 @@ async fn a_cluster_is_upgraded_and_no_write_fails() {
     let label = fs::read_to_string(world.cluster.data_of(0).join("kv/ENGINE")).unwrap();
     let written = if label == format!("kv {}\n", engine::FORMAT) {
         for version in [own, earlier] {
-            world.cluster.use_programs_in(version);
+            world.cluster.use_binaries_in(version);
             restart_one_by_one(&mut world.cluster, &load).await;
         }
         load.stop().await
@@ -150,7 +150,7 @@ async fn a_cluster_is_upgraded_and_no_write_fails() {
         let reason = cluster.start_rejected_store(&cluster.data_of(0), cluster.store_address(0));
         assert!(reason.contains("stop all stores and schedulers"), "{reason}");
         cluster.start_store(0);
-        world.cluster.use_programs_in(own);
+        world.cluster.use_binaries_in(own);
         restart_together(&mut world.cluster);
         let load = Load::continue_after(&world.client, &written);
         load.wait_for_writes(100).await;

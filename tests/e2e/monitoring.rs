@@ -29,7 +29,7 @@ impl Prometheus {
         std::fs::write(cluster.home().join("alerts.yml"), RULES).unwrap();
         let address = format!("127.0.0.1:{}", test_support::etcd::free_port());
         let program =
-            test_support::etcd::debian_program("prometheus", "prometheus", &["prometheus"]);
+            test_support::etcd::debian_binary("prometheus", "prometheus", &["prometheus"]);
         let mut command = Command::new(program);
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=metrics"]);
         command.current_dir(cluster.home()).arg(format!("--web.listen-address={address}"));

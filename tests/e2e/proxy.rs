@@ -5,7 +5,7 @@ use std::process::Command;
 use security::Role;
 use test_support::cluster::eventually;
 use test_support::cluster::{Cluster, Settings};
-use test_support::cluster::{Process, program};
+use test_support::cluster::{Process, binary};
 use tinykv_client::Client;
 use util::clock::{Clock as _, SystemClock};
 
@@ -15,7 +15,7 @@ use crate::world::{World, quick};
 
 /// Starts a proxy with the certificate of the client. Returns its process and its address.
 fn start_proxy(cluster: &Cluster, certificates: &Certificates) -> (Process, String) {
-    let mut command = Command::new(program("tinykv-ctl"));
+    let mut command = Command::new(binary("tinykv-ctl"));
     command.args(["--scheduler", cluster.address(), "proxy", "--listen", "127.0.0.1:0"]);
     command.arg("--ca").arg(certificates.directory.join("ca.pem"));
     command.arg("--certificate").arg(&certificates.client.certificate);

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
+use test_support::cluster::binary;
 use test_support::cluster::eventually;
-use test_support::cluster::program;
 
 use crate::world::World;
 
 /// Runs `tinykv-ctl`, which must succeed, and returns its output.
 fn ctl(arguments: &[&str]) -> String {
-    let output = Command::new(program("tinykv-ctl")).args(arguments).output().unwrap();
+    let output = Command::new(binary("tinykv-ctl")).args(arguments).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
@@ -24,7 +24,7 @@ async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys(
     // now, which the scheduler may not know yet.
     eventually("equal replicas", async || {
         let arguments = ["--scheduler", &address, "check"];
-        let checked = Command::new(program("tinykv-ctl")).args(arguments).output().unwrap();
+        let checked = Command::new(binary("tinykv-ctl")).args(arguments).output().unwrap();
         checked.status.success().then_some(())
     })
     .await;
@@ -39,7 +39,7 @@ async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys(
     assert_eq!(planned, ctl(&["recover", dir]));
     let yes = |lost: &str| {
         let arguments = ["recover", dir, "--yes", "--lost", lost];
-        Command::new(program("tinykv-ctl")).args(arguments).output().unwrap()
+        Command::new(binary("tinykv-ctl")).args(arguments).output().unwrap()
     };
     let rejected = yes(&lost[0].to_string());
     assert!(!rejected.status.success(), "the other store may still have the data");
@@ -59,7 +59,7 @@ async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys(
         let id = store.to_string();
         eventually("the scheduler to forget a store", async || {
             let arguments = ["--scheduler", &address, "store", "forget", &id];
-            let forgotten = Command::new(program("tinykv-ctl")).args(arguments).output().unwrap();
+            let forgotten = Command::new(binary("tinykv-ctl")).args(arguments).output().unwrap();
             forgotten.status.success().then_some(())
         })
         .await;

@@ -2,14 +2,14 @@
 
 use std::process::{Command, Stdio};
 
+use test_support::cluster::binary;
 use test_support::cluster::eventually;
-use test_support::cluster::program;
 
 use crate::world::World;
 
 /// Runs `tinykv-ctl`. Returns its output, or its error.
 fn ctl(world: &World, arguments: &[&str]) -> Result<String, String> {
-    let mut ctl = Command::new(program("tinykv-ctl"));
+    let mut ctl = Command::new(binary("tinykv-ctl"));
     let output = ctl.args(["--scheduler", world.cluster.address()]).args(arguments).output();
     let output = output.unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
@@ -104,7 +104,7 @@ async fn all_stores_restart_one_after_the_other_while_the_cluster_serves() {
     let home = tempfile::tempdir().unwrap();
     // The command asks this test to restart a store, and waits until that has happened.
     let command = "echo $STORE_ADDRESS > asking; mv asking asked; until rm done; do sleep 0.1; done 2> /dev/null";
-    let mut ctl = Command::new(program("tinykv-ctl"));
+    let mut ctl = Command::new(binary("tinykv-ctl"));
     ctl.args(["--scheduler", world.cluster.address(), "rolling-restart", command]);
     let restarting = ctl.current_dir(home.path()).stdout(Stdio::piped()).spawn().unwrap();
     for _ in 0..3 {

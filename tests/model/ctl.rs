@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
-use test_support::cluster::program;
+use test_support::cluster::binary;
 use util::clock::{Clock, SystemClock};
 
 use crate::history::History;
@@ -43,7 +43,7 @@ impl<'a> Ctl<'a> {
     /// Starts a command in a directory.
     pub(crate) fn start(scheduler: &str, dir: &Path, line: &str, history: &'a History) -> Self {
         history.note(&format!("$ {line}"));
-        let mut command = Command::new(program("tinykv-ctl"));
+        let mut command = Command::new(binary("tinykv-ctl"));
         command.args(["--output=json", "--timeout=50s", "--scheduler", scheduler]);
         command.args(line.split_whitespace()).current_dir(dir);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

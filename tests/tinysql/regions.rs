@@ -8,7 +8,7 @@ use proto::kvrpcpb::{Context, GetRequest, ScanRequest};
 use proto::metapb::Peer;
 use proto::schedulerpb::GetStoreRequest;
 use test_support::cluster::eventually;
-use test_support::cluster::{Cluster, Settings, program};
+use test_support::cluster::{Cluster, Settings, binary};
 
 use crate::quick;
 use crate::tinysql::{CachedRegion, TinySql, put};
@@ -100,7 +100,7 @@ async fn after_a_split_the_error_contains_both_regions() {
 async fn after_a_merge_the_errors_of_both_regions_lead_to_the_merged_one() {
     let (cluster, mut sql) = crate::one_store().await;
     let ctl = |arguments: [&str; 2]| {
-        let mut command = Command::new(program("tinykv-ctl"));
+        let mut command = Command::new(binary("tinykv-ctl"));
         let output =
             command.args(arguments).args(["--scheduler", cluster.address()]).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -202,7 +202,7 @@ async fn after_a_leader_crash_stores_and_scheduler_name_the_new_leader() {
 async fn raw_keys_and_their_split_do_not_disturb_tinysql() {
     let (cluster, mut sql) = crate::one_store().await;
     let ctl = |line: &str| {
-        let mut ctl = Command::new(program("tinykv-ctl"));
+        let mut ctl = Command::new(binary("tinykv-ctl"));
         ctl.args(["--scheduler", cluster.address()]).args(line.split(' '));
         let output = ctl.output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");

@@ -2,7 +2,7 @@
 //
 //	ycsb tikv|etcd PROPERTY=VALUE...
 //
-// Workloads, threads and drivers are go-ycsb's. Its own program would also compile the drivers of twenty other databases.
+// Workloads, threads and drivers are go-ycsb's. Its own binary would also compile the drivers of twenty other databases.
 package main
 
 import (
@@ -26,7 +26,7 @@ import (
 
 const warmUp = time.Second
 
-// counted counts the operations that succeed. Any error but a write conflict ends the program.
+// counted counts the operations that succeed. Any error but a write conflict ends the process.
 type counted struct {
 	ycsb.Workload
 	done atomic.Int64

@@ -28,7 +28,7 @@ const ROWS: i64 = 1_000_000;
 const BATCH_ROWS: i64 = 1000;
 
 fn main() {
-    let home = tempfile::tempdir().expect("a place for the data");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let rows = std::env::var("ROWS").map_or(ROWS, |rows| rows.parse().expect("a number"));
     let bench = Bench::new(home.path(), rows);
     bench.compare();
@@ -82,14 +82,14 @@ impl Bench {
             let request = plans::request(plan(), rows);
             table.compare(name, count, || self.ask(&request), || self.scan(rows, keys_only));
             let rate = 1e9 / self.cost_ns(plan(), rows);
-            rates.push(format!("{name}: {rate:.0} rows a second and core\n"));
+            rates.push(format!("{name}: {rate:.0} rows/s per core\n"));
         }
         print(&format!("{keys}\n{values}\n{}", rates.join("\n")));
     }
 
     /// Measures the cost of a row for different numbers of rows.
     fn grow(&self) {
-        print("| rows | count(*), ns a row | selection, ns a row | sum, ns a row |");
+        print("| rows | count(*), ns/row | selection, ns/row | sum, ns/row |");
         print("|---:|---:|---:|---:|");
         let mut rows = 1000;
         while rows <= self.rows {
@@ -142,11 +142,11 @@ fn on_core_ns() -> u64 {
     first.parse().expect("the first is in nanoseconds")
 }
 
-/// Calls on a single engine never wait.
+/// Polls a future once. Calls on a single engine never wait.
 fn wait<T>(future: impl Future<Output = T>) -> T {
     let mut context = TaskContext::from_waker(Waker::noop());
     match pin!(future).poll(&mut context) {
         Poll::Ready(value) => value,
-        Poll::Pending => panic!("a single engine answers at once"),
+        Poll::Pending => panic!("a single engine never waits"),
     }
 }

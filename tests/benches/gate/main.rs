@@ -35,7 +35,7 @@ type Figures = BTreeMap<String, f64>;
 const TOLERANCE: f64 = 0.1;
 
 #[test]
-fn the_counts_of_the_hot_paths_have_not_changed() {
+fn hot_path_counts_match_the_recorded_ones() {
     let mut now = Figures::new();
     raft(&mut now);
     store::puts(&mut now);

@@ -51,7 +51,7 @@ fn leader(cluster: &mut SimulatedCluster) -> (u64, Header) {
         let epoch = region.epoch();
         Some((leader.store_id, Header { region: id, peer: Some(leader), epoch, term: 0 }))
     });
-    found.expect("nothing is wrong").expect("a leader is elected")
+    found.expect("no violation").expect("a leader is elected")
 }
 
 fn put(cluster: &mut SimulatedCluster, store: u64, header: &Header, batch: usize) {
@@ -66,15 +66,15 @@ fn put(cluster: &mut SimulatedCluster, store: u64, header: &Header, batch: usize
     }
     for mut response in responses {
         let done = cluster.run_until(Duration::from_secs(10), |_| response.try_take());
-        let CommandResult(done) = done.expect("nothing is wrong").expect("it is answered");
+        let CommandResult(done) = done.expect("no violation").expect("a response");
         done.expect("the command succeeds");
     }
 }
 
-/// Returns the result of a future that is ready at once, because all data is in memory.
+/// Returns the result of a future that is ready immediately, because all data is in memory.
 pub(crate) fn now<T>(future: impl Future<Output = T>) -> T {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(value) => value,
-        Poll::Pending => panic!("nothing is waited for"),
+        Poll::Pending => panic!("the future must be ready"),
     }
 }

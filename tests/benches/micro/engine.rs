@@ -24,7 +24,8 @@ fn put(engine: &Rocks, numbers: impl Iterator<Item = u64>, durability: Durabilit
 
 fn scan(engine: &Rocks, from: u64, rows: u64) -> usize {
     let snapshot = engine.snapshot().expect("the disk works");
-    let (from, to) = (key(from), key(from + rows));
+    let to = key(from + rows);
+    let from = key(from);
     let mut cursor =
         snapshot.cursor(Cf::Default, KeyRange::new(&from, &to)).expect("the disk works");
     let mut bytes = 0;
@@ -39,7 +40,7 @@ fn scan(engine: &Rocks, from: u64, rows: u64) -> usize {
 
 /// Measures get, put and scan on one database.
 pub(crate) fn all(criterion: &mut Criterion) {
-    let home = tempfile::tempdir().expect("a place for the data");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let mode = OpenMode::CreateIfMissing;
     let recovery = Recovery::PointInTime;
     let engine = Rocks::open(home.path(), Layout::Kv, &Config::default(), mode, recovery)

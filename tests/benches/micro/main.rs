@@ -2,7 +2,7 @@
 //!
 //! `make bench-micro` runs all benchmarks. `make bench-micro ONLY=raft` runs those with `raft` in
 //! their name, and `QUICK=1` measures for a shorter time. Criterion saves the results, so the next
-//! run prints the change. The times depend on the machine. The benchmarks that measure in turn
+//! run prints the change. The times depend on the machine. The other benchmarks in `tests/benches`
 //! compare a crate with other implementations.
 
 mod engine;

@@ -14,8 +14,7 @@ use util::clock::{Instant, SystemClock};
 
 const REGIONS: u64 = 10_000;
 
-/// Measures the allocation of a timestamp, including the clock. The next window is available at
-/// once.
+/// Measures the allocation of a timestamp, including the clock. Saving the next window takes no time.
 pub(crate) fn timestamp(criterion: &mut Criterion) {
     let clock = SystemClock;
     let mut tso = Tso::new(Duration::from_secs(3));

@@ -14,14 +14,13 @@ use util::clock::{Clock as _, SystemClock};
 pub(crate) fn handshake(criterion: &mut Criterion) {
     let directory = tempfile::tempdir().expect("a directory");
     let now = SystemClock.wall();
-    let authority =
-        CertificateAuthority::create(directory.path(), "bench", now).expect("an authority");
+    let issuer = CertificateAuthority::create(directory.path(), "bench", now).expect("a CA");
     let files = |CertificateFiles { certificate, key }| {
         let ca = directory.path().join("ca.pem");
         Config { ca, certificate, key, ..Config::default() }
     };
-    let server = files(authority.store(&[], now).expect("a certificate"));
-    let client = files(authority.client("bench", Role::Client, now).expect("a certificate"));
+    let server = files(issuer.store(&[], now).expect("a certificate"));
+    let client = files(issuer.client("bench", Role::Client, now).expect("a certificate"));
     let log = || Logger::root(Discard, o!());
     let server = Security::of_server(&server, Arc::new(SystemClock), log()).expect("they fit");
     let client = Security::of_client(&client, Arc::new(SystemClock), log()).expect("they fit");

@@ -32,7 +32,7 @@ impl Network {
     }
 }
 
-/// Delivers messages at once, and snapshots in a thread of their own.
+/// Delivers messages immediately, and snapshots in a thread of their own.
 struct Direct(Arc<Network>);
 
 impl Transport for Direct {
@@ -65,7 +65,7 @@ impl Transport for Direct {
     }
 }
 
-/// A scheduler that only gives out ids.
+/// A scheduler that only allocates ids.
 struct Numbers(AtomicU64);
 
 impl SchedulerClient for Numbers {
@@ -172,7 +172,7 @@ fn layout(stores: u64, regions: u64) -> impl Iterator<Item = Region> {
 }
 
 fn open(dir: &Path) -> Engines {
-    std::fs::create_dir_all(dir).expect("a place for the data");
+    std::fs::create_dir_all(dir).expect("a temporary directory");
     let config = engine::Config::default();
     let mode = OpenMode::CreateIfMissing;
     let kv = Rocks::open(&dir.join("kv"), Layout::Kv, &config, mode, Recovery::PointInTime);

@@ -1,8 +1,8 @@
 //! The costs of replication: three stores in one process, without a network.
 //!
-//! - Puts, beside a bare RocksDB that writes the same synced batches three times.
-//! - Reads under a lease, beside point reads of a bare RocksDB.
-//! - The processor time of a store with a thousand idle regions.
+//! - Puts, compared with a bare RocksDB that writes the same synced batches three times.
+//! - Reads under a lease, compared with point reads of a bare RocksDB.
+//! - The CPU time of a store with a thousand idle regions.
 //! - Building, moving and installing a snapshot.
 
 mod cluster;
@@ -39,7 +39,7 @@ const ROUNDS: usize = 9;
 const ROUND: Duration = Duration::from_secs(2);
 
 fn main() {
-    let home = tempfile::tempdir().expect("a place for the data");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let only = std::env::args().skip(1).find(|word| !word.starts_with('-'));
     let wanted = |name: &str| only.as_deref().is_none_or(|only| only == name);
     if wanted("puts") {
@@ -103,7 +103,7 @@ fn ask(router: &Router, header: Header, command: Command) -> CommandResult {
     response.wait()
 }
 
-/// Keeps `clients` puts in progress for a while, and returns the number of puts in a second. `begin` starts a
+/// Keeps `clients` puts in progress for a while, and returns the number of puts per second. `begin` starts a
 /// put, and sends a message when it is done.
 fn closed_loop(clients: u64, begin: impl Fn(u64, Sender<()>)) -> f64 {
     let (done, finished): (Sender<()>, Receiver<()>) = bounded(4096);
@@ -124,7 +124,7 @@ fn closed_loop(clients: u64, begin: impl Fn(u64, Sender<()>)) -> f64 {
     }
     let rate = completed / since(start).as_secs_f64();
     for _ in 0..clients {
-        finished.recv_timeout(Duration::from_secs(10)).expect("every put is answered");
+        finished.recv_timeout(Duration::from_secs(10)).expect("every put gets a response");
     }
     rate
 }
@@ -197,7 +197,7 @@ fn raft_engines(dir: &Path) -> Vec<Arc<dyn Engine>> {
         let recovery = engine::Recovery::Strict;
         let dir = dir.join(name.to_string());
         let config = engine::Config::default();
-        std::fs::create_dir_all(&dir).expect("a place for the data");
+        std::fs::create_dir_all(&dir).expect("a temporary directory");
         let opened = engine::Rocks::open(&dir, engine::Layout::Raft, &config, mode, recovery);
         Arc::new(opened.expect("it opens"))
     };
@@ -403,7 +403,7 @@ fn change(leader: &Router, change: proto::eraftpb::ConfChangeType, peer: Peer) {
 fn wait_until(condition: impl Fn() -> bool) {
     let start = SystemClock.now();
     while !condition() {
-        assert!(since(start) < Duration::from_mins(1), "it does not come about");
+        assert!(since(start) < Duration::from_mins(1), "timed out");
         std::thread::park_timeout(Duration::from_millis(1));
     }
 }

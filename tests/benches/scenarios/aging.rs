@@ -22,7 +22,7 @@ const HEAD: [&str; 7] =
 /// How often disk and memory are sampled during a load.
 const SAMPLES: u32 = 100;
 
-/// How long the first key is read again and again.
+/// How long the read of the first key is repeated.
 const READING: Duration = Duration::from_secs(1);
 
 const MIB: f64 = 1_048_576.0;
@@ -45,8 +45,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
         let top = scenario.top_rate(on, load, "on").await?;
         if has(Part::Cost) {
             let ratio = top / scenario.top_rate(off, load, "off").await?;
-            let name =
-                format!("{}: transactions/s with collection on, divided by off", load.name());
+            let name = format!("{}: transactions/s with GC on, divided by off", load.name());
             scenario.figures.push((name, ratio, Target::AtLeast(0.8)));
         }
         if has(part) {
@@ -57,7 +56,7 @@ pub(super) async fn run(context: &Context<'_>) -> Result<Report> {
     Ok(scenario.figures.into_iter().fold(Report::new(scenario.table), add))
 }
 
-/// A row of the table, in the units of [`HEAD`]. Zero is not measured.
+/// A row of the table, in the units of [`HEAD`]. Zero means not measured.
 #[derive(Clone, Copy, Default)]
 struct Row {
     rate: f64,
@@ -98,13 +97,13 @@ impl Aging<'_> {
         Ok(())
     }
 
-    /// The first garbage goes after two periods. The measurement then covers whole periods.
+    /// Measures the maximum throughput. GC starts to remove versions after two periods, and whole periods are measured.
     async fn top_rate(&mut self, settings: Settings<'_>, load: Load, state: &str) -> Result<f64> {
         let cluster = self.context.start_cluster(settings).await?;
         let mut writers = load.writers(&cluster.client);
         let period = self.context.arguments.period;
         drive(&self.context.clock, &mut writers, None, period * 2).await?;
-        let name = format!("{}, top rate, collection {state}", load.name());
+        let name = format!("{}, top rate, GC {state}", load.name());
         let length = period * self.context.arguments.rounds;
         Ok(self.busy(&cluster, &name, &mut writers, None, length).await?.rate)
     }
@@ -163,7 +162,7 @@ impl Aging<'_> {
         self.add(cluster, name, Row { rate, p99, ..usage? }).await
     }
 
-    /// Counts the regions, and adds a row. The scenario is long, so the row is also shown at once.
+    /// Counts the regions, and adds a row. The scenario is long, so the row is also shown immediately.
     async fn add(&mut self, cluster: &Cluster<'_>, name: &str, row: Row) -> Result<Row> {
         let regions = cluster.client.scheduler().scan_regions(b"", b"", 0).await?.len() as u64;
         let cell = |figure: f64| if figure > 0.0 { shown(figure) } else { String::new() };

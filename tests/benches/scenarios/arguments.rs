@@ -19,7 +19,7 @@ pub(super) enum Scenario {
     Growth,
     /// Latency at half of the maximum load, compared with etcd.
     HalfLoad,
-    /// Throughput of reads that a majority confirms, compared with reads under a lease.
+    /// Throughput of `ReadIndex` reads, compared with lease reads.
     ReadIndex,
     /// Throughput and memory during ten minutes of puts.
     Endurance,
@@ -36,7 +36,7 @@ pub(super) enum Scenario {
 pub(super) enum Row {
     /// Cores that idle regions take.
     Idle,
-    /// Puts beside idle regions, compared with puts alone.
+    /// Puts next to idle regions, compared with puts alone.
     Beside,
     /// Downtime after a leader crash, beside idle regions and alone.
     Crash,
@@ -177,7 +177,7 @@ pub(super) struct Arguments {
     )]
     pub(super) parts: Vec<Part>,
 
-    /// Scenario `aging`: life time of old versions, period of their collection, and pause before a merge, in seconds.
+    /// Scenario `aging`: GC life time, GC period, and pause before a merge, in seconds.
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = some_seconds)]
     pub(super) period: Duration,
 

@@ -98,10 +98,10 @@ pub(super) async fn drive(
         let clock = Arc::clone(clock);
         let latencies = Arc::clone(&latencies);
         tasks.spawn(async move {
-            let mut turn = writer.id;
+            let mut sequence = writer.id;
             loop {
                 let now = clock.now().since(begin);
-                let due = rate.map_or(now, |rate| Duration::from_secs_f64(float(turn) / rate));
+                let due = rate.map_or(now, |rate| Duration::from_secs_f64(float(sequence) / rate));
                 if due.max(now) >= length {
                     return Result::<Writer>::Ok(writer);
                 }
@@ -110,7 +110,7 @@ pub(super) async fn drive(
                 }
                 writer.write().await?;
                 latencies.lock().record(clock.now().since(begin + due));
-                turn += count;
+                sequence += count;
             }
         });
     }

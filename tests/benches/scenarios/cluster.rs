@@ -1,4 +1,4 @@
-//! What the scenarios do with a cluster beyond starting it: kill and restart stores, and read their metrics and resource usage.
+//! Kills and restarts the stores of a cluster, and reads their metrics and resource usage.
 
 use std::ops::Deref;
 use std::os::unix::fs::MetadataExt as _;
@@ -105,7 +105,7 @@ impl Cluster<'_> {
         Ok(counts)
     }
 
-    /// Returns the present and the maximum resident memory of each store, in bytes. All stores must run.
+    /// Returns the current and the peak resident memory of each store, in bytes. All stores must run.
     pub(super) fn memory(&self) -> Result<Vec<(u64, u64)>> {
         let of = |store: &Store| memory(store.server.process.as_ref()?.id());
         let found = self.stores.iter().map(|store| (store.id, of(store)));

@@ -1,4 +1,4 @@
-//! Compares systems that take turns, as `bench` does.
+//! Compares systems in alternating rounds, as `tinykv-bench` does.
 
 use bench::arguments::{CommandLine, Named, Options};
 use bench::bench::bench;

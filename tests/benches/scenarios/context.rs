@@ -98,7 +98,7 @@ impl Context<'_> {
         Ok(etcd)
     }
 
-    /// Creates the clients of a load. Each sends its requests as separate calls.
+    /// Creates the clients of a load. They do not batch their requests.
     pub(super) async fn clients(&self, cluster: &Cluster<'_>) -> Result<Vec<Session>> {
         let system = cluster.system(VALUE_BYTES, false).await?;
         let mut sessions = Vec::new();

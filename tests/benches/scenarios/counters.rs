@@ -170,7 +170,7 @@ pub(super) async fn count(count: &Count) -> Result<()> {
         recorder.record(Kind::ReadModifyWrite, due, clock.now(), ended);
     }
     result.measured = recorder.finish();
-    output::report(&serde_json::to_string(&result).expect("figures have a form in JSON"));
+    output::report(&serde_json::to_string(&result).expect("the result is serializable"));
     Ok(())
 }
 

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_is_divided_by_the_second() {
+    fn last_part_is_divided_by_the_second_part() {
         let of = |figures: &[f64]| shown(last_by_second(figures));
         assert_eq!(of(&[100.0, 80.0, 90.0, 60.0]), "0.75");
         assert_eq!(of(&[100.0, 80.0]), "1.00");

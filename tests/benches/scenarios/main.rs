@@ -6,11 +6,11 @@
 //! | [`syncs`] | puts of many clients | synced writes to the disk for each put |
 //! | [`snapshot`] | puts, while a store gets its first replica of a large region | puts/s during the snapshot and before it |
 //! | [`half_load`] | puts at half of the maximum rate, compared with etcd | p99 latency |
-//! | [`read_index`] | gets that a majority confirms, in turn with gets under a lease | gets/s |
+//! | [`read_index`] | `ReadIndex` reads, compared with lease reads | gets/s |
 //! | [`endurance`] | puts for ten minutes | puts/s and memory in each minute |
 //! | [`aging`] | a queue, and overwrites | first key, disk, regions, memory, p99, and the cost of garbage collection |
 //! | [`growth`] | many regions, leader crashes, a slow disk, a memory ceiling, a restore, the loss of a zone | cores, puts/s, downtime |
-//! | [`transactions`] | transactions in turn with raw puts; many processes on two keys | throughput, latency and fairness |
+//! | [`transactions`] | transactions, compared with raw puts; many processes on two keys | throughput, latency and fairness |
 //!
 //! `make bench-scenarios` runs them. Each one starts its own clusters from this build, and deletes their data. The
 //! clusters have the default settings, unless the scenario needs others. In most scenarios, stores report to the

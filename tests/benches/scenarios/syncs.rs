@@ -1,7 +1,7 @@
 //! Measures how many synced writes a put needs. Puts that arrive at the same time should share one sync.
 //!
-//! The scenario counts the synced writes that a store requests from its engines. It does not count the syncs of RocksDB's
-//! own flushes, of which there are a few for tens of megabytes.
+//! The scenario counts the synced writes that a store requests from its engines. It does not count the syncs of
+//! RocksDB's own flushes, of which there are a few for tens of megabytes.
 
 use bench::cluster::{REPORTS, Settings};
 use bench::keys::key;

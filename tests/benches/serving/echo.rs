@@ -63,7 +63,7 @@ struct Echo {
     value: Bytes,
 }
 
-/// Answers every call with an empty response, and a raw get with the value.
+/// Returns an empty response to every request, and the value to a raw get.
 macro_rules! echo {
     ($($method:ident: $request:path => $response:path;)+) => {
         #[tonic::async_trait]

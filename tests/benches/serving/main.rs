@@ -1,8 +1,8 @@
 //! Compares a standalone node with a server without storage. Both are separate processes, and get the same
-//! load in turn.
+//! load in alternating rounds.
 //!
-//! The second server is this program itself, started again. It uses the same transport and the same messages.
-//! Keys have 16 bytes, values have 256, and 256 calls are in progress on four connections.
+//! The second server is this executable, started again. It uses the same transport and the same messages.
+//! Keys have 16 bytes, values have 256, and 256 requests are in flight on four connections.
 
 use std::future::Future;
 use std::path::Path;
@@ -25,12 +25,12 @@ mod echo;
 type Client = TinyKvClient;
 
 const CONNECTIONS: usize = 4;
-const CALLS_UNDER_WAY: usize = 256;
+const REQUESTS_IN_FLIGHT: usize = 256;
 const KEYS: u64 = 20_000;
 const VALUE_BYTES: usize = 256;
 const VERSIONS: u64 = 10;
-/// The number of calls in a round, which takes about a quarter of a second.
-const CALLS: u64 = 10_240;
+/// The number of requests in a round, which takes about a quarter of a second.
+const REQUESTS: u64 = 10_240;
 const ROUNDS: usize = 41;
 const SCANS: u32 = 100;
 const SCAN_ROWS: u32 = 1000;
@@ -40,7 +40,7 @@ fn main() {
         echo::serve();
         return;
     }
-    let home = tempfile::tempdir().expect("a place for the data");
+    let home = tempfile::tempdir().expect("a temporary directory");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -87,29 +87,30 @@ impl<'a> Bench<'a> {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-server"));
         command.args(["--standalone", "-addr=127.0.0.1:0", "-loglevel=info", "--set=sync=false"]);
         let mut node = Process::start(command.arg("-path").arg(home));
-        let own = std::env::current_exe().expect("this program is a file");
+        let own = std::env::current_exe().expect("the path of this executable");
         let start = |kind| Process::start(Command::new(&own).env(echo::VARIABLE, kind));
-        let (mut echo, mut other) = (start("bare"), start(echo::LIMITED));
+        let mut echo = start("bare");
+        let mut other = start(echo::LIMITED);
         let ours = runtime.block_on(connect(&node.wait_until_serving()));
         let bare = runtime.block_on(connect(&echo.wait_until_serving()));
         let limited = runtime.block_on(connect(&other.wait_until_serving()));
         Bench { runtime, node, ours, bare, limited, _echoes: [echo, other] }
     }
 
-    /// Makes `calls` calls, many at a time, and returns their number.
-    fn load<F, T>(&self, clients: &[Client], calls: u64, call: F) -> u64
+    /// Sends `count` requests, many of them concurrently, and returns their number.
+    fn load<F, T>(&self, clients: &[Client], count: u64, call: F) -> u64
     where
         F: Fn(Client, u64) -> T + Copy + Send + 'static,
         T: Future<Output = ()> + Send,
     {
         self.runtime.block_on(async {
-            let each = calls / CALLS_UNDER_WAY as u64;
-            let tasks: Vec<_> = (0..CALLS_UNDER_WAY)
+            let each = count / REQUESTS_IN_FLIGHT as u64;
+            let tasks: Vec<_> = (0..REQUESTS_IN_FLIGHT)
                 .map(|task| {
                     let client = clients[task % clients.len()].clone();
                     tokio::spawn(async move {
                         for number in 0..each {
-                            // Spreads the calls over the keys in a fixed order.
+                            // Spreads the requests over the keys in a fixed order.
                             let number = (task as u64 * each + number).wrapping_mul(7919) % KEYS;
                             call(client.clone(), number).await;
                         }
@@ -117,10 +118,10 @@ impl<'a> Bench<'a> {
                 })
                 .collect();
             for task in tasks {
-                task.await.expect("every call is answered");
+                task.await.expect("every request gets a response");
             }
         });
-        calls
+        count
     }
 
     fn fill(&self) {
@@ -139,48 +140,48 @@ impl<'a> Bench<'a> {
         let mut table = Table::new("tinykv", "bare tonic").in_rounds(ROUNDS);
         table.compare(
             "raw get",
-            CALLS,
-            || self.load(&self.ours, CALLS, raw_get),
-            || self.load(&self.bare, CALLS, raw_get),
+            REQUESTS,
+            || self.load(&self.ours, REQUESTS, raw_get),
+            || self.load(&self.bare, REQUESTS, raw_get),
         );
         table.compare(
             "raw put, unsynced",
-            CALLS,
-            || self.load(&self.ours, CALLS, raw_put),
-            || self.load(&self.bare, CALLS, raw_put),
+            REQUESTS,
+            || self.load(&self.ours, REQUESTS, raw_put),
+            || self.load(&self.bare, REQUESTS, raw_put),
         );
         print(&format!("{table}\n"));
         let mut table = Table::new("with limits", "bare tonic").in_rounds(ROUNDS);
         table.compare(
             "get without storage",
-            CALLS,
-            || self.load(&self.limited, CALLS, raw_get),
-            || self.load(&self.bare, CALLS, raw_get),
+            REQUESTS,
+            || self.load(&self.limited, REQUESTS, raw_get),
+            || self.load(&self.bare, REQUESTS, raw_get),
         );
         print(&format!("{table}\n"));
     }
 
-    /// Compares the time on the clock, which includes the work of the clients, and the CPU time of the
+    /// Compares the wall-clock time, which includes the work of the clients, and the CPU time of the
     /// server.
     fn compare_versions(&self) {
         let start = SystemClock.now();
         let wall = || SystemClock.now().since(start);
         let cpu = || self.server_cpu();
-        let metrics: [(&str, &dyn Fn() -> Duration); 2] =
-            [("by the clock", &wall), ("of the server's processor", &cpu)];
-        for (by, meter) in metrics {
+        let timers: [(&str, &dyn Fn() -> Duration); 2] =
+            [("on the wall clock", &wall), ("on the server's CPU", &cpu)];
+        for (by, timer) in timers {
             let mut table = Table::new("KvGet", "raw get").in_rounds(ROUNDS);
             for (which, version) in [("newest", u64::MAX - 1), ("oldest", 19)] {
                 table.compare_by(
-                    meter,
+                    timer,
                     format!("the {which} of {VERSIONS} versions, {by}"),
-                    CALLS,
+                    REQUESTS,
                     || {
-                        self.load(&self.ours, CALLS, move |client, key| {
+                        self.load(&self.ours, REQUESTS, move |client, key| {
                             kv_get(client, key, version)
                         })
                     },
-                    || self.load(&self.ours, CALLS, raw_get),
+                    || self.load(&self.ours, REQUESTS, raw_get),
                 );
             }
             print(&format!("{table}\n"));
@@ -287,7 +288,7 @@ async fn write_rows(mut client: Client, keys: Vec<Bytes>, version: u64) {
     assert_eq!(response.error, None);
 }
 
-#[expect(clippy::print_stdout, reason = "a bench is a program that prints")]
+#[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 fn print(text: &str) {
     println!("{text}");
 }

@@ -16,7 +16,7 @@ struct Playground {
 
 impl Playground {
     fn start(dir: &Path) -> Self {
-        let mut command = Command::new(test_support::cluster::program("tinykv-playground"));
+        let mut command = Command::new(test_support::cluster::binary("tinykv-playground"));
         command
             .args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0", "--dir"])
             .arg(dir);

@@ -3,11 +3,11 @@
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
-use test_support::cluster::{Cluster, Settings, eventually, program};
+use test_support::cluster::{Cluster, Settings, binary, eventually};
 use tinykv_client::Client;
 
 fn attempt(cluster: &Cluster, line: &str) -> Output {
-    let mut command = Command::new(program("tinykv-ctl"));
+    let mut command = Command::new(binary("tinykv-ctl"));
     command.args(line.split(' ')).args(["--scheduler", cluster.address(), "-o", "json"]);
     command.output().expect("the program is built")
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use security::Role;
 use security::ca::{CertificateAuthority, CertificateFiles};
-use test_support::cluster::{Cluster, Settings, eventually, program};
+use test_support::cluster::{Cluster, Settings, binary, eventually};
 use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
 
@@ -34,7 +34,7 @@ async fn the_role_decides_about_peers_holds_and_hashes() {
     let viewer = connect("eve", Role::Viewer).await;
     let admin = authority.client("root", Role::Admin, now).unwrap();
     let ctl = |line: &str| {
-        let mut ctl = Command::new(program("tinykv-ctl"));
+        let mut ctl = Command::new(binary("tinykv-ctl"));
         ctl.args(["--scheduler", cluster.address()]).args(line.split(' '));
         let output = ctl.envs(variables("TINYKV", &admin)).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");

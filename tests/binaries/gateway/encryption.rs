@@ -7,7 +7,7 @@ use security::Role;
 use security::ca::{CertificateAuthority, CertificateFiles};
 use test_support::cluster::eventually;
 use test_support::cluster::{Cluster, Settings};
-use test_support::cluster::{Process, program};
+use test_support::cluster::{Process, binary};
 use util::clock::{Clock as _, SystemClock};
 
 use super::command;
@@ -77,7 +77,7 @@ async fn only_certificates_and_tokens_that_permit_it_read_data() {
 
     let admin = client("root", Role::Admin);
     let ctl = |arguments: &[&str]| {
-        let mut ctl = Command::new(program("tinykv-ctl"));
+        let mut ctl = Command::new(binary("tinykv-ctl"));
         ctl.args(["--scheduler", cluster.address()]).args(arguments);
         let output = ctl.envs(variables("TINYKV", &admin)).output().expect("it is built");
         assert!(output.status.success(), "{output:?}");
@@ -94,7 +94,7 @@ async fn only_certificates_and_tokens_that_permit_it_read_data() {
     let file = directory.path().join("token");
     std::fs::write(&file, &token).unwrap();
     let with_token = |arguments: &[&str]| {
-        let mut ctl = Command::new(program("tinykv-ctl"));
+        let mut ctl = Command::new(binary("tinykv-ctl"));
         ctl.args(["--scheduler", cluster.address(), "--ca"]).arg(&ca).arg("--token").arg(&file);
         let output = ctl.args(arguments).output().expect("it is built");
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())

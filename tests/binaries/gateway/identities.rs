@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 use tempfile::TempDir;
-use test_support::cluster::{Cluster, Process, Settings, eventually, program};
+use test_support::cluster::{Cluster, Process, Settings, binary, eventually};
 
 use super::command;
 
@@ -24,7 +24,7 @@ struct Encrypted {
 }
 
 fn ctl(directory: &TempDir, line: &str) -> Output {
-    let mut ctl = Command::new(program("tinykv-ctl"));
+    let mut ctl = Command::new(binary("tinykv-ctl"));
     ctl.current_dir(directory).args(line.split_whitespace()).output().expect("it is built")
 }
 

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use test_support::cluster::{Cluster, Process, Settings, eventually, program};
+use test_support::cluster::{Cluster, Process, Settings, binary, eventually};
 use test_support::etcd::Etcd;
 use tinykv_client::Client;
 
@@ -26,7 +26,7 @@ async fn wait_for_replicas(client: &Client, without: u64) {
 /// Kills a store, and writes its inventory into a file whose name is its index.
 fn take_inventory(cluster: &mut Cluster, store: usize) {
     cluster.kill_store(store);
-    let mut command = Command::new(program("tinykv-ctl"));
+    let mut command = Command::new(binary("tinykv-ctl"));
     command.arg("inventory").arg(cluster.data_of(store));
     let output = command.arg(cluster.home().join(store.to_string())).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -38,7 +38,7 @@ fn lose_scheduler(cluster: &mut Cluster) {
 }
 
 fn rebuild(cluster: &Cluster, flags: &str, expected: &str) {
-    let mut command = Command::new(program("tinyscheduler-server"));
+    let mut command = Command::new(binary("tinyscheduler-server"));
     command.current_dir(cluster.home()).args(flags.split(' '));
     let mut process = Process::start(&mut command);
     process.wait_for(expected);

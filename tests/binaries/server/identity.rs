@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use test_support::cluster::{Cluster, Settings, program};
+use test_support::cluster::{Cluster, Settings, binary};
 use tinykv_client::Client;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -38,7 +38,7 @@ async fn an_older_copy_is_rejected_until_it_is_recovered() {
         assert!(reason.contains("the data directory is an older copy"), "{reason}");
     }
 
-    let mut recover = Command::new(program("tinykv-ctl"));
+    let mut recover = Command::new(binary("tinykv-ctl"));
     let output = recover.args(["recover", "--yes", "--lost=9"]).arg(&data).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     cluster.start_store(0);

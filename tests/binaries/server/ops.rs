@@ -387,7 +387,7 @@ fn nonsense() -> Vec<RaftMessage> {
 #[tokio::test]
 async fn streams_of_other_clusters_and_invalid_messages_are_rejected() {
     let home = tempfile::tempdir().unwrap();
-    let mut command = Command::new(test_support::cluster::program("tinyscheduler-server"));
+    let mut command = Command::new(test_support::cluster::binary("tinyscheduler-server"));
     command.args(["-client-urls=http://127.0.0.1:0", "--status-addr", ""]);
     let mut scheduler = Process::start(
         command.arg(format!("-data-dir={}", home.path().join("scheduler").display())),

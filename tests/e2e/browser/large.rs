@@ -7,7 +7,7 @@ use proto::metapb::{Peer, Region, RegionEpoch, Store};
 use proto::schedulerpb::{RegionHeartbeatRequest, StoreStats};
 use test_support::cluster::eventually;
 use test_support::cluster::{Cluster, Settings};
-use test_support::cluster::{Process, program};
+use test_support::cluster::{Process, binary};
 use tinykv_client::scheduler::heartbeats::RegionHeartbeats;
 use tinykv_client::{Config, SchedulerClient};
 use tokio::io::copy_bidirectional;
@@ -152,7 +152,7 @@ fn frames(browser: &Browser) -> f64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_thousand_regions_are_no_burden() {
     let fake = FakeCluster::start().await;
-    let mut gateway = std::process::Command::new(program("tinykv-gateway"));
+    let mut gateway = std::process::Command::new(binary("tinykv-gateway"));
     let gateway = gateway.args(["-addr=127.0.0.1:0", "-scheduler", fake.cluster.address()]);
     let mut gateway = Process::start(gateway);
     let address = gateway.wait_until_serving();

@@ -10,8 +10,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use test_support::cluster::binary;
 use test_support::cluster::eventually;
-use test_support::cluster::program;
 use util::clock::{Clock as _, SystemClock};
 
 use self::driver::Browser;
@@ -27,7 +27,7 @@ struct Playground {
 
 impl Playground {
     fn start() -> Self {
-        let mut command = Command::new(program("tinykv-playground"));
+        let mut command = Command::new(binary("tinykv-playground"));
         command.args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut output = BufReader::new(child.stdout.as_mut().unwrap()).lines();

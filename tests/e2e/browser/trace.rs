@@ -1,7 +1,7 @@
 //! The page of a simulated run, as `make simulate SEED=n` writes it.
 
 use serde_json::json;
-use sim::store::{Counts, Kind, play};
+use sim::store::{Counts, Scenario, play};
 
 use super::driver::Browser;
 
@@ -13,7 +13,7 @@ const MOVE_MILLIS_MAX: f64 = 250.0;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_of_a_long_simulation_shows_roles_messages_and_logs_at_every_step() {
-    let run = |seed, lines| play(Kind::default(), seed, lines).unwrap().0;
+    let run = |seed, lines| play(Scenario::default(), seed, lines).unwrap().0;
     // Some seeds have a single store, and so no messages.
     let is_long = |counts: Counts| counts.events >= EVENTS_MIN && counts.messages > EVENTS_MIN / 10;
     let seed = (1..100).find(|seed| is_long(run(*seed, 0).counts)).unwrap();

@@ -40,7 +40,7 @@ pub struct Phase {
     pub transfers: u64,
     /// How much more data the fullest store has than the emptiest, in percent.
     pub spread: u64,
-    /// Regions that do not have three replicas on living stores in three zones.
+    /// Regions that do not have three replicas on live stores in three zones.
     pub misplaced: usize,
 }
 
@@ -58,7 +58,7 @@ impl fmt::Display for Phase {
 /// Returns the repair and the growth. `stores` is a multiple of five.
 pub fn run(stores: u64, regions: u64) -> [Phase; 2] {
     let mut config = Config { max_store_down_time: Period::secs(30), ..Config::default() };
-    let mut world = World {
+    let mut simulation = Simulation {
         core: Core::new(config.clone(), Rng::new(1), Instant::default()),
         rng: Rng::new(2),
         tick: 0,
@@ -67,22 +67,22 @@ pub fn run(stores: u64, regions: u64) -> [Phase; 2] {
         snapshots: BTreeMap::new(),
         phase: Phase::default(),
     };
-    world.core.cluster.meta = Some(metapb::Cluster { id: 1, max_peer_count: 3 });
-    world.core.ids.extended(u64::MAX / 2);
-    (1..=stores).for_each(|id| world.add_store(id));
-    (0..regions).for_each(|number| world.add_region(number, regions, stores));
-    world.lose_zone();
-    let repair = world.settle();
+    simulation.core.cluster.meta = Some(metapb::Cluster { id: 1, max_peer_count: 3 });
+    simulation.core.ids.extended(u64::MAX / 2);
+    (1..=stores).for_each(|id| simulation.add_store(id));
+    (0..regions).for_each(|number| simulation.add_region(number, regions, stores));
+    simulation.lose_zone();
+    let repair = simulation.settle();
 
-    // The patrol has nothing more to find, and would take most of the processor time.
+    // The patrol has nothing more to find, and would take most of the CPU time.
     config.patrol_region_interval = Period::secs(60);
-    world.core.set_config(config, world.now());
+    simulation.core.set_config(config, simulation.now());
     let replacements = (2 * stores + 1..=3 * stores).filter(|id| id.is_multiple_of(ZONES));
-    (stores + 1..=2 * stores).chain(replacements).for_each(|id| world.add_store(id));
-    [repair, world.settle()]
+    (stores + 1..=2 * stores).chain(replacements).for_each(|id| simulation.add_store(id));
+    [repair, simulation.settle()]
 }
 
-struct World {
+struct Simulation {
     core: Core,
     rng: Rng,
     tick: u64,
@@ -94,7 +94,7 @@ struct World {
     phase: Phase,
 }
 
-impl World {
+impl Simulation {
     fn now(&self) -> Instant {
         Instant::from_start(Duration::from_millis(self.tick * 1000 / TICKS_PER_SECOND))
     }
@@ -142,8 +142,8 @@ impl World {
 
     /// Runs until the scheduler is quiet, or has clearly failed to come to an end.
     fn settle(&mut self) -> Phase {
-        let loads = |world: &World| -> Vec<_> {
-            world.alive.keys().map(|&id| world.core.cluster.regions.load(id)).collect()
+        let loads = |simulation: &Simulation| -> Vec<_> {
+            simulation.alive.keys().map(|&id| simulation.core.cluster.regions.load(id)).collect()
         };
         let before = loads(self);
         let began = self.tick;
@@ -233,8 +233,8 @@ impl World {
         let ticks = (region.size_mib * TICKS_PER_SECOND).div_ceil(SNAPSHOT_MIB_PER_SECOND);
         let mut end = 0;
         for (direction, store) in [from, to].into_iter().enumerate() {
-            let until =
-                &mut self.alive.get_mut(&store).expect("only living stores take part")[direction];
+            let until = &mut self.alive.get_mut(&store).expect("only live stores send or receive")
+                [direction];
             *until = self.tick.max(*until) + ticks;
             end = end.max(*until);
         }

@@ -1,6 +1,6 @@
-//! The program `simulate`: runs one of the simulations with one seed or with many, or the model checker.
+//! The binary `simulate`: runs one of the simulations with one seed or with many, or the model checker.
 
-#![expect(clippy::print_stdout, reason = "it is what the program is for")]
+#![expect(clippy::print_stdout, reason = "the results go to the standard output")]
 
 use std::fmt::{Debug, Display};
 use std::ops::{AddAssign, ControlFlow};
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use sim::check_raft::{SCOPES, Scope, search};
 use sim::marks::{self, Reached};
 use sim::outcome::{Failure, Run};
-use sim::store::{Kind, SchedulerCounts};
+use sim::store::{Scenario, SchedulerCounts};
 use sim::swarm::{Seeds, new_seed};
 use sim::{bank, growth, raft, store};
 use util::clock::{Clock, SystemClock};
@@ -213,14 +213,14 @@ impl Runs {
 }
 
 impl Stores {
-    fn kind(&self) -> Kind {
-        Kind { is_hard: self.hard, has_real_scheduler: self.real_scheduler }
+    fn scenario(&self) -> Scenario {
+        Scenario { is_hard: self.hard, has_real_scheduler: self.real_scheduler }
     }
 
     fn run(&self) -> bool {
         let scheduler = Mutex::new(SchedulerCounts::default());
         let counts = self.runs.sum(|seed, lines| {
-            let (run, counts) = store::play(self.kind(), seed, lines)?;
+            let (run, counts) = store::play(self.scenario(), seed, lines)?;
             *scheduler.lock() += counts;
             Ok(run)
         });
@@ -235,14 +235,14 @@ impl Stores {
         if !self.real_scheduler {
             return self.runs.prove_enough(&counts.missing());
         }
-        // With the real scheduler, no snapshot is damaged on disk, and its own counts show what is missing.
+        // With the real scheduler, no snapshot is corrupted on disk, and its own counts show what is missing.
         let scheduler = scheduler.into_inner();
         println!("scheduler: {scheduler}");
         self.runs.prove_enough(&scheduler.missing())
     }
 
     fn run_banks(&self) -> bool {
-        let counts = self.runs.sum(|seed, lines| bank::play(self.kind(), seed, lines));
+        let counts = self.runs.sum(|seed, lines| bank::play(self.scenario(), seed, lines));
         counts.is_some_and(|counts| self.runs.prove_enough(&counts.missing()))
     }
 }
@@ -272,7 +272,7 @@ impl Bounds {
             println!("{scope}");
             match search(scope, states_max, || limit.is_some_and(|limit| passed() >= limit)) {
                 Ok(report) => {
-                    states += report.worlds;
+                    states += report.states;
                     println!("    {report}; {:.1} s", passed().as_secs_f64());
                 }
                 Err(counterexample) => {

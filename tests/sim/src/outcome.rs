@@ -47,8 +47,8 @@ impl fmt::Display for Failure {
     }
 }
 
-/// A run that is about to begin.
-pub(crate) struct Plan {
+/// The parameters of a run that its result reports.
+pub(crate) struct RunInfo {
     pub(crate) seed: u64,
     /// The command that replays the seed.
     pub(crate) replay: String,
@@ -58,7 +58,7 @@ pub(crate) struct Plan {
     pub(crate) lines: usize,
 }
 
-impl Plan {
+impl RunInfo {
     /// Returns the failure of a run that could not begin.
     pub(crate) fn failure(&self, violation: Violation) -> Box<Failure> {
         let seed = self.seed;
@@ -70,12 +70,12 @@ impl Plan {
     /// Returns the result of a run that has ended `after` some time, and writes its page.
     pub(crate) fn finish<C>(
         &self,
-        judged: Result<C, Violation>,
+        verdict: Result<C, Violation>,
         after: String,
         trace: &Trace,
     ) -> Result<Run<C>, Box<Failure>> {
         let page = trace.recording().map(|recording| {
-            let headline = match &judged {
+            let headline = match &verdict {
                 Ok(_) => "No property was violated.".to_owned(),
                 Err(Violation { property, detail }) => {
                     format!("Violated: {} ({}).\n{detail}", property.name, property.source)
@@ -86,7 +86,7 @@ impl Plan {
             Page { name, headline: &headline, replay: &self.replay, noun: self.noun }
                 .write(recording)
         });
-        match judged {
+        match verdict {
             Ok(counts) => Ok(Run { counts, trace: trace.hash(), page }),
             Err(violation) => {
                 let events = trace.recording().map(|it| it.last_lines(self.lines));

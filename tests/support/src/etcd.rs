@@ -14,13 +14,13 @@ use tempfile::TempDir;
 use tonic::transport::Endpoint;
 
 /// Returns the path of `etcd` or `etcdctl`.
-pub fn program(name: &str) -> PathBuf {
-    debian_program(name, "etcd", &["etcd-server", "etcd-client"])
+pub fn binary(name: &str) -> PathBuf {
+    debian_binary(name, "etcd", &["etcd-server", "etcd-client"])
 }
 
-/// Returns the path of a program that comes with the program `main`. On Debian, the first call downloads their packages
-/// into the target directory. Other systems must have the program on the `PATH`.
-pub fn debian_program(name: &str, main: &str, packages: &[&str]) -> PathBuf {
+/// Returns the path of a binary that is packaged with `main`. On Debian, the first call downloads the packages
+/// into the target directory. Other systems must have the binary on the `PATH`.
+pub fn debian_binary(name: &str, main: &str, packages: &[&str]) -> PathBuf {
     let own = std::env::current_exe().unwrap();
     let directory =
         own.ancestors().nth(3).expect("a test is in TARGET/PROFILE/deps").join("debian");
@@ -28,13 +28,12 @@ pub fn debian_program(name: &str, main: &str, packages: &[&str]) -> PathBuf {
     let download = Command::new(script).arg(&directory).arg(main).args(packages).output().unwrap();
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = [directory.join("usr/bin")].into_iter().chain(std::env::split_paths(&path));
-    directories
-        .map(|directory| directory.join(name))
-        .find(|program| program.exists())
-        .unwrap_or_else(|| {
+    directories.map(|directory| directory.join(name)).find(|binary| binary.exists()).unwrap_or_else(
+        || {
             let reason = String::from_utf8_lossy(&download.stdout);
             panic!("{reason}This test needs {name}. Install {main}, and put {name} on the PATH.")
-        })
+        },
+    )
 }
 
 /// Returns a port that is free now.
@@ -73,7 +72,7 @@ impl Etcd {
         Self::start_with(count, "", &[]).await
     }
 
-    /// Starts one member with a second address, which requires a certificate of a `trusted` authority. Returns this
+    /// Starts one member with a second address, which requires a certificate of a `trusted` CA. Returns this
     /// address, too.
     pub async fn start_encrypted(trusted: &Path, certificate: &Path, key: &Path) -> (Self, String) {
         let url = format!("https://127.0.0.1:{}", free_port());
@@ -90,7 +89,7 @@ impl Etcd {
         // The tests do not need a durable etcd. In memory, its syncs cost nothing.
         let memory = Path::new("/dev/shm");
         let home = if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() };
-        let program = program("etcd");
+        let binary = binary("etcd");
         let home = home.unwrap();
         let url = |_| format!("http://127.0.0.1:{}", free_port());
         let (urls, peers): (Vec<_>, Vec<_>) = (0..count).map(|n| (url(n), url(n))).unzip();
@@ -99,7 +98,7 @@ impl Etcd {
         let start = |number: usize| {
             let url = &urls[number];
             let peer = &peers[number];
-            let mut command = Command::new(&program);
+            let mut command = Command::new(&binary);
             command
                 .arg(format!("--name=m{number}"))
                 .arg(format!("--data-dir={}/m{number}", home.path().display()))
@@ -129,12 +128,12 @@ impl Etcd {
             let status = MaintenanceClient::new(channel).status(StatusRequest {}).await;
             let status = status.expect("it serves").into_inner();
             if status.header.is_some_and(|header| header.member_id == status.leader) {
-                self.processes[index].kill().expect("it is ours");
-                self.processes[index].wait().expect("it is ours");
+                self.processes[index].kill().expect("it is a child process");
+                self.processes[index].wait().expect("it is a child process");
                 return;
             }
         }
-        panic!("none of them leads");
+        panic!("etcd has no leader");
     }
 }
 

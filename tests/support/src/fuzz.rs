@@ -1,4 +1,4 @@
-//! Damages messages, with random numbers from a seed.
+//! Corrupts messages, with random numbers from a seed.
 //!
 //! A decoder gets messages that are almost valid: a valid message with a few changed bytes.
 
@@ -10,7 +10,7 @@ pub fn cases(default: u64) -> u64 {
 }
 
 /// Changes up to four bytes, inserts or removes some, or cuts off the end. Sometimes it changes nothing.
-pub fn damage(bytes: &mut Vec<u8>, rng: &mut Rng) {
+pub fn corrupt(bytes: &mut Vec<u8>, rng: &mut Rng) {
     for _ in 0..rng.below(5) {
         let index = usize::try_from(rng.below(bytes.len() as u64 + 1)).expect("an index in memory");
         let byte = rng.next_u64().to_le_bytes()[0];

@@ -1,8 +1,8 @@
-//! Compares the time of two alternatives by measuring them in turn.
+//! Compares the time of two alternatives by measuring them in alternating rounds.
 //!
-//! The speed of a shared machine changes all the time, so a single time says little. Reliable is
-//! the *ratio* of two times that were measured within the same second. The alternatives "ours" and
-//! "theirs" take turns, and each of them is first in every other round:
+//! The speed of a shared machine changes all the time, so a single time says little. The *ratio* of two times that
+//! were measured within the same second is reliable. Each of the alternatives "ours" and "theirs" runs first in every
+//! other round:
 //!
 //! ```text
 //! round 1: ours theirs    round 2: theirs ours    round 3: ours theirs   ...
@@ -55,7 +55,7 @@ impl Table {
     }
 
     /// Sets the number of rounds. On a busy machine, many short rounds are better than a few long
-    /// ones: the load of other programs lasts for seconds, so it affects both alternatives in a
+    /// ones: the load of other processes lasts for seconds, so it affects both alternatives in a
     /// short round.
     #[must_use]
     pub fn in_rounds(self, rounds: usize) -> Self {
@@ -77,10 +77,10 @@ impl Table {
         self.compare_by(&|| clock.now().since(start), what, operations, ours, theirs)
     }
 
-    /// Measures one row with a meter that never goes back, such as the CPU time of a server.
+    /// Measures one row with another monotonic timer, such as the CPU time of a server.
     pub fn compare_by<A, B>(
         &mut self,
-        meter: &dyn Fn() -> Duration,
+        timer: &dyn Fn() -> Duration,
         what: impl Into<String>,
         operations: u64,
         mut ours: impl FnMut() -> A,
@@ -90,11 +90,11 @@ impl Table {
         let rounds: Vec<_> = (0..self.rounds)
             .map(|round| {
                 if round % 2 == 0 {
-                    let first = spend(meter, &mut ours);
-                    (first, spend(meter, &mut theirs))
+                    let first = spend(timer, &mut ours);
+                    (first, spend(timer, &mut theirs))
                 } else {
-                    let first = spend(meter, &mut theirs);
-                    (spend(meter, &mut ours), first)
+                    let first = spend(timer, &mut theirs);
+                    (spend(timer, &mut ours), first)
                 }
             })
             .collect();
@@ -108,10 +108,10 @@ impl Table {
     }
 }
 
-fn spend<T>(meter: &dyn Fn() -> Duration, work: &mut impl FnMut() -> T) -> Duration {
-    let start = meter();
+fn spend<T>(timer: &dyn Fn() -> Duration, work: &mut impl FnMut() -> T) -> Duration {
+    let start = timer();
     black_box(work());
-    meter().saturating_sub(start)
+    timer().saturating_sub(start)
 }
 
 fn row(what: String, operations: u64, rounds: &[(Duration, Duration)]) -> Row {
@@ -151,7 +151,7 @@ impl fmt::Display for Table {
                 row.ratio()
             )?;
         }
-        write!(f, "\nMedian of {} rounds in turn; per operation.", self.rounds)
+        write!(f, "\nMedian of {} alternating rounds; per operation.", self.rounds)
     }
 }
 
@@ -174,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn a_meter_may_count_something_else_than_time() {
+    fn another_timer_can_replace_the_clock() {
         let used = Cell::new(0);
-        let meter = || Duration::from_millis(used.get());
+        let timer = || Duration::from_millis(used.get());
         let mut table = Table::new("ours", "theirs");
         let ours = || used.set(used.get() + 30);
         let theirs = || used.set(used.get() + 20);
-        let row = table.compare_by(&meter, "work", 10, ours, theirs);
+        let row = table.compare_by(&timer, "work", 10, ours, theirs);
         assert!(row.ratios.iter().all(|ratio| (ratio - 1.5).abs() < 1e-9), "{row:?}");
     }
 

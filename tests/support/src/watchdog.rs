@@ -3,7 +3,7 @@
 //! A thread cannot be ended alone, so the watchdog ends the process. It is therefore off unless `STUCK_AFTER` contains a
 //! number of seconds. `scripts/each-test` sets this variable, and gives each test a process of its own.
 //!
-//! The watchdog counts processor time, so a busy machine does not matter, and the signal goes to the thread that uses
+//! The watchdog counts CPU time, so a busy machine does not matter, and the signal goes to the thread that uses
 //! this time.
 
 #![expect(unsafe_code, reason = "only a signal can interrupt a loop")]
@@ -12,13 +12,13 @@ use std::backtrace::Backtrace;
 use std::io::Write as _;
 use std::sync::OnceLock;
 
-/// The backtrace needs memory, and the signal may have interrupted the allocator. The process then ends after so many
+/// The backtrace needs memory, and the signal may have interrupted the allocator. The process then ends after this many
 /// seconds, without a backtrace.
 const BACKTRACE_SECONDS: u32 = 20;
 
 static SECONDS: OnceLock<libc::time_t> = OnceLock::new();
 
-/// Runs before `main` in every test program that uses this crate, so that no test has to start the watchdog.
+/// Runs before `main` in every test binary that uses this crate, so that no test has to start the watchdog.
 #[used]
 #[cfg_attr(target_vendor = "apple", unsafe(link_section = "__DATA,__mod_init_func"))]
 #[cfg_attr(not(target_vendor = "apple"), unsafe(link_section = ".init_array"))]
@@ -34,7 +34,7 @@ extern "C" fn start() {
     }
 }
 
-/// Starts the time again. A long test calls this whenever it has made progress.
+/// Resets the timer. A long test calls this whenever it has made progress.
 pub fn feed() {
     let Some(&tv_sec) = SECONDS.get() else { return };
     let timer = libc::itimerval {

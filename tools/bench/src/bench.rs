@@ -1,4 +1,4 @@
-//! Compares systems under the same loads. The systems take turns.
+//! Compares systems under the same loads, in alternating rounds.
 //!
 //! ```text
 //!   for each workload    write the keys that it needs into each system

@@ -49,7 +49,7 @@ pub struct Settings<'a> {
     pub tls: bool,
 }
 
-/// Arguments of `env` in front of a store's command: variables, and then perhaps a program that executes the store.
+/// Arguments of `env` in front of a store's command: variables, and then perhaps a command that executes the store.
 pub type Wrapper = Vec<String>;
 
 /// A store, whether or not its process runs.

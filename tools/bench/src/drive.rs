@@ -150,7 +150,7 @@ mod tests {
 
     const STALL: Duration = Duration::from_millis(300);
 
-    /// Responds at once, except to the first operation, which stalls.
+    /// Responds immediately, except to the first operation, which stalls.
     struct Stalling(bool);
 
     impl Perform for Stalling {

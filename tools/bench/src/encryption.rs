@@ -8,7 +8,7 @@ use security::{Config, CredentialsError, Role, Security};
 use slog::{Discard, Logger, o};
 use util::clock::{Clock as _, SystemClock};
 
-/// How the servers of a cluster encrypt, and how clients do. By default, nobody does.
+/// The TLS settings of a cluster's servers and clients. The default is plain text.
 #[derive(Clone, Default)]
 pub(crate) struct Encryption {
     /// Settings of the servers, as names and values.
@@ -20,14 +20,14 @@ impl Encryption {
     /// Makes certificates in a directory.
     pub(crate) fn new(directory: &Path) -> Result<Self, CredentialsError> {
         let now = SystemClock.wall();
-        let authority = CertificateAuthority::create(directory, "bench", now)?;
+        let issuer = CertificateAuthority::create(directory, "bench", now)?;
         let ca = directory.join("ca.pem");
-        let CertificateFiles { certificate, key } = authority.store(&[], now)?;
+        let CertificateFiles { certificate, key } = issuer.store(&[], now)?;
         let files = [("ca", &ca), ("certificate", &certificate), ("key", &key)];
         let files = files.map(|(name, path)| format!("security.{name}={}", path.display()));
-        // This program reads the metrics without encryption.
+        // The readiness check connects without encryption.
         let settings = files.into_iter().chain(["security.accept-plain=true".to_owned()]).collect();
-        let CertificateFiles { certificate, key } = authority.client("bench", Role::Client, now)?;
+        let CertificateFiles { certificate, key } = issuer.client("bench", Role::Client, now)?;
         let files = Config { ca, certificate, key, ..Config::default() };
         let log = Logger::root(Discard, o!());
         let client = Security::of_client(&files, Arc::new(SystemClock), log)?;

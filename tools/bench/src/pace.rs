@@ -30,7 +30,7 @@ use util::clock::{Clock, Instant};
 
 /// The shortest pause between two checks of the schedule. The operations that become due in the meantime start
 /// together.
-const LOOK: Duration = Duration::from_micros(100);
+const POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// When the next operation starts.
 #[derive(Clone)]
@@ -51,7 +51,7 @@ impl Pace {
     }
 }
 
-/// A schedule with a time for every operation.
+/// A schedule with a time forevery operation.
 pub(crate) struct Schedule {
     begin: Instant,
     rate: u64,
@@ -61,7 +61,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Creates a schedule with this many operations a second, from `begin` on.
+    /// Creates a schedule with this many operations per second, from `begin` on.
     pub(crate) fn new(rate: u64, begin: Instant, length: Duration) -> Self {
         let total = due(rate, length);
         Schedule { begin, rate, total, started: AtomicU64::new(0), due: Semaphore::new(0) }
@@ -89,7 +89,7 @@ impl Schedule {
             self.due.add_permits(more);
             released = due;
             let wait = self.time(released).since(clock.now());
-            timer.wait(wait.max(LOOK)).await?;
+            timer.wait(wait.max(POLL_INTERVAL)).await?;
         }
         self.due.close();
         Ok(())
@@ -101,7 +101,7 @@ impl Schedule {
     }
 }
 
-/// Returns how many operations are due after some time; the first one is due at once.
+/// Returns how many operations are due after some time; the first one is due immediately.
 fn due(rate: u64, elapsed: Duration) -> u64 {
     let count = elapsed.as_nanos().saturating_mul(u128::from(rate)) / 1_000_000_000;
     u64::try_from(count).unwrap_or(u64::MAX)

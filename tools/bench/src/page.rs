@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plot_reaches_from_nothing_to_the_most() {
+    fn a_plot_is_scaled_from_zero_to_the_maximum() {
         let svg = plot("per second", &[("ours", vec![0.0, 50.0, 100.0])]);
         assert!(svg.contains("points=\"60.0,280.0 380.0,170.0 700.0,60.0\""), "{svg}");
         let nothing = plot("per second", &[("ours", vec![])]);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_only_text() {
+    fn names_are_escaped() {
         let mut results = results();
         results.runs[0].system = "<b>\"&".to_owned();
         let html = page(&results);

@@ -54,9 +54,9 @@ impl Started {
 
     /// Starts Debian's etcd with three members. Each member syncs its own log.
     pub fn etcd(debian: &Path) -> Result<Self, StartError> {
-        let program = debian.join("usr/bin/etcd");
-        if !program.exists() {
-            return Err(StartError::Missing(program));
+        let binary = debian.join("usr/bin/etcd");
+        if !binary.exists() {
+            return Err(StartError::Missing(binary));
         }
         let home = TempDir::new()?;
         let hosts = free_hosts(2 * MEMBERS)?;
@@ -65,7 +65,7 @@ impl Started {
             peers.iter().enumerate().map(|(n, peer)| format!("m{n}=http://{peer}")).collect();
         let mut members = Vec::new();
         for (n, (client, peer)) in clients.iter().zip(peers).enumerate() {
-            let mut command = Command::new(&program);
+            let mut command = Command::new(&binary);
             command
                 .arg(format!("--name=m{n}"))
                 .arg(format!("--data-dir={}/m{n}", home.path().display()))
@@ -77,11 +77,11 @@ impl Started {
             members.push(start(&mut command)?);
         }
         let address = format!("etcd://{}", clients.join(","));
-        let about = format!("{}, {MEMBERS} members", version(&mut Command::new(&program)));
+        let about = format!("{}, {MEMBERS} members", version(&mut Command::new(&binary)));
         Ok(Started::new(address, about, members, Some(home)))
     }
 
-    /// Starts this program again, as a server that stores nothing.
+    /// Starts this executable again, as a server that stores nothing.
     pub(crate) fn bare(value_bytes: usize) -> Result<Self, StartError> {
         let host = free_hosts(1)?.remove(0);
         let mut command = Command::new(std::env::current_exe()?);
@@ -107,7 +107,7 @@ impl Started {
     }
 }
 
-/// Starts a program with a temporary log.
+/// Starts a process with a temporary log.
 pub fn start(command: &mut Command) -> std::io::Result<Process> {
     Process::start(command, tempfile::tempfile()?)
 }
@@ -117,9 +117,9 @@ pub fn last_line(process: &Process) -> String {
     process.log().lines().last().unwrap_or_default().trim().to_owned()
 }
 
-/// Returns the first line that a program prints about its version.
-fn version(program: &mut Command) -> String {
-    let output = program.arg("--version").output();
+/// Returns the first line that a binary prints about its version.
+fn version(binary: &mut Command) -> String {
+    let output = binary.arg("--version").output();
     let text = output.map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&text).lines().next().unwrap_or("unknown version").to_owned()
 }

@@ -6,7 +6,7 @@ use proto::tipb::{
     Aggregation, AnalyzeColumnsReq, AnalyzeReq, ByItem, DagRequest, ExecType, Executor, IndexScan,
     TopN,
 };
-use test_support::fuzz::{cases, damage};
+use test_support::fuzz::{cases, corrupt};
 use util::Rng;
 
 use super::bad_input::{dag, fixture, selection, step, table_scan};
@@ -62,7 +62,7 @@ fn any_bytes_for_a_plan_are_answered() {
         let (tp, bytes) = rng.pick(&seeds).unwrap();
         let tp = *tp;
         let mut bytes = bytes.clone();
-        damage(&mut bytes, &mut rng);
+        corrupt(&mut bytes, &mut rng);
         let ranges = vec![all_rows(TABLE)];
         let request =
             Request { tp, data: bytes.into(), ranges, start_ts: 100, ..Request::default() };
@@ -88,8 +88,8 @@ fn any_bytes_for_rows_are_answered() {
         let mut world = World::new();
         let mut value = good.clone();
         let mut key = entry[table::RECORD_KEY_LEN..].to_vec();
-        damage(&mut value, &mut rng);
-        damage(&mut key, &mut rng);
+        corrupt(&mut value, &mut rng);
+        corrupt(&mut key, &mut rng);
         let key = [&entry[..table::RECORD_KEY_LEN], &key].concat();
         world.put(vec![(table::record_key(TABLE, 1), value), (key, b"12345678".to_vec())]);
         let plan = if number % 2 == 0 {

@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 use proto::eraftpb::{self, MessageType};
-use test_support::fuzz::{cases, damage};
+use test_support::fuzz::{cases, corrupt};
 use util_core::Rng;
 
 use super::*;
@@ -201,7 +201,7 @@ fn any_bytes_are_rejected_or_decode_to_a_message_that_encodes_again() {
     let mut rejected = 0;
     for _ in 0..cases {
         let mut bytes = rng.pick(&seeds).unwrap().clone();
-        damage(&mut bytes, &mut rng);
+        corrupt(&mut bytes, &mut rng);
         let Ok(wire) = eraftpb::Message::decode(&bytes[..]) else { continue };
         match Message::try_from(wire) {
             Ok(message) => {

@@ -10,7 +10,7 @@ use proto::eraftpb::{ConfChangeType, Entry, EntryType};
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::{PeerId, RegionId, StoreId};
 use slog::{Discard, Logger, o};
-use test_support::fuzz::damage;
+use test_support::fuzz::corrupt;
 use util::clock::{Clock, ManualClock};
 use util::metrics::Registry;
 use util::reply::Reply;
@@ -435,7 +435,7 @@ fn bytes_that_are_no_command_have_the_same_end_on_every_replica() {
                 (0..rng.below(40)).map(|_| u8::try_from(rng.below(256)).unwrap()).collect()
             } else {
                 let mut data = known.data.to_vec();
-                damage(&mut data, &mut rng);
+                corrupt(&mut data, &mut rng);
                 data
             };
             entries.push((known.entry_type(), data));

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::fixture::Fixture;
-use test_support::etcd::program;
+use test_support::etcd::binary;
 
 /// Runs a command, checks that it succeeds, and returns its output.
 fn run(program: &Path, url: &str, arguments: &[&str]) -> String {
@@ -21,7 +21,7 @@ fn run(program: &Path, url: &str, arguments: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_reads_writes_and_lists_members() {
-    let etcdctl = program("etcdctl");
+    let etcdctl = binary("etcdctl");
     let fixture = Fixture::new().await;
     let url = fixture.url.trim_start_matches("http://");
     let ctl = |arguments: &[&str]| run(&etcdctl, url, arguments);

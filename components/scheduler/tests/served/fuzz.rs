@@ -15,7 +15,7 @@ use proto::schedulerpb::{
     AllocIdRequest, AskSplitRequest, GetRegionRequest, GetStoreRequest, StoreHeartbeatRequest,
     StoreStats,
 };
-use test_support::fuzz::{cases, damage};
+use test_support::fuzz::{cases, corrupt};
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -122,7 +122,7 @@ async fn any_bytes_for_any_call_are_answered() {
         let (own, message) = rng.pick(&seeds).unwrap();
         let name = if rng.chance(1, 8) { rng.pick(&seeds).unwrap().0 } else { own };
         let mut bytes = message.clone();
-        damage(&mut bytes, &mut rng);
+        corrupt(&mut bytes, &mut rng);
         client.ready().await.expect("it serves");
         let request = Request::new(Bytes::from(bytes));
         served +=

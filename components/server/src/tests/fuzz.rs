@@ -25,7 +25,7 @@ use server_common::Failure;
 use server_common::limiter::Limiter;
 use slog::{Discard, Logger, o};
 use storage::{Kv, Limits, Standalone, Storage};
-use test_support::fuzz::{cases, damage};
+use test_support::fuzz::{cases, corrupt};
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use util::Rng;
@@ -223,10 +223,10 @@ async fn any_bytes_for_any_call_are_answered() {
         let (own, message) = rng.pick(seeds).unwrap();
         let name = if rng.chance(1, 8) { rng.pick(seeds).unwrap().0 } else { own };
         let mut frame = message.clone();
-        damage(&mut frame, &mut rng);
+        corrupt(&mut frame, &mut rng);
         frame = framed(&frame);
         if rng.chance(1, 8) {
-            damage(&mut frame, &mut rng);
+            corrupt(&mut frame, &mut rng);
         }
         let response = if is_tikv {
             tikv_calls.call(post(&format!("/tikvpb.Tikv/{name}"), frame)).await
@@ -299,18 +299,18 @@ async fn any_bytes_for_a_stream_of_batches_are_answered() {
                 batch.extend([2 << 3, u8::try_from(id).expect("it is small")]);
                 let mut request = rng.pick(&members).unwrap().clone();
                 if rng.chance(1, 4) {
-                    damage(&mut request, &mut rng);
+                    corrupt(&mut request, &mut rng);
                 }
                 batch.extend(field(1, &request));
             }
             if rng.chance(1, 8) {
                 batch.push(0);
-                damage(&mut batch, &mut rng);
+                corrupt(&mut batch, &mut rng);
             }
             frames.extend(framed(&batch));
         }
         if rng.chance(1, 16) {
-            damage(&mut frames, &mut rng);
+            corrupt(&mut frames, &mut rng);
         }
         let response = calls.call(post("/tikvpb.Tikv/BatchCommands", frames)).await;
         served += u64::from(status(response.expect("a stream is answered")).await == 0);

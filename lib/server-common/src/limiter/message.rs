@@ -118,7 +118,7 @@ mod tests {
 
     use prost::Message as _;
     use proto::lists::{FLAT, of_call};
-    use test_support::fuzz::{cases, damage};
+    use test_support::fuzz::{cases, corrupt};
     use util::Rng;
 
     use super::*;
@@ -224,7 +224,7 @@ mod tests {
         let mut rng = Rng::new(1);
         for _ in 0..cases(10_000) {
             let mut bytes = tree(3, &mut rng);
-            damage(&mut bytes, &mut rng);
+            corrupt(&mut bytes, &mut rng);
             drop(Tree::decode(bytes.as_slice()));
             let children = DROPPED.swap(0, Ordering::Relaxed) - 1;
             assert!(children <= count(&bytes, &NESTED), "{children} in {bytes:02x?}");

@@ -1,4 +1,4 @@
-//! What both are asked to do, and what is counted.
+//! The load that both implementations run, and what is counted.
 
 /// Bytes in one entry.
 pub(crate) const ENTRY_BYTES: usize = 128;
@@ -6,13 +6,13 @@ pub(crate) const ENTRY_BYTES: usize = 128;
 /// How messages get from node to node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wire {
-    /// As they are.
+    /// As structs.
     Moved,
     /// As bytes.
     Encoded,
 }
 
-/// What a run needed.
+/// The messages and `Ready`s of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) messages: u64,
@@ -22,9 +22,9 @@ pub(crate) struct Traffic {
 /// Three nodes, of which the first one leads.
 pub(crate) trait Group {
     /// Proposes `entries` entries, `batch` at a time, and waits after each batch until all three have
-    /// applied it. Returns what must be the same for both: the bytes that were applied.
+    /// applied it. Returns the applied bytes, which must be equal for both implementations.
     fn run(&mut self, entries: usize, batch: usize) -> u64;
 
-    /// What was sent so far.
+    /// Returns the traffic so far.
     fn traffic(&self) -> Traffic;
 }

@@ -1,12 +1,12 @@
-//! The consensus core beside raft-rs: three nodes in memory, from proposing to applied on all three.
+//! Compares our Raft core with raft-rs: three nodes in memory, from the proposal until all three have applied it.
 //!
-//! Both are driven in the same way: a batch of proposals goes to the leader, then each node's Readys are
-//! written to a log in memory, their messages delivered in order, their entries applied, until all
-//! three have applied the batch; then comes the next batch. Twice: with messages moved from node to
+//! Both are driven in the same way: the leader gets a batch of proposals, and the driver handles the `Ready`s of all
+//! nodes until they have applied the batch. Everything is measured twice: with messages that are moved between the
+//! nodes, and with messages that are encoded and decoded.
 //! node, and with each message encoded, and decoded from the bytes, as on a real wire.
 //!
 //! raft-rs is measured with its defaults, and as it is fastest here (`batch_append`, and messages of up
-//! to a mebibyte). The ratios come from rounds in turn (`test_support::rounds`).
+//! to a mebibyte). The ratios come from alternating rounds (`test_support::rounds`).
 
 #[path = "../../gate/allocations.rs"]
 mod allocations;
@@ -20,7 +20,7 @@ use test_support::rounds::Table;
 #[global_allocator]
 static ALLOCATOR: allocations::Counting = allocations::Counting;
 
-/// Proposals in one go.
+/// The numbers of proposals in a batch.
 const BATCHES: [usize; 4] = [1, 8, 32, 256];
 
 /// Entries of one measurement.
@@ -61,7 +61,7 @@ fn main() {
     }
 }
 
-/// One row: what `who` needs for each entry.
+/// Returns a table row with the allocations, messages and `Ready`s per entry.
 fn cost(who: &str, group: &mut impl Group, batch: usize) -> String {
     const ENTRIES: usize = 1 << 13;
     // Once to warm up.
@@ -82,7 +82,7 @@ fn cost(who: &str, group: &mut impl Group, batch: usize) -> String {
     )
 }
 
-/// The one place where this program prints.
+/// Prints a line.
 fn say(text: &str) {
     println!("{text}");
 }

@@ -1,4 +1,4 @@
-//! Our core, driven.
+//! The driver of our Raft core.
 
 use std::collections::VecDeque;
 
@@ -38,13 +38,13 @@ impl Trio {
             wire,
             traffic: Traffic::default(),
         };
-        trio.nodes[0].raw.campaign().expect("nothing speaks against it");
+        trio.nodes[0].raw.campaign().expect("a voter may campaign");
         trio.settle();
         assert!(trio.nodes[0].raw.raft().is_leader());
         trio
     }
 
-    /// Until nothing is left to do.
+    /// Handles `Ready`s and messages until none is left.
     fn settle(&mut self) {
         loop {
             for node in &mut self.nodes {

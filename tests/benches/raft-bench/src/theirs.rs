@@ -1,4 +1,4 @@
-//! raft-rs, driven in the same way.
+//! The driver of raft-rs.
 
 use std::collections::VecDeque;
 
@@ -43,13 +43,13 @@ impl Trio {
             wire,
             traffic: Traffic::default(),
         };
-        trio.nodes[0].raw.campaign().expect("nothing speaks against it");
+        trio.nodes[0].raw.campaign().expect("a voter may campaign");
         trio.settle();
         assert_eq!(trio.nodes[0].raw.raft.state, StateRole::Leader);
         trio
     }
 
-    /// Until nothing is left to do.
+    /// Handles `Ready`s and messages until none is left.
     fn settle(&mut self) {
         loop {
             for node in &mut self.nodes {

@@ -1,4 +1,4 @@
-//! Slow disks and memory ceilings. Each is a command in front of a store's command, so the store needs no switch.
+//! Slow disks and memory limits. Each wraps the command line of a store, so the store needs no setting for it.
 
 use std::io::{Error, Result};
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use bench::cluster::Wrapper;
 
-/// Runs a program to its end, and returns its output.
+/// Runs a command to completion, and returns its output.
 pub(super) fn execute(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output =

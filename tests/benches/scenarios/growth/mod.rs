@@ -1,6 +1,6 @@
 //! Checks that a cluster can grow: in regions, in bytes, and over zones.
 //!
-//! Most ratios compare one cluster before and after a change. With two clusters in turn, the idle regions of one would
+//! Most ratios compare one cluster before and after a change. With two running clusters, the idle regions of one would
 //! slow down both. Regions are neither merged nor split by their load, so that their number is known.
 
 mod host;
@@ -306,11 +306,12 @@ impl Growth<'_> {
         let mut cluster = self.start(QUICK, labels.collect()).await?;
         let starts = starts(self.arguments.keys, 60);
         divide(self.context, &cluster, &starts).await?;
-        let promise = async || {
+        let is_zone_safe = async || {
             let status = ctl(&cluster, &["status"]).ok()?;
             status.contains("survives the loss of any zone").then_some(())
         };
-        if let Err(error) = self.context.wait_for(INTERVAL, "replicas in all zones", promise).await
+        if let Err(error) =
+            self.context.wait_for(INTERVAL, "replicas in all zones", is_zone_safe).await
         {
             self.note(&error.to_string());
         }
@@ -322,7 +323,7 @@ impl Growth<'_> {
         let name = format!("of {} regions, those that stop when a zone dies", starts.len());
         for start in starts {
             let client = cluster.client.clone();
-            // The client repeats a get until it finds a leader; a put on a lost connection it does not repeat.
+            // The client retries a get until it finds a leader, but it does not retry a put on a lost connection.
             probes.spawn(async move {
                 client.raw().get(start.clone()).await?;
                 client.raw().put(start.clone(), start).await
@@ -357,7 +358,7 @@ impl Growth<'_> {
         Ok(())
     }
 
-    /// Returns the median of the rounds, in puts a second.
+    /// Returns the median of the rounds, in puts per second.
     async fn puts(&mut self, cluster: &Cluster<'_>, name: &str) -> Result<f64> {
         let mut rates = Vec::new();
         for _ in 0..self.arguments.rounds {
@@ -387,7 +388,7 @@ impl Growth<'_> {
         Ok(())
     }
 
-    /// Adds measurements to the table, and returns their median. The scenario is long, so they are also shown at once.
+    /// Adds measurements to the table, and returns their median. The scenario is long, so they are also printed now.
     fn add(&mut self, name: &str, values: &[f64]) -> f64 {
         let all = spread(values.iter().copied());
         let range = (values.len() > 1).then(|| format!("{} to {}", shown(all.min), shown(all.max)));

@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 use super::super::cluster::Cluster;
 use super::super::context::{Context, Result};
 
-/// Splits of different regions share their syncs.
-const SPLITS_AT_ONCE: usize = 96;
+/// The number of concurrent splits. Splits of different regions share their syncs.
+const CONCURRENT_SPLITS: usize = 96;
 
 /// The scheduler gives ids for a split only when it knows the region, so a split may need several tries.
 const TRIES: u32 = 30;
@@ -32,8 +32,8 @@ pub(super) fn idle_start(number: u64) -> Bytes {
     [format!("i{number:06}").as_bytes(), b"\0\xfe".as_slice()].concat().into()
 }
 
-/// Lets a region begin at each of these sorted keys. A new region is led where its parent is, so each store first gets
-/// the leader of one share.
+/// Splits regions at each of these sorted keys. A new region has its leader on the store of its parent's leader, so
+/// each store first gets the leader of one part.
 pub(super) async fn divide(
     context: &Context<'_>,
     cluster: &Cluster<'_>,
@@ -49,7 +49,7 @@ pub(super) async fn divide(
     place_leaders(context, cluster, &firsts).await?;
     let mut splits = JoinSet::new();
     loop {
-        while splits.len() < SPLITS_AT_ONCE {
+        while splits.len() < CONCURRENT_SPLITS {
             let Some(mut left) = ranges.pop_front() else { break };
             let right = left.split_off(left.len().div_ceil(2));
             let Some(middle) = left.pop() else { continue };
@@ -61,7 +61,7 @@ pub(super) async fn divide(
     }
 }
 
-/// Lets a region begin at a key, unless one does already.
+/// Splits at a key, unless a region already starts there.
 pub(super) async fn split(client: &Client, start: &Bytes) -> tinykv_client::Result<()> {
     let mut tries = 0;
     while let Err(error) = client.admin().split(start.clone()).await {
@@ -78,7 +78,7 @@ pub(super) async fn split(client: &Client, start: &Bytes) -> tinykv_client::Resu
     Ok(())
 }
 
-/// Gives the leaders of the regions that begin at these keys to the stores in turn.
+/// Distributes the leaders of the regions that start at these keys over the stores, round-robin.
 pub(super) async fn place_leaders(
     context: &Context<'_>,
     cluster: &Cluster<'_>,

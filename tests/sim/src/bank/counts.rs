@@ -1,4 +1,4 @@
-//! What has happened in the runs of the bank. Runs in which an event hardly occurs prove too little.
+//! Counts the events in the runs of the bank. Runs in which an event hardly occurs prove too little.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -31,7 +31,7 @@ counts! {
     committed, 2000, "commits";
     one_phase, 500, "one-phase commits";
     declined, 2, "declined one-phase commits";
-    course, 50, "commits with the course's calls";
+    course, 50, "commits with the course's RPCs";
     wide, 5, "prewrites of the course over several regions";
     rolled_back, 50, "rollbacks";
     unknown, 5, "unknown commits";
@@ -43,7 +43,7 @@ counts! {
     deadlocks, 5, "deadlocks";
     heartbeats, 5, "heartbeats";
     released, 1, "expired pessimistic locks";
-    waited, 5, "status checks of living transactions";
+    waited, 5, "status checks of live transactions";
     expired, 5, "expired transactions";
     never_seen, 5, "status checks before the prewrite";
     resolved, 5, "status checks after the commit";
@@ -51,7 +51,7 @@ counts! {
     lost, 5, "lost responses";
     safe_points, 5, "safe points";
     skipped, 5, "regions that a round has skipped";
-    collected, 5, "records collected";
+    collected, 5, "records removed by GC";
     range_deletes, 1, "range deletes";
     too_old, 5, "requests below the safe point";
     crashes, 5, "crashed stores";

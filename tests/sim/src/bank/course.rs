@@ -1,5 +1,5 @@
 //! A client that knows only the commands of the course, as TinySQL does. Unlike the client library, it may prewrite its
-//! primary key last, and its locks may expire at once.
+//! primary key last, and its locks may expire immediately.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl CourseClient {
         Some(writes)
     }
 
-    /// Reads an account with a get or a reverse scan. Returns `None` if no store answers.
+    /// Reads an account with a get or a reverse scan. Returns `None` if no store responds.
     async fn read(&self, key: &Bytes) -> Option<Option<Bytes>> {
         let version = self.start_ts;
         let scans = self.environment.chance(1, 2);
@@ -279,7 +279,7 @@ impl CourseClient {
         }
     }
 
-    /// Returns whether an error says that the safe point has passed the transaction, and this is true.
+    /// Returns whether an error correctly says that the transaction is older than the safe point.
     fn is_too_old(&self, error: &KeyError) -> bool {
         let is_too_old = matches!(error, KeyError::Abort(Abort::BelowSafePoint { .. }))
             && self.start_ts <= self.environment.garbage.borrow().safe_point;

@@ -31,7 +31,7 @@ use super::link::{Jobs, Link};
 use super::slow::SlowStorage;
 use super::transfer::Transfer;
 
-/// The faults of clients and their requests are so many times rarer in a calm phase.
+/// The faults of clients and their requests are this many times rarer in a calm phase.
 const CALM: u64 = 30;
 
 /// What a task belongs to.
@@ -72,7 +72,7 @@ pub(super) struct Environment {
     speed: u32,
     is_stormy: Cell<bool>,
     stalls: Arc<AtomicU64>,
-    pub(super) is_scheduler_away: Cell<bool>,
+    pub(super) is_scheduler_down: Cell<bool>,
     /// The number of responses that arrive before one that a test wants to lose.
     pub(super) responses_until_loss: Cell<Option<u64>>,
     /// The stores whose tasks have run since the last event.
@@ -103,7 +103,7 @@ impl Environment {
             speed,
             is_stormy: Cell::new(false),
             stalls: Arc::default(),
-            is_scheduler_away: Cell::new(false),
+            is_scheduler_down: Cell::new(false),
             responses_until_loss: Cell::new(None),
             active: RefCell::default(),
             waits: RefCell::default(),
@@ -118,14 +118,15 @@ impl Environment {
 
     /// Returns a unique timestamp, based on the simulated time.
     pub(super) fn next_ts(&self) -> u64 {
-        let millis = u64::try_from(self.time.now().as_millis()).expect("no world is that old");
+        let millis =
+            u64::try_from(self.time.now().as_millis()).expect("the time fits into 64 bits");
         self.last_ts.set((millis << LOGICAL_BITS).max(self.last_ts.get() + 1));
         self.last_ts.get()
     }
 
     /// Records an event. The hash of the run contains `word`.
-    pub(super) fn record(&self, word: u64, tell: impl FnOnce() -> String) {
-        let text = if self.is_recorded { tell() } else { String::new() };
+    pub(super) fn record(&self, word: u64, describe: impl FnOnce() -> String) {
+        let text = if self.is_recorded { describe() } else { String::new() };
         self.events.borrow_mut().push((word, text));
     }
 
@@ -148,7 +149,7 @@ impl Environment {
     pub(super) fn set_stormy(&self, is_stormy: bool) {
         self.is_stormy.set(is_stormy);
         self.stalls.store(if is_stormy { 8 } else { 0 }, Ordering::Relaxed);
-        self.is_scheduler_away.set(is_stormy && self.chance(1, 16));
+        self.is_scheduler_down.set(is_stormy && self.chance(1, 16));
     }
 
     /// Drops all tasks and jobs, which would keep the environment alive.
@@ -256,7 +257,7 @@ impl Environment {
             self.time.sleep(WAIT_TICK).await;
             let own = kv.tick_waits();
             let now = Instant::from_start(self.time.now());
-            let is_reached = !self.is_scheduler_away.get();
+            let is_reached = !self.is_scheduler_down.get();
             let others = is_reached.then(|| self.waits.borrow_mut().exchange(store, own, now));
             kv.break_deadlocks(&others.unwrap_or_default());
         }
@@ -285,7 +286,7 @@ impl Environment {
         self.time.sleep(if self.fault(1, 10) { self.long_delay() } else { self.delay() })
     }
 
-    /// Returns a random duration of up to so many thousandths of an election.
+    /// Returns a random duration of up to this many thousandths of an election.
     pub(super) fn some_time(&self, thousandths: u32) -> Duration {
         draw(&mut self.rng.borrow_mut(), &(Duration::ZERO..self.election * thousandths / 1000))
     }
@@ -302,14 +303,13 @@ impl Environment {
         count(&mut self.history.borrow_mut().counts);
     }
 
-    /// Returns the number of the store's current start, or zero if the store is down, and the time
-    /// until which it is paused.
+    /// Returns the incarnation of a store, or zero if it is down, and the time until which it is paused.
     pub(super) fn state_of(&self, store: u64) -> (u64, Duration) {
         let stores = self.stores.borrow();
         stores.get(&store).map_or((0, Duration::ZERO), |of| (of.incarnation, of.paused_until))
     }
 
-    /// Returns the access to a store, and the number of its current start.
+    /// Returns the `Kv` of a store, and its incarnation.
     pub(super) fn kv_of(&self, store: u64) -> (Option<Arc<Kv>>, u64) {
         let stores = self.stores.borrow();
         stores.get(&store).map_or((None, 0), |of| (of.kv.clone(), of.incarnation))
@@ -320,7 +320,7 @@ impl Environment {
         self.stores.borrow().values().filter_map(|of| of.router.clone()).collect()
     }
 
-    /// Returns the handlers of a running store, and the number of its current start.
+    /// Returns the handlers of a running store, and its incarnation.
     pub(super) fn service_of(&self, store: u64) -> Option<(Rc<Service>, u64)> {
         self.stores.borrow().get(&store).and_then(|of| Some((of.service.clone()?, of.incarnation)))
     }

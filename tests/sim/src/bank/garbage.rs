@@ -1,8 +1,8 @@
-//! What removes records from the bank: garbage collection and range deletes.
+//! Garbage collection and range deletes in the bank.
 //!
 //! The scheduler's [`Round`] and each store's [`GcWorker`] are the production code. Versions live
 //! for a few elections at most, so the safe point overtakes running transactions. Some stores never
-//! hear from the scheduler, and learn the safe point only from logs and snapshots.
+//! get the safe point from the scheduler, and learn it only from logs and snapshots.
 //!
 //! The primary key of some transfers is a *receipt*, a new key behind all accounts. Range deletes
 //! remove the receipts, and with them the records that decide about the locks on accounts.
@@ -27,17 +27,17 @@ use super::environment::Environment;
 /// The prefix of all receipts.
 pub(super) const RECEIPTS: &str = "r";
 
-/// The time after which a hold ends at the latest, in seconds.
-const HOLD_SECONDS: u64 = 2;
+/// The maximum time to live of a service safe point, in seconds.
+const SERVICE_SAFE_POINT_TTL: u64 = 2;
 
-/// What may be removed.
+/// The bounds up to which records may be removed.
 #[derive(Default)]
 pub(super) struct Garbage {
     /// The safe point that the scheduler has published.
     pub(super) safe_point: u64,
     /// The version of the last range delete, which may be incomplete.
     pub(super) deleted: u64,
-    holds: ServiceSafePoints,
+    service_safe_points: ServiceSafePoints,
 }
 
 impl Garbage {
@@ -53,13 +53,19 @@ impl Garbage {
 }
 
 impl Environment {
-    /// ServiceSafePoints the safe point for a short time, and returns it.
-    pub(super) fn hold(&self, name: String, timestamp: u64, period: Duration) -> u64 {
-        let hold = Hold { name, timestamp, ..Hold::default() };
-        let seconds = period.as_secs().min(HOLD_SECONDS);
+    /// Registers a short-lived service safe point, and returns the current safe point.
+    pub(super) fn add_service_safe_point(
+        &self,
+        name: String,
+        timestamp: u64,
+        period: Duration,
+    ) -> u64 {
+        let request = Hold { name, timestamp, ..Hold::default() };
+        let seconds = period.as_secs().min(SERVICE_SAFE_POINT_TTL);
         let now = self.time.now().as_secs();
         let mut garbage = self.garbage.borrow_mut();
-        garbage.holds = garbage.holds.with(hold, seconds, now).expect("clients are few");
+        garbage.service_safe_points =
+            garbage.service_safe_points.with(request, seconds, now).expect("clients are few");
         garbage.safe_point
     }
 
@@ -85,14 +91,14 @@ impl Environment {
 
     /// Deletes all receipts, and declares all old versions garbage. There must be no locks.
     pub(super) async fn remove_all(self: Rc<Self>) {
-        self.garbage.borrow_mut().holds = ServiceSafePoints::default();
+        self.garbage.borrow_mut().service_safe_points = ServiceSafePoints::default();
         self.publish(self.next_ts());
         self.delete_receipts(self.next_ts()).await;
     }
 
     fn publish(&self, resolved: u64) {
         let mut garbage = self.garbage.borrow_mut();
-        let allowed = garbage.holds.limit(resolved, self.time.now().as_secs());
+        let allowed = garbage.service_safe_points.limit(resolved, self.time.now().as_secs());
         self.update_counts(|counts| {
             counts.safe_points += u64::from(allowed > garbage.safe_point && !self.is_healed.get());
         });
@@ -195,7 +201,7 @@ impl Environment {
         Some((response, codec::boundary::first_key(&region?.end_key).into()))
     }
 
-    /// Runs the collector of a store, which never ends by itself.
+    /// Runs the GC worker of a store, which never ends by itself.
     pub(super) async fn collect(self: Rc<Self>, router: Router) {
         let page = self.pick(&[2, 5, 20, 20]).expect("not empty");
         let mut gc_worker = GcWorker::new(router).with_page(page);

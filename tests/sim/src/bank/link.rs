@@ -60,7 +60,7 @@ impl Timestamps for Link {
     fn next(&self) -> Pending<'_, u64> {
         Box::pin(async {
             let timestamp = self.ask_scheduler(Environment::next_ts).await;
-            timestamp.map_err(|_| RegionError::Busy("the scheduler is away").into())
+            timestamp.map_err(|_| RegionError::Busy("the scheduler is unavailable").into())
         })
     }
 }
@@ -96,18 +96,20 @@ impl tinykv_client::Environment for Link {
         period: Duration,
     ) -> Result<Timestamp> {
         let name = name.to_owned();
-        let held = self.ask_scheduler(move |environment| environment.hold(name, at.get(), period));
-        held.await.map(Timestamp::new)
+        let safe_point = self.ask_scheduler(move |environment| {
+            environment.add_service_safe_point(name, at.get(), period)
+        });
+        safe_point.await.map(Timestamp::new)
     }
 
     async fn call<R: Rpc>(&self, request: &R, context: Context) -> Result<R::Response, Failure> {
         let store = context.peer.expect("the client names a peer").store_id;
         let mut request = request.clone();
         request.set_context(context);
-        let request = request.into_batch().expect("all calls of transactions have this form");
-        let answer = self.ask(move |environment| environment.call_store(store, request));
+        let request = request.into_batch().expect("all transactional requests can be batched");
+        let response = self.ask(move |environment| environment.call_store(store, request));
         let response =
-            answer.await.0.ok_or_else(|| Failure::NoResponse("no response".to_owned()))??;
+            response.await.0.ok_or_else(|| Failure::NoResponse("no response".to_owned()))??;
         if let AnyResponse::Failure(failure) = &response {
             return Err(Failure::from_batch(failure));
         }

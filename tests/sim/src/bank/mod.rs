@@ -2,16 +2,16 @@
 //! while regions split and merge, leaders and peers change, and machines and clients crash.
 //!
 //! ```text
-//!   Program ─► client library ─► Link ─┐   requests that are late, cancelled or lose their responses
-//!   Program ─► CourseClient ───────────┤
-//!                                      ▼
+//!   Application ─► client library ─► Link ─┐   requests that are late, cancelled or lose their responses
+//!   Application ─► CourseClient ───────────┤
+//!                                          ▼
 //!                 the server's handlers, and Kv with SlowStorage with Replicated, on each store
-//!                                      ▼
+//!                                          ▼
 //!                 the simulated stores of `store`, with their nemesis, operators and checks
 //! ```
 //!
-//! The client library and the handlers are the production code. Programs mix all modes of transactions on the same
-//! accounts. They are futures in one thread. A program that crashes is dropped at any point, and its requests continue.
+//! The client library and the handlers are the production code. Applications mix all modes of transactions on the same
+//! accounts. They are futures in one thread. One that crashes is dropped at any point, and its requests continue.
 //!
 //! Calm phases and storms alternate. A calm phase has short delays and no faults of stores, so the next storm meets many
 //! running transactions. Regions change, and garbage is collected, in both.
@@ -33,13 +33,13 @@
 //!
 //! The simulation does not include what the simulation of [`store`](crate::store) leaves out.
 
+mod application;
 mod counts;
 mod course;
 mod environment;
 mod garbage;
 mod history;
 mod link;
-mod program;
 mod requests;
 mod rules;
 mod slow;
@@ -56,15 +56,15 @@ use tinykv_client::{Client, Config};
 use util::Rng;
 use util::units::ByteSize;
 
+use self::application::Application;
 use self::environment::{Environment, Owner};
 use self::history::History;
-use self::program::Program;
 use self::rules::{Archive, Records};
-use crate::outcome::{self, Failure, Plan};
+use crate::outcome::{self, Failure, RunInfo};
 use crate::store::check::STORES;
 use crate::store::simulation::Simulation;
 use crate::store::workload::name;
-use crate::store::{Kind, Property, Violation};
+use crate::store::{Property, Scenario, Violation};
 
 pub use self::counts::Counts;
 
@@ -74,11 +74,11 @@ const ACCOUNTS_MAX: usize = 16;
 /// The number of storms, each after a calm phase.
 const STORMS: u32 = 8;
 
-/// A phase ends after so many commits, or at its time limit.
+/// A phase ends after this many commits, or at its time limit.
 const PHASE_COMMITS: usize = 80;
 
-/// One in so many events is followed by the checks of its store, in a calm phase and in a storm. These checks read whole
-/// regions. The rules of transactions are checked for every read and every record.
+/// One in this many events is followed by the checks of its store, in a calm phase and in a storm. These checks read
+/// whole regions. The rules of transactions are checked forevery read and every record.
 const CHECK_PERIODS: [u64; 2] = [61, 7];
 
 /// The maximum number of election timeouts for each step of the final phase.
@@ -91,7 +91,7 @@ static ENDS: Property = Property {
 
 static COLLECTED: Property = Property {
     name: "after all faults are repaired, all garbage is removed",
-    source: "a collector skips only regions without garbage",
+    source: "GC skips only regions without garbage",
 };
 
 type Verdict<T = ()> = Result<T, Violation>;
@@ -101,24 +101,24 @@ pub type Run = outcome::Run<Counts>;
 
 /// Runs a seed with the default faults. A failure contains the last `lines` events.
 pub fn run(seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
-    run_in(Kind::default(), seed, lines)
+    run_in(Scenario::default(), seed, lines)
 }
 
 /// Runs a seed in this variant of the simulation. Random operators change the regions.
-pub fn run_in(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
-    outcome::run_traced(lines, |lines| play(kind, seed, lines))
+pub fn run_in(scenario: Scenario, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
+    outcome::run_traced(lines, |lines| play(scenario, seed, lines))
 }
 
 /// Runs a seed once. Unless `lines` is zero, the run is recorded, and gets a page.
-pub fn play(kind: Kind, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
-    let kind = Kind { has_real_scheduler: false, ..kind };
-    let replay = format!("make simulate-bank {}SEED={seed}", kind.settings());
-    let plan = Plan { seed, replay, noun: "store", lines };
-    let mut bank = Bank::new(kind, seed, lines).map_err(|violation| plan.failure(violation))?;
-    let judged = outcome::catch_panic(&STORES, || bank.run());
+pub fn play(scenario: Scenario, seed: u64, lines: usize) -> Result<Run, Box<Failure>> {
+    let scenario = Scenario { has_real_scheduler: false, ..scenario };
+    let replay = format!("make simulate-bank {}SEED={seed}", scenario.settings());
+    let info = RunInfo { seed, replay, noun: "store", lines };
+    let mut bank = Bank::new(scenario, seed, lines).map_err(|violation| info.failure(violation))?;
+    let verdict = outcome::catch_panic(&STORES, || bank.run());
     bank.environment.end();
     let cluster = bank.simulation.cluster;
-    plan.finish(judged, format!("{:?}", cluster.now()), &cluster.trace)
+    info.finish(verdict, format!("{:?}", cluster.now()), &cluster.trace)
 }
 
 /// The simulated stores of a seed, and their clients.
@@ -128,14 +128,14 @@ struct Bank {
     archive: Archive,
     rng: Rng,
     accounts: Vec<Bytes>,
-    /// The number of programs that run at the same time, and of all that were started.
+    /// The number of applications that run at the same time, and of all that were started.
     clients: u64,
     processes: u64,
 }
 
 impl Bank {
-    fn new(kind: Kind, seed: u64, lines: usize) -> Verdict<Self> {
-        let simulation = Simulation::adjusted(kind, seed, lines, |params| {
+    fn new(scenario: Scenario, seed: u64, lines: usize) -> Verdict<Self> {
+        let simulation = Simulation::adjusted(scenario, seed, lines, |params| {
             // An account has hundreds of versions, and some accounts should share a region.
             let settings = &mut params.settings;
             let config = &mut settings.config;
@@ -196,7 +196,7 @@ impl Bank {
         let enough = self.archive.committed() + PHASE_COMMITS;
         while self.simulation.cluster.now() < end && self.archive.committed() < enough {
             if self.processes < self.clients + self.environment.executor.crashes() {
-                self.start_program();
+                self.start_application();
             }
             self.step()?;
         }
@@ -205,7 +205,7 @@ impl Bank {
 
     /// Reads all accounts, and checks the records on the disks.
     fn audit(&mut self) -> Verdict {
-        let auditor = self.program(Config::default());
+        let auditor = self.application(Config::default());
         let now = self.environment.next_ts();
         self.environment.begin_request(async move { while !auditor.audit(now).await {} });
         self.wait_for("the final audit has not ended")?;
@@ -241,8 +241,8 @@ impl Bank {
         violation.map_or(Ok(()), Err)
     }
 
-    /// Starts a program. Some give up early, so that they have to report what they know.
-    fn start_program(&mut self) {
+    /// Starts an application. Some have short timeouts, so that they have to report unknown outcomes.
+    fn start_application(&mut self) {
         let election = self.environment.election;
         let total = election * *self.rng.pick(&[1, 4, 20]).expect("not empty");
         let config = Config {
@@ -254,19 +254,19 @@ impl Bank {
             holds_safe_point: self.rng.chance(1, 2),
             ..Config::default()
         };
-        let run = self.program(config).run(Rng::new(self.rng.next_u64()));
+        let run = self.application(config).run(Rng::new(self.rng.next_u64()));
         self.environment.executor.spawn(Owner::Process(self.processes), run);
     }
 
-    /// Returns a program with a process of its own.
-    fn program(&mut self, config: Config) -> Program {
+    /// Returns an application with a process of its own.
+    fn application(&mut self, config: Config) -> Application {
         self.processes += 1;
         let environment = Rc::clone(&self.environment);
         let link = environment.link(Owner::Process(self.processes));
         let clock = Arc::clone(&environment.time);
         let rng = Rng::new(self.rng.next_u64());
         let client = Client::with_environment(link, config, clock, rng);
-        Program { environment, client, accounts: self.accounts.clone() }
+        Application { environment, client, accounts: self.accounts.clone() }
     }
 
     /// Lets time pass until no client and no request is running.

@@ -1,4 +1,4 @@
-//! The way of requests to stores and to the scheduler, and the choice of a store for callers without the client library.
+//! Delivers requests to stores and to the scheduler, and routes them for callers without the client library.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -71,9 +71,9 @@ impl Environment {
         })
     }
 
-    /// Runs `call` on the scheduler. The result is `None` if the scheduler does not answer.
+    /// Runs `call` on the scheduler. The result is `None` if the scheduler does not respond.
     pub(super) async fn call_scheduler<T>(&self, call: impl FnOnce(&Self) -> T) -> Option<T> {
-        if self.is_scheduler_away.get() || self.fault(1, 20) {
+        if self.is_scheduler_down.get() || self.fault(1, 20) {
             self.time.sleep(self.some_time(500)).await;
             return None;
         }
@@ -128,8 +128,8 @@ impl Environment {
                     None => None,
                 };
                 match response {
-                    Some(Ok(answer)) => {
-                        responses.push((batch, answer));
+                    Some(Ok(response)) => {
+                        responses.push((batch, response));
                         left = others;
                         continue;
                     }
@@ -157,10 +157,10 @@ impl Environment {
         incarnation: u64,
         call: impl Future<Output = T> + 'static,
     ) -> Option<T> {
-        let (reply, answer) = Reply::new();
+        let (reply, response) = Reply::new();
         let is_late = self.fault(1, 10);
         let there = if is_late { self.long_delay() } else { self.delay() };
-        let patience = if is_late && self.chance(1, 2) { self.delay() } else { self.election * 2 };
+        let timeout = if is_late && self.chance(1, 2) { self.delay() } else { self.election * 2 };
         let deadline = if self.fault(1, 20) { self.delay() } else { Duration::from_hours(1) };
         let left = self.responses_until_loss.get();
         self.responses_until_loss.set(left.and_then(|left| left.checked_sub(1)));
@@ -173,7 +173,7 @@ impl Environment {
             environment.time.sleep(environment.delay()).await;
             reply.respond(Response(outcome.filter(|_| !is_lost)));
         });
-        let response = self.time.within(patience, answer).await.and_then(|response| response.0);
+        let response = self.time.within(timeout, response).await.and_then(|response| response.0);
         self.update_counts(|counts| counts.lost += u64::from(response.is_none()));
         response
     }

@@ -60,7 +60,7 @@ pub(super) struct Archive {
     rollbacks: BTreeMap<(u64, Bytes), u64>,
 }
 
-/// The present records of all regions.
+/// The current records of all regions.
 #[derive(Default)]
 pub(super) struct Records {
     /// The keys and timestamps of all commit and rollback records.

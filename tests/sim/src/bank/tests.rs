@@ -1,4 +1,4 @@
-//! Single bad conditions, each in a cluster without other faults.
+//! Directed tests: each injects one fault into an otherwise healthy cluster.
 
 use std::cell::Cell;
 
@@ -10,8 +10,8 @@ use tinykv_client::error::Cause;
 use tinykv_client::{Options, Result, Transaction};
 use util::reply::Reply;
 
+use super::application::{Access, Mode};
 use super::link::Link;
-use super::program::{Access, Mode};
 use super::transfer::Transfer;
 use super::*;
 
@@ -23,7 +23,7 @@ type Slot<T> = Rc<Cell<Option<T>>>;
 impl Bank {
     /// Returns three stores with one region.
     fn calm() -> Bank {
-        let simulation = Simulation::adjusted(Kind::default(), 1, 0, |params| {
+        let simulation = Simulation::adjusted(Scenario::default(), 1, 0, |params| {
             params.settings = Settings::calm(raftstore::Config::default());
             params.stores = 3;
             params.members = 3;
@@ -110,7 +110,7 @@ impl Bank {
 
     /// Returns a transaction of a new process, which has locked these keys.
     fn lock(&mut self, keys: &[&str]) -> Transaction<Link> {
-        let client = self.program(Config::default()).client;
+        let client = self.application(Config::default()).client;
         let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
         self.wait(async move {
             let mut txn = client.begin().await.unwrap();
@@ -133,7 +133,7 @@ async fn increment(mut txn: Transaction<Link>, key: &'static str) -> Result<()> 
 }
 
 #[test]
-fn a_thousand_locks_last_while_their_client_lives_and_end_soon_after_it() {
+fn locks_are_kept_alive_and_expire_after_the_client_crashes() {
     let mut bank = Bank::calm();
     let keys: Vec<String> = (0..1000).map(|key| format!("k{key:03}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
@@ -152,7 +152,7 @@ fn a_thousand_locks_last_while_their_client_lives_and_end_soon_after_it() {
 }
 
 #[test]
-fn a_circle_over_three_stores_ends_within_a_second_with_one_victim() {
+fn deadlock_across_three_stores_aborts_one_victim() {
     let mut bank = Bank::calm();
     bank.split("b");
     bank.split("c");
@@ -169,7 +169,7 @@ fn a_circle_over_three_stores_ends_within_a_second_with_one_victim() {
 }
 
 #[test]
-fn a_waiter_commits_and_no_update_is_lost_if_the_region_splits_merges_or_changes_its_leader() {
+fn lock_waiter_survives_split_merge_and_leader_transfer() {
     let changes: [fn(&mut Bank); 3] = [
         |bank| bank.split("c"),
         |bank| {
@@ -188,18 +188,21 @@ fn a_waiter_commits_and_no_update_is_lost_if_the_region_splits_merges_or_changes
         bank.until(|bank| bank.waiters() == 1);
         change(&mut bank);
         bank.pass(SECOND / 2);
-        let held = bank.wait(increment(holder, "k"));
-        assert!(held.as_ref().err().is_none_or(tinykv_client::Error::is_retryable), "{held:?}");
+        let safe_point = bank.wait(increment(holder, "k"));
+        assert!(
+            safe_point.as_ref().err().is_none_or(tinykv_client::Error::is_retryable),
+            "{safe_point:?}"
+        );
         bank.join(&waiter).unwrap();
-        assert_eq!((bank.count("k"), bank.waiters()), (1 + usize::from(held.is_ok()), 0));
+        assert_eq!((bank.count("k"), bank.waiters()), (1 + usize::from(safe_point.is_ok()), 0));
     }
 }
 
 #[test]
-fn of_ten_thousand_waiters_few_are_queued_and_the_holder_still_commits() {
+fn wait_queue_is_bounded_and_the_holder_commits() {
     let mut bank = Bank::calm();
     let holder = bank.lock(&["k"]);
-    let client = bank.program(Config { attempts_max: 1, ..Config::default() }).client;
+    let client = bank.application(Config { attempts_max: 1, ..Config::default() }).client;
     let waiter = |_| {
         let client = client.clone();
         bank.start(Box::pin(async move { client.begin().await?.lock_keys(["k"]).await }))
@@ -215,31 +218,31 @@ fn of_ten_thousand_waiters_few_are_queued_and_the_holder_still_commits() {
 }
 
 #[test]
-fn a_one_phase_commit_without_the_scheduler_is_known_to_have_failed() {
+fn one_phase_commit_fails_definitely_without_the_scheduler() {
     let mut bank = Bank::calm();
     let txn = bank.lock(&["k"]);
-    bank.environment.is_scheduler_away.set(true);
+    bank.environment.is_scheduler_down.set(true);
     assert!(bank.wait(increment(txn, "k")).unwrap_err().is_retryable());
-    bank.environment.is_scheduler_away.set(false);
+    bank.environment.is_scheduler_down.set(false);
     assert_eq!(bank.count("k"), 0);
 }
 
 #[test]
 fn a_transfer_commits_once_whichever_response_is_lost() {
     let mut bank = Bank::calm();
-    let program = Rc::new(bank.program(Config::default()));
+    let application = Rc::new(bank.application(Config::default()));
     for access in [Access::Get, Access::GetForUpdate, Access::LockAndGet] {
         for two_phase in [false, true] {
             let options = Options { two_phase, serializable: false };
             let mode = Mode { options, access: [access; 2], retries: false };
             for position in 0.. {
                 bank.environment.responses_until_loss.set(Some(position));
-                let program = Rc::clone(&program);
+                let application = Rc::clone(&application);
                 let accounts = bank.accounts[..2].to_vec();
                 let transfer =
                     Transfer { accounts, amount: 1, guards_last: false, has_receipt: false };
                 let is_committed =
-                    bank.wait(async move { program.transfer(&transfer, mode).await });
+                    bank.wait(async move { application.transfer(&transfer, mode).await });
                 assert!(is_committed, "{access:?}, {two_phase}, {position}");
                 if bank.environment.responses_until_loss.take().is_some() {
                     break;

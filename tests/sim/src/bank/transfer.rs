@@ -1,4 +1,4 @@
-//! What a transaction of the bank does, whichever client runs it.
+//! The transaction of the bank, which is the same for all clients.
 
 use bytes::Bytes;
 use storage::txn::Mutation;

@@ -4,7 +4,7 @@
 //! - The driver writes only what must be synced.
 //! - The driver saves the state machine only when it compacts the log. So a restarted node applies
 //!   everything since then again, and until then it knows only the old members.
-//! - The driver may apply a membership change at any later time. It applies other entries at once,
+//! - The driver may apply a membership change at any later time. It applies other entries immediately,
 //!   because the time of applying them makes no difference for other nodes.
 //! - A machine that is down looks like a machine that receives no messages. Therefore a crash and
 //!   the restart are one event.

@@ -4,16 +4,16 @@ use std::fmt;
 
 use super::event::Step;
 use super::scope::Scope;
+use super::state::{Possibilities, Situation, State};
+use super::state_space::StateSpace;
 use super::table::Map;
-use super::world::{Possibilities, Situation, World};
-use super::worlds::Worlds;
 use crate::raft::Violation;
 
 /// The result of a search without a violation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The number of visited states.
-    pub worlds: usize,
+    pub states: usize,
     /// The search has tried all runs with this number of steps.
     pub depth: u32,
     /// Whether no longer runs exist within the bounds.
@@ -28,14 +28,14 @@ pub struct Counterexample {
     /// The steps, as text.
     pub trace: Vec<String>,
     /// The number of visited states.
-    pub worlds: usize,
+    pub states: usize,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { worlds, depth, is_complete } = self;
+        let Report { states, depth, is_complete } = self;
         let end = if *is_complete { "and no longer runs exist" } else { "and some longer runs" };
-        write!(f, "{worlds} states; all runs of up to {depth} steps, {end}")
+        write!(f, "{states} states; all runs of up to {depth} steps, {end}")
     }
 }
 
@@ -44,7 +44,7 @@ impl fmt::Display for Counterexample {
         for line in &self.trace {
             writeln!(f, "    {line}")?;
         }
-        write!(f, "violation after {} states: {}", self.worlds, self.violation)
+        write!(f, "violation after {} states: {}", self.states, self.violation)
     }
 }
 
@@ -63,39 +63,39 @@ struct Known {
 }
 
 impl Known {
-    /// Returns whether `world` is redundant.
-    fn includes(&self, world: &World) -> bool {
-        let known = self.possible.get(&world.situation);
-        known.is_some_and(|known| known.iter().any(|known| known.include(&world.possible)))
+    /// Returns whether `state` is redundant.
+    fn includes(&self, state: &State) -> bool {
+        let known = self.possible.get(&state.situation);
+        known.is_some_and(|known| known.iter().any(|known| known.include(&state.possible)))
     }
 
-    /// Adds `world`. Returns `false` if it is redundant.
-    fn add(&mut self, world: &World) -> bool {
-        if self.includes(world) {
+    /// Adds `state`. Returns `false` if it is redundant.
+    fn add(&mut self, state: &State) -> bool {
+        if self.includes(state) {
             return false;
         }
-        let known = self.possible.entry(world.situation).or_default();
-        known.retain(|known| !world.possible.include(known));
-        known.push(world.possible);
+        let known = self.possible.entry(state.situation).or_default();
+        known.retain(|known| !state.possible.include(known));
+        known.push(state.possible);
         true
     }
 
-    /// Returns whether `world` has not become redundant since it was added.
-    fn has(&self, world: &World) -> bool {
-        self.possible.get(&world.situation).is_some_and(|known| known.contains(&world.possible))
+    /// Returns whether `state` has not become redundant since it was added.
+    fn has(&self, state: &State) -> bool {
+        self.possible.get(&state.situation).is_some_and(|known| known.contains(&state.possible))
     }
 }
 
-/// Searches the states of `scope`, until there are `worlds_max` of them or `is_over` returns true.
+/// Searches the states of `scope`, until there are `states_max` of them or `is_over` returns true.
 pub fn search(
     scope: &Scope,
-    worlds_max: usize,
+    states_max: usize,
     is_over: impl Fn() -> bool,
 ) -> Result<Report, Box<Counterexample>> {
     let counterexample =
-        |violation, trace, worlds| Box::new(Counterexample { violation, trace, worlds });
-    let (mut worlds, first) =
-        Worlds::begin(scope).map_err(|found| counterexample(found, Vec::new(), 1))?;
+        |violation, trace, states| Box::new(Counterexample { violation, trace, states });
+    let (mut space, first) =
+        StateSpace::begin(scope).map_err(|found| counterexample(found, Vec::new(), 1))?;
     let mut known = Known::default();
     known.add(&first);
     // The first state has no origin, so the state with number n has the origin n - 1.
@@ -106,19 +106,19 @@ pub fn search(
     let mut depth = 0;
     while !level.is_empty() {
         let mut next_level = Vec::new();
-        for (place, (from, world)) in level.iter().enumerate() {
-            let is_enough = origins.len() >= worlds_max || worlds.is_full();
+        for (place, (from, state)) in level.iter().enumerate() {
+            let is_enough = origins.len() >= states_max || space.is_full();
             if is_enough || (place % 1024 == 0 && is_over()) {
-                return Ok(Report { worlds: origins.len() + 1, depth, is_complete: false });
+                return Ok(Report { states: origins.len() + 1, depth, is_complete: false });
             }
-            worlds.steps(world, &mut steps);
+            space.steps(state, &mut steps);
             for step in &steps {
                 let origin = Origin { from: *from, step: *step };
-                let next = worlds.after(world, *step).and_then(|next| {
+                let next = space.after(state, *step).and_then(|next| {
                     let Some(mut next) = next.filter(|next| !known.includes(next)) else {
                         return Ok(None);
                     };
-                    worlds.respond(&mut next, world, step.place, &mut responses)?;
+                    space.respond(&mut next, state, step.place, &mut responses)?;
                     Ok(Some(next))
                 });
                 match next {
@@ -129,26 +129,26 @@ pub fn search(
                     }
                     Ok(_) => {}
                     Err(violation) => {
-                        let trace = worlds.describe(first, &path(&origins, &origin));
+                        let trace = space.describe(first, &path(&origins, &origin));
                         return Err(counterexample(violation, trace, origins.len() + 1));
                     }
                 }
             }
         }
-        next_level.retain(|(_, world)| known.has(world));
+        next_level.retain(|(_, state)| known.has(state));
         level = next_level;
         depth += 1;
     }
-    Ok(Report { worlds: origins.len() + 1, depth, is_complete: true })
+    Ok(Report { states: origins.len() + 1, depth, is_complete: true })
 }
 
 /// Returns the steps from the first state to the end of `last`.
 fn path(origins: &[Origin], last: &Origin) -> Vec<Step> {
     let mut steps = vec![last.step];
-    let mut world = last.from as usize;
-    while let Some(origin) = world.checked_sub(1).map(|place| &origins[place]) {
+    let mut state = last.from as usize;
+    while let Some(origin) = state.checked_sub(1).map(|place| &origins[place]) {
         steps.push(origin.step);
-        world = origin.from as usize;
+        state = origin.from as usize;
     }
     steps.reverse();
     steps

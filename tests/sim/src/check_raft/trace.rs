@@ -1,27 +1,27 @@
 //! The description of a path through the states.
 
 use super::event::{Event, Step};
-use super::world::World;
-use super::worlds::Worlds;
+use super::state::State;
+use super::state_space::StateSpace;
 
-impl Worlds {
-    /// Returns the steps of `path` from `world` on, each with the new status of its machine and
+impl StateSpace {
+    /// Returns the steps of `path` from `state` on, each with the new status of its machine and
     /// with the responses of other nodes.
-    pub(crate) fn describe(&mut self, mut world: World, path: &[Step]) -> Vec<String> {
+    pub(crate) fn describe(&mut self, mut state: State, path: &[Step]) -> Vec<String> {
         let mut trace = Vec::new();
         let mut responses = Vec::new();
         for step in path {
             trace.push(self.describe_step(*step));
             // The last step has violated a property, so it leads to no state.
-            let Ok(Some(next)) = self.after(&world, *step) else { break };
-            let before = std::mem::replace(&mut world, next);
-            let machine = world.situation.machines[usize::from(step.place)];
+            let Ok(Some(next)) = self.after(&state, *step) else { break };
+            let before = std::mem::replace(&mut state, next);
+            let machine = state.situation.machines[usize::from(step.place)];
             trace.push(format!("    {}", self.machines.get(machine).node.status()));
-            let is_well = self.respond(&mut world, &before, step.place, &mut responses).is_ok();
+            let is_well = self.respond(&mut state, &before, step.place, &mut responses).is_ok();
             trace.extend(
-                responses
-                    .iter()
-                    .map(|step| format!("  {}, and answers at once", self.describe_step(*step))),
+                responses.iter().map(|step| {
+                    format!("  {}, and responds immediately", self.describe_step(*step))
+                }),
             );
             if !is_well {
                 break;

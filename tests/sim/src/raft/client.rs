@@ -7,12 +7,12 @@ use super::check::{Verdict, durable};
 use super::disk::command;
 use super::machine::{ConfirmedRead, Machine, PendingRead, slot};
 use super::params::Reads;
-use super::world::World;
+use super::simulation::Simulation;
 
 /// The maximum number of pending reads of one machine.
 const READS_MAX: usize = 16;
 
-impl World {
+impl Simulation {
     pub(crate) fn new_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
@@ -79,7 +79,7 @@ impl World {
         self.respond(slot(id))
     }
 
-    /// Acknowledges writes and answers reads after the state machine has applied entries.
+    /// Acknowledges writes and serves reads after the state machine has applied entries.
     pub(crate) fn respond(&mut self, place: usize) -> Verdict {
         let machine = &mut self.machines[place];
         let index = machine.state.index;

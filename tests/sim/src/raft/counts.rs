@@ -26,9 +26,9 @@ pub struct Counts {
     pub transfers: u64,
     /// Entries that were applied, counted on each machine.
     pub applied: u64,
-    /// Reads that a round of heartbeats has confirmed, and that were answered.
+    /// Reads that a round of heartbeats has confirmed, and that were served.
     pub reads: u64,
-    /// Reads that were answered under a lease.
+    /// Reads that were served under a lease.
     pub lease_reads: u64,
     /// Changes of the network, including repairs.
     pub disturbances: u64,

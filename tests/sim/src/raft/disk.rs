@@ -18,7 +18,7 @@ pub(crate) struct Disk {
     synced: HardState,
     /// The current state of the state machine, which a snapshot for a follower contains.
     offer: State,
-    /// The number of requests for a snapshot that are answered with `SnapshotPending`.
+    /// The number of requests for a snapshot that fail with `SnapshotPending`.
     snapshot_delays: u32,
 }
 

@@ -5,18 +5,18 @@ use prost::Message as _;
 use proto::eraftpb::{self, ConfChange, Entry, EntryType, HardState, Snapshot};
 use raft::{Message, Position, RawNode, Ready, Storage};
 
-use super::check::lease::HeldLease;
+use super::check::lease::DriverLease;
 use super::check::log_matching::Entries;
 use super::check::{CORE, Verdict, durable, expect_normal, lease, quorum_holds};
 use super::disk::Disk;
 use super::machine::{ConfirmedRead, Job, Machine, slot};
+use super::simulation::Simulation;
 use super::state::State;
-use super::world::World;
 
 /// The maximum number of writes in progress. At the limit, the driver completes some of them first.
 const WRITES_MAX: usize = 32;
 
-impl World {
+impl Simulation {
     /// Returns whether the driver must first finish a `Ready`, because writes are not asynchronous.
     fn is_busy(&self, place: usize) -> bool {
         !self.params.async_persist && !self.machines[place].writing.is_empty()
@@ -45,7 +45,7 @@ impl World {
         // the lease.
         let lease = node.lease();
         self.observe(place)?;
-        self.hold_lease(place, lease)?;
+        self.update_lease(place, lease)?;
         for message in std::mem::take(&mut ready.messages) {
             self.trace.work(4, || format!("leaves: {message}"));
             self.send(message)?;
@@ -68,15 +68,15 @@ impl World {
         if self.rng.chance(1, 2) { self.finish_writes(place, 1) } else { Ok(()) }
     }
 
-    fn hold_lease(&mut self, place: usize, lease: Option<raft::Lease>) -> Verdict {
+    fn update_lease(&mut self, place: usize, lease: Option<raft::Lease>) -> Verdict {
         let machine = &mut self.machines[place];
         machine.lease = lease.and_then(|lease| {
             let sent = machine.sent_at(lease.round)?;
-            Some(HeldLease { term: lease.term, sent })
+            Some(DriverLease { term: lease.term, sent })
         });
         let machine = &self.machines[place];
         match self.running_lease(machine) {
-            Some(held) => lease::check(machine.id, &held, self.checks.elections.last_term()),
+            Some(current) => lease::check(machine.id, &current, self.checks.elections.last_term()),
             None => Ok(()),
         }
     }

@@ -6,13 +6,13 @@ use raft::{Index, NodeId, Storage};
 use super::check::Verdict;
 use super::drive::{without_entries, write};
 use super::machine::{Machine, Phase, slot};
+use super::simulation::Simulation;
 use super::state::Members;
-use super::world::World;
 
 /// The maximum number of members.
 const MEMBERS_MAX: usize = 7;
 
-impl World {
+impl Simulation {
     /// Asks a leader to add, promote, replace or remove a node.
     pub(crate) fn change_members(&mut self) -> Verdict {
         self.stop_removed_members();
@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    /// Asks a leader to transfer its leadership, or a node to campaign at once.
+    /// Asks a leader to transfer its leadership, or a node to campaign immediately.
     pub(crate) fn transfer(&mut self) -> Verdict {
         let Some(place) = self.some_machine(Machine::is_up) else { return Ok(()) };
         self.finish_if_busy(place)?;

@@ -5,7 +5,7 @@ use raft::{Position, RawNode};
 use super::check::Verdict;
 use super::check::liveness::PROPERTY;
 use super::machine::{Machine, Phase, slot};
-use super::world::World;
+use super::simulation::Simulation;
 
 /// The maximum number of election timeouts until the group has a leader, and again until all logs
 /// are equal.
@@ -22,7 +22,7 @@ const PROPOSALS: usize = 10;
 /// The maximum number of messages after one tick.
 const MESSAGES_MAX: usize = 100_000;
 
-impl World {
+impl Simulation {
     /// Repairs all faults. Then waits for a leader, for new commands, and for equal logs, each with
     /// a limit.
     pub(crate) fn recover(&mut self) -> Verdict {
@@ -36,16 +36,18 @@ impl World {
             }
         }
         self.trace.fault(11, || "all faults are repaired".into());
-        self.wait_until("a leader that all members follow", |world| {
-            world.common_leader().is_some()
+        self.wait_until("a leader that all members follow", |simulation| {
+            simulation.common_leader().is_some()
         })?;
         let mut wanted = Vec::new();
-        self.wait_until("new commands on all members, and equal logs", |world| {
-            if wanted.is_empty() || !world.may_still_come(&wanted) {
+        self.wait_until("new commands on all members, and equal logs", |simulation| {
+            if wanted.is_empty() || !simulation.may_still_come(&wanted) {
                 wanted.clear();
             }
-            wanted.len() == PROPOSALS && world.have_applied(&wanted) && world.logs_are_equal()
-                || world.propose_some(&mut wanted)
+            wanted.len() == PROPOSALS
+                && simulation.have_applied(&wanted)
+                && simulation.logs_are_equal()
+                || simulation.propose_some(&mut wanted)
         })
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use proto::eraftpb::{Entry, Snapshot};
 use raft::{Index, NodeId, Position, RawNode, Ready, Term};
 
-use super::check::lease::HeldLease;
+use super::check::lease::DriverLease;
 use super::disk::Disk;
 use super::state::State;
 
@@ -83,7 +83,7 @@ pub(crate) struct Machine {
     /// The time between two ticks, in thousandths of a tick.
     pub(crate) period: u64,
     pub(crate) next_tick: u64,
-    pub(crate) lease: Option<HeldLease>,
+    pub(crate) lease: Option<DriverLease>,
     /// The time at which each round of heartbeats of this term was sent.
     pub(crate) rounds: VecDeque<(u64, u64)>,
     pub(crate) pending_reads: Vec<PendingRead>,

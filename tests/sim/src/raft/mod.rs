@@ -2,7 +2,7 @@
 //! them is simulated.
 //!
 //! ```text
-//!              ┌───────────────────────── World ─────────────────────────┐
+//!              ┌────────────────────── Simulation ───────────────────────┐
 //!   seed ────► │ Params   probabilities and configuration                │
 //!              │ Network  links that lose, repeat, reorder, block        │
 //!              │ Machine  RawNode + Disk + State + a clock, twelve times │ ───► trace hash
@@ -36,16 +36,16 @@ pub(crate) mod machine;
 mod nemesis;
 mod network;
 mod params;
+mod simulation;
 pub(crate) mod state;
-mod world;
 
 pub use check::{Property, Violation};
 pub use counts::Counts;
 pub use params::Params;
 
-use world::World;
+use simulation::Simulation;
 
-use crate::outcome::{self, Failure, Plan};
+use crate::outcome::{self, Failure, RunInfo};
 
 /// The last index of the history with which every group starts, like the regions of a store.
 pub(crate) const FIRST_INDEX: raft::Index = 5;
@@ -71,14 +71,15 @@ pub fn run(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
 pub fn play(seed: u64, steps: u64, lines: usize) -> Result<Run, Box<Failure>> {
     let others = if steps == STEPS { String::new() } else { format!(" STEPS={steps}") };
     let replay = format!("make simulate-raft SEED={seed}{others}");
-    let plan = Plan { seed, replay, noun: "node", lines };
-    let mut world = World::new(seed, steps, lines).map_err(|violation| plan.failure(violation))?;
-    let judged = outcome::catch_panic(&check::CORE, || {
+    let info = RunInfo { seed, replay, noun: "node", lines };
+    let mut simulation =
+        Simulation::new(seed, steps, lines).map_err(|violation| info.failure(violation))?;
+    let verdict = outcome::catch_panic(&check::CORE, || {
         for _ in 0..steps {
-            world.step()?;
+            simulation.step()?;
         }
-        world.recover()
+        simulation.recover()
     });
-    let after = format!("{} steps", world.counts.steps);
-    plan.finish(judged.map(|()| world.counts), after, &world.trace)
+    let after = format!("{} steps", simulation.counts.steps);
+    info.finish(verdict.map(|()| simulation.counts), after, &simulation.trace)
 }

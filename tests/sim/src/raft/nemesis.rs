@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::machine::MACHINES_MAX;
-use super::world::World;
+use super::simulation::Simulation;
 
 /// A change of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) struct Nemesis {
     plan: VecDeque<Disturbance>,
 }
 
-impl World {
+impl Simulation {
     /// Carries out the next planned disturbance, or plans new ones if there is none.
     pub(crate) fn disturb(&mut self) {
         self.drop_leaderless_reads();

@@ -125,7 +125,7 @@ impl Network {
         }
     }
 
-    /// Removes all messages to a machine that was stopped for good.
+    /// Removes all messages to a machine that was stopped permanently.
     pub(crate) fn forget(&mut self, id: NodeId) {
         for other in 0..MACHINES_MAX {
             let number = link(other, slot(id));

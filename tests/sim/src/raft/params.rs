@@ -26,7 +26,7 @@ pub struct Params {
     pub check_quorum: bool,
     /// See [`Config::async_persist`].
     pub async_persist: bool,
-    /// The nodes that answer reads.
+    /// The nodes that serve reads.
     pub reads: Reads,
     /// The percentage of messages that are lost.
     pub loss_percent: u64,
@@ -57,15 +57,15 @@ pub struct Params {
     pub is_lazy: bool,
 }
 
-/// The nodes that answer reads.
+/// The nodes that serve reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reads {
-    /// Only leaders answer reads, and discard pending reads when they step down. In their term, no
-    /// client has seen a state that the leader has not applied. So a leader can answer reads under
-    /// a lease at once.
+    /// Only leaders serve reads, and discard pending reads when they step down. In their term, no
+    /// client has seen a state that the leader has not applied. So a leader can serve lease reads
+    /// immediately.
     AtLeaders,
-    /// Followers answer reads as well, with an index from the leader, and may have applied more
-    /// than the leader. So a leader must apply everything up to its commit index before it answers
+    /// Followers serve reads as well, with an index from the leader, and may have applied more
+    /// than the leader. So a leader must apply everything up to its commit index before it serves
     /// a read under a lease.
     Anywhere,
 }

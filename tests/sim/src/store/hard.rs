@@ -1,14 +1,14 @@
-//! The hard world: a variant of the simulation in which several faults are as severe as in real
+//! The hard scenario: a variant of the simulation in which several faults are as severe as in real
 //! clusters.
 //!
-//! | subject | default | hard world |
+//! | subject | default | hard scenario |
 //! |---|---|---|
-//! | workers | perform a step at once, and report the result later | may also [stop](super::halt) at any call to a disk, for seconds |
+//! | workers | perform a step atomically, and report the result later | may also [stop](super::halt) at any call to a disk, for seconds |
 //! | stores | have equal settings, except for their clocks | have their own ticks, limits and sizes, and other ones after a restart |
 //! | disks | fail to write or to sync | fail to read as well |
 //! | snapshots | old ones are deleted | are kept for hours, which is the default setting, and space is scarce |
 //! | peers | are added and removed one by one | are replaced in quick succession, with crashes and one-way partitions in between |
-//! | broken stores | are repaired before the final checks | stay broken for a while, and [regions with a majority](super::trial) must answer |
+//! | broken stores | are repaired before the final checks | stay broken for a while, and [regions with a majority](super::degraded) must respond |
 //!
 //! The variant is an option, so that existing seeds keep their runs.
 
@@ -36,7 +36,7 @@ const PEERS: (usize, usize) = (2, 5);
 /// hours and one second.
 const AGE_IN_ELECTIONS: u32 = 4 * 3600;
 
-/// The additional parameters of the hard world.
+/// The additional parameters of the hard scenario.
 pub(super) struct Hard {
     rng: Rng,
     /// The tick of the slowest store, in milliseconds.
@@ -103,8 +103,8 @@ impl Hard {
         own
     }
 
-    /// Returns the random numbers for the trial.
-    pub(super) fn trial(&self) -> Rng {
+    /// Returns the random numbers for the degraded phase.
+    pub(super) fn degraded_phase_rng(&self) -> Rng {
         self.rng.fork("trial")
     }
 
@@ -129,7 +129,7 @@ impl Simulation {
         }
     }
 
-    /// Adds a fault that occurs only in the hard world.
+    /// Adds a fault that occurs only in the hard scenario.
     pub(super) fn inject_hard_fault(&mut self) {
         let Some(mut hard) = self.hard.take() else { return };
         if hard.rng.chance(hard.reads, 1000) {
@@ -156,7 +156,7 @@ impl Simulation {
 
     /// Adds or removes one more peer, if the leader has applied the last change.
     fn repair(&mut self, hard: &mut Hard, id: RegionId) {
-        let Some(leader) = self.leading(id) else { return };
+        let Some(leader) = self.leader_delegate(id) else { return };
         let region = &leader.region;
         let peers = &leader.region.peers;
         let free: Vec<u64> = self
@@ -173,7 +173,7 @@ impl Simulation {
             let kinds = [ConfChangeType::AddNode, ConfChangeType::AddLearnerNode];
             let kind = kinds[usize::from(hard.rng.chance(1, 2))];
             store.map(|store_id| (kind, Peer { id, store_id }))
-        } else if self.damaged_regions.contains(&id.get()) {
+        } else if self.corrupted_regions.contains(&id.get()) {
             // A region must not need a lost replica for its majority, until the replica is
             // replaced.
             None
@@ -221,7 +221,7 @@ impl Simulation {
 
     /// Returns the region as its leader knows it. If several peers believe to be the leader, the
     /// latest term counts.
-    pub(super) fn leading(&self, region: RegionId) -> Option<ReadDelegate> {
+    pub(super) fn leader_delegate(&self, region: RegionId) -> Option<ReadDelegate> {
         let views = self.stores().into_iter().filter_map(|store| self.view(store, region));
         views.filter(|view| view.leader == Some(view.peer)).max_by_key(|view| view.term)
     }

@@ -10,7 +10,7 @@ use raftstore::worker::raft::RaftWorker;
 
 use super::Verdict;
 use super::check::liveness::PROPERTY;
-use super::check::{STORES, cover, records};
+use super::check::{STORES, cover, region_states};
 use super::simulation::Simulation;
 
 /// The maximum number of election timeouts for each step of the final phase.
@@ -36,14 +36,14 @@ impl Simulation {
         })?;
         self.workload.begin_final_reads();
         self.wait_until("a key cannot be read", |simulation| {
-            Ok(simulation.workload.read_what_is_left(&mut simulation.cluster))
+            Ok(simulation.workload.read_remaining_key(&mut simulation.cluster))
         })?;
         self.wait_until("the replicas are not equal", Self::unequal)?;
         self.wait_until("a snapshot file is left over", |simulation| {
             Ok(simulation.leftover_file())
         })?;
         self.wait_until("data is left over", |simulation| simulation.leftover_key())?;
-        self.cluster.counts.silent = self.cluster.scheduler().removed();
+        self.cluster.counts.down_peers_removed = self.cluster.scheduler().removed();
         self.checks.registers.verify()?;
         self.checks.lists.verify(&self.workload.finally)
     }
@@ -84,11 +84,11 @@ impl Simulation {
                 return Ok(Some(missing));
             }
         }
-        for store in self.living_stores() {
+        for store in self.live_stores() {
             let kv = self.cluster.engines(store).kv;
-            let living =
-                records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
-            for region in living {
+            let live_regions = region_states::live_regions(&*kv)
+                .map_err(|error| STORES.violated(error.to_string()))?;
+            for region in live_regions {
                 let own = |region: &Region| region.peer_on_store(StoreId::new(store)).copied();
                 let is_member = newest.get(&region.id).and_then(own) == own(&region);
                 if !is_member {
@@ -141,8 +141,8 @@ impl Simulation {
 
     /// Returns a key that a store keeps outside its regions.
     fn leftover_key(&self) -> Verdict<Option<String>> {
-        for store in self.living_stores() {
-            let orphan = records::orphan(&*self.cluster.engines(store).kv);
+        for store in self.live_stores() {
+            let orphan = region_states::orphan(&*self.cluster.engines(store).kv);
             if let Some(key) = orphan.map_err(|error| STORES.violated(error.to_string()))? {
                 return Ok(Some(format!("{key} on store {store}")));
             }
@@ -152,7 +152,7 @@ impl Simulation {
 
     /// Returns a remaining snapshot file, which is no longer needed.
     fn leftover_file(&self) -> Option<String> {
-        let mut stores = self.living_stores();
+        let mut stores = self.live_stores();
         // Some stores would delete their files long after the end of the run.
         stores.retain(|store| {
             self.cluster.settings().of(*store).snapshots.age <= self.recovery_timeout()

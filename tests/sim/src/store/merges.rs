@@ -58,7 +58,7 @@ impl Simulation {
             let peer = Peer { id: scheduler.next_id(), store_id };
             scheduler.set_operator(region, Operator::AddPeer(peer));
         } else if let Some(peer) = unmatched(source, target) {
-            if !self.damaged_regions.contains(&id) {
+            if !self.corrupted_regions.contains(&id) {
                 scheduler.set_operator(region, Operator::RemovePeer(peer));
             }
         } else {
@@ -83,7 +83,7 @@ impl Simulation {
             self.missed_target = None;
             return self.reconnect();
         }
-        let Some(leader) = self.leading(region) else { return };
+        let Some(leader) = self.leader_delegate(region) else { return };
         let store = leader.peer.store_id;
         let epoch = leader.region.epoch();
         let applied = state::apply_state(&*self.cluster.engines(store).kv, region);

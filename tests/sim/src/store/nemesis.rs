@@ -1,7 +1,7 @@
 //! The nemesis: adds faults of machines, disks and the network.
 //!
 //! No fault destroys the last copy of data. Disks keep what they have synced, and a region loses at
-//! most one replica to a snapshot that is damaged after the store has accepted it.
+//! most one replica to a snapshot that is corrupted after the store has accepted it.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use test_support::stores::snapshot_files;
 
 use super::Verdict;
 use super::check::STORES;
-use super::simulation::{DAMAGE_RETRIES, RESTARTS, Simulation};
+use super::simulation::{CORRUPTION_RETRIES, RESTARTS, Simulation};
 
 /// The number of ticks for which the nemesis tries to find a received file.
-const DAMAGE_TRIES: u64 = 100;
+const CORRUPTION_TRIES: u64 = 100;
 
 /// The types of faults, in the order of their weights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +39,9 @@ pub(super) enum Fault {
     /// A machine loses its network and notices the loss, or its network returns.
     Offline,
     /// A bit changes in a snapshot file that is not sent yet.
-    DamageBuiltFile,
+    CorruptBuiltFile,
     /// A bit changes in a received snapshot file, before or after the store has verified it.
-    DamageReceivedFile,
+    CorruptReceivedFile,
 }
 
 const FAULTS: [Fault; 11] = [
@@ -54,8 +54,8 @@ const FAULTS: [Fault; 11] = [
     Fault::Pause,
     Fault::Slow,
     Fault::Offline,
-    Fault::DamageBuiltFile,
-    Fault::DamageReceivedFile,
+    Fault::CorruptBuiltFile,
+    Fault::CorruptReceivedFile,
 ];
 
 impl Simulation {
@@ -96,8 +96,8 @@ impl Simulation {
                 let is_offline = self.rng.chance(2, 3);
                 self.cluster.set_offline(store, is_offline);
             }
-            Fault::DamageBuiltFile => self.damage_a_file(),
-            Fault::DamageReceivedFile => return self.damage_received_file(DAMAGE_TRIES),
+            Fault::CorruptBuiltFile => self.corrupt_a_file(),
+            Fault::CorruptReceivedFile => return self.corrupt_received_file(CORRUPTION_TRIES),
         }
         Ok(())
     }
@@ -244,22 +244,22 @@ impl Simulation {
         Some(self.cluster.scheduler().leader(region.region_id())?.store_id)
     }
 
-    fn damage_a_file(&mut self) {
+    fn corrupt_a_file(&mut self) {
         let store = self.some_store();
         let which = self.rng.next_u64();
         let place = self.rng.next_u64();
-        if self.cluster.damage_built_file(store, which, place) {
-            self.cluster.counts.snapshots_damaged += 1;
+        if self.cluster.corrupt_built_file(store, which, place) {
+            self.cluster.counts.snapshots_corrupted += 1;
         }
     }
 
-    /// Damages a received snapshot file. If the store has already verified the file, the replica is
+    /// Corrupts a received snapshot file. If the store has already verified the file, the replica is
     /// lost until it is replaced. Therefore this happens only once in a region, and only if the
     /// region has at least four members. Then it keeps its majority even if another member is being
     /// removed. From then on, the region removes no further member.
     ///
     /// Received files exist only for a short time, so the function tries again later.
-    pub(super) fn damage_received_file(&mut self, tries: u64) -> Verdict {
+    pub(super) fn corrupt_received_file(&mut self, tries: u64) -> Verdict {
         if self.is_healed {
             return Ok(());
         }
@@ -276,19 +276,20 @@ impl Simulation {
             files.retain(|(region, _)| {
                 let voters = newest.get(region).into_iter().flat_map(proto::metapb::Region::voters);
                 voters.filter(|peer| peer.store_id != store).count() >= 3
-                    && !self.damaged_regions.contains(region)
+                    && !self.corrupted_regions.contains(region)
             });
             let Some((region, file)) = self.rng.pick(&files) else { continue };
             let place = self.rng.next_u64();
             self.cluster.trace.event(place, || format!("{} changes", file.display()));
             self.cluster.scheduler().clear_operator((*region).into());
-            self.damaged_regions.insert(*region);
-            self.cluster.counts.damaged_at_rest +=
+            self.corrupted_regions.insert(*region);
+            self.cluster.counts.corrupted_on_disk +=
                 u64::from(snapshot_files::flip_a_bit(file, place));
             return Ok(());
         }
         if tries > 1 {
-            self.cluster.alarm(self.params.settings.config.tick.get(), DAMAGE_RETRIES + tries - 1);
+            self.cluster
+                .alarm(self.params.settings.config.tick.get(), CORRUPTION_RETRIES + tries - 1);
         }
         Ok(())
     }

@@ -67,7 +67,7 @@ impl Simulation {
 
     fn remove_peer(&mut self, region: &Region) -> Option<Operator> {
         // A region must not need a lost replica for its majority, until the replica is replaced.
-        if region.peers.len() < PEERS_MIN || self.damaged_regions.contains(&region.id) {
+        if region.peers.len() < PEERS_MIN || self.corrupted_regions.contains(&region.id) {
             return None;
         }
         self.rng.pick(&region.peers).copied().map(Operator::RemovePeer)

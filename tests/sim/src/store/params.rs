@@ -102,7 +102,7 @@ fn settings(rng: &mut Rng) -> Settings {
         duplicates: pick(rng, &[0, 0, 10, 50, 200]),
         stragglers: pick(rng, &[0, 0, 1, 10]),
         snapshot_delay: micros(100..pick(rng, &[tick, 5 * tick, 30 * tick])),
-        damage: pick(rng, &[0, 0, 10, 30]),
+        corruption: pick(rng, &[0, 0, 10, 30]),
         raft: micros(1..pick(rng, &[tick / 100, tick / 100, tick / 10, tick])),
         tick_delay: micros(0..pick(rng, &[1, 1, tick / 4, tick])),
         apply: micros(1..pick(rng, &[slow[0], slow[0], slow[1], slow[2], slow[3]])),

@@ -69,7 +69,7 @@ pub struct SchedulerCounts {
     pub commands: [u64; 4],
     /// The number of stores that failed permanently, of stores that were asked to leave, and of
     /// restarts of the scheduler.
-    pub trials: [u64; 3],
+    pub disruptions: [u64; 3],
 }
 
 impl SchedulerCounts {
@@ -84,7 +84,7 @@ impl SchedulerCounts {
     ];
 
     fn all(&self) -> impl Iterator<Item = (u64, &'static str)> {
-        self.commands.into_iter().chain(self.trials).zip(SchedulerCounts::NAMES)
+        self.commands.into_iter().chain(self.disruptions).zip(SchedulerCounts::NAMES)
     }
 
     /// Returns the events that occurred too rarely.
@@ -95,7 +95,7 @@ impl SchedulerCounts {
 
 impl AddAssign for SchedulerCounts {
     fn add_assign(&mut self, other: Self) {
-        let own = self.commands.iter_mut().chain(&mut self.trials);
+        let own = self.commands.iter_mut().chain(&mut self.disruptions);
         for (own, (count, _)) in own.zip(other.all()) {
             *own += count;
         }
@@ -134,9 +134,9 @@ impl RealScheduler {
         params.stores = pick(&mut rng, &[3, 4, 5, 5, 6]);
         params.members = pick(&mut rng, &[1, 3, 3, 5]).min(params.stores);
         params.rates.keys = 80;
-        // A replica that is damaged on disk and a store that fails permanently could together
+        // A replica that is corrupted on disk and a store that fails permanently could together
         // destroy a majority.
-        params.faults[Fault::DamageReceivedFile as usize] = 0;
+        params.faults[Fault::CorruptReceivedFile as usize] = 0;
         let regions = usize::try_from(pick(&mut rng, &[1, 6, 20, 40])).expect("a small number");
         let period = params.settings.config.store_heartbeat_period.get();
         let mut real_scheduler = RealScheduler {
@@ -153,7 +153,7 @@ impl RealScheduler {
         real_scheduler
     }
 
-    /// Sets the initial records of the scheduler.
+    /// Sets the initial metadata of the scheduler.
     fn initialize(&mut self, stores: u64, now: Instant) {
         let max_peer_count = u32::try_from(REPLICAS).expect("a small number");
         self.core.cluster.meta = Some(metapb::Cluster { id: 1, max_peer_count });
@@ -162,7 +162,7 @@ impl RealScheduler {
             self.core.cluster.stores.put(metapb::Store { id, address, ..Default::default() }, now);
         }
         let (first, end) = IDS;
-        self.core.ids = scheduler::id::Ids::after(first + self.counts.trials[2] * 10_000);
+        self.core.ids = scheduler::id::Ids::after(first + self.counts.disruptions[2] * 10_000);
         self.core.ids.extended(end);
     }
 
@@ -189,8 +189,8 @@ impl RealScheduler {
                 let mut down_peers = heartbeat.down_peers;
                 let approximate_size = heartbeat.approximate_size;
                 for peer in &mut down_peers {
-                    let silence = self.clock(Duration::from_secs(peer.down_seconds));
-                    peer.down_seconds = silence.since(Instant::default()).as_secs();
+                    let down_for = self.clock(Duration::from_secs(peer.down_seconds));
+                    peer.down_seconds = down_for.since(Instant::default()).as_secs();
                 }
                 let request = RegionHeartbeatRequest {
                     region: Some(region),
@@ -328,11 +328,11 @@ impl Simulation {
         let Some(region) = real_scheduler.core.cluster.regions.get(region) else { return Ok(()) };
         // The time after which a store counts as disconnected, and the same time again for messages
         // in transit and slow clocks.
-        let patience = real_scheduler.simulated_time(2 * DISCONNECTED_AFTER);
+        let grace_period = real_scheduler.simulated_time(2 * DISCONNECTED_AFTER);
         let has_data = |peer: &Peer| self.has_data(region.id(), peer);
         real_scheduler.majority.check(
             (&region.meta, gone),
-            (self.cluster.now(), patience),
+            (self.cluster.now(), grace_period),
             has_data,
         )
     }
@@ -351,8 +351,8 @@ impl Simulation {
         let own = |region: &Region| region.peer_on_store(StoreId::new(peer.store_id)).copied();
         let is_its = |region: &Region| own(region).is_none_or(|own| own.id == peer.id);
         let has_data = known.is_some_and(|region| !region.peers.is_empty() && is_its(region));
-        let marker = state::applying_state(&*kv, RegionId::new(region));
-        Ok(has_data || marker.map_err(|e| STORES.violated(e.to_string()))?.is_some())
+        let applying_state = state::applying_state(&*kv, RegionId::new(region));
+        Ok(has_data || applying_state.map_err(|e| STORES.violated(e.to_string()))?.is_some())
     }
 
     /// Adds an event to which the scheduler must react.
@@ -373,7 +373,7 @@ impl Simulation {
             0 if may_go && self.survives(&real_scheduler, store)? => {
                 self.cluster.trace.fault(store, || format!("store {store} fails permanently"));
                 real_scheduler.lost.insert(store);
-                real_scheduler.counts.trials[0] += 1;
+                real_scheduler.counts.disruptions[0] += 1;
                 self.cluster.crash(store);
                 self.workload.forget(store);
             }
@@ -385,7 +385,7 @@ impl Simulation {
                 if let Ok(leaving) = cluster.changed_store(store, StoreChange::Remove, now) {
                     real_scheduler.core.cluster.stores.put(leaving, now);
                     real_scheduler.leaving.insert(store);
-                    real_scheduler.counts.trials[1] += 1;
+                    real_scheduler.counts.disruptions[1] += 1;
                 }
             }
             2 => self.forget(&mut real_scheduler, now),
@@ -395,17 +395,17 @@ impl Simulation {
         Ok(())
     }
 
-    /// Restarts the scheduler with its records: the stores, and the regions at that time. With an
-    /// external etcd, the records contain no regions.
+    /// Restarts the scheduler with its metadata: the stores, and the regions at that time. With an
+    /// external etcd, the metadata contains no regions.
     fn forget(&mut self, real_scheduler: &mut RealScheduler, now: Instant) {
         self.cluster.trace.fault(0, || "the scheduler restarts".to_owned());
-        real_scheduler.counts.trials[2] += 1;
+        real_scheduler.counts.disruptions[2] += 1;
         let core = &real_scheduler.core.cluster;
         let regions = core.regions.scan(b"", b"").map(|region| region.meta.clone()).collect();
-        let records: Vec<_> = core.stores.iter().map(|store| store.meta.clone()).collect();
+        let region_states: Vec<_> = core.stores.iter().map(|store| store.meta.clone()).collect();
         real_scheduler.core.reset(now);
         real_scheduler.initialize(self.params.stores, now);
-        for record in records {
+        for record in region_states {
             real_scheduler.core.cluster.stores.put(record, now);
         }
         if real_scheduler.rng.chance(1, 2) {
@@ -456,7 +456,7 @@ impl Simulation {
     }
 
     /// Returns the stores that have not failed permanently.
-    pub(super) fn living_stores(&self) -> Vec<u64> {
+    pub(super) fn live_stores(&self) -> Vec<u64> {
         let is_lost =
             |store: &u64| self.real_scheduler.as_ref().is_some_and(|g| g.lost.contains(store));
         self.stores().into_iter().filter(|store| !is_lost(store)).collect()

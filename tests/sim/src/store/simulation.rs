@@ -9,22 +9,22 @@ use test_support::stores::settings::draw;
 use test_support::stores::{EventOutcome, SimulatedCluster};
 use util::Rng;
 
-use super::check::{Checks, STORES, cover, leaders, records};
+use super::check::{Checks, STORES, cover, leaders, region_states};
+use super::degraded::Malfunction;
 use super::hard::Hard;
 use super::params::Params;
 use super::real_scheduler::RealScheduler;
-use super::trial::Malfunction;
 use super::workload::{APPENDS, Workload};
-use super::{Counts, Kind, Verdict};
+use super::{Counts, Scenario, Verdict};
 
 /// The numbers of the alarms. Higher numbers belong to appends.
 const CLIENTS: u64 = 1;
 const FAULTS: u64 = 2;
 const OPERATORS: u64 = 3;
 const CHECKS: u64 = 4;
-/// The first alarm that tries again to damage a received file. The difference is the number of
+/// The first alarm that tries again to corrupt a received file. The difference is the number of
 /// remaining tries.
-pub(super) const DAMAGE_RETRIES: u64 = 100;
+pub(super) const CORRUPTION_RETRIES: u64 = 100;
 const SCHEDULER_TICKS: u64 = 5;
 const HARD_FAULTS: u64 = 6;
 const MERGES: u64 = 7;
@@ -42,13 +42,13 @@ pub(crate) struct Simulation {
     pub(crate) is_healed: bool,
     /// Whether clients start no new operations.
     pub(crate) is_quiet: bool,
-    /// Regions that may have lost a replica, because of a damaged snapshot.
-    pub(super) damaged_regions: BTreeSet<u64>,
-    /// The real scheduler, in the variant with the real scheduler.
+    /// Regions that may have lost a replica, because of a corrupted snapshot.
+    pub(super) corrupted_regions: BTreeSet<u64>,
+    /// The real scheduler, in the scenario with the real scheduler.
     pub(super) real_scheduler: Option<RealScheduler>,
-    /// The additional state of the hard world.
+    /// The additional state of the hard scenario.
     pub(super) hard: Option<Hard>,
-    /// The stores that stay broken during a trial.
+    /// The stores that stay broken during the degraded phase.
     pub(super) malfunctions: BTreeMap<u64, Malfunction>,
     /// The region that is to be merged into its left neighbour.
     pub(super) merge_source: Option<u64>,
@@ -58,7 +58,7 @@ pub(crate) struct Simulation {
     pub(super) merge_steps: BTreeSet<(u64, u64, u64)>,
     /// Whether the nemesis pauses. Operators continue.
     pub(super) is_calm: bool,
-    /// One in so many events is followed by the checks of its store.
+    /// One in this many events is followed by the checks of its store.
     pub(crate) check_period: u64,
     /// The last observed peers of each region that has existed.
     members: BTreeMap<u64, BTreeSet<u64>>,
@@ -66,22 +66,23 @@ pub(crate) struct Simulation {
 
 impl Simulation {
     /// Creates the environment of a seed, with all its stores.
-    pub(crate) fn new(kind: Kind, seed: u64, lines: usize) -> Verdict<Self> {
-        Self::adjusted(kind, seed, lines, |_| {})
+    pub(crate) fn new(scenario: Scenario, seed: u64, lines: usize) -> Verdict<Self> {
+        Self::adjusted(scenario, seed, lines, |_| {})
     }
 
     /// Like `new`, but `adjust` changes the parameters of the seed.
     pub(crate) fn adjusted(
-        kind: Kind,
+        scenario: Scenario,
         seed: u64,
         lines: usize,
         adjust: impl FnOnce(&mut Params),
     ) -> Verdict<Self> {
         let rng = Rng::new(seed);
         let mut params = Params::draw(&mut rng.fork("params"));
-        let hard = kind.is_hard.then(|| Hard::new(&mut params, rng.fork("hard")));
-        let real_scheduler =
-            kind.has_real_scheduler.then(|| RealScheduler::new(&mut params, rng.fork("governor")));
+        let hard = scenario.is_hard.then(|| Hard::new(&mut params, rng.fork("hard")));
+        let real_scheduler = scenario
+            .has_real_scheduler
+            .then(|| RealScheduler::new(&mut params, rng.fork("governor")));
         adjust(&mut params);
         let mut cluster = SimulatedCluster::new(seed, params.settings.clone(), lines);
         cluster.trace.event(seed, || format!("seed {seed}: {params:?}"));
@@ -96,7 +97,7 @@ impl Simulation {
             checks: Checks::default(),
             is_healed: false,
             is_quiet: false,
-            damaged_regions: BTreeSet::new(),
+            corrupted_regions: BTreeSet::new(),
             real_scheduler,
             hard,
             malfunctions: BTreeMap::new(),
@@ -128,7 +129,7 @@ impl Simulation {
     }
 
     pub(super) fn start(&mut self, store: u64) -> Verdict {
-        if !self.living_stores().contains(&store)
+        if !self.live_stores().contains(&store)
             || self.malfunctions.get(&store) == Some(&Malfunction::Down)
         {
             return Ok(());
@@ -213,7 +214,9 @@ impl Simulation {
             APPENDS.. => {
                 self.workload.write_back(&mut self.cluster, &mut self.checks, number - APPENDS);
             }
-            DAMAGE_RETRIES..RESTARTS => return self.damage_received_file(number - DAMAGE_RETRIES),
+            CORRUPTION_RETRIES..RESTARTS => {
+                return self.corrupt_received_file(number - CORRUPTION_RETRIES);
+            }
             RESTARTS.. => return self.start(number - RESTARTS),
             _ => {}
         }
@@ -252,14 +255,15 @@ impl Simulation {
         views
     }
 
-    /// Checks the records of a store, and the data of one of its regions.
+    /// Checks the region states of a store, and the data of one of its regions.
     fn check_disk(&mut self, store: u64) -> Verdict {
         if self.cluster.has_failed_disk(store) {
             return Ok(());
         }
         let kv = self.cluster.engines(store).kv;
-        self.checks.records.observe(store, &*kv, &mut self.cluster.counts)?;
-        let regions = records::living(&*kv).map_err(|error| STORES.violated(error.to_string()))?;
+        self.checks.region_states.observe(store, &*kv, &mut self.cluster.counts)?;
+        let regions = region_states::live_regions(&*kv)
+            .map_err(|error| STORES.violated(error.to_string()))?;
         if let Some(region) = self.rng.pick(&regions) {
             self.checks.replicas.observe(store, &*kv, region)?;
         }
@@ -290,7 +294,7 @@ impl Simulation {
         Ok(())
     }
 
-    /// Returns the newest record of each region on any disk, without regions that were merged away.
+    /// Returns the newest state of each region on any disk, without regions that were merged away.
     pub(crate) fn newest(&self) -> Verdict<BTreeMap<u64, proto::metapb::Region>> {
         let failed = |error: raftstore::Error| STORES.violated(error.to_string());
         let mut all = Vec::new();
@@ -300,14 +304,14 @@ impl Simulation {
                 continue;
             }
             let kv = self.cluster.engines(store).kv;
-            all.extend(records::living(&*kv).map_err(failed)?);
-            merged.extend(records::merged(&*kv).map_err(failed)?);
+            all.extend(region_states::live_regions(&*kv).map_err(failed)?);
+            merged.extend(region_states::merged(&*kv).map_err(failed)?);
         }
         all.retain(|region| !merged.contains(&region.id));
         Ok(cover::newest(all))
     }
 
-    /// Returns the published state of a region on a store.
+    /// Returns the read delegate of a region on a store.
     pub(super) fn view(&self, store: u64, region: RegionId) -> Option<ReadDelegate> {
         self.cluster.router(store)?.delegate(region)
     }

@@ -6,10 +6,10 @@ use sim::bank::{Counts, Run, run};
 use sim::store::LINES;
 use sim::swarm::each_seed;
 
-/// Enough seeds for every event.
+/// Enough seeds forevery event.
 const SEEDS: u64 = 40;
 
-fn run_well(seed: u64) -> Run {
+fn run_or_panic(seed: u64) -> Run {
     match run(seed, LINES) {
         Ok(run) => run,
         Err(failure) => panic!("\n{failure}\n"),
@@ -20,9 +20,9 @@ fn run_well(seed: u64) -> Run {
 fn forty_banks_violate_no_property() {
     let counts = Mutex::new(Counts::default());
     each_seed(SEEDS, |seed| {
-        let run = run_well(seed);
+        let run = run_or_panic(seed);
         if seed.is_multiple_of(20) {
-            assert_eq!(run, run_well(seed), "seed {seed} has two different runs");
+            assert_eq!(run, run_or_panic(seed), "seed {seed} has two different runs");
         }
         *counts.lock().unwrap() += run.counts;
     });

@@ -29,7 +29,7 @@ fn a_search_always_has_the_same_result() {
 
 /// A node whose log has the second membership change must know that the first one is committed.
 #[test]
-fn entries_beside_an_older_commit_index_make_two_majorities() {
+fn stale_commit_index_on_disk_allows_two_quorums() {
     let scope = Scope { writes_old_commit_index: true, ..scope("late-news") };
     let counterexample = search(&scope, 10 * STATES, || false).expect_err("two majorities");
     assert!(counterexample.trace.iter().any(|line| line.contains("crashes")), "{counterexample}");

@@ -1,6 +1,6 @@
 //! A cluster of many stores grows.
 
-/// The data takes two minutes. A search that starts only at the stores with the most leaders needs two more.
+/// Moving the data takes two minutes. Balancing leaders only from the stores with the most would take two more.
 #[test]
 fn the_last_leaders_move_soon_after_the_data() {
     let [_, growth] = sim::growth::run(40, 1200);

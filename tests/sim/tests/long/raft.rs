@@ -2,10 +2,10 @@
 
 use sim::raft::{Counts, LINES, STEPS, run};
 
-/// Enough seeds for every fault.
+/// Enough seeds forevery fault.
 const SEEDS: u64 = 200;
 
-fn run_well(seed: u64) -> sim::raft::Run {
+fn run_or_panic(seed: u64) -> sim::raft::Run {
     match run(seed, STEPS, LINES) {
         Ok(run) => run,
         Err(failure) => panic!("\n{failure}\n"),
@@ -16,7 +16,7 @@ fn run_well(seed: u64) -> sim::raft::Run {
 fn two_hundred_groups_violate_no_property() {
     let mut counts = Counts::default();
     for seed in 1..=SEEDS {
-        counts += run_well(seed).counts;
+        counts += run_or_panic(seed).counts;
     }
     assert_eq!(counts.missing(), Vec::<&str>::new(), "the run proves too little: {counts}");
 }
@@ -24,7 +24,7 @@ fn two_hundred_groups_violate_no_property() {
 #[test]
 fn a_seed_always_produces_the_same_run() {
     for seed in 1..=20 {
-        assert_eq!(run_well(seed), run_well(seed), "seed {seed}");
+        assert_eq!(run_or_panic(seed), run_or_panic(seed), "seed {seed}");
     }
-    assert_ne!(run_well(1).trace, run_well(2).trace);
+    assert_ne!(run_or_panic(1).trace, run_or_panic(2).trace);
 }

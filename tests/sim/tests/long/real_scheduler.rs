@@ -2,16 +2,16 @@
 
 use std::sync::Mutex;
 
-use sim::store::{Kind, LINES, SchedulerCounts, run_in};
+use sim::store::{LINES, Scenario, SchedulerCounts, run_in};
 use sim::swarm::each_seed;
 
-/// Enough seeds for every trial.
+/// Enough seeds forevery disruption.
 const SEEDS: u64 = 20;
 
 #[test]
 fn the_real_scheduler_repairs_twenty_clusters_and_never_endangers_data() {
     let all = Mutex::new(SchedulerCounts::default());
-    let kind = Kind { has_real_scheduler: true, ..Kind::default() };
+    let kind = Scenario { has_real_scheduler: true, ..Scenario::default() };
     let run = |seed: u64| match run_in(kind, seed, LINES) {
         Ok(run) => run,
         Err(failure) => panic!("\n{failure}\n"),

@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use sim::store::{Counts, LINES, Run, run};
 use sim::swarm::each_seed;
 
-/// Enough seeds for every fault.
+/// Enough seeds forevery fault.
 const SEEDS: u64 = 200;
 
-fn run_well(seed: u64) -> Run {
+fn run_or_panic(seed: u64) -> Run {
     match run(seed, LINES) {
         Ok(run) => run,
         Err(failure) => panic!("\n{failure}\n"),
@@ -19,9 +19,9 @@ fn run_well(seed: u64) -> Run {
 fn two_hundred_clusters_violate_no_property() {
     let counts = Mutex::new(Counts::default());
     each_seed(SEEDS, |seed| {
-        let run = run_well(seed);
+        let run = run_or_panic(seed);
         if seed.is_multiple_of(100) {
-            assert_eq!(run, run_well(seed), "seed {seed} has two different runs");
+            assert_eq!(run, run_or_panic(seed), "seed {seed} has two different runs");
         }
         *counts.lock().unwrap() += run.counts;
     });

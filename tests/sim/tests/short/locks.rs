@@ -16,7 +16,7 @@ use test_support::stores::SimulatedCluster;
 use test_support::stores::settings::Settings;
 use util::reply::Reply;
 
-/// Lets time pass until a request is answered.
+/// Lets time pass until a request has its response.
 fn wait<T>(cluster: &mut SimulatedCluster, request: impl Future<Output = T>) -> T {
     let mut request = pin!(request);
     for _ in 0..1000 {

@@ -1,12 +1,12 @@
 //! Every seed that has failed before, and a few new ones. A failure says how to replay its seed.
 
 use sim::outcome::Failure;
-use sim::store::{Kind, LINES};
+use sim::store::{LINES, Scenario};
 use sim::swarm::{listed, new_seed};
 use sim::{bank, raft, store};
 
-const HARD: Kind = Kind { is_hard: true, has_real_scheduler: false };
-const SCHEDULED: Kind = Kind { is_hard: false, has_real_scheduler: true };
+const HARD: Scenario = Scenario { is_hard: true, has_real_scheduler: false };
+const SCHEDULED: Scenario = Scenario { is_hard: false, has_real_scheduler: true };
 
 fn check<R>(seeds: impl IntoIterator<Item = u64>, run: impl Fn(u64) -> Result<R, Box<Failure>>) {
     for seed in seeds {
@@ -21,24 +21,24 @@ fn new_seeds(count: usize) -> impl Iterator<Item = u64> {
 }
 
 #[test]
-fn groups_that_have_failed_before_succeed() {
+fn raft_regression_seeds_pass() {
     check(listed(include_str!("../../seeds.txt")), |seed| {
         raft::run(seed, raft::STEPS, raft::LINES)
     });
 }
 
 #[test]
-fn clusters_that_have_failed_before_succeed() {
+fn store_regression_seeds_pass() {
     check(listed(include_str!("../../store-seeds.txt")), |seed| store::run(seed, LINES));
 }
 
 #[test]
-fn clusters_in_the_hard_world_that_have_failed_before_succeed() {
+fn hard_store_regression_seeds_pass() {
     check(listed(include_str!("../../hard-seeds.txt")), |seed| store::run_in(HARD, seed, LINES));
 }
 
 #[test]
-fn banks_in_the_hard_world_that_have_failed_before_succeed() {
+fn hard_bank_regression_seeds_pass() {
     check(listed(include_str!("../../hard-bank-seeds.txt")), |seed| {
         bank::run_in(HARD, seed, LINES)
     });
@@ -46,12 +46,12 @@ fn banks_in_the_hard_world_that_have_failed_before_succeed() {
 
 #[test]
 fn a_removal_that_overtakes_a_merge_keeps_the_version_of_the_region() {
-    let plain = Kind { is_hard: false, ..HARD };
+    let plain = Scenario { is_hard: false, ..HARD };
     check(vec![1_798_198_256_000_079], |seed| bank::run_in(plain, seed, LINES));
 }
 
 #[test]
-fn regression_seeds_with_the_real_scheduler_pass() {
+fn real_scheduler_regression_seeds_pass() {
     check(listed(include_str!("../../real-scheduler-seeds.txt")), |seed| {
         store::run_in(SCHEDULED, seed, LINES)
     });
@@ -68,7 +68,7 @@ fn new_clusters_violate_no_property() {
 }
 
 #[test]
-fn a_new_cluster_in_the_hard_world_violates_no_property() {
+fn a_new_hard_cluster_violates_no_property() {
     check(new_seeds(1), |seed| store::run_in(HARD, seed, LINES));
 }
 

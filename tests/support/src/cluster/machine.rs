@@ -34,7 +34,7 @@ impl SmallDisk {
         disk.f_bavail * disk.f_frsize
     }
 
-    /// Creates a file that leaves about so many bytes free, and returns its path.
+    /// Creates a file that leaves about this many bytes free, and returns its path.
     pub fn fill_up_to(&self, free: u64) -> PathBuf {
         const STEP: u64 = 1 << 20;
         let path = self.0.join("filler");

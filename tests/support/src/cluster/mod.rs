@@ -27,7 +27,7 @@ use tempfile::TempDir;
 use util::clock::{Clock, SystemClock};
 
 pub use machine::{DiskFault, SmallDisk, preload_library};
-pub use process::{Process, program, status_page};
+pub use process::{Process, binary, status_page};
 use process::{at_default_level, wait_for};
 
 /// The time limit for an expected event.
@@ -47,10 +47,10 @@ pub struct Settings {
     pub scheduler: Vec<&'static str>,
     /// For every store.
     pub store: Vec<&'static str>,
-    /// Variables in the environment of all programs.
+    /// Variables in the environment of all binaries.
     pub environment: Vec<(&'static str, PathBuf)>,
-    /// The directory with the programs, unless they are those of this build.
-    pub programs: Option<PathBuf>,
+    /// The directory with the binaries, unless they are those of this build.
+    pub binaries: Option<PathBuf>,
     /// Whether many clusters run side by side. Each server then has an IP address of its own, so that no other process
     /// takes its port while it is stopped. The data is in memory, if there is room.
     pub is_one_of_many: bool,
@@ -72,7 +72,7 @@ impl Cluster {
         let home = if is_in_memory { TempDir::new_in(MEMORY) } else { TempDir::new() };
         let home = home.expect("a directory for the data");
         let scheduler = Server::scheduler(home.path(), &settings.scheduler);
-        let scheduler = scheduler.expect("Cargo has built the programs");
+        let scheduler = scheduler.expect("Cargo has built the binaries");
         let settings = settings.clone();
         let mut cluster = Cluster { settings, scheduler, stores: Vec::new(), home };
         cluster.start_scheduler();
@@ -112,14 +112,14 @@ impl Cluster {
         servers.map(|server| server.status_address.as_str()).collect()
     }
 
-    /// Replaces the variables for all programs that are started from now on.
+    /// Replaces the variables for all binaries that are started from now on.
     pub fn set_environment(&mut self, environment: Vec<(&'static str, PathBuf)>) {
         self.settings.environment = environment;
     }
 
-    /// Starts the programs in this directory from now on.
-    pub fn use_programs_in(&mut self, directory: PathBuf) {
-        self.settings.programs = Some(directory);
+    /// Starts the binaries in this directory from now on.
+    pub fn use_binaries_in(&mut self, directory: PathBuf) {
+        self.settings.binaries = Some(directory);
     }
 
     /// Starts the scheduler, with the address that it had before.
@@ -145,7 +145,7 @@ impl Cluster {
     /// Starts another store with its data in this directory, and returns its index.
     pub fn add_store_in(&mut self, dir: PathBuf) -> usize {
         let store = Server::store(self.home.path(), dir, self.address(), &self.settings.store);
-        self.stores.push(store.expect("Cargo has built the programs"));
+        self.stores.push(store.expect("Cargo has built the binaries"));
         let index = self.stores.len() - 1;
         self.start_store(index);
         index
@@ -161,7 +161,7 @@ impl Cluster {
     pub fn start_removed_store(&mut self, index: usize) -> String {
         let store = &mut self.stores[index];
         let started = store.start(at_default_level(&mut store.command()));
-        started.expect("the program can be started");
+        started.expect("the binary can be started");
         let (status, log) = take(store).finish();
         assert!(status.success(), "{status}:\n{}", log.join("\n"));
         log.join("\n")
@@ -170,7 +170,7 @@ impl Cluster {
     /// Starts a store on a directory that it must reject before it opens its regions. Returns the reason.
     pub fn start_rejected_store(&self, dir: &Path, address: &str) -> String {
         let store = Server::store(self.home.path(), dir, self.address(), &self.settings.store);
-        let mut store = store.expect("Cargo has built the programs");
+        let mut store = store.expect("Cargo has built the binaries");
         address.clone_into(&mut store.address);
         let mut process = Process::start(&mut store.command());
         let reason = process.wait_for("cannot serve");
@@ -254,22 +254,22 @@ fn start(server: &mut Server, settings: &Settings) {
     if settings.is_one_of_many && server.address.ends_with(":0") {
         server.address = format!("{}:0", next_loopback());
     }
-    if let Some(directory) = &settings.programs {
+    if let Some(directory) = &settings.binaries {
         server.use_program_in(directory);
     }
     let environment = settings.environment.iter().cloned();
     let started = server.start(at_default_level(&mut server.command()).envs(environment));
-    started.expect("the program can be started");
+    started.expect("the binary can be started");
     wait_for(server.process.as_mut().expect("the server was started"), 0, "serving");
     assert!(server.is_serving(), "the line names the address");
 }
 
-/// Returns another address of this machine at each call. Test programs differ in its second byte.
+/// Returns another address of this machine at each call. Test binaries differ in its second byte.
 fn next_loopback() -> Ipv4Addr {
     static NEXT: AtomicU16 = AtomicU16::new(1);
     let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
-    let program = u8::try_from(1 + std::process::id() % 254).expect("it is less than 255");
-    Ipv4Addr::new(127, program, high, low)
+    let binary = u8::try_from(1 + std::process::id() % 254).expect("it is less than 255");
+    Ipv4Addr::new(127, binary, high, low)
 }
 
 fn take(server: &mut Server) -> Process {

@@ -1,6 +1,6 @@
-//! Starts real programs, and reads their logs.
+//! Starts real binaries, and reads their logs.
 //!
-//! A test waits for lines in the log of a program. It fails if the line does not come in time. A program is killed when
+//! A test waits for lines in the log of a process. It fails if the line does not come in time. A process is killed when
 //! its [`Process`] is dropped, so a failed test leaves no process behind.
 
 use std::io::{self, Write as _};
@@ -13,9 +13,9 @@ use util::clock::{Clock, SystemClock};
 
 use super::{INTERVAL, TIMEOUT};
 
-/// Returns the path of a program of this workspace.
-pub fn program(name: &str) -> PathBuf {
-    launcher::program(name).expect("Cargo has built the programs")
+/// Returns the path of a binary of this workspace.
+pub fn binary(name: &str) -> PathBuf {
+    launcher::program(name).expect("Cargo has built the binaries")
 }
 
 /// Returns the HTTP response of the status port at an address.
@@ -26,7 +26,7 @@ pub fn status_page(address: &str, path: &str) -> io::Result<String> {
     io::read_to_string(stream)
 }
 
-/// A running program, and how far the test has read its log.
+/// A running process, and how far the test has read its log.
 pub struct Process {
     process: launcher::Process,
     /// The number of the first line that `wait_for` has not read yet.
@@ -34,33 +34,33 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program that logs on its standard error stream.
+    /// Starts a process that logs on its standard error stream.
     pub fn start(command: &mut Command) -> Process {
         let log = tempfile::tempfile().expect("a file for the log");
         let process = launcher::Process::start(at_default_level(command), log);
-        process.expect("the program can be started").into()
+        process.expect("the process can be started").into()
     }
 
     /// Waits for a line that contains `text`, after the line of the previous call. Panics with the whole log if the
-    /// program ends without this line.
+    /// process ends without this line.
     pub fn wait_for(&mut self, text: &str) -> String {
         let (number, line) = wait_for(&mut self.process, self.next, text);
         self.next = number + 1;
         line
     }
 
-    /// Waits until the program serves, and returns its address.
+    /// Waits until the process serves, and returns its address.
     pub fn wait_until_serving(&mut self) -> String {
         let line = self.wait_for("serving");
         launcher::address(&line, "serving").expect("the line names the address")
     }
 
-    /// Kills the program.
+    /// Kills the process.
     pub fn kill(self) {
         drop(self);
     }
 
-    /// Waits until the program has ended by itself. Returns its exit status and its log.
+    /// Waits until the process has ended by itself. Returns its exit status and its log.
     pub fn finish(mut self) -> (ExitStatus, Vec<String>) {
         let status = self.process.wait();
         (status, self.process.log().lines().map(str::to_owned).collect())
@@ -95,17 +95,17 @@ pub(super) fn wait_for(
 ) -> (usize, String) {
     let start = SystemClock.now();
     loop {
-        // Check this before reading the log: after the end of the program, the log is complete.
+        // Check this before reading the log: after the end of the process, the log is complete.
         let has_ended = process.exit_status().is_some();
         let log = process.log();
         let mut lines = log.lines().enumerate().skip(from);
         if let Some((number, line)) = lines.find(|(_, line)| line.contains(text)) {
             return (number, line.to_owned());
         }
-        assert!(!has_ended, "the program ended without {text:?}:\n{log}");
+        assert!(!has_ended, "the process ended without {text:?}:\n{log}");
         assert!(
             SystemClock.now().since(start) < TIMEOUT,
-            "the program does not log {text:?}:\n{log}"
+            "the process does not log {text:?}:\n{log}"
         );
         std::thread::sleep(INTERVAL);
     }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_continues_even_if_its_log_is_not_read() {
+    fn a_process_continues_even_if_its_log_is_not_read() {
         // Ten times the capacity of a pipe.
         let mut process = shell("echo ready >&2; yes | head -c 655360 >&2; echo done >&2");
         process.wait_for("ready");
@@ -141,8 +141,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "the program ended without \"three\"")]
-    fn waiting_for_an_ended_program_fails() {
+    #[should_panic(expected = "the process ended without \"three\"")]
+    fn waiting_for_an_exited_process_fails() {
         shell("echo one >&2").wait_for("three");
     }
 }

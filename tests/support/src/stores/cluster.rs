@@ -1,13 +1,11 @@
 //! The simulated environment: machines, a network, a scheduler, the time, and a queue of events.
 //!
-//! The queue contains all future events with their times: a message arrives, a tick is due, a
-//! worker performs its next step. [`SimulatedCluster::step`] performs the next event, and adds the events that
-//! follow from it. Events at the same time occur in the order in which they were added. So a run
-//! depends only on its seed and on the calls of the test.
+//! The queue contains all future events with their times: a message arrives, a tick is due, a worker performs its next
+//! step. `step` performs the next event, and adds the events that follow from it. Events at the same time occur in the
+//! order in which they were added. So a run depends only on its seed and on the calls of the test.
 //!
-//! A test lets time pass with [`SimulatedCluster::run_for`] and [`SimulatedCluster::run_until`], and sends commands with
-//! [`SimulatedCluster::command`]. It adds faults with [`SimulatedCluster::crash`], [`SimulatedCluster::network`] and similar
-//! functions. [`SimulatedCluster::alarm`] adds an event of the test to the queue.
+//! A test lets time pass with `run_for` and `run_until`, and sends commands with `command`. It injects faults with
+//! `crash`, `network` and similar functions. `alarm` adds an event of the test to the queue.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -308,7 +306,7 @@ impl SimulatedCluster {
         }
     }
 
-    /// Reads from a store without its raft thread, if the store may answer at once. Returns `None`
+    /// Tries a lease read, which bypasses the raft thread. Returns `None`
     /// if the store is down or paused.
     pub fn read(&mut self, store: u64, header: &Header) -> Option<LocalRead> {
         let now = self.now;
@@ -383,9 +381,9 @@ impl SimulatedCluster {
 
     /// Changes one bit of a snapshot file that the store has built. `which` selects the file and
     /// `place` the bit. Returns whether there was a file.
-    pub fn damage_built_file(&mut self, store: u64, which: u64, place: u64) -> bool {
+    pub fn corrupt_built_file(&mut self, store: u64, which: u64, place: u64) -> bool {
         self.trace.fault(which, || format!("a bit of a snapshot file on store {store} changes"));
-        super::snapshot_files::damage_built_file(self.machines[&store].directory(), which, place)
+        super::snapshot_files::corrupt_built_file(self.machines[&store].directory(), which, place)
     }
 
     /// Returns the data files of snapshots that a store has received, each with its region.
@@ -494,8 +492,8 @@ mod tests {
             let (reply, mut response) = Reply::new();
             cluster.command(store, header, command.clone(), reply);
             let limit = Duration::from_secs(1);
-            let answered = cluster.run_until(limit, |_| response.try_take()).unwrap();
-            if let Some(CommandResult(Ok(done))) = answered {
+            let responded = cluster.run_until(limit, |_| response.try_take()).unwrap();
+            if let Some(CommandResult(Ok(done))) = responded {
                 return done;
             }
             cluster.run_for(Duration::from_millis(100)).unwrap();

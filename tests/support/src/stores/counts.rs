@@ -59,7 +59,7 @@ counts! {
     /// Faults and operators in the middle of a merge.
     merges_disturbed: "merges disturbed",
     /// Replicas of a source that have rolled a merge back.
-    sources_thawed: "sources rolled back",
+    sources_rolled_back: "sources rolled back",
     /// Replicas of a source that have learned of its end from a snapshot, another store or the scheduler.
     merges_missed: "merges missed",
     /// Changes of the peers of regions.
@@ -76,22 +76,22 @@ counts! {
     peers_removed: "peers removed",
     /// Snapshots that were sent.
     snapshots_sent: "snapshots sent",
-    /// Snapshots that were damaged or incomplete, or whose confirmation was lost.
-    snapshots_damaged: "snapshots damaged",
-    /// Snapshots that were damaged on the disk of their receiver.
-    damaged_at_rest: "snapshots damaged on disk",
+    /// Snapshots that were corrupted or incomplete, or whose confirmation was lost.
+    snapshots_corrupted: "snapshots corrupted",
+    /// Snapshots that were corrupted on the disk of their receiver.
+    corrupted_on_disk: "snapshots corrupted on disk",
     /// Peers that the scheduler has removed after all faults were repaired, because their leaders
-    /// had not heard from them.
-    silent: "silent peers removed",
-    /// Trials, in which regions must answer while some stores stay broken.
-    trials: "trials",
+    /// reported them as down.
+    down_peers_removed: "down peers removed",
+    /// Degraded phases, in which regions must respond while some stores stay broken.
+    degraded_phases: "degraded phases",
     /// Operations that succeeded.
     done: "operations completed",
     /// Appends among these operations.
     appends: "appends",
     /// Range deletes among these operations.
     range_deletes: "range deletes",
-    /// Reads that were answered under a lease.
+    /// Reads that were served under a lease.
     lease_reads: "reads under a lease",
     /// Operations that certainly had no effect.
     rejected: "operations rejected",
@@ -102,22 +102,22 @@ counts! {
 impl Counts {
     /// Returns the events that occurred less than once in two seeds. For events that need a region
     /// of four members with a snapshot at that moment, the limit is once in fifty seeds. Of the
-    /// snapshots, only one in twenty is damaged on its way, so there the limit is once in five seeds.
+    /// snapshots, only one in twenty is corrupted on its way, so there the limit is once in five seeds.
     /// The same limits apply to missed merges and to merges, which need all peers of two regions.
     pub fn missing(&self) -> Vec<&'static str> {
         let wanted = |name: &str| {
             let seeds = match name {
-                "snapshots damaged on disk" | "silent peers removed" | "merges missed" => 50,
+                "snapshots corrupted on disk" | "down peers removed" | "merges missed" => 50,
                 "crashes while a snapshot arrives"
                 | "learners promoted"
                 | "joint configurations" => 20,
-                "snapshots damaged" | "merges" | "sources rolled back" => 5,
+                "snapshots corrupted" | "merges" | "sources rolled back" => 5,
                 _ => 2,
             };
             self.seeds / seeds
         };
-        // Only the hard world has trials.
-        let expected = self.all().into_iter().filter(|(_, name)| *name != "trials");
+        // Only the hard scenario has a degraded phase.
+        let expected = self.all().into_iter().filter(|(_, name)| *name != "degraded phases");
         let rare = expected.filter(|(count, name)| *count <= wanted(name));
         rare.map(|(_, name)| name).collect()
     }

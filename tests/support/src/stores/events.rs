@@ -16,7 +16,7 @@ use super::ends;
 use super::halt::{StepFaults, WorkerSlot};
 use super::settings::{draw, random_duration};
 use super::slow::Progress;
-use super::snapshot_files::{self, Damage};
+use super::snapshot_files::{self, Corruption};
 use super::trace::{record_message, record_peers};
 use super::{STORES, snapshot_epoch};
 use crate::property::Verdict;
@@ -149,10 +149,10 @@ impl SimulatedCluster {
                 // A worker that was stopped first completes its previous step.
                 let is_tick =
                     running.raft.idle().is_some() && std::mem::take(&mut running.owes_tick);
-                let turn = move |raft: &mut RaftWorker| {
+                let iteration = move |raft: &mut RaftWorker| {
                     if is_tick { raft.tick(clock) } else { raft.turn(clock) }
                 };
-                let ended = running.raft.step(faults, turn);
+                let ended = running.raft.step(faults, iteration);
                 let progress = if ended.is_some() { Progress::Work } else { Progress::Halt };
                 result = ended.unwrap_or(Ok(()));
                 (progress, EventOutcome::Peers(store))
@@ -405,14 +405,14 @@ impl SimulatedCluster {
         EventOutcome::Nothing
     }
 
-    /// Delivers the files of a snapshot, perhaps damaged or not at all.
+    /// Delivers the files of a snapshot, perhaps corrupted or not at all.
     fn receive_files(
         &mut self,
         message: Box<RaftMessage>,
         incarnation: u64,
     ) -> Verdict<EventOutcome> {
         let (from, to) = ends(&message);
-        let damage = Damage::draw(&mut self.rng, self.settings.damage);
+        let corruption = Corruption::draw(&mut self.rng, self.settings.corruption);
         let Some((key, data)) = snapshot_files::of(&message) else {
             return Ok(EventOutcome::Nothing);
         };
@@ -431,16 +431,16 @@ impl SimulatedCluster {
                 (&source.snapshots, &target.snapshots),
                 key,
                 &data,
-                damage,
+                corruption,
             )
             .is_ok()
         });
         self.trace.event(key.index << 8 | from << 4 | to, || {
-            format!("files of {key} from {from} to {to}: {damage:?}, arrived: {has_arrived}")
+            format!("files of {key} from {from} to {to}: {corruption:?}, arrived: {has_arrived}")
         });
         self.trace.record(|recording| record_message(recording, &message, !has_arrived));
         self.counts.snapshots_sent += 1;
-        self.counts.snapshots_damaged += u64::from(damage != Damage::None);
+        self.counts.snapshots_corrupted += u64::from(corruption != Corruption::None);
         let region = RegionId::new(message.region_id);
         let peer = message.to_peer;
         let sender = self.running(from).filter(|_| self.is_same_incarnation(from, incarnation));
@@ -449,7 +449,7 @@ impl SimulatedCluster {
         // transfer has failed.
         let taken = Reply::from_fn(move |SnapshotAccepted(taken)| {
             if let (Some(sender), Some(peer)) = (sender, peer) {
-                let delivered = taken && damage != Damage::Unreported;
+                let delivered = taken && corruption != Corruption::Unreported;
                 sender.snapshot_sent(region, peer.id, key, delivered);
             }
         });

@@ -112,8 +112,11 @@ fn pass() {
     });
     let Some(halt) = halt else { return };
     // Destructors that run during the unwinding also make calls. They do not stop.
-    let Some(calls) = halt(written) else { resume_unwind(Box::new("the store is no more")) };
-    HALT_STATE.with_borrow_mut(|state| (state.halts_after, state.halt) = (calls, Some(halt)));
+    let Some(calls) = halt(written) else { resume_unwind(Box::new("the store has crashed")) };
+    HALT_STATE.with_borrow_mut(|state| {
+        state.halts_after = calls;
+        state.halt = Some(halt);
+    });
 }
 
 impl<W: Send + 'static> WorkerSlot<W> {
@@ -216,7 +219,8 @@ impl<W: Send + 'static> HaltedStep<W> {
             // An error means that the store is down.
             drop(sender.send(StepEvent::Done(ended, mark::take())));
         };
-        let thread = Thread::spawn("errand", &Alarm::ignored(), body).expect("a thread starts");
+        let thread =
+            Thread::spawn("halted-worker", &Alarm::ignored(), body).expect("a thread starts");
         HaltedStep { go: Some(go), written: 0, news, thread: Some(thread) }
     }
 

@@ -40,8 +40,8 @@ pub struct Settings {
     pub reports_losses: bool,
     /// The time for the transfer of snapshot files.
     pub snapshot_delay: Range<Duration>,
-    /// The percentage of snapshots that are damaged, incomplete or lost during the transfer.
-    pub damage: u64,
+    /// The percentage of snapshots that are corrupted, incomplete or lost during the transfer.
+    pub corruption: u64,
 
     /// The time for an iteration of the raft thread, and again for a write of the log.
     pub raft: Range<Duration>,
@@ -82,7 +82,7 @@ pub fn micros(range: Range<u64>) -> Range<Duration> {
 
 /// Returns a duration in microseconds.
 pub fn whole_micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).expect("no world lasts for centuries")
+    u64::try_from(duration.as_micros()).expect("the time fits into 64 bits")
 }
 
 /// Returns a random duration below `most`. Short durations are as likely as long ones: a thousandth
@@ -125,7 +125,7 @@ impl Settings {
             stragglers: 0,
             reports_losses: false,
             snapshot_delay: micros(2000..5000),
-            damage: 0,
+            corruption: 0,
             raft: micros(20..200),
             tick_delay: micros(0..1),
             apply: micros(20..200),

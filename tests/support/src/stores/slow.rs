@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Until it has delivered its reports, the worker does nothing else, like a thread that is busy. In
-//! the hard world it may also [stop](super::halt) during a step.
+//! the hard scenario it may also [stop](super::halt) during a step.
 
 use raftstore::Completion;
 use util::worker::{self, Inline, Queue, Runner, Tasks};

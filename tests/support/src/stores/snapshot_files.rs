@@ -1,4 +1,4 @@
-//! The transfer of snapshot files between stores, and damage to them.
+//! The transfer of snapshot files between stores, and their corruption.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,9 @@ use super::cluster::SimulatedCluster;
 /// The size of a chunk. It is so small that even a small snapshot has several chunks.
 const CHUNK_BYTES: usize = 64;
 
-/// The damage to the files of one snapshot during the transfer.
+/// The corruption of the files of one snapshot during the transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Damage {
+pub(crate) enum Corruption {
     /// Nothing.
     None,
     /// One bit of one chunk changes.
@@ -26,17 +26,17 @@ pub(crate) enum Damage {
     Unreported,
 }
 
-impl Damage {
-    /// Returns a random damage with this probability.
+impl Corruption {
+    /// Returns a random corruption with this probability.
     pub(crate) fn draw(rng: &mut Rng, percent: u64) -> Self {
-        let is_damaged = rng.chance(percent, 100);
+        let is_corrupted = rng.chance(percent, 100);
         let kind = rng.below(3);
         let number = rng.next_u64();
-        match (is_damaged, kind) {
-            (false, _) => Damage::None,
-            (true, 0) => Damage::Flipped(number),
-            (true, 1) => Damage::CutOff(number % 8),
-            (true, _) => Damage::Unreported,
+        match (is_corrupted, kind) {
+            (false, _) => Corruption::None,
+            (true, 0) => Corruption::Flipped(number),
+            (true, 1) => Corruption::CutOff(number % 8),
+            (true, _) => Corruption::Unreported,
         }
     }
 }
@@ -49,7 +49,7 @@ pub fn of(message: &RaftMessage) -> Option<(SnapKey, RaftSnapshotData)> {
 }
 
 /// Changes one bit of a file in `directory` that is waiting to be sent. Returns whether there was one.
-pub(crate) fn damage_built_file(directory: &Path, which: u64, place: u64) -> bool {
+pub(crate) fn corrupt_built_file(directory: &Path, which: u64, place: u64) -> bool {
     let mut files = files(directory);
     files.retain(|path| {
         name(path).starts_with("gen_") && path.extension().is_some_and(|ending| ending == "sst")
@@ -97,22 +97,25 @@ pub(crate) fn transfer_files(
     (from, to): (&SnapManager, &SnapManager),
     key: SnapKey,
     data: &RaftSnapshotData,
-    damage: Damage,
+    corruption: Corruption,
 ) -> Result<()> {
     let Some(mut incoming) = Incoming::open(to, key, data)? else { return Ok(()) };
     let chunks: Vec<_> = Outgoing::open(from, key, data, CHUNK_BYTES)?.collect::<Result<_>>()?;
     for (number, chunk) in (0..).zip(&chunks) {
-        match damage {
-            Damage::CutOff(count) if count == number => {
+        match corruption {
+            Corruption::CutOff(count) if count == number => {
                 return Err(Error::Invalid("the connection was cut".to_owned()));
             }
-            Damage::Flipped(place) if place % chunks.len() as u64 == number => {
+            Corruption::Flipped(place) if place % chunks.len() as u64 == number => {
                 let mut bytes = chunk.to_vec();
                 let bit = (place >> 16) % (bytes.len() as u64 * 8);
                 bytes[usize::try_from(bit / 8).expect("a chunk is small")] ^= 1 << (bit % 8);
                 incoming.push(&bytes)?;
             }
-            Damage::None | Damage::Flipped(_) | Damage::CutOff(_) | Damage::Unreported => {
+            Corruption::None
+            | Corruption::Flipped(_)
+            | Corruption::CutOff(_)
+            | Corruption::Unreported => {
                 incoming.push(chunk)?;
             }
         }

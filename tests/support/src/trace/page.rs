@@ -15,7 +15,7 @@ macro_rules! console {
 
 const STYLES: [&str; 2] = [console!("style.css"), include_str!("page.css")];
 
-/// A page on the disk may not import modules, so they become one.
+/// A page that is opened from a file cannot import modules, so they are concatenated.
 const SCRIPTS: [&str; 4] = [
     console!("elements.js"),
     console!("messages.js"),
@@ -26,7 +26,7 @@ const SCRIPTS: [&str; 4] = [
 /// What a page says about its run.
 #[derive(Clone, Copy, Debug)]
 pub struct Page<'a> {
-    /// The name of the file, without its ending.
+    /// The name of the file, without its extension.
     pub name: &'a str,
     /// The result of the run.
     pub headline: &'a str,
@@ -90,7 +90,7 @@ fn row(event: &Event) -> String {
     row
 }
 
-/// Returns a string of JavaScript, which knows the escapes of Rust. A `<` could end the script.
+/// Returns a JavaScript string literal. Rust's escapes are valid there. A `<` is escaped, as it could end the script.
 fn quoted(text: &str) -> String {
     format!("{text:?}").replace('<', "\\x3c")
 }

@@ -1,4 +1,4 @@
-//! A server that answers etcd's messages and stores nothing. It shows the maximum speed of this transport.
+//! A server that serves etcd's API and stores nothing. It shows the maximum speed of this transport.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ struct Bare {
     values: Values,
 }
 
-/// Rejects calls that no workload sends.
+/// Rejects RPCs that no workload sends.
 fn unused<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("the bare server supports gets and puts"))
 }

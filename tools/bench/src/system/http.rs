@@ -17,8 +17,8 @@ use super::outcome::{ConnectError, Done, Failure, check};
 use crate::keys::{Values, key};
 use crate::workload::Operation;
 
-/// The maximum length of the head of a response.
-const HEAD_MAX: u64 = 1 << 16;
+/// The maximum length of the headers of a response.
+const HEADER_BYTES_MAX: u64 = 1 << 16;
 
 /// The address of a gateway, and the values that clients write. Each client opens its own connection.
 #[derive(Clone)]
@@ -103,7 +103,7 @@ async fn response(stream: &mut (impl AsyncBufRead + Unpin)) -> Result<Option<Byt
     let invalid = |what: &str| Error::new(ErrorKind::InvalidData, what.to_owned());
     let mut status = None;
     let mut length = 0;
-    let mut head = (&mut *stream).take(HEAD_MAX);
+    let mut head = (&mut *stream).take(HEADER_BYTES_MAX);
     loop {
         let mut line = String::new();
         head.read_line(&mut line).await?;

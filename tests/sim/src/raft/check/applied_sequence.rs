@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_different_history_is_noticed() {
+    fn a_different_history_is_detected() {
         let at = |index, hash| State { index, hash, ..State::default() };
         let mut applied = Applied::default();
         applied.start(at(5, 0));

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_term_at_a_committed_index_is_noticed() {
+    fn another_term_at_a_committed_index_is_detected() {
         let mut committed = Committed::default();
         committed.start(Position { term: 5, index: 5 });
         assert!(committed.agree(6, 6, 6).is_ok());

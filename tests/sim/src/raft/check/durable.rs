@@ -1,4 +1,4 @@
-//! Other nodes and clients rely only on data that is on disk. No node applies an index, answers a
+//! Other nodes and clients rely only on data that is on disk. No node applies an index, serves a
 //! read from it, or saves it as its commit index if it is above the last index on the node's disk.
 //! No message leaves a machine before what it confirms is on disk (paper, Figure 2: "updated on
 //! stable storage before responding to RPCs").
@@ -10,15 +10,15 @@ use super::super::disk::Disk;
 use super::{Property, Verdict};
 
 pub(crate) static PROPERTY: Property = Property {
-    name: "a node confirms, applies, answers and commits only what is on its disk",
+    name: "a node confirms, applies, reads and commits only what is on its disk",
     source: "Raft paper, Figure 2",
 };
 
-/// Checks that node `id` may apply `index` or answer a read from it.
+/// Checks that node `id` may apply `index` or serve a read from it.
 pub(crate) fn check_applied(id: NodeId, disk: &Disk, index: Index) -> Verdict {
     let last = disk.last_index();
     PROPERTY.require(index <= last, || {
-        format!("node {id} applies or answers index {index}, but its log on disk ends at {last}")
+        format!("node {id} applies or reads index {index}, but its log on disk ends at {last}")
     })
 }
 

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_leader_of_a_term_is_noticed() {
+    fn a_second_leader_of_a_term_is_detected() {
         let mut elections = Elections::default();
         assert!(elections.elected(1, 6).is_ok());
         assert!(elections.elected(2, 7).is_ok());

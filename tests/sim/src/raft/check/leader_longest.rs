@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_beyond_its_leaders_is_noticed() {
+    fn a_log_beyond_its_leaders_is_detected() {
         let at = |index| Position { term: 6, index };
         assert!(check(at(9), 9).is_ok());
         assert!(check(at(10), 9).is_err());

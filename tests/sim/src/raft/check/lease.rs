@@ -17,14 +17,14 @@ pub(crate) static PROPERTY: Property = Property {
 
 /// A lease in the state of its driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HeldLease {
+pub(crate) struct DriverLease {
     /// The term in which the lease is valid.
     pub(crate) term: Term,
     /// The time at which the round was sent, in thousandths of a tick.
     pub(crate) sent: u64,
 }
 
-impl HeldLease {
+impl DriverLease {
     /// Returns whether the lease is still valid at `now`. The clock ticks every `period`
     /// thousandths.
     pub(crate) fn is_running(&self, now: u64, period: u64, election_ticks: u32) -> bool {
@@ -34,9 +34,9 @@ impl HeldLease {
 }
 
 /// Checks a valid lease of node `id`. `last_term` is the latest term that had a leader.
-pub(crate) fn check(id: NodeId, held: &HeldLease, last_term: Term) -> Verdict {
-    PROPERTY.require(last_term <= held.term, || {
-        format!("node {id} has a lease in term {}, but term {last_term} has a leader", held.term)
+pub(crate) fn check(id: NodeId, current: &DriverLease, last_term: Term) -> Verdict {
+    PROPERTY.require(last_term <= current.term, || {
+        format!("node {id} has a lease in term {}, but term {last_term} has a leader", current.term)
     })
 }
 
@@ -46,10 +46,10 @@ mod tests {
 
     #[test]
     fn a_lease_ends_well_before_an_election_timeout() {
-        let held = HeldLease { term: 6, sent: 1000 };
-        assert!(held.is_running(1000 + 6399, 1000, 10));
-        assert!(!held.is_running(1000 + 6400, 1000, 10), "four fifths of eight ticks");
-        assert!(check(1, &held, 6).is_ok());
-        assert!(check(1, &held, 7).is_err());
+        let current = DriverLease { term: 6, sent: 1000 };
+        assert!(current.is_running(1000 + 6399, 1000, 10));
+        assert!(!current.is_running(1000 + 6400, 1000, 10), "four fifths of eight ticks");
+        assert!(check(1, &current, 6).is_ok());
+        assert!(check(1, &current, 7).is_err());
     }
 }

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_content_or_another_history_is_noticed() {
+    fn other_content_or_another_history_is_detected() {
         let entry = |data: &'static str| [Entry::normal(6, 9, data)];
         let mut entries = Entries::default();
         assert!(entries.written(&entry("a"), 5).is_ok());

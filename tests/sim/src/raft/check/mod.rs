@@ -10,7 +10,7 @@
 //! | committed logs are prefixes of each other | `committed_prefix` | State Machine Safety, paper, Figure 3 |
 //! | every quorum has a member with all committed entries | `quorum_holds` | paper, section 5.4.3 |
 //! | a new leader has all committed entries | `leader_completeness` | paper, Figure 3 |
-//! | a node confirms, applies and answers only what is on disk | `durable` | paper, section 5.2 and Figure 2 |
+//! | a node confirms, applies and reads only what is on disk | `durable` | paper, section 5.2 and Figure 2 |
 //! | all state machines apply the same entries, in order, each once | `applied_sequence` | State Machine Safety, paper, Figure 3 |
 //! | reads return everything that was acknowledged before | `register` | thesis, chapter 6 |
 //! | a lease ends before another node becomes leader | `lease` | thesis, section 6.4.1 |

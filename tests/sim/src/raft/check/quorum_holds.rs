@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_majority_without_the_entry_is_noticed() {
+    fn a_majority_without_the_entry_is_detected() {
         let members = [Members::of([1, 2, 3]); 2];
         let committed = Position { term: 6, index: 9 };
         assert!(check(1, committed, members, |id| id != 3).is_ok());

@@ -31,11 +31,11 @@ impl Client {
         self.shown = self.shown.max(index);
     }
 
-    /// Checks a read that began at `floor`, and that node `id` answers from the state at `index`.
+    /// Checks a read that began at `floor`, and that node `id` serves from the state at `index`.
     pub(crate) fn read(&mut self, id: NodeId, floor: Index, index: Index) -> Verdict {
         PROPERTY.require(index >= floor, || {
             format!(
-                "node {id} answered a read at index {index}, but a client had already seen \
+                "node {id} served a read at index {index}, but a client had already seen \
                  index {floor}"
             )
         })?;
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stale_read_is_noticed() {
+    fn a_stale_read_is_detected() {
         let mut client = Client::default();
         client.wrote(7);
         let floor = client.begin();

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_vote_is_noticed_and_a_repeated_one_is_none() {
+    fn second_vote_is_detected_but_a_repeated_one_is_allowed() {
         let mut votes = Votes::default();
         assert!(votes.granted(1, 2, 6).is_ok());
         assert!(votes.granted(1, 2, 6).is_ok());

@@ -35,8 +35,8 @@ pub(crate) struct VoteRequests {
     may: [Vec<VoteRequest>; MACHINES_MAX],
 }
 
-/// The maximum number of requests. If the voter does not answer, the oldest requests are removed.
-const QUESTIONS_MAX: usize = 1024;
+/// The maximum number of requests. If the voter does not respond, the oldest requests are removed.
+const REQUESTS_MAX: usize = 1024;
 
 impl VoteRequests {
     /// Records `message` if it is a request that its receiver may grant. The receiver's log ends at
@@ -51,7 +51,7 @@ impl VoteRequests {
         };
         if theirs >= last {
             let questions = &mut self.may[slot(message.to)];
-            if questions.len() == QUESTIONS_MAX {
+            if questions.len() == REQUESTS_MAX {
                 questions.remove(0);
             }
             questions.push(VoteRequest { kind, candidate: message.from, term: message.term });
@@ -101,6 +101,6 @@ mod tests {
         assert!(vote_requests.leaves(&yes).is_err());
         vote_requests.arrives(&ask(9), ours);
         assert!(vote_requests.leaves(&yes).is_ok());
-        assert!(vote_requests.leaves(&yes).is_err(), "one question, one answer");
+        assert!(vote_requests.leaves(&yes).is_err(), "a request allows only one vote");
     }
 }

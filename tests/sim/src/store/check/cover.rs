@@ -8,7 +8,7 @@ use super::{Property, Verdict};
 
 pub(crate) static PROPERTY: Property = Property {
     name: "the newest regions cover all keys, each key once",
-    source: "splits and merges only move boundaries; RS7 and RS8 of the list of known bugs of such systems",
+    source: "splits and merges only move boundaries",
 };
 
 /// Returns the newest record of each region, from the records of all disks.
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_and_an_overlap_are_noticed() {
+    fn a_gap_and_an_overlap_are_detected() {
         let region =
             |id: u64, start: &'static str, end: &'static str| Region::new(id.into(), start, end);
         let holds = |regions: Vec<Region>| check(&newest(regions)).is_ok();

@@ -16,7 +16,7 @@ pub(crate) static PROPERTY: Property = Property {
 
 pub(crate) static LEASES: Property = Property {
     name: "a key has at most one lease at a time",
-    source: "S4: a lease is shorter than an election",
+    source: "a lease is shorter than an election",
 };
 
 /// The leader of each region in each term.

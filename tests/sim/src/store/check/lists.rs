@@ -7,7 +7,7 @@ use super::{Property, Verdict};
 
 pub(crate) static PROPERTY: Property = Property {
     name: "an appended value remains in its list, once, and in the same order for all readers",
-    source: "S14: what a command decides stays true until it is written; S2: applying is atomic",
+    source: "a write is rejected if the term or epoch of its read has changed, and apply is atomic",
 };
 
 /// The appended values, and the lists that clients have read.
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lost_append_and_half_of_one_are_noticed() {
+    fn lost_and_partial_appends_are_detected() {
         let mut lists = Lists::default();
         lists.begin(1, &[1, 3]);
         lists.appended(1, 1);

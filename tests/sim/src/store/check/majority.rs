@@ -9,7 +9,7 @@ use super::{Property, Verdict};
 
 pub(crate) static PROPERTY: Property = Property {
     name: "no removal costs a region its majority",
-    source: "O3 in components/scheduler/src/schedule/controller.rs",
+    source: "the invariants in components/scheduler/src/schedule/controller.rs",
 };
 
 /// The last time at which each store was running.
@@ -25,18 +25,19 @@ impl Majority {
     }
 
     /// Checks a command of the scheduler that removes `gone`. The scheduler cannot detect a failure
-    /// at once, so a store counts as running if it ran within `recovery_timeout`. A peer counts only if it
+    /// immediately, so a store counts as running if it ran within `recovery_timeout`. A peer counts only if it
     /// has data, which it does not lose again.
     pub(crate) fn check(
         &self,
         (region, gone): (&Region, &Peer),
-        (now, patience): (Duration, Duration),
+        (now, grace_period): (Duration, Duration),
         has_data: impl Fn(&Peer) -> Verdict<bool>,
     ) -> Verdict {
         let left: Vec<&Peer> = region.voters().filter(|peer| peer.id != gone.id).collect();
         let mut well = Vec::new();
         for peer in &left {
-            let is_up = self.seen.get(&peer.store_id).is_some_and(|seen| *seen + patience >= now);
+            let is_up =
+                self.seen.get(&peer.store_id).is_some_and(|seen| *seen + grace_period >= now);
             if is_up && has_data(peer)? {
                 well.push(peer.id);
             }
@@ -55,16 +56,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_remaining_peers_both_must_run_and_have_data() {
+    fn two_remaining_peers_must_both_be_up_and_initialized() {
         let peers: Vec<Peer> = (1..=3).map(|id| Peer { id, store_id: id }).collect();
         let region = Region::new(1.into(), "", "").with_peers(peers.iter().copied());
-        let [second, patience] = [1, 5].map(Duration::from_secs);
+        let [second, grace_period] = [1, 5].map(Duration::from_secs);
         let mut checks = Majority::default();
         (1..=3).for_each(|store| checks.record_alive(store, second));
         checks.record_alive(3, 9 * second);
         let check = |now: u32, empty: u64| {
             let has_data = |peer: &Peer| Ok(peer.id != empty);
-            checks.check((&region, &peers[0]), (now * second, patience), has_data).is_ok()
+            checks.check((&region, &peers[0]), (now * second, grace_period), has_data).is_ok()
         };
         assert!(check(6, 0), "store 2 failed just now");
         assert!(!check(7, 0), "store 2 has been down for long");

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_that_goes_on_is_noticed() {
+    fn rollback_of_a_sealed_merge_is_detected() {
         let source = Region::new(2.into(), "m", "");
         let at = |epoch| Region { region_epoch: Some(epoch), ..source.clone() };
         let mut merges = Merges { sealed: BTreeMap::from([(2, source.epoch().version)]) };

@@ -6,12 +6,12 @@
 //! | no store stops without a fault or violates its own invariants | `test_support::stores` | after each event |
 //! | a region has at most one leader in a term | `leaders` | after each step of the raft thread |
 //! | a key has at most one lease | `leaders` | after each step of the raft thread |
-//! | the regions of a store do not overlap, epochs never go back, tombstones remain | `records` | after each change of the disk |
+//! | the regions of a store do not overlap, epochs never go back, tombstones remain | `region_states` | after each change of the disk |
 //! | a sealed merge is never rolled back, and its source never returns | `merges` | after each change of the disk |
 //! | the newest regions cover all keys | `cover` | periodically, and at the end |
 //! | replicas with the same applied index have the same data | `replicas` | after each change of the disk, and at the end |
 //! | a snapshot is sent only in the epoch that it contains | `test_support::stores` | when its files arrive |
-//! | a command is answered, in the epoch of its request | `answers` | at each response, and at the end |
+//! | a command gets one response, in the epoch of its request | `responses` | at each response, and at the end |
 //! | each key is a linearizable register | `zones` | at the end |
 //! | appended values remain, once, in the same order for all readers | `lists` | at each read, and at the end |
 //! | no removal of a peer costs a region its majority | `majority` | at each removal by the real scheduler |
@@ -26,7 +26,7 @@ pub(crate) mod lists;
 pub(crate) mod liveness;
 pub(crate) mod majority;
 pub(crate) mod merges;
-pub(crate) mod records;
+pub(crate) mod region_states;
 pub(crate) mod replicas;
 pub(crate) mod responses;
 pub(crate) mod votes;
@@ -39,7 +39,7 @@ pub(crate) use test_support::stores::STORES;
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     pub(crate) leaders: leaders::Leaders,
-    pub(crate) records: records::Records,
+    pub(crate) region_states: region_states::RegionStates,
     pub(crate) replicas: replicas::Replicas,
     pub(crate) registers: zones::Registers,
     pub(crate) lists: lists::Lists,

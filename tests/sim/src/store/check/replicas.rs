@@ -11,7 +11,7 @@ use super::{Property, STORES, Verdict};
 
 pub(crate) static PROPERTY: Property = Property {
     name: "replicas of a region with the same applied index have the same data",
-    source: "State Machine Safety, Raft paper, Figure 3; S2: applying is atomic",
+    source: "State Machine Safety, Raft paper, Figure 3; apply is atomic",
 };
 
 /// The maximum number of states that are kept for each region.

@@ -1,4 +1,4 @@
-//! Every command is answered once, by a region in the epoch of the request.
+//! Every command gets one response, from a region in the epoch of the request.
 
 use proto::metapb::RegionEpoch;
 use raftstore::{Admin, AdminResponse, Command, CommandResponse};
@@ -7,11 +7,11 @@ use super::{Property, Verdict};
 
 pub(crate) static EPOCHS: Property = Property {
     name: "a command is executed in the epoch of its request",
-    source: "S5: the epoch guards every command, at propose and again at apply",
+    source: "the epoch guards every command, at propose and again at apply",
 };
 
-pub(crate) static ANSWERED: Property =
-    Property { name: "every command is answered once", source: "S9: a reply is given once" };
+pub(crate) static ONE_RESPONSE: Property =
+    Property { name: "every command gets one response", source: "`util::reply::Reply`" };
 
 /// Checks the epoch of the region that has executed `command`. The client has sent the command for
 /// the epoch `asked`.
@@ -47,7 +47,7 @@ pub(crate) fn check_epoch(
         CommandResponse::Admin(AdminResponse::Split(regions)) => {
             let wants_split = matches!(command, Command::Admin(Admin::Split { .. }));
             EPOCHS.require(wants_split && regions.len() == 2, || {
-                format!("{command:?} was answered with {regions:?}")
+                format!("{command:?} has returned {regions:?}")
             })?;
             regions.iter().try_for_each(|part| is_exactly(part.epoch(), asked.after_split()))
         }

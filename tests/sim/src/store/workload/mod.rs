@@ -4,7 +4,7 @@
 //! | key | content | checked by |
 //! |---|---|---|
 //! | `00r`, `02r`, … | a register: each write has a unique value | `check::zones` |
-//! | `01l`, `03l`, … | a list: a client reads it, computes, and writes it back as rule S14 requires | `check::lists`, `check::zones` |
+//! | `01l`, `03l`, … | a list: a client reads it, computes, and writes it back with the term and epoch of the read | `check::lists`, `check::zones` |
 //! | `00s`, `01s`, … | data in all column families that is written and deleted, also by ranges, but never read | `check::replicas` |
 //!
 //! Clients do not wait for each other or for responses. Each operation has a beginning and, if
@@ -211,9 +211,9 @@ impl Workload {
             }
             for (number, response) in came {
                 let pending = self.pending.remove(&number).ok_or_else(|| {
-                    super::check::responses::ANSWERED.violated(format!("{number} came twice"))
+                    super::check::responses::ONE_RESPONSE.violated(format!("{number} came twice"))
                 })?;
-                self.answered(cluster, checks, number, pending, response)?;
+                self.handle_response(cluster, checks, number, pending, response)?;
             }
         }
     }

@@ -227,7 +227,7 @@ impl Workload {
     }
 
     /// Reads a key that was not read since the final reads have begun. Returns it, if there is one.
-    pub(crate) fn read_what_is_left(&mut self, cluster: &mut SimulatedCluster) -> Option<String> {
+    pub(crate) fn read_remaining_key(&mut self, cluster: &mut SimulatedCluster) -> Option<String> {
         let key = (0..self.rates.keys).find(|key| !self.read.contains(key))?;
         let scheduler = cluster.scheduler();
         let region = scheduler.region_by_key(&name(key));

@@ -19,7 +19,7 @@ use crate::store::check::{Checks, STORES, responses};
 pub(crate) const APPENDS: u64 = 1 << 32;
 
 impl Workload {
-    pub(super) fn answered(
+    pub(super) fn handle_response(
         &mut self,
         cluster: &mut SimulatedCluster,
         checks: &mut Checks,
@@ -28,7 +28,7 @@ impl Workload {
         response: CommandResult,
     ) -> Verdict {
         let PendingOperation { operation, header, command, store, begun, .. } = pending;
-        cluster.trace.event(number, || format!("answer to {number}: {response:?}"));
+        cluster.trace.event(number, || format!("response to {number}: {response:?}"));
         let outcome = response.0;
         match &outcome {
             Ok(done) => {
@@ -105,7 +105,7 @@ impl Workload {
         }
     }
 
-    /// Handles a read that the store has answered at once.
+    /// Handles a lease read.
     pub(super) fn found_locally(
         &mut self,
         cluster: &mut SimulatedCluster,

@@ -69,9 +69,9 @@ struct State {
     operators: BTreeMap<u64, Operator>,
     handlers: BTreeMap<u64, Handler>,
     violations: Vec<String>,
-    removes_the_silent: bool,
+    removes_down_peers: bool,
     /// The peers that were removed because they were down.
-    silent: BTreeSet<u64>,
+    down: BTreeSet<u64>,
     /// The reports for the real scheduler, if there is one.
     reports: Option<Vec<Report>>,
 }
@@ -112,12 +112,12 @@ impl Scripted {
     /// With the real scheduler, this has no effect.
     pub fn remove_down_peers(&self) {
         let mut state = self.state();
-        state.removes_the_silent = state.reports.is_none();
+        state.removes_down_peers = state.reports.is_none();
     }
 
     /// Returns how many peers were removed because they were down.
     pub fn removed(&self) -> u64 {
-        self.state().silent.len() as u64
+        self.state().down.len() as u64
     }
 
     /// From now on keeps all reports for the real scheduler, which makes the decisions.
@@ -217,11 +217,11 @@ impl State {
             }
         }
         self.regions.report(region)?;
-        if let Some(silent) = down_peers.first().and_then(|stats| stats.peer)
-            && self.removes_the_silent
+        if let Some(down) = down_peers.first().and_then(|stats| stats.peer)
+            && self.removes_down_peers
         {
-            self.silent.insert(silent.id);
-            self.operators.insert(region.id, Operator::RemovePeer(silent));
+            self.down.insert(down.id);
+            self.operators.insert(region.id, Operator::RemovePeer(down));
         }
         let Some(operator) = self.operators.get(&region.id) else { return Ok(None) };
         if operator.is_done(region, *leader, pending_peers) {
@@ -277,16 +277,16 @@ impl SchedulerClient for Scripted {
 
     fn region_heartbeat(&self, heartbeat: RegionHeartbeat) -> Result<(), SchedulerError> {
         let mut state = self.state();
-        let heard = state.handle_heartbeat(&heartbeat);
+        let outcome = state.handle_heartbeat(&heartbeat);
         if let Some(reports) = &mut state.reports {
             reports.push(Report::Region(Box::new(heartbeat)));
         }
-        if let Err(InvalidReport::Contradiction(what)) = &heard {
+        if let Err(InvalidReport::Contradiction(what)) = &outcome {
             state.violations.push(what.clone());
         }
         // The handler may call the scheduler again, so it is called without the lock.
         drop(state);
-        match heard {
+        match outcome {
             Ok(Some((handler, header, admin))) => handler(header, admin),
             Ok(None) => {}
             Err(InvalidReport::Stale(why) | InvalidReport::Contradiction(why)) => {

@@ -66,7 +66,7 @@ impl fmt::Display for Operator {
             Operator::AddLearner(peer) => ("add as a learner", peer),
             Operator::ReplacePeer { old, .. } => ("replace", old),
             Operator::RemovePeer(peer) => ("remove", peer),
-            Operator::TransferLeader(peer) => ("let lead", peer),
+            Operator::TransferLeader(peer) => ("transfer the leadership to", peer),
         };
         write!(f, "{what} peer {} on store {}", peer.id, peer.store_id)
     }

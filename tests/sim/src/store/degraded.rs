@@ -1,10 +1,9 @@
-//! The trial: some stores stay broken, and every region with a majority on the other stores must
-//! answer.
+//! The degraded phase: some stores stay broken, and every region with a majority on the other stores must respond.
 //!
-//! By default, all faults are repaired before the final checks. But a region whose majority runs
-//! and is connected must answer within a limited time, whatever happens to the other stores.
-//! Therefore a run in the hard world has a trial between its two phases. Some stores are broken in
-//! different ways for the whole trial, and all other faults are repaired.
+//! By default, all faults are repaired before the final checks. But a region whose majority runs and is connected must
+//! respond within a limited time, whatever happens to the other stores. Therefore a run in the hard scenario has this
+//! phase between the two others. Some stores are broken in different ways throughout, and all other faults are
+//! repaired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,12 +16,12 @@ use util::Rng;
 use util::reply::Reply;
 
 use super::Verdict;
-use super::check::liveness::TRIAL;
-use super::check::{STORES, records};
+use super::check::liveness::AVAILABILITY;
+use super::check::{STORES, region_states};
 use super::hard::Hard;
 use super::simulation::Simulation;
 
-/// The maximum number of election timeouts until a region has answered.
+/// The maximum number of election timeouts until a region has responded.
 const TIMEOUTS_MAX: u32 = 60;
 
 /// The ways in which a store can be broken.
@@ -51,33 +50,33 @@ const MALFUNCTIONS: [Malfunction; 6] = [
     Malfunction::Stalling,
 ];
 
-/// The number of times that each region must answer during the trial.
+/// The number of times that each region must respond during the phase.
 const ROUNDS: u32 = 3;
 
-/// The regions that have answered in a round, and the time since when the simulation waits for each
+/// The regions that have responded in a round, and the time since when the simulation waits for each
 /// of the others.
 #[derive(Default)]
 struct Round {
-    answered: Arc<Mutex<BTreeSet<u64>>>,
+    responded: Arc<Mutex<BTreeSet<u64>>>,
     since: BTreeMap<u64, Duration>,
 }
 
 impl Simulation {
     /// Breaks some stores, repairs all other faults, and waits until all regions with a majority
-    /// have answered.
+    /// have responded.
     pub(super) fn check_majorities(&mut self) -> Verdict {
         if self.real_scheduler.is_some() {
-            // With the real scheduler, there are other trials, and stores fail permanently.
+            // The real scheduler has its own disruptions, in which stores fail permanently.
             return Ok(());
         }
-        let Some(mut rng) = self.hard.as_ref().map(Hard::trial) else { return Ok(()) };
+        let Some(mut rng) = self.hard.as_ref().map(Hard::degraded_phase_rng) else { return Ok(()) };
         self.is_healed = true;
         self.cluster.calm();
         for store in self.stores() {
             if rng.chance(1, 3) {
                 let malfunction = *rng.pick(&MALFUNCTIONS).expect("there are some");
                 self.cluster.trace.event(malfunction as u64, || {
-                    format!("trial: store {store} is {malfunction:?}")
+                    format!("degraded phase: store {store} is {malfunction:?}")
                 });
                 self.malfunctions.insert(store, malfunction);
                 self.break_store(store, malfunction);
@@ -89,7 +88,7 @@ impl Simulation {
         for _ in 0..ROUNDS {
             self.wait_for_majorities(&mut rng)?;
         }
-        self.cluster.counts.trials += 1;
+        self.cluster.counts.degraded_phases += 1;
         self.malfunctions.clear();
         Ok(())
     }
@@ -114,7 +113,7 @@ impl Simulation {
         }
     }
 
-    /// Performs one round: each region with a majority must answer once.
+    /// Performs one round: each region with a majority must respond once.
     fn wait_for_majorities(&mut self, rng: &mut Rng) -> Verdict {
         let timeout = self.slowest_election();
         let mut round = Round::default();
@@ -125,19 +124,19 @@ impl Simulation {
             let newest = self.newest()?;
             for region in newest.values() {
                 let id = region.id;
-                if !self.should_answer(region)? {
+                if !self.should_respond(region)? {
                     round.since.remove(&id);
                     continue;
                 }
-                if round.answered.lock().expect("no thread panics with the lock").contains(&id) {
+                if round.responded.lock().expect("no thread panics with the lock").contains(&id) {
                     continue;
                 }
                 is_missing = true;
                 let since = *round.since.entry(id).or_insert(self.cluster.now());
                 let waited = self.cluster.now().saturating_sub(since);
-                TRIAL.require(waited < timeout * TIMEOUTS_MAX, || {
+                AVAILABILITY.require(waited < timeout * TIMEOUTS_MAX, || {
                     format!(
-                        "{region:?} has not answered since {since:?}, with the broken stores {:?}",
+                        "{region:?} has not responded since {since:?}, with the broken stores {:?}",
                         self.malfunctions
                     )
                 })?;
@@ -176,28 +175,28 @@ impl Simulation {
             };
             let header =
                 Header { region: id, peer: Some(view.peer), epoch: view.region.epoch(), term: 0 };
-            let answered = Arc::clone(&round.answered);
+            let responded = Arc::clone(&round.responded);
             let reply = Reply::from_fn(move |response: CommandResult| {
                 if response.0.is_ok() {
-                    answered.lock().expect("no thread panics with the lock").insert(id.get());
+                    responded.lock().expect("no thread panics with the lock").insert(id.get());
                 }
             });
             self.cluster.command(store, header, Command::LogRead { keys: Vec::new() }, reply);
         }
     }
 
-    /// Returns whether a region must answer: a majority of its peers must have data and be on
+    /// Returns whether a region must respond: a majority of its peers must have data and be on
     /// working stores. This must be true for the newest peers of the region, and for the peers that
     /// each of these replicas knows. A replica that has missed the last membership change may need
     /// the vote of a removed peer.
-    fn should_answer(&self, region: &Region) -> Verdict<bool> {
-        if self.damaged_regions.contains(&region.id) {
+    fn should_respond(&self, region: &Region) -> Verdict<bool> {
+        if self.corrupted_regions.contains(&region.id) {
             return Ok(false);
         }
         let mut well = Vec::new();
-        let living = self.living_stores();
+        let live_regions = self.live_stores();
         for peer in &region.peers {
-            if living.contains(&peer.store_id)
+            if live_regions.contains(&peer.store_id)
                 && !self.malfunctions.contains_key(&peer.store_id)
                 && let Some(known) = self.data_of(peer, region.region_id())?
             {
@@ -216,8 +215,8 @@ impl Simulation {
         if state::applying_state(&*kv, id).map_err(failed)?.is_some() {
             return Ok(None);
         }
-        let living = records::living(&*kv).map_err(failed)?;
-        Ok(living
+        let live_regions = region_states::live_regions(&*kv).map_err(failed)?;
+        Ok(live_regions
             .into_iter()
             .find(|region| region.region_id() == id && region.peers.contains(peer)))
     }

@@ -6,10 +6,10 @@ use super::scope::Limits;
 /// The maximum number of machines.
 pub(crate) const MACHINES_MAX: usize = 4;
 
-/// A state of the model. The tables in [`Worlds`](super::worlds::Worlds) contain the objects behind
+/// A state of the model. The tables in [`StateSpace`](super::state_space::StateSpace) contain the objects behind
 /// the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct World {
+pub(crate) struct State {
     pub(crate) situation: Situation,
     pub(crate) possible: Possibilities,
 }

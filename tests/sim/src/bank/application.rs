@@ -1,4 +1,4 @@
-//! A program that uses the client library. It runs transfers in all modes, and audits, and records what it sees.
+//! An application that uses the client library. It runs transfers in all modes and audits, and records what it sees.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -31,7 +31,7 @@ pub(super) enum Access {
     LockAndGet,
 }
 
-/// How a program runs a transfer.
+/// How an application runs a transfer.
 #[derive(Clone, Copy)]
 pub(super) struct Mode {
     pub(super) options: Options,
@@ -54,14 +54,14 @@ impl Mode {
     }
 }
 
-/// A program; see the [module](self).
-pub(super) struct Program {
+/// An application; see the [module](self).
+pub(super) struct Application {
     pub(super) environment: Rc<Environment>,
     pub(super) client: Client<Link>,
     pub(super) accounts: Vec<Bytes>,
 }
 
-impl Program {
+impl Application {
     /// Runs one transaction after the other, until all faults are repaired.
     pub(super) async fn run(self, mut rng: Rng) {
         let environment = &*self.environment;
@@ -178,7 +178,7 @@ impl Program {
         Ok(self.environment.history.borrow_mut().read(key, value, at))
     }
 
-    /// Returns the present, sometimes with a hold of the safe point, or a timestamp of the past.
+    /// Returns the current timestamp, sometimes protected by a service safe point, or a past one.
     fn some_version(&self, rng: &mut Rng) -> u64 {
         let now = self.environment.next_ts();
         let safe_point = self.environment.garbage.borrow().safe_point;
@@ -186,7 +186,11 @@ impl Program {
             0 | 1 if safe_point > 0 => safe_point,
             2..7 if safe_point > 0 => rng.range(safe_point / 2..now),
             7 => {
-                self.environment.hold("audit".to_owned(), now, Duration::from_secs(2));
+                self.environment.add_service_safe_point(
+                    "audit".to_owned(),
+                    now,
+                    Duration::from_secs(2),
+                );
                 now
             }
             _ => now,
@@ -214,7 +218,7 @@ impl Program {
         true
     }
 
-    /// Only the safe point may reject a transaction for good.
+    /// Checks that only the safe point rejects a transaction permanently.
     fn check_error(&self, start_ts: u64, error: &Error) {
         let mut history = self.environment.history.borrow_mut();
         let is_too_old = start_ts <= self.environment.garbage.borrow().safe_point;

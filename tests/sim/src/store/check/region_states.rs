@@ -1,4 +1,4 @@
-//! The records of regions on the disk of a store: their ranges do not overlap, epochs never go
+//! The `RegionLocalState`s on the disk of a store: their ranges do not overlap, epochs never go
 //! back, and tombstones remain.
 
 use std::collections::BTreeMap;
@@ -16,20 +16,20 @@ use crate::store::Counts;
 
 pub(crate) static OVERLAP: Property = Property {
     name: "no two regions of a store overlap",
-    source: "X1 in components/raftstore, and tikv/tikv issue 866",
+    source: "the region index in components/raftstore, and tikv/tikv issue 866",
 };
 
 pub(crate) static EPOCHS: Property = Property {
     name: "the epoch of a region on a disk never goes back",
-    source: "S5: the epoch guards every command",
+    source: "the epoch guards every command",
 };
 
 pub(crate) static TOMBSTONES: Property =
-    Property { name: "a tombstone remains forever", source: "S6: a peer id never comes back" };
+    Property { name: "a tombstone remains forever", source: "a peer id never comes back" };
 
-/// The last observed records of all disks.
+/// The last observed region states of all disks.
 #[derive(Debug, Default)]
-pub(crate) struct Records {
+pub(crate) struct RegionStates {
     seen: BTreeMap<(u64, RegionId), RegionLocalState>,
     merges: Merges,
 }
@@ -43,10 +43,10 @@ fn is_tombstone(state: &RegionLocalState) -> bool {
 }
 
 /// Returns the regions of which a disk has data.
-pub(crate) fn living(kv: &dyn Engine) -> raftstore::Result<Vec<Region>> {
+pub(crate) fn live_regions(kv: &dyn Engine) -> raftstore::Result<Vec<Region>> {
     let states = state::region_states(kv)?;
-    let living = states.iter().filter(|(_, state)| !is_tombstone(state));
-    Ok(living.map(|(_, state)| region_of(state)).collect())
+    let live_regions = states.iter().filter(|(_, state)| !is_tombstone(state));
+    Ok(live_regions.map(|(_, state)| region_of(state)).collect())
 }
 
 /// Returns the regions of which a disk knows that they were merged into others.
@@ -57,7 +57,7 @@ pub(crate) fn merged(kv: &dyn Engine) -> raftstore::Result<Vec<u64>> {
 
 /// Returns a key of a disk that belongs to none of its regions.
 pub(crate) fn orphan(kv: &dyn Engine) -> raftstore::Result<Option<String>> {
-    let regions = living(kv)?;
+    let regions = live_regions(kv)?;
     let view = kv.snapshot()?;
     for cf in Cf::DATA {
         let mut cursor = view.cursor(cf, KeyRange::new(b"", b""))?;
@@ -72,7 +72,7 @@ pub(crate) fn orphan(kv: &dyn Engine) -> raftstore::Result<Option<String>> {
     Ok(None)
 }
 
-impl Records {
+impl RegionStates {
     /// Checks the disk of a store, and counts the changes since the last check.
     pub(crate) fn observe(&mut self, store: u64, kv: &dyn Engine, counts: &mut Counts) -> Verdict {
         let states =
@@ -91,7 +91,7 @@ impl Records {
             let new = region_of(now);
             self.merges.observe(&old, &new)?;
             if !is_tombstone(now) {
-                counts.sources_thawed += u64::from(old.is_frozen() && !new.is_frozen());
+                counts.sources_rolled_back += u64::from(old.is_frozen() && !new.is_frozen());
             } else if !new.epoch().has_ended() {
                 counts.peers_removed += u64::from(!is_tombstone(before));
             } else if !new.is_sealed() {
@@ -122,8 +122,8 @@ impl Records {
 }
 
 fn check_overlap(store: u64, states: &[(RegionId, RegionLocalState)]) -> Verdict {
-    let living = states.iter().filter(|(_, state)| !is_tombstone(state));
-    let mut regions: Vec<Region> = living.map(|(_, state)| region_of(state)).collect();
+    let live_regions = states.iter().filter(|(_, state)| !is_tombstone(state));
+    let mut regions: Vec<Region> = live_regions.map(|(_, state)| region_of(state)).collect();
     regions.sort_by(|a, b| a.start_key.cmp(&b.start_key));
     for pair in regions.windows(2) {
         let [left, right] = pair else { unreachable!("windows of two") };
@@ -139,7 +139,7 @@ fn check_succession(store: u64, before: &RegionLocalState, now: &RegionLocalStat
     let new = region_of(now);
     let own = |region: &Region| region.peer_on_store(StoreId::new(store)).map_or(0, |own| own.id);
     // A tombstone without members has the epoch of a message. The next peer may get its snapshot from a new leader
-    // that has not applied so far.
+    // that has not applied up to that epoch.
     let is_of_a_message = is_tombstone(before) && old.peers.len() == 1 && !old.epoch().has_ended();
     let may_be_older = is_of_a_message && own(&new) > own(&old);
     EPOCHS.require(may_be_older || !new.epoch().is_older_than(&old.epoch()), || {

@@ -20,7 +20,7 @@ use super::state::{Members, State};
 use super::{FIRST_INDEX, FIRST_TERM};
 
 /// The simulated environment; see the [module](self).
-pub(crate) struct World {
+pub(crate) struct Simulation {
     pub(crate) params: Params,
     pub(crate) rng: Rng,
     /// The current time, in thousandths of a tick of a perfect clock.
@@ -36,12 +36,12 @@ pub(crate) struct World {
     pub(crate) logger: Logger,
 }
 
-impl World {
+impl Simulation {
     /// Creates the environment of a seed.
     pub(crate) fn new(seed: u64, steps: u64, lines: usize) -> Verdict<Self> {
         let rng = Rng::new(seed);
         let params = Params::draw(&mut rng.fork("params"), steps);
-        let mut world = World {
+        let mut simulation = Simulation {
             rng: rng.fork("world"),
             now: 0,
             network: Network::new(),
@@ -54,21 +54,21 @@ impl World {
             logger: Logger::root(slog::Discard, slog::o!()),
             params,
         };
-        world.trace.event(seed, || format!("seed {seed}: {:?}", world.params));
+        simulation.trace.event(seed, || format!("seed {seed}: {:?}", simulation.params));
         let first = State {
             index: FIRST_INDEX,
-            members: Members::of(1..=world.params.nodes),
+            members: Members::of(1..=simulation.params.nodes),
             ..State::default()
         };
         let position = raft::Position { term: FIRST_TERM, index: FIRST_INDEX };
-        world.checks.committed.start(position);
-        world.checks.applied.start(first);
+        simulation.checks.committed.start(position);
+        simulation.checks.applied.start(first);
         for machine in 0..first.members.len() {
-            world.machines[machine].disk = Disk::first(&first);
-            world.machines[machine].saved = first;
-            world.start(machine)?;
+            simulation.machines[machine].disk = Disk::first(&first);
+            simulation.machines[machine].saved = first;
+            simulation.start(machine)?;
         }
-        Ok(world)
+        Ok(simulation)
     }
 
     /// Performs one step of the safety phase.
@@ -262,16 +262,16 @@ impl World {
     pub(crate) fn check_leases(&self) -> Verdict {
         let last_term = self.checks.elections.last_term();
         for machine in &self.machines {
-            if let Some(held) = self.running_lease(machine) {
-                lease::check(machine.id, &held, last_term)?;
+            if let Some(current) = self.running_lease(machine) {
+                lease::check(machine.id, &current, last_term)?;
             }
         }
         Ok(())
     }
 
-    pub(crate) fn running_lease(&self, machine: &Machine) -> Option<lease::HeldLease> {
+    pub(crate) fn running_lease(&self, machine: &Machine) -> Option<lease::DriverLease> {
         let ticks = self.params.election_ticks;
-        machine.lease.filter(|held| held.is_running(self.now, machine.period, ticks))
+        machine.lease.filter(|current| current.is_running(self.now, machine.period, ticks))
     }
 
     /// Starts a machine from its disk and from the last saved state of its state machine.
@@ -295,7 +295,7 @@ impl World {
         let node = RawNode::new(config, disk, self.logger.clone());
         machine.node = expect_normal(node)?;
         machine.phase = Phase::Up;
-        let node = machine.node.as_ref().expect("nothing is wrong with it");
+        let node = machine.node.as_ref().expect("the node has just started");
         // The disk may contain a commit index that no other node knows, because the crash came
         // immediately after the write.
         machine.observed.commit = machine.state.index;

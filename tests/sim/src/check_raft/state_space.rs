@@ -7,7 +7,7 @@
 use raft::{Body, Index, Message, RawNode, Term};
 
 use crate::outcome::catch_panic;
-use crate::raft::check::lease::{self, HeldLease};
+use crate::raft::check::lease::{self, DriverLease};
 use crate::raft::check::{CORE, Verdict, quorum_holds};
 use crate::raft::disk::Disk;
 use crate::raft::machine::slot;
@@ -17,8 +17,8 @@ use super::history::History;
 use super::machine::{Effect, Machine};
 use super::message_set::{MESSAGES_MAX, MessageSet};
 use super::scope::Scope;
+use super::state::{Situation, State};
 use super::table::{Map, Table};
-use super::world::{Situation, World};
 
 /// The effect of an event on a machine.
 struct Outcome {
@@ -39,7 +39,7 @@ struct Observation {
 }
 
 /// The tables of one search.
-pub(crate) struct Worlds {
+pub(crate) struct StateSpace {
     pub(crate) scope: Scope,
     /// The last term for which a node may campaign.
     pub(crate) last_term: Term,
@@ -55,9 +55,9 @@ pub(crate) struct Worlds {
     known_histories: Map<(u32, u32), u32>,
 }
 
-impl Worlds {
+impl StateSpace {
     pub(crate) fn new(scope: &Scope) -> Self {
-        Worlds {
+        StateSpace {
             scope: scope.clone(),
             last_term: 0,
             first: 0,
@@ -75,9 +75,9 @@ impl Worlds {
         Step { place, event: Event::Arrives(message_id), is_cut_short: false }
     }
 
-    /// Returns all possible next steps in `world`.
-    pub(crate) fn steps(&self, world: &World, steps: &mut Vec<Step>) {
-        let World { situation, possible } = world;
+    /// Returns all possible next steps in `state`.
+    pub(crate) fn steps(&self, state: &State, steps: &mut Vec<Step>) {
+        let State { situation, possible } = state;
         steps.clear();
         steps.extend(possible.in_transit.iter().map(|message_id| self.arrives(message_id)));
         for place in 0..self.scope.machines {
@@ -117,15 +117,15 @@ impl Worlds {
     }
 
     /// Returns the state after `step`, or `None` if the step changes nothing.
-    pub(crate) fn after(&mut self, world: &World, step: Step) -> Verdict<Option<World>> {
+    pub(crate) fn after(&mut self, state: &State, step: Step) -> Verdict<Option<State>> {
         let place = usize::from(step.place);
-        let machine = world.situation.machines[place];
+        let machine = state.situation.machines[place];
         let number = match self.known_outcomes.get(&(machine, step)) {
             Some(number) => *number,
             None => self.compute_outcome(machine, step)?,
         };
         let Some(outcome) = &self.outcomes[number as usize] else { return Ok(None) };
-        let World { mut situation, mut possible } = *world;
+        let State { mut situation, mut possible } = *state;
         situation.machines[place] = outcome.machine;
         situation.changes += u8::from(matches!(step.event, Event::Change(_)));
         possible.left.take(step.event);
@@ -154,34 +154,34 @@ impl Worlds {
         if self.scope.has_leases {
             self.check_leases(&situation)?;
         }
-        let next = World { situation, possible };
-        Ok((next != *world).then_some(next))
+        let next = State { situation, possible };
+        Ok((next != *state).then_some(next))
     }
 
     /// Delivers all messages that only cause a response and do not change their receiver. This
     /// prevents no other event, so the search need not try the states without it. The same was
-    /// already done in `before`, from which `world` follows by an event at `place`. Records the
+    /// already done in `before`, from which `state` follows by an event at `place`. Records the
     /// steps.
     pub(crate) fn respond(
         &mut self,
-        world: &mut World,
-        before: &World,
+        state: &mut State,
+        before: &State,
         place: u8,
         steps: &mut Vec<Step>,
     ) -> Verdict {
         steps.clear();
-        let new = world.possible.in_transit.without(&before.possible.in_transit);
+        let new = state.possible.in_transit.without(&before.possible.in_transit);
         let mut waiting: Vec<Step> =
             new.iter().map(|message_id| self.arrives(message_id)).collect();
         let old = before.possible.in_transit.iter().map(|message_id| self.arrives(message_id));
         waiting.extend(old.filter(|arrives| arrives.place == place));
         while let Some(arrives) = waiting.pop() {
             steps.push(arrives);
-            match self.after(world, arrives)? {
-                Some(next) if next.situation == world.situation => {
-                    let new = next.possible.in_transit.without(&world.possible.in_transit);
+            match self.after(state, arrives)? {
+                Some(next) if next.situation == state.situation => {
+                    let new = next.possible.in_transit.without(&state.possible.in_transit);
                     waiting.extend(new.iter().map(|message_id| self.arrives(message_id)));
-                    *world = next;
+                    *state = next;
                 }
                 Some(_) | None => {
                     steps.pop();
@@ -249,7 +249,7 @@ impl Worlds {
         for machine in &situation.machines[..usize::from(self.scope.machines)] {
             let machine = self.machines.get(*machine);
             if let Some(lease) = machine.lease {
-                lease::check(machine.id(), &HeldLease { term: lease.term, sent: 0 }, last_term)?;
+                lease::check(machine.id(), &DriverLease { term: lease.term, sent: 0 }, last_term)?;
             }
         }
         Ok(())
@@ -263,7 +263,7 @@ impl Worlds {
 
 /// Returns whether `message` can no longer have an effect on a receiver that never returns to a
 /// term before `term`. Messages of old leaders and candidates can have an effect, because the
-/// receiver answers with its term.
+/// receiver responds with its term.
 fn is_over(message: &Message, term: Term) -> bool {
     let is_question = message.body.is_from_leader()
         || matches!(
