@@ -355,7 +355,7 @@ fn snapshot(dir: &Path) {
         assert!(response.0.is_ok(), "{response:?}");
     }
     // The follower is removed and added again as a new peer, which needs all data.
-    let own = leader.view(RegionId::new(1)).expect("it is there").peer;
+    let own = leader.delegate(RegionId::new(1)).expect("it is there").peer;
     let other = Peer { id: 10 + 3 - own.store_id, store_id: 3 - own.store_id };
     change(&leader, proto::eraftpb::ConfChangeType::RemoveNode, other);
     let follower: &Engines = &cluster
@@ -390,8 +390,8 @@ fn random_value(seed: u64) -> Bytes {
 fn change(leader: &Router, change: proto::eraftpb::ConfChangeType, peer: Peer) {
     let start = SystemClock.now();
     loop {
-        let view = leader.view(RegionId::new(1)).expect("it is there");
-        let header = Header { epoch: view.region.epoch(), ..header(1) };
+        let delegate = leader.delegate(RegionId::new(1)).expect("it is there");
+        let header = Header { epoch: delegate.region.epoch(), ..header(1) };
         let response = ask(leader, header, Command::Admin(Admin::ChangePeer { change, peer }));
         if let Ok(CommandResponse::Admin(AdminResponse::ChangePeer(_))) = response.0 {
             return;

@@ -135,7 +135,7 @@ impl Aging<'_> {
     async fn idle(&mut self, cluster: &Cluster<'_>, name: &str) -> Result<Row> {
         let clock = &self.context.clock;
         let begin = clock.now();
-        let mut latencies = Latencies::new();
+        let mut latencies = Latencies::default();
         while clock.now().since(begin) < READING {
             let start = clock.now();
             let first = cluster.client.begin().await?.scan("", "", 1).await?;

@@ -92,7 +92,7 @@ pub(super) async fn drive(
 ) -> Result<(f64, f64)> {
     let begin = clock.now();
     let count = writers.len() as u64;
-    let latencies = Arc::new(Mutex::new(Latencies::new()));
+    let latencies = Arc::new(Mutex::new(Latencies::default()));
     let mut tasks = JoinSet::new();
     for mut writer in writers.drain(..) {
         let clock = Arc::clone(clock);

@@ -90,7 +90,7 @@ async fn increment_in_transaction(client: &Client, key: Bytes) -> Result<Done, F
 
 /// Increments a counter by compare-and-swap. A failed swap returns the new value, so a retry is one request.
 async fn increment_by_swap(kv: &mut KvClient, key: Bytes) -> Result<Done, Failure> {
-    let read = RangeRequest { key: key, ..RangeRequest::default() };
+    let read = RangeRequest { key, ..RangeRequest::default() };
     let mut found =
         kv.range(read.clone()).await.map_err(|status| etcd::failure(&status))?.into_inner();
     let mut done = Done { rows: 0, retries: 0 };

@@ -34,12 +34,14 @@ pub struct Summary {
     pub max_us: f64,
 }
 
-impl Latencies {
-    pub fn new() -> Self {
+impl Default for Latencies {
+    fn default() -> Self {
         let histogram = Histogram::new_with_bounds(LEAST_NS, MOST_NS, DIGITS);
         Latencies(histogram.expect("the bounds are constants that fit each other"))
     }
+}
 
+impl Latencies {
     pub fn record(&mut self, took: Duration) {
         self.0.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(MOST_NS));
     }
@@ -82,7 +84,7 @@ mod tests {
 
     #[test]
     fn quantiles_are_within_a_thousandth_and_the_tail_is_kept() {
-        let mut latencies = Latencies::new();
+        let mut latencies = Latencies::default();
         for micros in 1..=100_000 {
             latencies.record(Duration::from_micros(micros));
         }
@@ -98,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_latency_beyond_a_bound_counts_as_the_bound() {
-        let mut latencies = Latencies::new();
+        let mut latencies = Latencies::default();
         latencies.record(Duration::ZERO);
         latencies.record(Duration::from_hours(1));
         let summary = latencies.summary();

@@ -72,9 +72,9 @@ impl Recorder {
         Recorder {
             begin,
             end,
-            all: Latencies::new(),
+            all: Latencies::default(),
             kinds: BTreeMap::new(),
-            slice: Latencies::new(),
+            slice: Latencies::default(),
             slices: Vec::new(),
             counts: Counts::default(),
             errors: Vec::new(),
@@ -97,7 +97,7 @@ impl Recorder {
         }
         if due >= self.begin {
             self.all.record(now.since(due));
-            self.kinds.entry(kind).or_insert_with(Latencies::new).record(now.since(due));
+            self.kinds.entry(kind).or_insert_with(Latencies::default).record(now.since(due));
         }
     }
 

@@ -79,7 +79,7 @@ impl Network {
         let is_lost = link.is_cut || loss < params.loss_percent;
         if !is_lost && repeat < params.duplicate_percent {
             link.queue.push_back(message.clone());
-            if repeat % 4 == 0 {
+            if repeat.is_multiple_of(4) {
                 self.keep(rng, message.clone());
             }
         }
