@@ -117,7 +117,7 @@ impl Candidate {
             // The last leader transfers its leadership to this node.
             Body::TimeoutNow => return Ok(Transition::Campaign(CampaignReason::Transfer)),
 
-            // These are responses to the previous stage, requests to a leader, or answers to a
+            // These are responses to the previous stage, requests to a leader, or responses to a
             // leadership that is over.
             Body::VoteResponse { .. }
             | Body::PreVoteResponse { .. }

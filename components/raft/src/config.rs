@@ -17,7 +17,7 @@ pub struct Config {
     /// The members of the group, with or without this node. If the list is empty, the node uses the
     /// members in the storage's `ConfState`. Only tests and a first start need a list.
     pub peers: Vec<NodeId>,
-    /// The election timeout. A follower that hears no leader for this many ticks, or up to twice as
+    /// The election timeout. A follower that hears from no leader for this many ticks, or up to twice as
     /// many, campaigns. The node draws the exact number again for each wait, so that candidates
     /// rarely collide.
     pub election_ticks: u32,
@@ -40,22 +40,22 @@ pub struct Config {
     /// disconnected then does not disturb the group when it returns (thesis, section 9.6).
     pub pre_vote: bool,
     /// Whether a leader steps down if it does not hear from a quorum within an election timeout,
-    /// and whether a follower that hears its leader ignores candidates (thesis, sections 6.2 and
+    /// and whether a follower that has a live leader ignores candidates (thesis, sections 6.2 and
     /// 4.2.3). A [lease](crate::RawNode::lease) needs both.
     pub check_quorum: bool,
-    /// The time for which this node supports no other candidate after it has answered a heartbeat,
+    /// The time for which this node supports no other candidate after it has acknowledged a heartbeat,
     /// in a unit that all members share. Heartbeat responses contain this value, because members
     /// may have other election timeouts or ticks than the leader. The leader uses the shortest
     /// value for its [lease](crate::RawNode::lease).
     pub lease_duration: u64,
     /// The number of ticks for which a restarted node neither votes nor campaigns. The node no
-    /// longer knows which leader it has answered before the restart, so a lease may still rely on
+    /// longer knows which leader it has responded to before the restart, so a lease may still rely on
     /// it. The right value is `election_ticks`, or zero for a new node.
     pub restart_wait_ticks: u32,
     /// Whether the driver writes while the node continues, and reports each write with
     /// [`on_persisted`](crate::RawNode::on_persisted). The leader's own entries and the candidate's
     /// own vote then count only after the report. Otherwise the driver must finish each `Ready`
-    /// before its next call, and they count at once.
+    /// before its next call, and they count immediately.
     pub async_persist: bool,
 
     // Limits.
@@ -114,7 +114,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns all problems at once, because a person who edits a file wants the whole list.
+    /// Returns all problems, not only the first one.
     pub fn validate(&self) -> Result<(), Problems> {
         let mut problems = Problems(Vec::new());
         let mut require = |holds: bool, field: &'static str, why: &'static str| {
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn all_problems_are_reported_at_once() {
+    fn validate_reports_all_problems() {
         let config = Config {
             peers: vec![1, 2, 1, 0],
             election_ticks: 1,

@@ -15,8 +15,8 @@ use crate::{Config, Error, Index, NodeId, Term};
 
 /// The state that all roles use. Each role adds fields of its own, which end with the role.
 ///
-/// - C1: `term` never goes back, and `vote` changes at most once within a term.
-/// - C2: `members` is sorted, without duplicates.
+/// - **Monotonic term:** `term` never decreases, and `vote` changes at most once within a term.
+/// - **Sorted members:** `members` is sorted, without duplicates.
 #[derive(Clone, Debug)]
 pub struct Core<S> {
     /// The id of this node.
@@ -116,7 +116,7 @@ impl<S: Storage> Core<S> {
         core.set_members(members);
         if core.members == [core.id] && core.learners.is_empty() {
             // No other member can be a leader with a lease. A node that does not know its members
-            // may have answered a leader, so that node waits.
+            // may have responded to a leader, so that node waits.
             core.lease_ticks = 0;
         }
         Ok(core)
@@ -146,7 +146,7 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Takes the group from a snapshot.
+    /// Adopts the configuration of a snapshot.
     pub(crate) fn set_conf_state(&mut self, conf_state: ConfState) {
         self.set_members(conf_state.nodes);
         self.learners = conf_state.learners;
@@ -188,7 +188,7 @@ impl<S: Storage> Core<S> {
     /// Enters `term`, which is the current term or a later one. In a later term, the node has not
     /// voted yet.
     pub(crate) fn enter_term(&mut self, term: Term) {
-        assert!(term >= self.term, "C1: term {} does not go back to {term}", self.term);
+        assert!(term >= self.term, "term {} must not decrease to {term}", self.term);
         if term > self.term {
             self.term = term;
             self.vote = None;
@@ -221,7 +221,7 @@ impl<S: Storage> Core<S> {
         Ok(granted)
     }
 
-    /// Answers whether this node would vote for `candidate` in the later term `term`. The response
+    /// Responds whether this node would vote for `candidate` in the later term `term`. The response
     /// does not bind this node, so it may grant pre-votes to several candidates.
     pub(crate) fn pre_vote(&mut self, candidate: NodeId, term: Term, last: Position) -> Result<()> {
         let granted = term > self.term && self.log.is_up_to_date(last)?;
@@ -271,7 +271,11 @@ impl<S: Storage> Core<S> {
     }
 
     pub(crate) fn check_invariants(&self) {
-        assert!(self.members.is_sorted_by(|a, b| a < b), "C2: {:?}", self.members);
+        assert!(
+            self.members.is_sorted_by(|a, b| a < b),
+            "members must be sorted and unique: {:?}",
+            self.members
+        );
         self.log.check_invariants();
     }
 }

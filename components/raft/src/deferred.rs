@@ -1,4 +1,4 @@
-//! Commit indexes that ride on the next append or heartbeat, as with TiKV's `skip_bcast_commit`.
+//! Commit indexes that are piggybacked on the next append or heartbeat, as with TiKV's `skip_bcast_commit`.
 //!
 //! A leader announces a new commit index by an empty append, which the follower acknowledges. That doubles the messages
 //! of a write, although nobody waits until a follower has applied it.
@@ -12,7 +12,7 @@ use crate::{Index, RawNode, Role, Storage};
 pub(crate) struct Deferred(Range<Index>);
 
 impl Deferred {
-    /// Returns the part of `commit` that the follower must learn at once.
+    /// Returns the part of `commit` that the follower must learn immediately.
     pub(crate) fn urgent(&self, commit: Index) -> Index {
         if self.0.contains(&commit) { self.0.start.saturating_sub(1) } else { commit }
     }

@@ -10,7 +10,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// The reason why a call has failed.
 ///
-/// The first four are answers to a request of the driver, and guarantee that *nothing was
+/// The first four reject a request of the driver, and guarantee that *nothing was
 /// proposed*. After the next two, the node has dropped a message or a request. The last two are
 /// problems of the node itself.
 #[derive(Debug, thiserror::Error)]

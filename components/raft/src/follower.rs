@@ -17,26 +17,26 @@ pub struct Follower {
     /// The leader of this term, if the node has received a message from it.
     pub(crate) leader: Option<NodeId>,
     /// Ticks since the last message from the leader, or since the node granted a vote.
-    silent_ticks: u32,
-    /// Runs since then, or since the node last failed to start a campaign.
+    idle_ticks: u32,
+    /// Restarts together with `idle_ticks`, and when the node fails to start a campaign.
     pub(crate) timer: ElectionTimer,
 }
 
 impl Follower {
     pub(crate) fn new(leader: Option<NodeId>, timeout: u32) -> Self {
-        Follower { leader, silent_ticks: 0, timer: ElectionTimer::new(timeout) }
+        Follower { leader, idle_ticks: 0, timer: ElectionTimer::new(timeout) }
     }
 
     /// Counts a tick, and campaigns if the election timeout has passed.
     pub(crate) fn tick(&mut self) -> Transition {
         // Saturates, because an overflow would look like a recent message from the leader.
-        self.silent_ticks = self.silent_ticks.saturating_add(1);
+        self.idle_ticks = self.idle_ticks.saturating_add(1);
         self.timer.tick()
     }
 
     /// Returns the number of ticks for which the leader may have a lease that relies on this node.
     pub(crate) fn lease_ticks_left(&self, election_ticks: u32) -> u32 {
-        if self.leader.is_some() { election_ticks.saturating_sub(self.silent_ticks) } else { 0 }
+        if self.leader.is_some() { election_ticks.saturating_sub(self.idle_ticks) } else { 0 }
     }
 
     /// Handles a message of the current term.
@@ -77,7 +77,7 @@ impl Follower {
             Body::RequestPreVote { last } => core.pre_vote(from, term, last)?,
 
             // Only a leader can handle these requests. The follower forwards a request that any
-            // leader may answer. It rejects proposals, so that only one node can know the result of
+            // leader may serve. It rejects proposals, so that only one node can know the result of
             // a proposal.
             Body::Propose { .. } => return Err(Error::NotLeader { leader: self.leader }),
             body @ (Body::TransferLeader | Body::ReadIndex { .. }) => {
@@ -91,7 +91,7 @@ impl Follower {
             }
             Body::Campaign => return Ok(Transition::Campaign(CampaignReason::Timeout)),
 
-            // These are requests to a leader, or answers to a campaign or a leadership of this node
+            // These are requests to a leader, or responses to a campaign or a leadership of this node
             // that is over.
             Body::Beat
             | Body::AppendAccept { .. }
@@ -110,7 +110,7 @@ impl Follower {
     }
 
     fn reset_timers(&mut self) {
-        self.silent_ticks = 0;
+        self.idle_ticks = 0;
         self.timer.reset();
     }
 }
@@ -144,7 +144,7 @@ pub(crate) fn append(
 }
 
 /// Rejects an append while the node does not know the members. The log does not contain the
-/// founding members, so the node would count the votes of the wrong ones. After this rejection of
+/// initial members, so the node would count the votes of the wrong ones. After this rejection of
 /// index 0, the leader sends a snapshot, which lists all members.
 fn request_snapshot(core: &mut Core<impl Storage>, leader: NodeId, base: Position) {
     mark!("append before the members are known");
@@ -199,9 +199,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_silence_does_not_look_like_a_lease() {
+    fn idle_ticks_saturate_and_imply_no_lease() {
         let mut follower = Follower::new(Some(2), 10);
-        follower.silent_ticks = u32::MAX;
+        follower.idle_ticks = u32::MAX;
         follower.tick();
         assert_eq!(follower.lease_ticks_left(10), 0);
     }

@@ -18,7 +18,7 @@
 //! change may still need its vote. If the demoted node has the longest log, it rejects that node
 //! and does not campaign either. It then [sends its commit index](crate::learners).
 //!
-//! Left out: replacing several voters at once.
+//! Left out: replacing several voters in one change.
 
 use proto::eraftpb::{ConfChange, ConfChangeType, Joint};
 use util_core::mark;

@@ -6,9 +6,9 @@
 //!
 //! Invariants:
 //!
-//! - D1: `progress` has exactly the members of the group, sorted, and `learners` the learners.
-//! - D2: no `match_index` is beyond the leader's log.
-//! - D3: the log has an entry of the leader's own term, at `term_start`.
+//! - **Complete progress:** `progress` has exactly the members of the group, sorted, and `learners` the learners.
+//! - **Bounded match index:** no `match_index` is beyond the leader's log.
+//! - **No-op entry:** the log has an entry of the leader's own term, at `term_start`.
 
 use bytes::Bytes;
 use proto::eraftpb::{ConfChange, Entry, EntryType};
@@ -378,7 +378,7 @@ impl Leader {
         }
     }
 
-    /// Returns the latest round that a majority has answered.
+    /// Returns the latest round that a majority has acknowledged.
     fn confirmed_round(&self, core: &Core<impl Storage>) -> u64 {
         let round = |progress: &Progress| {
             (progress.id, if progress.id == core.id { self.reads.round } else { progress.round })
@@ -403,7 +403,7 @@ impl Leader {
         (core.config.check_quorum && is_settled && is_staying && round > 0).then_some(round)
     }
 
-    /// Returns the shortest lease duration of the members that have answered `round`, including
+    /// Returns the shortest lease duration of the members that have acknowledged `round`, including
     /// this node.
     pub(crate) fn lease_duration(&self, core: &Core<impl Storage>, round: u64) -> u64 {
         let others =
@@ -513,7 +513,7 @@ impl Leader {
         }
     }
 
-    /// Handles the report that the snapshot for `id` is still on its way.
+    /// Handles the report that the snapshot for `id` is still in flight.
     pub(crate) fn snapshot_progressed(&mut self, own: NodeId, id: NodeId) {
         if let Some(progress) = self.follower(own, id) {
             progress.snapshot_progressed();
@@ -548,19 +548,27 @@ impl Leader {
 
     pub(crate) fn check_invariants(&self, core: &Core<impl Storage>) {
         let ids = self.progress.iter().map(|progress| &progress.id);
-        assert!(ids.eq(&core.members), "D1: {:?} {:?}", self.progress, core.members);
+        assert!(
+            ids.eq(&core.members),
+            "progress must match the members: {:?} {:?}",
+            self.progress,
+            core.members
+        );
         assert!(
             self.learners.iter().map(|it| &it.id).eq(&core.learners),
-            "D1: {:?}",
+            "progress must match the learners: {:?}",
             self.learners
         );
         for progress in self.all() {
             progress.check_invariants(&core.config);
-            assert!(progress.match_index <= core.log.last_index(), "D2: {progress:?}");
+            assert!(
+                progress.match_index <= core.log.last_index(),
+                "match index must not exceed the last index: {progress:?}"
+            );
         }
         assert!(
             self.term_start <= core.log.last_index(),
-            "D3: {} {:?}",
+            "the log must have the no-op entry of the term: {} {:?}",
             self.term_start,
             core.log.last_index()
         );

@@ -8,13 +8,13 @@
 //! and heartbeat responses never sees it, and it does not campaign. The driver decides when to
 //! promote it. A member becomes a learner again only when it is [replaced](crate::joint).
 //!
-//! A learner may be promoted without knowing it. Therefore it answers requests for votes, and
+//! A learner may be promoted without knowing it. Therefore it responds to vote requests, and
 //! respects leases, like any follower. That is not enough if it has the longest log:
 //!
 //! ```text
 //!   1 has failed     promote 4 │ x
 //!   2 and 3          promote 4          have applied it, and need three votes of four
-//!   4                promote 4 │ x      rejects them, and takes itself for a learner
+//!   4                promote 4 │ x      rejects them, and believes that it is a learner
 //! ```
 //!
 //! So a learner that is asked for a vote asks the candidate what is committed ([`Body::Commit`]).
@@ -54,7 +54,7 @@ impl Leader {
         self.progress.iter().chain(&self.learners)
     }
 
-    /// The same, for changes.
+    /// Like [`all`](Self::all), but mutable.
     pub(crate) fn all_mut(&mut self) -> impl Iterator<Item = &mut Progress> {
         self.progress.iter_mut().chain(&mut self.learners)
     }

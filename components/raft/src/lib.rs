@@ -37,7 +37,7 @@
 //! of index and term, a [`Position`], identifies the log up to there: if two logs have the same
 //! position, they are equal up to it. To preserve this property, each append names the position just
 //! before its new entries, and a follower rejects the append if its log does not have that position.
-//! In the drawing, node 3 rejects the entries after 5@2 and answers that the logs may agree at 4@1.
+//! In the drawing, node 3 rejects the entries after 5@2 and responds that the logs may agree at 4@1.
 //! The leader then sends the entries after 3@1, and node 3 replaces its x by them.
 //!
 //! An entry is *committed* once it cannot be lost any more. State machines apply only committed
@@ -48,7 +48,7 @@
 //! Time is divided into *terms* with increasing numbers. A term has at most one leader, because a
 //! node votes at most once in a term, and a leader needs the votes of a majority. Every message
 //! carries the term of its sender. A node that receives a later term enters that term as a follower.
-//! A node that receives an earlier term answers with its own, so that a leader which missed an
+//! A node that receives an earlier term responds with its own, so that a leader which missed an
 //! election learns of the new term.
 //!
 //! ```text
@@ -78,7 +78,7 @@
 //!
 //! The leader sends its commit index with the next append. A heartbeat contains it only up to the last
 //! entry that the follower has acknowledged, because a heartbeat does not compare the logs. The module
-//! [`progress`] decides how much a leader sends to a follower before the follower answers. Usually the
+//! [`progress`] decides how much a leader sends to a follower before the follower responds. Usually the
 //! leader sends appends without waiting for responses.
 //!
 //! # Snapshots
@@ -99,23 +99,23 @@
 //! - A leader accepts a change only when the previous change is applied.
 //! - A new leader assumes that the end of its log contains a change.
 //! - A node that does not know the members accepts no entries. The log contains the changes, but not
-//!   the founding members; a snapshot contains all members.
+//!   the initial members; a snapshot contains all members.
 //! - A node with a committed change that it has not applied never campaigns, because it would count
 //!   the votes of the wrong members.
 //!
 //! # Leader transfer
 //!
 //! A leader that is asked to transfer its leadership accepts no more proposals, waits until the
-//! transferee has the whole log, and sends it a message to campaign at once. The other members vote
-//! for the transferee although they still hear their leader. If the transfer takes longer than an
+//! transferee has the whole log, and sends it a message to campaign immediately. The other members vote
+//! for the transferee although they still hear from their leader. If the transfer takes longer than an
 //! election timeout, the leader cancels it and accepts proposals again.
 //!
 //! # Reads
 //!
 //! A read needs no log entry, but the leader must be certain that it is still the leader. The module
 //! [`reads`] explains how a numbered round of heartbeats proves this. The same rounds are the basis
-//! of a [`Lease`]: with [`check_quorum`](Config::check_quorum), a member that answers a round supports
-//! no other candidate for an election timeout. During most of that time, the leader can answer reads
+//! of a [`Lease`]: with [`check_quorum`](Config::check_quorum), a member that acknowledges a round supports
+//! no other candidate for an election timeout. During most of that time, the leader can serve reads
 //! without another round.
 //!
 //! # How to drive a node
@@ -138,7 +138,7 @@
 //! node.campaign()?;
 //! let position = node.propose("a command")?;
 //!
-//! // ... and then carries out all their effects at once.
+//! // ... and then carries out all their effects together.
 //! while node.has_ready() {
 //!     let ready = node.ready()?;
 //!     // 1. Send ready.messages.
@@ -192,7 +192,7 @@
 //!
 //! The imports point in one direction: `raw_node`, `raft`, the three roles, `core`, `log`, `storage`.
 //!
-//! Invariants have numbers. The type that holds the state lists them, and assertions name them.
+//! Invariants have names. The type that holds the state lists them, and assertions enforce them.
 //! [`RawNode::check_invariants`] checks all of them; tests and simulations call it after each step. Bad
 //! input returns an [`Error`]. Only a broken invariant of this crate stops the process.
 //!
@@ -200,7 +200,7 @@
 //!
 //! # What is left out
 //!
-//! - *Changes of several members at once.* A change adds or removes one member, or
+//! - *Changes of several members in one step.* A change adds or removes one member, or
 //!   [replaces one by another](joint).
 //! - *Proposals through a follower.* A follower rejects a proposal and names the leader. If a follower
 //!   forwarded proposals, a client could not know whether its command was executed.

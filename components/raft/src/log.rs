@@ -15,15 +15,14 @@
 //!
 //! The invariants, which [`RaftLog::check_invariants`] checks:
 //!
-//! - L1: applied ≤ applying ≤ committed ≤ last.
-//! - L2: the log has no gap.
-//! - L3: terms never decrease along the log.
-//! - L4: an entry that is not on disk is in memory.
-//! - L5: no entry up to `committed` is ever replaced.
-//! - L6: until a received snapshot is on disk, no entry after it is handed out for applying.
-//! - L7: with asynchronous writes, an entry is handed out for applying only when it is on this
-//!   node's disk. (Otherwise the same `Ready` contains the request to write it, and the driver
-//!   writes first.)
+//! - **Index order:** applied ≤ applying ≤ committed ≤ last.
+//! - **No gaps:** the indexes of the entries are consecutive.
+//! - **Monotonic terms:** terms never decrease along the log.
+//! - **Unpersisted entries stay:** an entry that is not on disk is in memory.
+//! - **Committed is final:** no entry up to `committed` is ever replaced.
+//! - **Snapshot first:** until a received snapshot is on disk, no entry after it is handed out for applying.
+//! - **Persist before apply:** with asynchronous writes, an entry is handed out for applying only when it is on this
+//!   node's disk. (Otherwise the same `Ready` contains the request to write it, and the driver writes first.)
 
 use std::collections::VecDeque;
 
@@ -53,7 +52,7 @@ pub struct RaftLog<S> {
     /// The sum of the bytes in `applying_batches`, limited by `applying_bytes_max`.
     applying_bytes: u64,
     applying_bytes_max: u64,
-    /// Whether L7 applies.
+    /// Whether entries must be persisted before they are handed out for applying.
     apply_after_persist: bool,
 }
 
@@ -170,7 +169,7 @@ impl<S: Storage> RaftLog<S> {
         let known = self.count_matching(base, &entries)?;
         if known < entries.len() {
             let from = base.index + 1 + known as Index;
-            assert!(from > self.committed, "L5: entry {from} is committed and must not change");
+            assert!(from > self.committed, "entry {from} is committed and must not change");
             if from <= self.last_index() {
                 mark!("log truncated at a conflict");
                 self.unstable.truncate(from);
@@ -235,7 +234,7 @@ impl<S: Storage> RaftLog<S> {
 
     /// Advances the commit index to `index`. The commit index never goes back.
     pub(crate) fn commit_to(&mut self, index: Index) {
-        assert!(index <= self.last_index(), "L1: committed {index} is beyond the log");
+        assert!(index <= self.last_index(), "commit index {index} must not exceed the last index");
         self.committed = self.committed.max(index);
     }
 
@@ -295,7 +294,7 @@ impl<S: Storage> RaftLog<S> {
 
     /// Returns the last index up to which entries may be handed out for applying now.
     fn applicable(&self) -> Index {
-        // L6: the entries after a snapshot depend on it.
+        // The entries after a snapshot depend on it.
         if self.is_installing_snapshot() {
             return self.applying;
         }
@@ -340,7 +339,7 @@ impl<S: Storage> RaftLog<S> {
 
     /// Records that the state machine has applied everything up to `index`.
     pub(crate) fn applied_to(&mut self, index: Index) {
-        assert!(index <= self.committed, "L1: applied {index} is not committed");
+        assert!(index <= self.committed, "applied index {index} must not exceed the commit index");
         self.applied = self.applied.max(index);
         self.applying = self.applying.max(index);
         while let Some((_, bytes)) = self.applying_batches.pop_front_if(|(end, _)| *end <= index) {
@@ -372,7 +371,7 @@ impl<S: Storage> RaftLog<S> {
             self.applied <= self.applying
                 && self.applying <= self.committed
                 && self.committed <= self.last_index(),
-            "L1: applied {} <= applying {} <= committed {} <= last {}",
+            "expected applied {} <= applying {} <= committed {} <= last {}",
             self.applied,
             self.applying,
             self.committed,
@@ -381,9 +380,9 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.check_invariants();
         if let Some(snapshot) = self.unstable.snapshot() {
             let index = Position::of_snapshot(snapshot).index;
-            assert!(index <= self.committed, "L6: a snapshot is committed");
+            assert!(index <= self.committed, "a snapshot must be committed");
         }
         let bytes: u64 = self.applying_batches.iter().map(|(_, bytes)| bytes).sum();
-        assert!(bytes == self.applying_bytes, "the bytes of the batches that are being applied");
+        assert!(bytes == self.applying_bytes, "applying_bytes must be the sum of the batches");
     }
 }

@@ -96,7 +96,7 @@ pub enum Body {
     /// voter.
     PreVoteResponse {
         /// Whether the voter would vote for the sender. It would not if its own log is newer or if
-        /// it hears a leader.
+        /// it has a live leader.
         granted: bool,
     },
     /// From a candidate to all members: requests a vote in `term`.
@@ -104,7 +104,7 @@ pub enum Body {
         /// The last position in the candidate's log.
         last: Position,
         /// Whether the leader itself asked for this election. Voters then grant the vote although
-        /// they still hear the leader.
+        /// they still hear from the leader.
         force: bool,
     },
     /// The response to a request for a vote.
@@ -153,7 +153,7 @@ pub enum Body {
         /// increase within a term.
         round: u64,
     },
-    /// The response to a heartbeat. A member that knew a later term would have answered with that
+    /// The response to a heartbeat. A member that knew a later term would have responded with that
     /// term.
     HeartbeatResponse {
         /// The number of the round in the heartbeat.
@@ -165,11 +165,10 @@ pub enum Body {
         /// [`Config::lease_duration`](crate::Config::lease_duration).
         lease_duration: u64,
     },
-    /// From a leader to its transferee, which has the whole log: asks the transferee to campaign at
-    /// once.
+    /// From a leader to its transferee, which has the whole log: asks the transferee to campaign immediately.
     TimeoutNow,
     /// Between a [learner](crate::learners) and a candidate. A receiver that knows of more
-    /// committed entries answers with the same message. The roles ignore it.
+    /// committed entries responds with the same message. The roles ignore it.
     Commit {
         /// The last entry that the sender knows to be committed.
         position: Position,
@@ -287,7 +286,11 @@ impl fmt::Display for Body {
                 write!(f, "heartbeat commit={commit} round={round}")
             }
             Body::HeartbeatResponse { round, is_installing, lease_duration: _ } => {
-                f.write_str(if *is_installing { "heard, installing" } else { "heard" })?;
+                f.write_str(if *is_installing {
+                    "heartbeat-response, installing"
+                } else {
+                    "heartbeat-response"
+                })?;
                 if *round == 0 { Ok(()) } else { write!(f, " round={round}") }
             }
             Body::TimeoutNow => f.write_str("timeout-now"),

@@ -23,8 +23,8 @@
 //!
 //! Invariants:
 //!
-//! - P1: `match_index < next_index`, and `match_index` never goes back.
-//! - P2: the appends in flight end between the two indexes, and are within the limits.
+//! - **Index order:** `match_index < next_index`, and `match_index` never decreases.
+//! - **Bounded inflights:** the appends in flight end between the two indexes, and are within the limits.
 
 use std::collections::VecDeque;
 
@@ -52,10 +52,10 @@ pub struct Progress {
     pub(crate) is_active: bool,
     /// Ticks since the last message from the member, or since the leader was elected or the member
     /// added.
-    pub(crate) silent_ticks: u32,
+    pub(crate) idle_ticks: u32,
     /// The factor by which the member may exceed the limits on the bytes of appends.
     pub(crate) window_factor: u64,
-    /// The latest heartbeat round that the member has answered.
+    /// The latest heartbeat round that the member has acknowledged.
     pub(crate) round: u64,
     /// The lease duration in that response.
     pub(crate) lease_duration: u64,
@@ -149,7 +149,7 @@ impl Progress {
             next_index,
             state: ProgressState::Probe { is_waiting: false },
             is_active: false,
-            silent_ticks: 0,
+            idle_ticks: 0,
             window_factor: 1,
             round: 0,
             lease_duration: 0,
@@ -163,7 +163,7 @@ impl Progress {
 
     fn mark_active(&mut self) {
         self.is_active = true;
-        self.silent_ticks = 0;
+        self.idle_ticks = 0;
     }
 
     /// Handles the acknowledgement that the member has the log up to `match_index` on disk. Returns
@@ -259,7 +259,7 @@ impl Progress {
         }
     }
 
-    /// Handles the report that the snapshot is still on its way.
+    /// Handles the report that the snapshot is still in flight.
     pub(crate) fn snapshot_progressed(&mut self) {
         if let ProgressState::Snapshot { ticks, .. } = &mut self.state {
             *ticks = 0;
@@ -268,7 +268,7 @@ impl Progress {
 
     /// Advances the time by one tick. A snapshot without progress is considered lost after a limit.
     pub(crate) fn tick(&mut self, config: &Config) {
-        self.silent_ticks = self.silent_ticks.saturating_add(1);
+        self.idle_ticks = self.idle_ticks.saturating_add(1);
         if let ProgressState::Snapshot { ticks, .. } = &mut self.state {
             *ticks += 1;
             if *ticks >= config.snapshot_ticks_max {
@@ -334,7 +334,7 @@ impl Progress {
                 }
             }
             ProgressState::Snapshot { .. } => {
-                unreachable!("P2: nothing is sent during a snapshot")
+                unreachable!("nothing is sent during a snapshot")
             }
         }
     }
@@ -362,13 +362,19 @@ impl Progress {
     }
 
     pub(crate) fn check_invariants(&self, config: &Config) {
-        assert!(self.match_index < self.next_index, "P1: {self:?}");
+        assert!(
+            self.match_index < self.next_index,
+            "match index must be below next index: {self:?}"
+        );
         if let ProgressState::Replicate { inflights } = &self.state {
-            assert!(inflights.len() <= config.inflight_messages_max, "P2: {self:?}");
+            assert!(
+                inflights.len() <= config.inflight_messages_max,
+                "too many appends in flight: {self:?}"
+            );
             let mut lasts = inflights.appends.iter().map(|(last, _)| *last);
             assert!(
                 lasts.all(|last| self.match_index < last && last < self.next_index),
-                "P2: {self:?}"
+                "appends in flight must end between match and next index: {self:?}"
             );
         }
     }
@@ -394,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_sends_once_and_waits_for_an_answer() {
+    fn probe_sends_one_append_and_waits() {
         let mut progress = Progress::new(2, 6);
         assert!(progress.wants_append(5, 0, &config()));
         progress.sent_append(&[], 0);
@@ -404,13 +410,13 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_sends_appends_until_the_limit_in_flight() {
+    fn replicate_stops_at_inflight_limit() {
         let mut progress = replicating();
         progress.sent_append(&[entry(6)], 5);
         progress.sent_append(&[entry(7), entry(8)], 5);
         assert_eq!(progress.next_index, 9);
-        assert!(!progress.wants_append(9, 5, &config()), "two are on their way");
-        assert!(progress.wants_append(9, 6, &config()), "news about the commit still go");
+        assert!(!progress.wants_append(9, 5, &config()), "two appends are in flight");
+        assert!(progress.wants_append(9, 6, &config()), "a new commit index is still sent");
         assert!(!progress.may_send_entries(&config()));
         progress.accepted(6);
         assert!(progress.may_send_entries(&config()));
@@ -442,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn any_response_resets_silent_ticks() {
+    fn any_response_resets_idle_ticks() {
         let responses: [fn(&mut Progress); 3] = [
             |progress| _ = progress.accepted(5),
             |progress| progress.rejected(5, Position::default()),
@@ -452,9 +458,9 @@ mod tests {
             let mut progress = Progress::new(2, 6);
             progress.tick(&config());
             progress.tick(&config());
-            assert_eq!(progress.silent_ticks, 2);
+            assert_eq!(progress.idle_ticks, 2);
             respond(&mut progress);
-            assert_eq!(progress.silent_ticks, 0);
+            assert_eq!(progress.idle_ticks, 0);
         }
     }
 
@@ -466,7 +472,7 @@ mod tests {
         (0..2).for_each(|_| progress.tick(&config()));
         progress.snapshot_progressed();
         (0..2).for_each(|_| progress.tick(&config()));
-        assert!(!progress.wants_append(9, 9, &config()), "it is on its way");
+        assert!(!progress.wants_append(9, 9, &config()), "the snapshot is in flight");
         progress.tick(&config());
         assert_eq!((progress.next_index, mark::hits("snapshot considered lost")), (1, 1));
         progress.on_heartbeat_response(9, &config());
@@ -475,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_acknowledgement_of_the_snapshot_ends_its_state() {
+    fn snapshot_state_ends_only_when_acknowledged() {
         let mut progress = Progress::new(2, 1);
         progress.sent_snapshot(7);
         progress.accepted(3);

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_result_is_the_value_that_a_majority_has_reached() {
+    fn quorum_value_examples() {
         let table: &[(&[u64], u64)] = &[
             (&[], 0),
             (&[4], 4),
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_has_reached_the_result_and_no_greater_value() {
+    fn quorum_value_is_the_highest_majority_value() {
         let mut rng = util_core::Rng::new(7);
         for _ in 0..1000 {
             let members = usize::try_from(rng.range(1..8)).unwrap();

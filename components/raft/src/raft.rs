@@ -23,8 +23,8 @@ use crate::{Config, Error, Index, NodeId, Term};
 /// ([`tick`](Raft::tick)), a proposal, or a report that entries were written or applied. Its
 /// messages collect in the core until [`RawNode`](crate::RawNode) puts them into a `Ready`.
 ///
-/// - R1: a candidate or leader is a member that has voted for itself.
-/// - R2: a pre-candidate has granted its own pre-vote.
+/// - **Own vote:** a candidate or leader is a member that has voted for itself.
+/// - **Own pre-vote:** a pre-candidate has granted its own pre-vote.
 #[derive(Clone, Debug)]
 pub struct Raft<S> {
     pub(crate) core: Core<S>,
@@ -100,7 +100,7 @@ impl<S: Storage> Raft<S> {
         Ok(true)
     }
 
-    /// Answers a message of an earlier term, which has no other effect. The response tells the sender
+    /// Responds to a message of an earlier term, which has no other effect. The response tells the sender
     /// the current term. Otherwise a leader that was disconnected would never learn that it was
     /// replaced.
     fn reject_old_term(&mut self, message: &Message) -> Result<()> {
@@ -187,7 +187,7 @@ impl<S: Storage> Raft<S> {
         self.role = Role::Candidate(candidate);
     }
 
-    /// Becomes a candidate that sends pre-votes. The node counts its own pre-vote at once, because
+    /// Becomes a candidate that sends pre-votes. The node counts its own pre-vote immediately, because
     /// a pre-vote does not have to be on disk.
     fn become_pre_candidate(&mut self) {
         let mut candidate = Candidate::new(Stage::PreVote, self.core.random_election_timeout());
@@ -200,7 +200,7 @@ impl<S: Storage> Raft<S> {
     pub fn become_leader(&mut self) {
         assert!(
             matches!(&self.role, Role::Candidate(candidate) if candidate.stage == Stage::Vote),
-            "R1: only a candidate becomes leader, not {:?}",
+            "only a candidate becomes leader, not {:?}",
             self.role
         );
         info!(self.core.logger, "leading"; "term" => self.core.term);
@@ -233,7 +233,7 @@ impl<S: Storage> Raft<S> {
             let force = forced && uses_leases;
             self.request_votes(self.core.term, &Body::RequestVote { last, force });
         }
-        // The only member of a group wins at once.
+        // The only member of a group wins immediately.
         self.tally()
     }
 
@@ -412,14 +412,14 @@ impl<S: Storage> Raft<S> {
         match &self.role {
             Role::Follower(_) => {}
             Role::Candidate(candidate) => match candidate.stage {
-                Stage::Vote => assert!(votes_for_itself, "R1: a candidate's vote is its own"),
+                Stage::Vote => assert!(votes_for_itself, "a candidate must vote for itself"),
                 Stage::PreVote => assert!(
                     candidate.votes.iter().any(|(voter, _)| *voter == self.core.id),
-                    "R2: a pre-candidate would vote for itself"
+                    "a pre-candidate must grant its own pre-vote"
                 ),
             },
             Role::Leader(leader) => {
-                assert!(votes_for_itself, "R1: a leader's vote is its own");
+                assert!(votes_for_itself, "a leader must have voted for itself");
                 leader.check_invariants(&self.core);
             }
         }

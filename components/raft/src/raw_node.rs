@@ -64,11 +64,11 @@ pub struct Ready {
     pub snapshot: Option<Snapshot>,
     /// Committed entries for the state machine. The node hands out each entry once and in order.
     pub committed_entries: Vec<Entry>,
-    /// The messages that the driver may send at once.
+    /// The messages that the driver may send immediately.
     pub messages: Vec<Message>,
     /// The messages that the driver may send when this `Ready` is on disk.
     pub messages_after_persist: Vec<Message>,
-    /// The reads that the driver may answer when the state machine has applied their index.
+    /// The reads that the driver may serve when the state machine has applied their index.
     pub read_states: Vec<ReadState>,
     /// Whether other members will rely on what this `Ready` writes. A new commit index alone need
     /// not be synced or written: the node learns it again, or it is part of the next `Ready` that
@@ -78,24 +78,24 @@ pub struct Ready {
 
 /// The proof that this node was the leader when it sent a round of heartbeats.
 ///
-/// A majority has answered the round. After its response, a member supports no other candidate for
+/// A majority has acknowledged the round. After its response, a member supports no other candidate for
 /// one election timeout. So no other node can become leader before `duration` has passed since the
-/// leader *sent* the round. A driver that has recorded this time may answer reads from its own
+/// leader *sent* the round. A driver that has recorded this time may serve reads from its own
 /// state machine until shortly before the end.
 ///
 /// *Shortly before* means at least two ticks, because a member's next tick may be due immediately
 /// after its response, and a late tick may be followed immediately by the next one. The leader's
-/// state machine may also be behind those of its followers. If followers or deposed leaders answer
+/// state machine may also be behind those of its followers. If followers or deposed leaders serve
 /// reads as well, a read under a lease must wait until the leader has applied the commit index that
 /// it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
     /// The term in which the lease is valid.
     pub term: Term,
-    /// The latest round that a majority has answered; see [`RawNode::round`].
+    /// The latest round that a majority has acknowledged; see [`RawNode::round`].
     pub round: u64,
     /// The shortest [lease duration](crate::Config::lease_duration) of the members that have
-    /// answered.
+    /// responded.
     pub duration: u64,
 }
 
@@ -217,7 +217,7 @@ impl<S: Storage> RawNode<S> {
 
     /// Requests an index at which a read is linearizable. The node returns the index in
     /// [`Ready::read_states`]. If the leader changes first, the node returns nothing, and the
-    /// driver must repeat the request. The context has at most [`CONTEXT_BYTES_MAX`] bytes.
+    /// driver must retry the request. The context has at most [`CONTEXT_BYTES_MAX`] bytes.
     pub fn read_index(&mut self, context: impl Into<Bytes>) -> Result<()> {
         let context = context.into();
         if context.len() > CONTEXT_BYTES_MAX {
@@ -400,7 +400,7 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Returns the number of the latest round of heartbeats. In each term it starts at zero. A
-    /// driver that answers reads under a lease records when each round was sent. The time before
+    /// driver that serves reads under a lease records when each round was sent. The time before
     /// the call that has increased the number is a safe value, because a round is sent at the next
     /// call of `ready` at the latest.
     pub fn round(&self) -> u64 {

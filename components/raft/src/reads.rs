@@ -2,14 +2,14 @@
 //!
 //! The state machine of a leader has everything that was committed. But a leader that was
 //! disconnected may not know that another leader has replaced it. A read therefore takes the commit
-//! index, and waits until a majority has answered a heartbeat that the leader sent *after* the read
+//! index, and waits until a majority has acknowledged a heartbeat that the leader sent *after* the read
 //! arrived (thesis, section 6.4). If there had been a newer leader at that moment, a member of the
-//! majority would have voted for it, and would have answered with the newer term.
+//! majority would have voted for it, and would have responded with the newer term.
 //!
 //! Heartbeats have round numbers, and the responses repeat the number. A comparison of numbers
 //! therefore shows whether a heartbeat was sent after a read. All reads that arrive between two
-//! rounds share the next round. Leases use the same numbers: a round that a majority has answered
-//! proves that the leader was the leader when it *sent* the round. The members that answered
+//! rounds share the next round. Leases use the same numbers: a round that a majority has acknowledged
+//! proves that the leader was the leader when it *sent* the round. The members that responded
 //! support no other candidate for an election timeout, so it also remains the leader for that time.
 
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ use crate::{Index, NodeId};
 /// when the client requested the read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadState {
-    /// The index that the state machine must apply before it answers the read.
+    /// The index that the state machine must apply before it serves the read.
     pub index: Index,
     /// The context that the driver passed to [`RawNode::read_index`](crate::RawNode::read_index).
     pub context: Bytes,
@@ -70,7 +70,7 @@ impl Reads {
     }
 
     /// Starts the next round, and returns its number. Reads that have arrived join the round with
-    /// the commit index `commit`, or keep waiting if the leader must not answer reads yet.
+    /// the commit index `commit`, or keep waiting if the leader must not serve reads yet.
     pub(crate) fn start_round(&mut self, commit: Option<Index>) -> u64 {
         self.round += 1;
         if let Some(commit) = commit {
@@ -81,7 +81,7 @@ impl Reads {
         self.round
     }
 
-    /// Returns the reads that are confirmed when a majority has answered `round`.
+    /// Returns the reads that are confirmed when a majority has acknowledged `round`.
     pub(crate) fn take_confirmed(&mut self, round: u64) -> Vec<Read> {
         let mut confirmed = Vec::new();
         while let Some((_, read)) = self.waiting.pop_front_if(|(needed, _)| *needed <= round) {
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_wait_while_the_leader_may_not_answer() {
+    fn reads_wait_until_commit_index_is_known() {
         let mut reads = Reads::default();
         reads.add(1, "a".into());
         assert_eq!(reads.start_round(None), 1);

@@ -19,7 +19,7 @@ pub enum StateRole {
     Leader,
 }
 
-/// The state of a node that other parts of the program need, and that is not saved.
+/// The volatile state of a node that its driver needs. It is not persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SoftState {
     /// The leader, if the node knows it.
@@ -77,10 +77,10 @@ pub struct FollowerStatus {
     pub state: ProgressState,
     /// Ticks since the last message from the follower, or since the leader was elected or the
     /// follower added.
-    pub silent_ticks: u32,
-    /// Whether the follower has answered a heartbeat of this term.
+    pub idle_ticks: u32,
+    /// Whether the follower has acknowledged a heartbeat of this term.
     pub has_responded: bool,
-    /// The latest round of heartbeats that the follower has answered.
+    /// The latest round of heartbeats that the follower has acknowledged.
     pub round: u64,
     /// Whether the follower is a learner.
     pub is_learner: bool,
@@ -112,7 +112,7 @@ impl Status {
                     match_index: progress.match_index,
                     next_index: progress.next_index,
                     state: progress.state.clone(),
-                    silent_ticks: progress.silent_ticks,
+                    idle_ticks: progress.idle_ticks,
                     has_responded: progress.round > 0,
                     round: progress.round,
                     is_learner: raft.core.learners.contains(&progress.id),

@@ -102,7 +102,7 @@ impl Unstable {
 
     /// Appends `entry`.
     pub(crate) fn push(&mut self, entry: Entry) {
-        assert!(entry.index == self.last_index() + 1, "L2: entry {} leaves a gap", entry.index);
+        assert!(entry.index == self.last_index() + 1, "entry {} leaves a gap", entry.index);
         self.bytes += entry_bytes(&entry);
         self.entries.push_back(entry);
     }
@@ -193,8 +193,8 @@ impl Unstable {
         if low >= high {
             return Vec::new();
         }
-        let from = self.slot(low).expect("L2: the tail holds the range it is asked for");
-        let to = self.slot(high - 1).expect("L2: the tail holds the range it is asked for");
+        let from = self.slot(low).expect("the range must be in memory");
+        let to = self.slot(high - 1).expect("the range must be in memory");
         self.entries.range(from..=to).cloned().collect()
     }
 
@@ -215,18 +215,21 @@ impl Unstable {
 
     pub(crate) fn check_invariants(&self) {
         for (slot, entry) in self.entries.iter().enumerate() {
-            assert!(entry.index == self.offset + slot as Index, "L2: the tail has no gap");
+            assert!(
+                entry.index == self.offset + slot as Index,
+                "the unstable log must have no gap"
+            );
         }
         let terms = self.entries.iter().map(|entry| entry.term);
-        assert!(terms.is_sorted(), "L3: terms do not decrease in the tail");
+        assert!(terms.is_sorted(), "terms must not decrease in the unstable log");
         assert!(
             self.offset <= self.stabled + 1
                 && self.stabled <= self.handed
                 && self.handed <= self.last_index(),
-            "L4: what is not on disk is in memory, {self:?}"
+            "unpersisted entries must be in memory: {self:?}"
         );
         let bytes: u64 = self.entries.iter().map(entry_bytes).sum();
-        assert!(bytes == self.bytes, "L4: the tail knows its size");
+        assert!(bytes == self.bytes, "bytes must be the size of the entries");
     }
 
     /// Returns the size of the entries in memory, for statistics and tests.
@@ -292,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_report_does_not_concern_entries_that_were_replaced() {
+    fn stale_persist_report_ignores_replaced_entries() {
         let mut tail = tail(&[(5, 1), (6, 1), (7, 1)]);
         tail.take_new();
         tail.truncate(6);
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_report_does_not_concern_entries_that_were_replaced_and_returned() {
+    fn stale_persist_report_ignores_reappended_entries() {
         let mut tail = tail(&[(6, 2), (7, 2)]);
         tail.take_new();
         let first = tail.generation();
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_are_not_on_disk_stay_in_memory_whatever_the_limit() {
+    fn unpersisted_entries_are_never_evicted() {
         let mut tail = Unstable::new(0, 2 * ENTRY_OVERHEAD);
         (1..=5).for_each(|index| tail.push(entry(index, 1)));
         tail.take_new();
@@ -343,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn truncating_before_the_tail_moves_it_back() {
+    fn truncation_below_offset_lowers_offset() {
         let mut tail = tail(&[(5, 1), (6, 1)]);
         tail.take_new();
         tail.stable_to(Position { index: 6, term: 1 }, 0);

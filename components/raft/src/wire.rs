@@ -10,7 +10,7 @@ use proto::eraftpb::{self, Entry, EntryType, MessageType};
 use crate::error::{Error, Result};
 use crate::message::{Body, Message, Position};
 
-/// The maximum of terms and indexes, so that no sum of them overflows. At a million entries a
+/// The maximum of terms and indexes, so that no sum of them overflows. At a million entries per
 /// second, a group would need two hundred thousand years to reach it.
 const NUMBER_MAX: u64 = u64::MAX / 4;
 

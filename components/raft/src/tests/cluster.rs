@@ -36,8 +36,8 @@ pub(super) struct Machine {
 #[derive(Default)]
 pub(super) struct Cluster {
     pub(super) config: Config,
-    /// The members at the start.
-    founders: Vec<NodeId>,
+    /// The initial members.
+    initial_members: Vec<NodeId>,
     pub(super) machines: BTreeMap<NodeId, Machine>,
     /// The disks and state machines of crashed machines.
     disks: BTreeMap<NodeId, (MemoryStorage, History)>,
@@ -53,7 +53,7 @@ impl Cluster {
     /// Creates the nodes 1 to `size` with this configuration.
     pub(super) fn new(size: u64, config: Config) -> Self {
         let peers: Vec<NodeId> = (1..=size).collect();
-        let mut cluster = Cluster { config, founders: peers.clone(), ..Cluster::default() };
+        let mut cluster = Cluster { config, initial_members: peers.clone(), ..Cluster::default() };
         for id in &peers {
             cluster.boot(*id, peers.clone(), MemoryStorage::new(), Vec::new());
         }
@@ -113,7 +113,7 @@ impl Cluster {
     /// Returns the members in the storage, or the members at the start if no change was applied.
     fn members_after(&self, storage: &MemoryStorage) -> Vec<NodeId> {
         let (_, conf_state) = storage.initial_state().unwrap();
-        if conf_state.nodes.is_empty() { self.founders.clone() } else { conf_state.nodes }
+        if conf_state.nodes.is_empty() { self.initial_members.clone() } else { conf_state.nodes }
     }
 
     pub(super) fn at(&mut self, id: NodeId) -> &mut Machine {
@@ -148,7 +148,7 @@ impl Cluster {
         let bytes = wire.encode_to_vec();
         let wire = proto::eraftpb::Message::decode(&bytes[..]).unwrap();
         let received = Message::try_from(wire).unwrap_or_else(|error| panic!("{message}: {error}"));
-        assert_eq!(received, message, "the wire changed the message");
+        assert_eq!(received, message, "encoding and decoding changed the message");
         // A rejected message has no effect, like a lost one.
         let _ = machine.node.step(message);
         true
@@ -163,7 +163,7 @@ impl Cluster {
             let Some(message) = self.network.pop_front() else { return Ok(delivered) };
             let arrives = self.deliver(message.clone());
             delivered.push((message, arrives));
-            assert!(delivered.len() < 10_000, "the cluster never gets quiet");
+            assert!(delivered.len() < 10_000, "the nodes never stop sending messages");
         }
     }
 
@@ -183,7 +183,7 @@ impl Cluster {
         let machine = self.at(id);
         let mut sent = Vec::new();
         for _ in 0..count.min(machine.writing.len()) {
-            let ready = machine.writing.pop_front().expect("as many as were counted");
+            let ready = machine.writing.pop_front().expect("count is at most the length");
             machine.write(ready, &mut sent)?;
         }
         self.network.extend(sent.iter().cloned());

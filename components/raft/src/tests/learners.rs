@@ -41,7 +41,7 @@ pub(super) fn settle(nodes: &mut [Node]) {
 }
 
 #[test]
-fn a_learner_confirms_no_entry_and_no_read_and_never_leads() {
+fn learner_counts_in_no_quorum_and_never_leads() {
     let mut nodes = [1, 4, 2].map(|id| node(id, &[1, 2]));
     nodes[0].campaign().unwrap();
     settle(&mut nodes);
@@ -61,7 +61,7 @@ fn a_learner_confirms_no_entry_and_no_read_and_never_leads() {
 }
 
 #[test]
-fn the_only_member_tells_a_learner_of_no_commit_before_its_own_write() {
+fn single_voter_persists_before_announcing_commit_to_learner() {
     let mut nodes = [1, 4].map(|id| node(id, &[1]));
     nodes[0].campaign().unwrap();
     settle(&mut nodes);
@@ -72,7 +72,7 @@ fn the_only_member_tells_a_learner_of_no_commit_before_its_own_write() {
 }
 
 #[test]
-fn a_learner_with_the_longest_log_hears_of_its_promotion_from_a_candidate() {
+fn learner_with_longest_log_learns_promotion_from_candidate() {
     let mut nodes = [2, 3, 4].map(|id| node(id, &[1, 2, 3]));
     let log = [Entry { index: 1, term: 1, ..conf_change_entry(&add_node(4)) }, entry(2, 1)];
     nodes[0].step(message(1, 2, 1, append(0, 0, &log[..1], 1))).unwrap();

@@ -61,15 +61,15 @@ fn write(node: &mut RawNode<MemoryStorage>, ready: &Ready) {
 /// The proposals have 320 MB in total. The leader keeps its cache and the proposals of one `Ready`,
 /// however long the follower has been dead.
 #[test]
-fn a_dead_follower_costs_the_leader_a_bounded_amount() {
+fn dead_follower_costs_bounded_memory() {
     let config = Config { cache_bytes_max: 1 << 20, ..Config::default() };
     let mut pair = Pair::new(&config);
     let command = Bytes::from(vec![7; 256]);
-    let turn = 64;
-    let turn_bytes = turn * (256 + ENTRY_OVERHEAD);
+    let batch_size = 64;
+    let batch_bytes = batch_size * (256 + ENTRY_OVERHEAD);
     let mut highest = 0;
-    for n in 0..1_000_000 / turn {
-        for _ in 0..turn {
+    for n in 0..1_000_000 / batch_size {
+        for _ in 0..batch_size {
             pair.nodes[0].propose(command.clone()).unwrap();
         }
         pair.run();
@@ -84,7 +84,7 @@ fn a_dead_follower_costs_the_leader_a_bounded_amount() {
         }
     }
     assert!(pair.nodes[0].raft().log().committed() > 999_000);
-    assert!(highest <= config.cache_bytes_max + turn_bytes, "{highest} bytes at the highest");
+    assert!(highest <= config.cache_bytes_max + batch_bytes, "memory peaked at {highest} bytes");
     let status = pair.nodes[0].status();
     let dead = &status.followers[1];
     assert_eq!((dead.id, dead.match_index), (3, 0));
@@ -99,7 +99,7 @@ fn a_dead_follower_costs_the_leader_a_bounded_amount() {
 }
 
 #[test]
-fn a_follower_that_stops_answering_gets_a_limited_number_of_appends() {
+fn unresponsive_follower_gets_limited_appends() {
     let config = Config { inflight_messages_max: 4, ..Config::default() };
     let mut raft =
         Raft::new(Config { id: 1, peers: vec![1, 2], ..config }, MemoryStorage::new(), quiet())
@@ -220,7 +220,7 @@ impl Storage for FaultyStorage {
 }
 
 #[test]
-fn a_leader_asks_for_a_pending_snapshot_again_at_each_heartbeat_response() {
+fn pending_snapshot_is_retried_at_each_heartbeat_response() {
     let mut inner = storage_with(&[1, 1, 1]);
     inner.compact(3).unwrap();
     let config = test_config(1, &[1, 2], 10, 1);

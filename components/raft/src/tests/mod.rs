@@ -5,7 +5,6 @@
 //! state of a node. This module has their helper functions.
 
 mod cluster;
-mod found;
 mod joint;
 mod learners;
 mod limits;
@@ -16,6 +15,7 @@ mod project2ab;
 mod project2ac;
 mod project2c;
 mod project3a;
+mod regressions;
 mod rejections;
 mod script;
 mod wire;
@@ -170,7 +170,7 @@ impl TestRaft {
 
     /// Returns the progress of the member `id`. This node must be the leader.
     fn progress(&mut self, id: NodeId) -> &mut Progress {
-        let Role::Leader(leader) = &mut self.role else { panic!("only leaders know") };
+        let Role::Leader(leader) = &mut self.role else { panic!("only a leader has progress") };
         leader.progress.iter_mut().find(|progress| progress.id == id).unwrap()
     }
 

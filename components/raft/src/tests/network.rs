@@ -1,5 +1,5 @@
-//! A network without delays for the course's tests. It delivers a node's messages at once, unless a
-//! link is cut. If a test fails, the network writes a page with all messages.
+//! A network without delays for the course's tests. It delivers a node's messages immediately, unless a
+//! link is cut. If a test fails, the network writes a trace page with all messages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::{TestRaft, quiet, test_config};
 use crate::message::{Body, Message};
 use crate::{Config, MemoryStorage, NodeId, Raft, Status};
 
-/// The number of messages after which the nodes must be quiet.
+/// The maximum number of messages that one `send` may cause.
 const MESSAGES_MAX: u64 = 1000;
 
 /// A participant of the network.
@@ -39,7 +39,7 @@ pub(super) struct Network {
     cut: BTreeSet<(NodeId, NodeId)>,
     ignored: Option<fn(&Body) -> bool>,
     recording: Recording,
-    /// The time on the page: a millisecond for each message.
+    /// The time in the trace: one millisecond per message.
     now: Duration,
 }
 
@@ -130,7 +130,7 @@ impl Network {
     }
 
     fn delivers(&self, message: &Message) -> bool {
-        assert!(message.body != Body::Campaign, "campaigns never travel");
+        assert!(message.body != Body::Campaign, "a campaign is a local message");
         !self.cut.contains(&(message.from, message.to))
             && !self.ignored.is_some_and(|ignored| ignored(&message.body))
     }

@@ -32,7 +32,7 @@ fn raw_node_restart() {
     let mut node = RawNode::new(test_config(1, &[], 10, 1), storage, quiet()).unwrap();
     let ready = node.ready().unwrap();
     let want = Ready { number: 1, committed_entries: entries[..1].to_vec(), ..Ready::default() };
-    assert_eq!(ready, want, "nothing but what is committed and not applied");
+    assert_eq!(ready, want, "expected only the committed, unapplied entries");
     node.advance(&ready).unwrap();
     assert!(!node.has_ready());
 }

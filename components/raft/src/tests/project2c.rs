@@ -30,7 +30,7 @@ fn provide_snap() {
     *raft.progress(2) = Progress::new(2, 10);
     let proposal = Body::Propose { entries: vec![entry_with(0, 0, "somedata")] };
     raft.step(message(2, 1, 0, proposal)).unwrap();
-    let [sent] = &raft.take_messages()[..] else { panic!("not one message") };
+    let [sent] = &raft.take_messages()[..] else { panic!("expected exactly one message") };
     assert!(matches!(sent.body, Body::Snapshot { .. }), "{sent}");
 }
 

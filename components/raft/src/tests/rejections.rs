@@ -43,7 +43,7 @@ fn messages_for_others_and_from_oneself_are_rejected() {
         let rejected = node.step(message(from, to, 7, heartbeat(0)));
         assert!(matches!(rejected, Err(Error::Impossible { .. })), "{from} to {to}: {rejected:?}");
     }
-    assert_eq!(node.raft().term(), 0, "they have not even shown their term");
+    assert_eq!(node.raft().term(), 0, "rejected messages must not change the term");
     assert!(!node.has_ready());
 }
 
@@ -102,13 +102,13 @@ fn nodes_with_the_same_seed_draw_different_timeouts() {
 }
 
 #[test]
-fn a_node_that_installs_a_snapshot_neither_campaigns_nor_becomes_transferee() {
+fn installing_node_neither_campaigns_nor_accepts_transfer() {
     let mut storage = MemoryStorage::new();
     storage.apply_snapshot(snapshot(5, 2, &[1])).unwrap();
     let config = Config { applied: 5, is_installing: true, ..test_config(1, &[], 10, 1) };
     let mut node = RawNode::new(config, storage, quiet()).unwrap();
     node.campaign().unwrap();
-    assert!(!node.raft().is_leader(), "it would serve nothing");
+    assert!(!node.raft().is_leader(), "a node must not lead while it installs a snapshot");
     node.on_applied(5);
     node.campaign().unwrap();
     assert!(node.raft().is_leader());
@@ -124,7 +124,7 @@ fn a_node_that_installs_a_snapshot_neither_campaigns_nor_becomes_transferee() {
     .unwrap();
     raft.step(transfer(2, 1)).unwrap();
     assert_eq!(mark::hits("transfer to a node that installs a snapshot"), 1);
-    assert!(raft.step(propose(1, "a")).is_ok(), "everything goes on");
+    assert!(raft.step(propose(1, "a")).is_ok(), "the leader still accepts proposals");
 }
 
 #[test]

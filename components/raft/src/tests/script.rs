@@ -102,19 +102,19 @@ fn every_rare_branch_has_a_script() {
     reaches("replication/wiped_disk", || mark::hits("heartbeat commits more than the log has"));
     reaches("replication/wiped_disk", || mark::hits("rejection of accepted entries"));
     reaches("snapshots/late", || mark::hits("snapshot older than the commit index"));
-    reaches("snapshots/of_what_the_log_holds", || {
-        mark::hits("snapshot of entries that the log has")
-    });
+    reaches("snapshots/already_in_the_log", || mark::hits("snapshot of entries that the log has"));
     reaches("snapshots/before_the_member_was_added", || mark::hits("snapshot without this node"));
     reaches("membership/add_a_node", || mark::hits("append before the members are known"));
     reaches("membership/remove_the_leader", || mark::hits("leader removed"));
     reaches("transfer/to_a_non_member", || {
         mark::hits("response from a node that is not a follower")
     });
-    reaches("transfer/given_up", || mark::hits("transfer cancelled"));
-    reaches("transfer/changed_mind", || mark::hits("repeated transfer to the same transferee"));
+    reaches("transfer/transfer_times_out", || mark::hits("transfer cancelled"));
+    reaches("transfer/second_request_replaces_first", || {
+        mark::hits("repeated transfer to the same transferee")
+    });
     reaches("transfer/back_to_the_leader", || mark::hits("transfer to the leader itself"));
-    reaches("durability/replaced_and_back_while_being_written", || {
+    reaches("durability/reappended_while_being_written", || {
         mark::hits("late report of replaced entries")
     });
     reaches("reads/too_many", || mark::hits("read rejected: too many are pending"));

@@ -70,7 +70,7 @@ fn messages_without_options_have_only_the_fields_of_the_course() {
     }
 }
 
-type Spoil = fn(&mut eraftpb::Message);
+type Corruption = fn(&mut eraftpb::Message);
 type SetNumber = fn(&mut eraftpb::Message, u64);
 
 #[test]
@@ -88,7 +88,7 @@ fn malformed_messages_are_rejected() {
     let read = Body::ReadIndex { context: vec![7; 64].into() };
     let read = eraftpb::Message::from(message(1, 2, 0, read));
     let huge = u64::MAX / 2;
-    let table: [(&eraftpb::Message, Spoil, &str); 20] = [
+    let table: [(&eraftpb::Message, Corruption, &str); 20] = [
         (&read, |m| m.context = vec![7; 65].into(), "the context is too long"),
         (&append, |m| m.from = 0, "no sender"),
         (&append, |m| m.to = 0, "no receiver"),
@@ -122,19 +122,19 @@ fn malformed_messages_are_rejected() {
         (&taken, |m| m.term = 1, "a snapshot from a later term"),
         (&taken, |m| m.snapshot = Some(snapshot(7, 2, &[1, 0])), "a member with id zero"),
     ];
-    for (good, spoil, want) in table {
+    for (good, corrupt, want) in table {
         let mut wire = good.clone();
         assert!(Message::try_from(wire.clone()).is_ok());
-        spoil(&mut wire);
+        corrupt(&mut wire);
         match Message::try_from(wire) {
             Err(Error::Malformed(why)) => assert_eq!(why, want),
             other => panic!("{want}: {other:?}"),
         }
     }
     let setters: [SetNumber; 3] = [|m, n| m.term = n, |m, n| m.commit = n, |m, n| m.index = n];
-    for spoil in setters {
+    for corrupt in setters {
         let mut wire = heartbeat.clone();
-        spoil(&mut wire, huge);
+        corrupt(&mut wire, huge);
         assert!(matches!(
             Message::try_from(wire),
             Err(Error::Malformed("a number is out of range"))
@@ -183,14 +183,14 @@ fn arbitrary_records_never_cause_a_panic() {
             node.check_invariants();
         }
     }
-    assert!(accepted > 5_000, "only {accepted} records were let in");
+    assert!(accepted > 5_000, "only {accepted} records were accepted");
 }
 
-/// The number of damaged messages, unless the environment sets another one.
+/// The number of corrupt messages, unless the environment sets another one.
 const CASES: u64 = 20_000;
 
 #[test]
-fn any_bytes_are_rejected_or_decode_to_a_message_that_encodes_again() {
+fn fuzzed_messages_are_rejected_or_round_trip() {
     let cases = cases(CASES);
     let seeds: Vec<_> = one_of_each()
         .into_iter()

@@ -42,7 +42,7 @@ impl<T: Debug> Table<T> {
 /// The fields of a node that have no effect in a model without time: election timeouts and elapsed
 /// ticks, and the number of the last `Ready`.
 const IGNORED: [&str; 7] = [
-    "silent_ticks",
+    "idle_ticks",
     "elapsed",
     "heartbeat_elapsed",
     "quorum_elapsed",

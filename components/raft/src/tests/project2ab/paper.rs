@@ -118,7 +118,7 @@ fn follower_check_message_type_msg_append() {
         raft.become_follower(2, Some(2));
         raft.take_messages();
         raft.step(message(2, 1, 2, append(base_index, base_term, &[], 0))).unwrap();
-        let [response] = &raft.take_messages()[..] else { panic!("not one answer") };
+        let [response] = &raft.take_messages()[..] else { panic!("expected exactly one response") };
         assert_eq!(response.term, 2);
         let is_rejection = matches!(response.body, Body::AppendReject { .. });
         assert_eq!(is_rejection, rejected, "base {base_index}@{base_term}");

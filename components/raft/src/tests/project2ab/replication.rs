@@ -222,9 +222,19 @@ fn handle_message_type_msg_append() {
         raft.become_follower(2, None);
         let sent: Vec<_> = sent.iter().map(|(index, term)| entry(*index, *term)).collect();
         raft.handle_append(2, append(*base_index, *base_term, &sent, *commit));
-        assert_eq!((raft.last_index(), raft.committed()), (*last, *committed), "case {n}");
-        let [response] = &raft.take_messages()[..] else { panic!("case {n}: not one answer") };
-        assert_eq!(matches!(response.body, Body::AppendReject { .. }), *rejected, "case {n}");
+        assert_eq!(
+            (raft.last_index(), raft.committed()),
+            (*last, *committed),
+            "wrong last index or commit index in row {n} of the table"
+        );
+        let [response] = &raft.take_messages()[..] else {
+            panic!("expected exactly one response in row {n}")
+        };
+        assert_eq!(
+            matches!(response.body, Body::AppendReject { .. }),
+            *rejected,
+            "only a base that does not match is rejected; row {n} of the table"
+        );
     }
 }
 

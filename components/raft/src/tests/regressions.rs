@@ -36,7 +36,7 @@ fn rejected_campaigns_do_not_lengthen_later_election_timeouts() {
 }
 
 #[test]
-fn a_candidate_that_cannot_win_does_not_prevent_the_campaign_of_another() {
+fn losing_candidate_does_not_starve_other_campaigns() {
     let mut raft = raft(1, &[1, 2], 10, 1);
     let entries = vec![Entry::empty(1, 1)];
     let base = Position::default();
