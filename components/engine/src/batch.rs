@@ -8,7 +8,7 @@ use crate::Cf;
 /// the limit to have a key that is greater than all others.
 pub const MAX_KEY_BYTES: usize = 16 * 1024;
 
-/// The memory that an entry of a batch takes beside its key and value.
+/// The memory overhead of an operation in a batch, in addition to its key and value.
 const OP_OVERHEAD_BYTES: usize = 16;
 
 /// One change. An empty value is a value, and only a delete deletes.
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "reached the engine")]
-    fn a_key_that_is_too_long_is_our_own_mistake() {
+    fn oversized_key_panics() {
         WriteBatch::new().delete(Cf::Default, vec![0; MAX_KEY_BYTES + 1]);
     }
 }

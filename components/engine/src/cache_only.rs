@@ -10,14 +10,14 @@ thread_local! {
 }
 
 /// Runs `work`, in which snapshots and their new cursors fail instead of reading a file. Returns `None` if that has
-/// happened. The caller then repeats the work on a thread that may wait.
+/// happened. The caller then retries the work on a thread that may block.
 pub fn cache_only<T>(work: impl FnOnce() -> T) -> Option<T> {
     let _outer = OuterMode(HAS_MISSED.replace(Some(false)));
     let result = work();
     (HAS_MISSED.get() == Some(false)).then_some(result)
 }
 
-/// Ends the mode, also after a panic.
+/// Restores the previous mode when dropped, also after a panic.
 struct OuterMode(Option<bool>);
 
 impl Drop for OuterMode {

@@ -5,7 +5,7 @@ use std::fmt;
 /// A column family: an ordered key space.
 ///
 /// Clients of TinyKV know the first three by name. The others are specific to this project: if raw keys or the store's
-/// own records were in `default`, a raw call could overwrite what is not its own.
+/// own records were in `default`, a raw request could overwrite other data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cf {
     /// Values of transactions under (key, start timestamp), and the raw keys of a standalone node.

@@ -25,9 +25,9 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct RocksConfig {
-    /// Amount of data that a column family collects in memtables before it is flushed to a file. The column families
-    /// `default` and `raw` are flushed at 1/8 of it, and `lock` at 1/128. A larger value makes fewer and larger files, and recovery after a crash takes
-    /// longer.
+    /// Amount of data that a column family buffers in memtables before it is flushed to an SST file. The column
+    /// families `default` and `raw` are flushed at 1/8 of it, and `lock` at 1/128. A larger value makes fewer and
+    /// larger files, and recovery after a crash takes longer.
     pub write_buffer: ByteSize,
     /// Number of write buffers, each of the size `write-buffer`, that a column family may fill before writes wait for a
     /// flush.

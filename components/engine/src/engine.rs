@@ -43,7 +43,7 @@ pub trait Engine: Send + Sync {
     /// Flushes the memtables to files, and makes all earlier writes durable.
     fn flush(&self) -> Result<()>;
 
-    /// Creates a sorted file for [`Engine::ingest`] of this engine, or of another one of the same
+    /// Creates an SST file for [`Engine::ingest`] of this engine, or of another one of the same
     /// type. `path` must not exist.
     fn sst_writer(&self, cf: Cf, path: &Path) -> Result<Box<dyn SstWriter>>;
 
@@ -59,8 +59,8 @@ pub trait Engine: Send + Sync {
     /// memtables may be missing.
     fn approximate_size(&self, cf: Cf, range: KeyRange<'_>) -> Result<u64>;
 
-    /// Frees the disk space of deleted keys, where that is worth the work. The content does not change. The owner of
-    /// the engine calls this from time to time; a call may take seconds.
+    /// Frees the disk space of deleted keys, where that is worth a compaction. The content does not change. The owner
+    /// of the engine calls this periodically; a call may take seconds.
     fn reclaim(&self) -> Result<()> {
         Ok(())
     }
@@ -142,7 +142,7 @@ pub trait SstWriter: Send {
     fn finish(self: Box<Self>) -> Result<SstInfo>;
 }
 
-/// What a sorted file contains.
+/// What an SST file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SstInfo {
     /// The size of the file.
@@ -154,7 +154,7 @@ pub struct SstInfo {
 /// Statistics of an engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Bytes of all sorted files.
+    /// Bytes of all SST files.
     pub files_bytes: u64,
     /// Bytes of the memtables.
     pub buffers_bytes: u64,

@@ -1,4 +1,4 @@
-//! Errors of an engine, with one variant for each reaction of a caller.
+//! Errors of an engine. Each variant exists because a caller handles it differently.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -43,8 +43,8 @@ pub enum Error {
         source: io::Error,
     },
 
-    /// A file is damaged.
-    #[error("damaged data in {}: {reason}", path.display())]
+    /// A file is corrupt.
+    #[error("corrupt data in {}: {reason}", path.display())]
     Corrupt {
         /// The file, or the directory if the file is not known.
         path: PathBuf,
@@ -62,7 +62,7 @@ pub enum Error {
         reason: String,
     },
 
-    /// The call is not possible, and changed nothing: keys in a sorted file are not in order, a
+    /// The call is not possible, and changed nothing: keys in an SST file are not in order, a
     /// file does not exist, or a directory exists already.
     #[error("not possible: {reason}")]
     Invalid {
@@ -72,7 +72,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether data is damaged. Another replica may still have it.
+    /// Returns whether data is corrupt. Another replica may still have it.
     pub fn is_corrupt(&self) -> bool {
         matches!(self, Error::Corrupt { .. })
     }

@@ -48,7 +48,7 @@ struct Disk {
 enum Pending {
     /// A crash may lose this batch, with all batches after it.
     Batch(WriteBatch),
-    /// Ingested files are durable at once, even if a crash loses the batches before and after them.
+    /// Ingested files are durable immediately, even if a crash loses the batches before and after them.
     Files(Cf, Vec<(Bytes, Bytes)>),
 }
 
@@ -150,7 +150,7 @@ impl Engine for Faulty {
             self.poison.watch(self.faults.before_write())?;
             self.live.apply(batch);
             disk.pending.push(Pending::Batch(batch.clone()));
-            if let Some(recorded) = &mut self.faults.plan().recorded {
+            if let Some(recorded) = &mut self.faults.settings().recorded {
                 recorded.push(batch.clone());
             }
             match durability {
@@ -302,21 +302,21 @@ pub trait Observer: Debug + Send + Sync {
     fn writes(&self);
 }
 
-/// The faults of a disk. They remain the same after a crash.
+/// The faults of a disk. They persist across a crash.
 #[derive(Debug, Default)]
 pub struct Faults {
-    plan: Mutex<Plan>,
+    settings: Mutex<Settings>,
     resumed: Condvar,
     observer: OnceLock<Arc<dyn Observer>>,
 }
 
 #[derive(Debug, Default)]
-struct Plan {
+struct Settings {
     /// The number of writes that succeed before one fails.
     writes_until_failure: Option<u64>,
     /// The number of syncs that succeed before one fails.
     syncs_until_failure: Option<u64>,
-    /// Whether reads report damaged data.
+    /// Whether reads report corrupt data.
     reads_fail: bool,
     /// Whether writes block.
     stalled: bool,
@@ -332,32 +332,32 @@ impl Faults {
 
     /// Returns the batches that were written since the last call. The first call starts the recording.
     pub fn take_batches(&self) -> Vec<WriteBatch> {
-        self.plan().recorded.replace(Vec::new()).unwrap_or_default()
+        self.settings().recorded.replace(Vec::new()).unwrap_or_default()
     }
 
-    /// Lets the write after the next `successes` writes fail, as on a full disk.
+    /// Makes the write after the next `successes` writes fail, as on a full disk.
     pub fn fail_write_after(&self, successes: u64) {
-        self.plan().writes_until_failure = Some(successes);
+        self.settings().writes_until_failure = Some(successes);
     }
 
-    /// Lets the sync after the next `successes` syncs fail.
+    /// Makes the sync after the next `successes` syncs fail.
     pub fn fail_sync_after(&self, successes: u64) {
-        self.plan().syncs_until_failure = Some(successes);
+        self.settings().syncs_until_failure = Some(successes);
     }
 
-    /// Sets whether reads report damaged data.
+    /// Sets whether reads report corrupt data.
     pub fn set_reads_fail(&self, fail: bool) {
-        self.plan().reads_fail = fail;
+        self.settings().reads_fail = fail;
     }
 
     /// Blocks writes until [`Faults::resume`].
     pub fn stall(&self) {
-        self.plan().stalled = true;
+        self.settings().stalled = true;
     }
 
-    /// Continues the blocked writes.
+    /// Unblocks the stalled writes.
     pub fn resume(&self) {
-        self.plan().stalled = false;
+        self.settings().stalled = false;
         self.resumed.notify_all();
     }
 
@@ -375,26 +375,26 @@ impl Faults {
         written
     }
 
-    fn plan(&self) -> MutexGuard<'_, Plan> {
-        self.plan.lock()
+    fn settings(&self) -> MutexGuard<'_, Settings> {
+        self.settings.lock()
     }
 
     fn wait_while_stalled(&self) {
-        self.resumed.wait_while(&mut self.plan(), |plan| plan.stalled);
+        self.resumed.wait_while(&mut self.settings(), |settings| settings.stalled);
     }
 
     fn before_write(&self) -> Result<()> {
-        let left = &mut self.plan().writes_until_failure;
+        let left = &mut self.settings().writes_until_failure;
         count_down(left, "writing a batch", io::ErrorKind::StorageFull)
     }
 
     fn before_sync(&self) -> Result<()> {
-        count_down(&mut self.plan().syncs_until_failure, "syncing", io::ErrorKind::Other)
+        count_down(&mut self.settings().syncs_until_failure, "syncing", io::ErrorKind::Other)
     }
 
     fn before_read(&self) -> Result<()> {
         let is_hit = self.observer.get().is_some_and(|observer| observer.reads());
-        if is_hit || self.plan().reads_fail {
+        if is_hit || self.settings().reads_fail {
             let reason = "the disk was told to fail".to_owned();
             return Err(Error::Corrupt { path: PathBuf::from("faulty"), reason });
         }

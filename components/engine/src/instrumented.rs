@@ -108,7 +108,7 @@ mod tests {
     use crate::Memory;
 
     #[test]
-    fn what_is_written_is_there_and_counted() {
+    fn writes_are_forwarded_and_counted() {
         let registry = Registry::new("tinykv");
         let clock = Arc::new(ManualClock::new());
         let memory: Arc<dyn Engine> = Arc::new(Memory::new(Layout::Kv));

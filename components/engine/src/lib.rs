@@ -29,7 +29,7 @@
 //! - **A snapshot does not change.** It shows the newest state at the time when it was taken, until
 //!   it is dropped. Later writes, ingested files and deletions do not affect it.
 //! - **Failures are final.** A failed write or sync *poisons* the engine: every later call returns
-//!   [`Error::Poisoned`] with the first reason. To repeat a failed sync is not safe, because the
+//!   [`Error::Poisoned`] with the first reason. Retrying a failed sync is not safe, because the
 //!   operating system may have dropped the pages that it could not write, and reports them as
 //!   written.
 //!
@@ -72,7 +72,7 @@ pub use range::KeyRange;
 #[cfg(feature = "rocksdb")]
 pub use rocks::{OpenMode, Recovery, Rocks};
 
-/// The number of the format of all data on disk, and of the messages between stores.
+/// The format version of all data on disk, and of the messages between stores.
 ///
 /// The scheduler rejects a store that is more than one number apart from a running one. So a version with the next
 /// number must also read the messages of the previous number. Then a cluster can be upgraded store by store. A version

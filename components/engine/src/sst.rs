@@ -1,7 +1,7 @@
-//! The format of the sorted files of [`Memory`](crate::Memory) and [`Faulty`](crate::Faulty).
+//! The format of the SST files of [`Memory`](crate::Memory) and [`Faulty`](crate::Faulty).
 //!
 //! RocksDB has its own format. The other engines need only files that are written in order, and
-//! that show damage:
+//! whose corruption is detected:
 //!
 //! ```text
 //! (key length u32, value length u32, key, value)*   u32::MAX   number of keys u64   crc32 of all before
@@ -17,10 +17,10 @@ use bytes::{Buf, Bytes};
 
 use crate::{Error, Result, SstInfo, SstWriter};
 
-/// Is in the place of the length of a key after the last key.
+/// The sentinel that follows the last key, in place of a key length.
 const END: u32 = u32::MAX;
 
-/// Writes a sorted file.
+/// Writes an SST file.
 pub(crate) struct FileWriter {
     path: PathBuf,
     out: BufWriter<File>,
@@ -34,7 +34,7 @@ impl FileWriter {
     /// Creates the file, which must not exist.
     pub(crate) fn create(path: &Path) -> Result<Self> {
         let file = File::create_new(path)
-            .map_err(|source| Error::io(path, "creating a sorted file", source))?;
+            .map_err(|source| Error::io(path, "creating an SST file", source))?;
         Ok(FileWriter {
             path: path.to_owned(),
             out: BufWriter::new(file),
@@ -55,7 +55,7 @@ impl FileWriter {
         self.out
             .flush()
             .and_then(|()| self.out.get_ref().sync_all())
-            .map_err(|source| Error::io(&self.path, "completing a sorted file", source))?;
+            .map_err(|source| Error::io(&self.path, "completing an SST file", source))?;
         Ok(SstInfo { size_bytes: self.size_bytes, keys: self.keys })
     }
 
@@ -64,18 +64,18 @@ impl FileWriter {
         self.size_bytes += bytes.len() as u64;
         self.out
             .write_all(bytes)
-            .map_err(|source| Error::io(&self.path, "writing a sorted file", source))
+            .map_err(|source| Error::io(&self.path, "writing an SST file", source))
     }
 }
 
 impl SstWriter for FileWriter {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         if self.keys > 0 && key <= self.last.as_slice() {
-            return Err(Error::invalid("keys of a sorted file must ascend"));
+            return Err(Error::invalid("keys of an SST file must ascend"));
         }
         let length = |bytes: &[u8]| u32::try_from(bytes.len()).ok().filter(|&length| length < END);
         let (Some(key_length), Some(value_length)) = (length(key), length(value)) else {
-            return Err(Error::invalid("a key or value is too long for a sorted file"));
+            return Err(Error::invalid("a key or value is too long for an SST file"));
         };
         self.emit(&key_length.to_le_bytes())?;
         self.emit(&value_length.to_le_bytes())?;
@@ -93,7 +93,7 @@ impl SstWriter for FileWriter {
 
     fn finish(self: Box<Self>) -> Result<SstInfo> {
         if self.keys == 0 {
-            return Err(Error::invalid("a sorted file needs at least one key"));
+            return Err(Error::invalid("an SST file needs at least one key"));
         }
         self.close()
     }
@@ -102,7 +102,7 @@ impl SstWriter for FileWriter {
 /// Reads and verifies the entries of a file.
 pub(crate) fn read(path: &Path) -> Result<Vec<(Bytes, Bytes)>> {
     let content =
-        fs::read(path).map_err(|source| Error::io(path, "reading a sorted file", source))?;
+        fs::read(path).map_err(|source| Error::io(path, "reading an SST file", source))?;
     parse(&Bytes::from(content)).map_err(|reason| Error::Corrupt {
         path: path.to_owned(),
         reason: format!("{reason}; fetch the file again from where it came from"),
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cut_and_every_flipped_bit_is_noticed() {
+    fn truncation_and_bit_flips_are_detected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let mut writer = Box::new(FileWriter::create(&path).unwrap());

@@ -43,7 +43,7 @@ impl Drop for MemorySnapshot {
 struct MemoryCursor<'a> {
     snapshot: &'a MemorySnapshot,
     cf: Cf,
-    /// Shared with the current move, which could not borrow it while it changes the cursor.
+    /// Reference-counted, so that a seek can use the range while it mutates the cursor.
     range: Arc<OwnedRange>,
     current: Option<(Bytes, Bytes)>,
 }

@@ -9,8 +9,8 @@ use crate::{Cf, KeyRange};
 
 /// The content.
 ///
-/// I1: the versions of a key are in descending order, and the newest is at most `sequence`.
-/// I2: a key whose only version is a delete is in `garbage`, or does not exist.
+/// - **Version order:** the versions of a key are in descending order, and the newest is at most `sequence`.
+/// - **No leaked deletes:** a key whose only version is a delete is in `garbage`, or does not exist.
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) cfs: [BTreeMap<Bytes, Versions>; Cf::ALL.len()],

@@ -7,12 +7,12 @@ use rocksdb::DBRawIterator;
 use super::failure::on_read;
 use crate::{Cursor, Result};
 
-/// A RocksDB iterator keeps to its bounds itself. When it stops, the cursor checks whether this is
+/// A RocksDB iterator enforces its bounds itself. When it stops, the cursor checks whether this is
 /// the end or an error.
 pub(super) struct RocksCursor<'a> {
     iterator: DBRawIterator<'a>,
     path: &'a Path,
-    /// A copy, because asking the iterator takes a third of the time of a step.
+    /// Cached, because calling `valid()` on the iterator takes a third of the time of a step.
     is_valid: bool,
 }
 

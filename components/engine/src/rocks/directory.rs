@@ -21,7 +21,7 @@ const CURRENT: &str = "CURRENT";
 /// The file with the name and the format of the engine.
 const ENGINE: &str = "ENGINE";
 
-/// Returns whether an engine was ever created here, even if it is damaged now.
+/// Returns whether an engine was ever created here, even if it is corrupt now.
 pub(super) fn holds_engine(path: &Path) -> bool {
     path.join(CURRENT).exists() || holds_data(path)
 }
@@ -114,7 +114,7 @@ pub(super) fn check_label(path: &Path, layout: Layout) -> Result<u32> {
     // Older builds wrote only the name.
     let (name, format) = label.split_once(' ').unwrap_or((&label, "0"));
     let reason = if name.is_empty() {
-        "it belongs to another program; check the path".to_owned()
+        "it belongs to another application; check the path".to_owned()
     } else if name != layout.name() {
         format!("it holds the {name} engine, not the {} engine; check the path", layout.name())
     } else if format.parse().is_ok_and(|format: u32| format < OLDEST_FORMAT) {

@@ -21,7 +21,7 @@ pub(super) fn on_write(path: &Path, doing: &'static str, error: &rocksdb::Error)
     translate(path, doing, error)
 }
 
-/// Translates an error of an ingestion. A damaged file does not mean that the engine is damaged.
+/// Translates an error of an ingestion. A corrupt file does not mean that the engine is corrupt.
 pub(super) fn on_ingest(path: &Path, file: &Path, error: &rocksdb::Error) -> Error {
     if error.kind() == ErrorKind::Corruption {
         let reason = format!("{error}; fetch the file again from where it came from");
@@ -30,7 +30,7 @@ pub(super) fn on_ingest(path: &Path, file: &Path, error: &rocksdb::Error) -> Err
     translate(path, "ingesting files", error)
 }
 
-/// Translates an error of opening. A missing file means damage, and a lock means another process.
+/// Translates an error of opening. A missing file means corruption, and a lock means another process.
 pub(super) fn on_open(path: &Path, error: &rocksdb::Error) -> Error {
     let message = error.to_string();
     if message.contains("lock file") || message.contains("lock hold") {
@@ -75,7 +75,7 @@ fn corrupt(path: &Path, message: &str) -> Error {
     Error::Corrupt { path: file_named_in(message).unwrap_or_else(|| path.to_owned()), reason }
 }
 
-/// Returns the damaged file, which RocksDB names in its message, as in "... in /data/kv/000012.sst
+/// Returns the corrupt file, which RocksDB names in its message, as in "... in /data/kv/000012.sst
 /// offset 0".
 fn file_named_in(message: &str) -> Option<PathBuf> {
     let is_file = |word: &&str| {
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_damaged_file_is_found_in_the_message() {
+    fn corrupt_file_is_parsed_from_message() {
         let cases = [
             (
                 "Corruption: block checksum mismatch in /d/kv/000012.sst offset 0",

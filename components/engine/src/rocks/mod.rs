@@ -1,7 +1,7 @@
 //! The implementation on RocksDB. Only this module uses RocksDB.
 //!
 //! [`open`](Rocks::open) contains the decisions: what a directory must contain, and what happens if
-//! the end of the log is damaged. The other files translate calls.
+//! the end of the log is corrupt. The other files translate calls.
 
 mod cursor;
 mod directory;
@@ -209,7 +209,7 @@ impl Engine for Rocks {
             .db()
             .ingest_external_file_cf_opts(self.opened.handle(cf), &options, files.to_vec())
             .map_err(|error| on_ingest(self.path(), &files[0], &error));
-        // An ingestion also syncs the files, and a failed sync is not repeated. A damaged file does
+        // An ingestion also syncs the files, and a failed sync is not retried. A corrupt file does
         // not change the engine.
         if let Err(Error::Io { .. }) = taken {
             return self.poison.watch(taken);
@@ -248,7 +248,7 @@ impl Engine for Rocks {
 
     fn statistics(&self) -> Option<Statistics> {
         let db = self.db();
-        // A missing number is not worth an error, because only people read it.
+        // A missing property counts as zero, because statistics are only informational.
         let number = |name| db.property_int_value(name).ok().flatten().unwrap_or(0);
         // The sum over all column families, because RocksDB has no such property.
         let sum = |name| {

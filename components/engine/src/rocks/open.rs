@@ -1,7 +1,7 @@
-//! Opening an engine, also if the end of its log is damaged.
+//! Opening an engine, also if the end of its log is corrupt.
 //!
 //! After a crash, the log may end with an incomplete record, or with unsynced records of which only
-//! some are on disk. This is normal. Damage before the last synced position is not normal, because
+//! some are on disk. This is normal. Corruption before the last synced position is not normal, because
 //! the disk has lost what it had confirmed. The two engines of a store react differently:
 //!
 //! - The **kv engine** recovers to a *point in time*: it keeps everything before the first bad
@@ -36,7 +36,7 @@ pub enum OpenMode {
     MustExist,
 }
 
-/// What to do if the log is damaged. The documentation of the module gives the reasons.
+/// What to do if the log is corrupt. The documentation of the module gives the reasons.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recovery {
     /// Keep everything before the first bad record.
@@ -136,8 +136,8 @@ impl Attempt<'_> {
     /// Determines up to where the log is readable, without changing anything. Fails if synced
     /// writes are missing.
     fn check_synced_position(&self) -> Result<()> {
-        let promised = synced::read(self.path)?;
-        if promised == 0 {
+        let synced_position = synced::read(self.path)?;
+        if synced_position == 0 {
             return Ok(());
         }
         let reached = {
@@ -146,12 +146,12 @@ impl Attempt<'_> {
                 .map_err(|error| on_open(self.path, &error))?
                 .latest_sequence_number()
         };
-        if reached >= promised {
+        if reached >= synced_position {
             return Ok(());
         }
         let reason = format!(
             "synced writes are lost: the log can be read up to number {reached}, but number \
-             {promised} had been confirmed; nothing was deleted: copy the directory away, then \
+             {synced_position} had been confirmed; nothing was deleted: copy the directory away, then \
              remove this store from the cluster and let it join again as a new one, or restore a \
              backup"
         );

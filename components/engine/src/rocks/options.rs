@@ -22,26 +22,26 @@ const KEYS_SHARING_A_PREFIX: i32 = 4;
 /// instead of twenty that a memtable does not contain a key.
 const BUFFER_FILTER_RATIO: f64 = 0.02;
 
-/// The number of levels in RocksDB. Files of the first level are not compressed, because they are
+/// The number of levels in RocksDB. L0 files are not compressed, because they are
 /// compacted within seconds.
 const LEVELS: usize = 7;
 
-/// The amount of data of a large write that is sent to the disk at a time, so that no sync has to
-/// write everything at once.
+/// RocksDB's `bytes_per_sync`: a large file is written back incrementally, so that no single sync has to write all
+/// of it.
 const BYTES_PER_SYNC: u64 = 1 << 20;
 
-/// The number of old logs that are kept to be overwritten. Each may be as large as a write buffer.
+/// The number of old WAL files that are recycled. Each may be as large as a write buffer.
 const RECYCLED_LOGS: usize = 1;
 
-/// RocksDB compacts a file at once if three quarters of so many consecutive keys are tombstones. A cursor takes about a
-/// millisecond to skip them.
+/// RocksDB marks a file for compaction if three quarters of this many consecutive keys are tombstones. A cursor takes
+/// about a millisecond to skip them.
 const TOMBSTONE_WINDOW: usize = 8192;
 
 /// A memtable with this number of range tombstones is flushed (`range_tombstones.rs`).
 const RANGE_TOMBSTONES_MAX: usize = 128;
 
-/// Creates the block cache that both engines of a store share. This type is read without a mutex,
-/// and determines the size of its entries itself.
+/// Creates the block cache that both engines of a store share. This type of cache has lock-free reads, and
+/// estimates the size of its entries itself.
 pub(super) fn block_cache(config: &Config) -> Cache {
     Cache::new_hyper_clock_cache(config.block_cache.as_usize(), 0)
 }
@@ -78,7 +78,7 @@ pub(super) fn sync_without_growing(options: &mut Options) {
     options.set_recycle_log_file_num(RECYCLED_LOGS);
 }
 
-/// Returns the options for an engine that seldom syncs. It gains nothing if a new log occupies its full size at once.
+/// Disables WAL preallocation, which does not help an engine that seldom syncs.
 pub(super) fn without_preallocation(mut options: Options) -> Options {
     options.get_options_from_string("allow_fallocate=false").expect("RocksDB has this option")
 }
@@ -136,14 +136,14 @@ fn memtables_per_write_buffer(cf: Cf) -> u16 {
         // Every transaction writes and deletes locks, and a memtable keeps the tombstone of each
         // deleted lock. In a small memtable a cursor has to skip fewer of them.
         Cf::Lock => 128,
-        // A put searches for its position in one memtable, and a small one fits into the CPU's cache.
+        // A put searches for its position in one memtable, and a small one fits into the CPU cache.
         Cf::Default | Cf::Raw => 8,
-        // Cursors read the records of commits, and must merge all memtables and all files of the first level.
+        // Cursors read the commit records, and must merge all memtables and all L0 files.
         Cf::Write | Cf::Local => 1,
     }
 }
 
-/// Returns the options of a sorted file for an ingestion. No compaction may ever rewrite it, so it needs its filter now.
+/// Returns the options of an SST file for an ingestion. No compaction may ever rewrite it, so it needs its filter now.
 pub(super) fn sorted_file(cf: Cf) -> Options {
     let mut options = Options::default();
     options.set_compression_type(DBCompressionType::Lz4);
@@ -151,9 +151,8 @@ pub(super) fn sorted_file(cf: Cf) -> Options {
     options
 }
 
-/// Locks and values are read by their whole key. A prewrite or commit also reads single records of
-/// commits, to check that they do not exist. Most of these keys do not exist. The store's own
-/// records do.
+/// Whether a column family needs a Bloom filter. Locks and values are read by their whole key, and a prewrite or
+/// commit also looks up single commit records. Most of these keys do not exist, unlike the store's own records.
 fn has_point_reads(cf: Cf) -> bool {
     match cf {
         Cf::Default | Cf::Lock | Cf::Write | Cf::Raw => true,

@@ -5,7 +5,7 @@
 //!
 //! | what is deleted | what removes it |
 //! |---|---|
-//! | anything, while the tombstones are in memtables | a flush, which also ends the write-ahead log; then one of the next rows |
+//! | anything, while the tombstones are in memtables | a flush, which also retires the WAL; then one of the rows below |
 //! | thousands of consecutive keys | RocksDB itself, which marks such files (`options.rs`) |
 //! | half of a small column family | a compaction of the whole column family |
 //! | a large range | a compaction of the range |
@@ -23,7 +23,7 @@ use super::{Rocks, explicit_end, physical_name};
 use crate::{Cf, Engine as _, KeyRange, Op, Result, WriteBatch};
 
 /// Maximum size of a column family that is compacted as a whole. A store that stops waits for the compaction.
-const SMALL_FAMILY_BYTES: u64 = 1 << 30;
+const SMALL_CF_BYTES: u64 = 1 << 30;
 
 /// Minimum size of a range that gets a compaction of its own, which also rewrites the files at both ends.
 const LARGE_RANGE_BYTES: u64 = 4 << 20;
@@ -101,7 +101,7 @@ impl Rocks {
         files.retain(|file| file.column_family_name == physical_name(self.layout(), cf));
         let sum = |of: fn(&LiveFile) -> u64| files.iter().map(of).sum::<u64>();
         let bytes = sum(|file| file.size as u64);
-        if bytes > SMALL_FAMILY_BYTES {
+        if bytes > SMALL_CF_BYTES {
             return Ok(false);
         }
         let in_ranges = ranges.iter().map(|range| self.approximate_size(cf, *range));

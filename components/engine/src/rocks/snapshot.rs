@@ -12,20 +12,20 @@ use super::failure::on_read;
 use crate::cache_only::HAS_MISSED;
 use crate::{Cf, Cursor, KeyRange, Result, Snapshot};
 
-type View<'a> = rocksdb::Snapshot<'a>;
+type DbSnapshot<'a> = rocksdb::Snapshot<'a>;
 
 self_cell!(
     /// A RocksDB snapshot borrows the database. This one is passed to other threads and tasks, so
     /// it shares the ownership.
-    struct OwnedView {
+    struct OwnedSnapshot {
         owner: Arc<Opened>,
         #[covariant]
-        dependent: View,
+        dependent: DbSnapshot,
     }
 );
 
 pub(super) struct RocksSnapshot {
-    view: OwnedView,
+    snapshot: OwnedSnapshot,
     /// For point reads from the disk, and from the cache. Each is created only once, because that takes as long as a
     /// short read.
     point: [OnceLock<ReadOptions>; 2],
@@ -33,28 +33,29 @@ pub(super) struct RocksSnapshot {
 
 impl RocksSnapshot {
     pub(super) fn new(opened: Arc<Opened>) -> Self {
-        let view = OwnedView::new(opened, |opened| opened.db.snapshot());
-        RocksSnapshot { view, point: [OnceLock::new(), OnceLock::new()] }
+        let snapshot = OwnedSnapshot::new(opened, |opened| opened.db.snapshot());
+        RocksSnapshot { snapshot, point: [OnceLock::new(), OnceLock::new()] }
     }
 
     fn point(&self) -> &ReadOptions {
         self.point[usize::from(is_cache_only())].get_or_init(|| {
             let mut point = read_options();
-            point.set_snapshot(self.view.borrow_dependent());
+            point.set_snapshot(self.snapshot.borrow_dependent());
             point
         })
     }
 
     fn iterate(&self, cf: Cf, options: ReadOptions) -> Box<dyn Cursor + '_> {
-        let opened = self.view.borrow_owner();
-        let iterator = self.view.borrow_dependent().raw_iterator_cf_opt(opened.handle(cf), options);
+        let opened = self.snapshot.borrow_owner();
+        let iterator =
+            self.snapshot.borrow_dependent().raw_iterator_cf_opt(opened.handle(cf), options);
         Box::new(RocksCursor::new(iterator, &opened.path))
     }
 }
 
 impl Snapshot for RocksSnapshot {
     fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
-        let opened = self.view.borrow_owner();
+        let opened = self.snapshot.borrow_owner();
         let value = opened.db.get_pinned_cf_opt(opened.handle(cf), key, self.point());
         let value = value.map_err(|error| on_read(&opened.path, &error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
@@ -65,7 +66,7 @@ impl Snapshot for RocksSnapshot {
             // For many keys, RocksDB reads some missing blocks nevertheless, and reports others as empty values.
             return keys.iter().map(|key| self.get(cf, key)).collect();
         }
-        let opened = self.view.borrow_owner();
+        let opened = self.snapshot.borrow_owner();
         // Otherwise RocksDB sorts them itself.
         let sorted = keys.is_sorted();
         let handle = opened.handle(cf);

@@ -1,4 +1,4 @@
-//! Writes the sorted files of RocksDB.
+//! Writes the SST files of RocksDB.
 
 use std::path::{Path, PathBuf};
 
@@ -35,7 +35,7 @@ impl RocksSstWriter {
             let writer = SstFileWriter::create(options);
             writer.open(path).map(|()| writer)
         })
-        .map_err(|error| on_write(path, "creating a sorted file", &error))?;
+        .map_err(|error| on_write(path, "creating an SST file", &error))?;
         Ok(RocksSstWriter { writer, path: path.to_owned(), keys: 0 })
     }
 }
@@ -44,7 +44,7 @@ impl SstWriter for RocksSstWriter {
     fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.writer
             .with_dependent_mut(|_, writer| writer.put(key, value))
-            .map_err(|error| on_write(&self.path, "writing a sorted file", &error))?;
+            .map_err(|error| on_write(&self.path, "writing an SST file", &error))?;
         self.keys += 1;
         Ok(())
     }
@@ -55,11 +55,11 @@ impl SstWriter for RocksSstWriter {
 
     fn finish(mut self: Box<Self>) -> Result<SstInfo> {
         if self.keys == 0 {
-            return Err(Error::invalid("a sorted file needs at least one key"));
+            return Err(Error::invalid("an SST file needs at least one key"));
         }
         self.writer
             .with_dependent_mut(|_, writer| writer.finish())
-            .map_err(|error| on_write(&self.path, "completing a sorted file", &error))?;
+            .map_err(|error| on_write(&self.path, "completing an SST file", &error))?;
         Ok(SstInfo { size_bytes: self.size_bytes(), keys: self.keys })
     }
 }

@@ -1,8 +1,8 @@
 //! The position up to which the log is on disk, in a file outside the log.
 //!
-//! If the end of a write-ahead log is damaged, its reader cannot know whether the missing records
+//! If the end of a write-ahead log is corrupt, its reader cannot know whether the missing records
 //! had been synced. Unsynced records may be lost, but synced ones must not: a peer that loses an
-//! acknowledged entry breaks a promise to its leader. Therefore the engine writes the synced
+//! acknowledged entry breaks Raft's safety. Therefore the engine writes the synced
 //! sequence number to a small file after each sync, and compares it when it opens the log.
 //!
 //! ```text
@@ -75,7 +75,7 @@ pub(super) fn read(dir: &Path) -> Result<u64> {
         Ok(content) if content.iter().all(|&byte| byte == 0) => Ok(0),
         Ok(content) => decode(&content).ok_or_else(|| Error::Corrupt {
             path,
-            reason: "the record of how far the log was synced is damaged; if the rest of the \
+            reason: "the record of how far the log was synced is corrupt; if the rest of the \
                      directory is known to be whole, remove this file"
                 .to_owned(),
         }),
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_position_only_grows_and_survives() {
+    fn position_is_monotonic_and_survives_reopen() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(read(dir.path()).unwrap(), 0);
         let synced = SyncedPosition::open(dir.path()).unwrap();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let record = encode(1 << 40);
         assert_eq!(decode(&record), Some(1 << 40));
         for bit in 0..RECORD_BYTES * 8 {

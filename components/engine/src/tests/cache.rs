@@ -57,10 +57,10 @@ fn every_kind_of_read_reports_a_miss_until_its_blocks_are_cached() {
 }
 
 #[test]
-fn the_filter_of_an_ingested_file_answers_for_missing_keys() {
+fn bloom_filter_of_ingested_file_avoids_disk_reads() {
     let dir = tempfile::tempdir().unwrap();
     let snapshot = ingested(dir.path()).snapshot().unwrap();
-    let answered =
+    let is_cached =
         (1..100).step_by(2).filter_map(|key| cache_only(|| snapshot.get(Cf::Raw, &[key])));
-    assert!(answered.count() >= 45);
+    assert!(is_cached.count() >= 45);
 }

@@ -36,14 +36,14 @@ conformance! {
     a_range_is_deleted_up_to_its_end
     a_snapshot_does_not_change
     a_cursor_stays_inside_its_range
-    a_cursor_after_the_last_key_returns_only_with_a_seek
+    exhausted_cursor_needs_a_seek
     many_keys_are_read_like_single_keys
     a_cursor_crosses_from_prefix_to_prefix
-    a_batch_is_seen_whole_or_not_at_all
-    a_file_covers_what_was_there
+    batches_are_atomic
+    ingested_file_overrides_older_values
     a_bad_file_changes_nothing
-    a_checkpoint_is_an_engine_of_its_own
-    a_size_is_about_right
+    checkpoint_is_independent
+    approximate_size_is_close
     random_work_matches_the_model
     random_work_on_the_raft_layout_matches_the_model
 }
@@ -201,14 +201,14 @@ fn a_cursor_stays_inside_its_range(case: &Case<'_>) {
     }
 }
 
-fn a_cursor_after_the_last_key_returns_only_with_a_seek(case: &Case<'_>) {
+fn exhausted_cursor_needs_a_seek(case: &Case<'_>) {
     case.put(Cf::Default, "a", "1");
     let snapshot = case.engine.snapshot().unwrap();
     let mut cursor = snapshot.cursor(Cf::Default, KeyRange::ALL).unwrap();
     assert!(!cursor.next().unwrap() && !cursor.prev().unwrap(), "it has no position yet");
     assert!(cursor.seek_to_first().unwrap());
     assert!(!cursor.next().unwrap());
-    assert!(!cursor.prev().unwrap(), "it does not come back by itself");
+    assert!(!cursor.prev().unwrap(), "only a seek makes the cursor valid again");
     assert!(!cursor.is_valid());
     assert!(cursor.seek_to_last().unwrap());
     assert_eq!((cursor.key(), cursor.value()), (&b"a"[..], &b"1"[..]));
@@ -293,7 +293,7 @@ fn a_cursor_crosses_from_prefix_to_prefix(case: &Case<'_>) {
     }
 }
 
-fn a_batch_is_seen_whole_or_not_at_all(case: &Case<'_>) {
+fn batches_are_atomic(case: &Case<'_>) {
     const ROUNDS: u32 = 2000;
     let done = AtomicBool::new(false);
     let engine = &*case.engine;
@@ -317,14 +317,14 @@ fn a_batch_is_seen_whole_or_not_at_all(case: &Case<'_>) {
             let right = snapshot.get(Cf::Write, b"key").unwrap().unwrap();
             assert_eq!(left, right, "a torn batch");
             let round = u32::from_be_bytes(left[..].try_into().unwrap());
-            assert!(round >= seen, "time went back");
+            assert!(round >= seen, "a later snapshot saw an older batch");
             seen = round;
         }
     });
     assert_eq!(engine.get(Cf::Write, b"key").unwrap().unwrap()[..], ROUNDS.to_be_bytes());
 }
 
-fn a_file_covers_what_was_there(case: &Case<'_>) {
+fn ingested_file_overrides_older_values(case: &Case<'_>) {
     case.put(Cf::Write, "b", "old");
     case.put(Cf::Write, "z", "stays");
     let left = case.write_file("left", &[("a", "1"), ("b", "")]);
@@ -366,10 +366,10 @@ fn a_bad_file_changes_nothing(case: &Case<'_>) {
     assert_eq!(case.keys(Cf::Write, KeyRange::ALL), ["b"]);
     assert_eq!(case.get(Cf::Write, "b").as_deref(), Some("old"));
     case.engine.ingest(Cf::Write, &[good]).unwrap();
-    assert_eq!(case.keys(Cf::Write, KeyRange::ALL), ["a", "b", "c"], "the engine goes on");
+    assert_eq!(case.keys(Cf::Write, KeyRange::ALL), ["a", "b", "c"], "the engine still works");
 }
 
-fn a_checkpoint_is_an_engine_of_its_own(case: &Case<'_>) {
+fn checkpoint_is_independent(case: &Case<'_>) {
     case.put(Cf::Default, "a", "1");
     case.put(Cf::Local, "b", "");
     let dir = case.dir.join("deep/checkpoint");
@@ -386,7 +386,7 @@ fn a_checkpoint_is_an_engine_of_its_own(case: &Case<'_>) {
     assert_eq!(case.get(Cf::Default, "a").as_deref(), Some("2"));
 }
 
-fn a_size_is_about_right(case: &Case<'_>) {
+fn approximate_size_is_close(case: &Case<'_>) {
     const VALUE_BYTES: u64 = 1000;
     let mut random = util::Rng::new(1);
     for key in 0..400_u32 {
@@ -423,7 +423,7 @@ fn random_work_on_the_raft_layout_matches_the_model(case: &Case<'_>) {
 
 /// Opening files takes time, so an engine with files gets fewer rounds.
 fn random_work(subject: &dyn Subject, layout: Layout) {
-    let cases = if subject.remembers() { 48 } else { 512 };
+    let cases = if subject.is_persistent() { 48 } else { 512 };
     let mut runner =
         TestRunner::new(PropConfig { cases, source_file: Some(file!()), ..PropConfig::default() });
     let outcome = runner.run(&model::steps(layout), |steps| {
@@ -435,6 +435,6 @@ fn random_work(subject: &dyn Subject, layout: Layout) {
 
 #[test]
 #[should_panic(expected = "has no column family write")]
-fn the_raft_layout_has_one_space() {
+fn raft_layout_has_one_column_family() {
     let _ = InMemory.open(Path::new(""), Layout::Raft).get(Cf::Write, b"key");
 }

@@ -126,7 +126,7 @@ fn reads_that_fail_do_not_poison() {
     faults.set_reads_fail(false);
     assert!(cursor.seek_to_first().unwrap());
     faults.set_reads_fail(true);
-    assert!(cursor.next().is_err() && !cursor.is_valid(), "an error leaves it nowhere");
+    assert!(cursor.next().is_err() && !cursor.is_valid(), "an error invalidates the cursor");
     faults.set_reads_fail(false);
     assert!(has(&engine, "key"));
 }
@@ -149,29 +149,29 @@ impl Observer for Counting {
 }
 
 #[test]
-fn a_witness_sees_each_call_and_may_let_a_read_fail() {
+fn observer_sees_each_call_and_can_fail_reads() {
     let faults = Faults::none();
     let observer = Arc::new(Counting::default());
     faults.set_observer(Arc::clone(&observer) as _);
     let engine = Faulty::new(Layout::Kv, Arc::clone(&faults));
     engine.write(&put("key"), Unsynced).unwrap();
     engine.sync().unwrap();
-    assert_eq!(observer.writes.load(Ordering::Relaxed), 4, "before and after each");
+    assert_eq!(observer.writes.load(Ordering::Relaxed), 4, "called before and after each write");
     assert!(has(&engine, "key") && !has(&engine, "another key"));
     assert!(engine.get(Cf::Default, b"key").unwrap_err().is_corrupt());
-    assert!(has(&engine.crash(0), "key"), "it sees what follows a crash as well");
+    assert!(has(&engine.crash(0), "key"), "the observer survives a crash");
     assert_eq!(observer.reads.load(Ordering::Relaxed), 4);
 }
 
 #[test]
-fn a_stalled_disk_holds_writers_and_not_readers() {
+fn stalled_disk_blocks_only_writers() {
     let faults = Faults::none();
     let engine = Faulty::new(Layout::Kv, Arc::clone(&faults));
     engine.write(&put("before"), Synced).unwrap();
     faults.stall();
     std::thread::scope(|threads| {
         let writer = threads.spawn(|| engine.write(&put("held"), Synced));
-        assert!(has(&engine, "before"), "readers go on");
+        assert!(has(&engine, "before"), "reads are not blocked");
         assert!(!has(&engine, "held"), "nothing is written while the disk stalls");
         faults.resume();
         writer.join().unwrap().unwrap();

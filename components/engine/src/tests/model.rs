@@ -254,7 +254,7 @@ impl Run<'_> {
     }
 
     fn reopen(&mut self) {
-        if !self.subject.remembers() {
+        if !self.subject.is_persistent() {
             return;
         }
         self.snapshots.clear();

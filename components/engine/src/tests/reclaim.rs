@@ -1,4 +1,4 @@
-//! The disk space of deleted keys comes back without further writes.
+//! The disk space of deleted keys is reclaimed without further writes.
 
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
@@ -47,7 +47,7 @@ fn reclaim(engine: &Rocks) -> u64 {
 }
 
 #[test]
-fn deleted_keys_leave_the_files_if_that_is_worth_the_work() {
+fn reclaim_compacts_only_large_deletions() {
     for (what, keys, bytes, deleted, is_range, left) in [
         ("most keys", 100, 10, 90, false, 10),
         ("most keys in a small range", 100, 10_000, 90, true, 10),
@@ -77,7 +77,7 @@ fn small_ranges_add_up() {
 }
 
 #[test]
-fn a_snapshot_keeps_deleted_keys_and_afterwards_the_directory_is_small() {
+fn space_is_reclaimed_after_snapshot_is_dropped() {
     for is_range in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let engine = open(dir.path(), Recovery::PointInTime);
@@ -89,7 +89,7 @@ fn a_snapshot_keeps_deleted_keys_and_afterwards_the_directory_is_small() {
         put(&engine, 100..101, 1);
         drop(snapshot);
         assert!(reclaim(&engine) <= 1);
-        // RocksDB deletes old sorted files in the background.
+        // RocksDB deletes old SST files in the background.
         let files = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
         let others = files.filter(|path| path.extension().is_none_or(|ending| ending != "sst"));
         let bytes: u64 = others.map(|path| path.metadata().map_or(0, |it| it.blocks() * 512)).sum();
@@ -98,7 +98,7 @@ fn a_snapshot_keeps_deleted_keys_and_afterwards_the_directory_is_small() {
 }
 
 #[test]
-fn a_strict_engine_opens_with_a_log_that_it_was_overwriting() {
+fn strict_engine_opens_with_recycled_wal() {
     let dir = tempfile::tempdir().unwrap();
     for last in [0, 1] {
         let engine = open(dir.path(), Recovery::Strict);

@@ -1,4 +1,4 @@
-//! Tests of RocksDB's data directory in all states, including damaged ones.
+//! Tests of RocksDB's data directory in all states, including corrupt ones.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,7 +86,7 @@ fn a_directory_that_cannot_be_used_is_rejected_with_advice() {
         (dir("missing"), OpenMode::MustExist, "does not exist"),
         (dir("empty"), OpenMode::MustExist, "holds no engine"),
         (dir("raft"), OpenMode::CreateIfMissing, "it holds the raft engine"),
-        (dir("nameless"), OpenMode::CreateIfMissing, "belongs to another program"),
+        (dir("nameless"), OpenMode::CreateIfMissing, "belongs to another application"),
         (
             dir("unnumbered"),
             OpenMode::CreateIfMissing,
@@ -170,7 +170,7 @@ fn a_directory_in_use_by_another_process_is_rejected() {
 }
 
 #[test]
-fn the_kv_engine_recovers_to_the_first_damage() {
+fn kv_engine_recovers_up_to_first_corruption() {
     let home = tempfile::tempdir().unwrap();
     write(&open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap(), 0..100, Unsynced);
     let (log, mut content) = only_log(home.path());
@@ -192,7 +192,7 @@ fn the_raft_engine_refuses_to_open_without_synced_writes() {
         content[at] ^= 0x10;
         content
     };
-    let damages = [
+    let corruptions = [
         ("the first byte", flip(0)),
         ("the middle", flip(whole.len() / 2)),
         ("the last byte", flip(whole.len() - 1)),
@@ -200,7 +200,7 @@ fn the_raft_engine_refuses_to_open_without_synced_writes() {
         ("the last byte cut off", whole[..whole.len() - 1].to_vec()),
         ("everything", Vec::new()),
     ];
-    for (what, content) in damages {
+    for (what, content) in corruptions {
         fs::write(&log, &content).unwrap();
         for attempt in 0..2 {
             let error = rejection(open(home.path(), Layout::Raft, Recovery::Strict));
@@ -214,7 +214,7 @@ fn the_raft_engine_refuses_to_open_without_synced_writes() {
 }
 
 #[test]
-fn the_raft_engine_drops_an_incomplete_end_that_was_never_synced() {
+fn raft_engine_drops_unsynced_torn_tail() {
     let home = tempfile::tempdir().unwrap();
     let engine = open(home.path(), Layout::Raft, Recovery::Strict).unwrap();
     write(&engine, 0..50, Synced);
@@ -231,13 +231,13 @@ fn the_raft_engine_drops_an_incomplete_end_that_was_never_synced() {
     write(&engine, left..100, Synced);
     drop(engine);
     let engine = open(home.path(), Layout::Raft, Recovery::Strict).unwrap();
-    assert_eq!(prefix(&engine, 100), 100, "the engine goes on from there");
+    assert_eq!(prefix(&engine, 100), 100, "later writes are kept");
 }
 
 /// The log consists of two files. The first one contains a key of a column family that was never
 /// flushed.
 #[test]
-fn a_file_of_the_log_that_is_gone_from_the_middle_is_noticed() {
+fn missing_middle_wal_file_is_detected() {
     let home = tempfile::tempdir().unwrap();
     let mut config = Config::default();
     config.kv.write_buffer = util::units::ByteSize::kib(64);
@@ -271,7 +271,7 @@ fn a_file_of_the_log_that_is_gone_from_the_middle_is_noticed() {
 }
 
 #[test]
-fn a_log_that_is_written_over_ends_where_the_new_one_does() {
+fn recycled_wal_ignores_old_records() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("raft");
     let engine = open(&dir, Layout::Raft, Recovery::Strict).unwrap();
@@ -283,7 +283,11 @@ fn a_log_that_is_written_over_ends_where_the_new_one_does() {
     }
     write(&engine, 410..420, Synced);
     let (_, newest) = files(&dir, ".log").pop_last().unwrap();
-    assert!(newest.len() > 40_000, "what is left of 400 values lies behind 10: {}", newest.len());
+    assert!(
+        newest.len() > 40_000,
+        "the recycled WAL must still have its old size: {}",
+        newest.len()
+    );
     // The copy is what a killed process leaves behind.
     let copy = home.path().join("copy");
     fs::create_dir(&copy).unwrap();
@@ -299,7 +303,7 @@ fn a_log_that_is_written_over_ends_where_the_new_one_does() {
 }
 
 #[test]
-fn an_engine_without_its_first_file_is_not_taken_for_a_new_one() {
+fn missing_current_file_is_corruption() {
     let home = tempfile::tempdir().unwrap();
     let engine = open(home.path(), Layout::Raft, Recovery::Strict).unwrap();
     write(&engine, 0..10, Synced);
@@ -321,7 +325,7 @@ fn an_engine_without_its_first_file_is_not_taken_for_a_new_one() {
 }
 
 #[test]
-fn a_raft_engine_that_is_gone_is_not_replaced_by_an_empty_one() {
+fn missing_raft_engine_is_not_recreated() {
     let home = tempfile::tempdir().unwrap();
     let open = || Engines::open(home.path(), &Config::default(), OpenMode::CreateIfMissing);
     drop(open().unwrap());
@@ -334,7 +338,7 @@ fn a_raft_engine_that_is_gone_is_not_replaced_by_an_empty_one() {
 /// The start was interrupted after it had created some of the column families. The next start
 /// continues.
 #[test]
-fn a_creation_that_was_cut_off_is_continued() {
+fn interrupted_creation_resumes() {
     let home = tempfile::tempdir().unwrap();
     drop(open(home.path(), Layout::Raft, Recovery::PointInTime).unwrap());
     fs::write(home.path().join("ENGINE"), format!("kv {FORMAT}\n")).unwrap();
@@ -353,7 +357,7 @@ fn a_directory_of_the_oldest_readable_format_is_upgraded() {
 }
 
 #[test]
-fn a_log_that_is_gone_is_noticed() {
+fn missing_wal_is_detected() {
     let home = tempfile::tempdir().unwrap();
     write(&open(home.path(), Layout::Raft, Recovery::Strict).unwrap(), 0..10, Synced);
     let (log, _) = only_log(home.path());
@@ -362,10 +366,10 @@ fn a_log_that_is_gone_is_noticed() {
     assert!(error.is_corrupt() && error.to_string().contains("synced writes are lost"), "{error}");
 }
 
-/// Flips one byte in every section of a sorted file. Each read returns the right value, or an error
+/// Flips one byte in every section of an SST file. Each read returns the right value, or an error
 /// that names the file.
 #[test]
-fn a_damaged_file_is_noticed_at_open_or_at_the_first_read() {
+fn corrupt_sst_is_detected_at_open_or_read() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("engine");
     let engine = open(&dir, Layout::Kv, Recovery::PointInTime).unwrap();
@@ -428,7 +432,7 @@ fn read_everything(engine: &Rocks) -> Result<()> {
 }
 
 #[test]
-fn writers_in_many_threads_keep_the_synced_position_true() {
+fn synced_position_is_correct_with_concurrent_writers() {
     let home = tempfile::tempdir().unwrap();
     let engine = open(home.path(), Layout::Raft, Recovery::Strict).unwrap();
     std::thread::scope(|threads| {
@@ -479,7 +483,7 @@ fn an_engine_that_is_open_for_reading_changes_nothing() {
 }
 
 #[test]
-fn an_uncached_cursor_keeps_nothing_of_what_it_read() {
+fn uncached_cursor_does_not_fill_block_cache() {
     let home = tempfile::tempdir().unwrap();
     let engine = open(home.path(), Layout::Kv, Recovery::PointInTime).unwrap();
     write(&engine, 0..1000, Unsynced);

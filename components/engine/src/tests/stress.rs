@@ -18,10 +18,10 @@ const INGESTIONS: u32 = 200;
 /// An operation that takes this long hangs.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// One operation in a directory for its files. The number counts its calls.
+/// One operation. Its arguments are the engine, a directory for files, and the iteration.
 type Operation = fn(&Rocks, &Path, u32);
 
-/// All that one thread does.
+/// The body of one thread.
 type Work = Box<dyn FnOnce(&Rocks, &Path) + Send>;
 
 const BACKGROUND: [(&str, Operation); 5] = [

@@ -14,7 +14,7 @@ pub(super) trait Subject {
     fn open_checkpoint(&self, dir: &Path, layout: Layout) -> Arc<dyn Engine>;
 
     /// Returns whether an engine keeps its content when it is closed and opened again.
-    fn remembers(&self) -> bool;
+    fn is_persistent(&self) -> bool;
 }
 
 pub(super) struct InMemory;
@@ -25,10 +25,10 @@ impl Subject for InMemory {
     }
 
     fn open_checkpoint(&self, dir: &Path, layout: Layout) -> Arc<dyn Engine> {
-        Arc::new(Memory::open_checkpoint(layout, dir).expect("the checkpoint is whole"))
+        Arc::new(Memory::open_checkpoint(layout, dir).expect("the checkpoint is intact"))
     }
 
-    fn remembers(&self) -> bool {
+    fn is_persistent(&self) -> bool {
         false
     }
 }
@@ -44,7 +44,7 @@ impl Subject for WithoutFaults {
         InMemory.open_checkpoint(dir, layout)
     }
 
-    fn remembers(&self) -> bool {
+    fn is_persistent(&self) -> bool {
         false
     }
 }
@@ -62,14 +62,14 @@ impl Subject for OnRocks {
         };
         let config = Config::default();
         let opened = Rocks::open(dir, layout, &config, OpenMode::CreateIfMissing, recovery);
-        Arc::new(opened.expect("the directory is ours"))
+        Arc::new(opened.expect("the test owns the directory"))
     }
 
     fn open_checkpoint(&self, dir: &Path, layout: Layout) -> Arc<dyn Engine> {
         self.open(dir, layout)
     }
 
-    fn remembers(&self) -> bool {
+    fn is_persistent(&self) -> bool {
         true
     }
 }
