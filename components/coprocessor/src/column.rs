@@ -186,7 +186,9 @@ impl Vector {
     pub(crate) fn ints(&self) -> &Cells<i64> {
         match self {
             Vector::Int(cells) => cells,
-            Vector::Real(_) | Vector::Bytes(_) => panic!("the vector is of its type's class"),
+            Vector::Real(_) | Vector::Bytes(_) => {
+                panic!("a vector must have the class of its type")
+            }
         }
     }
 
@@ -194,7 +196,7 @@ impl Vector {
     pub(crate) fn reals(&self) -> &Cells<f64> {
         match self {
             Vector::Real(cells) => cells,
-            Vector::Int(_) | Vector::Bytes(_) => panic!("the vector is of its type's class"),
+            Vector::Int(_) | Vector::Bytes(_) => panic!("a vector must have the class of its type"),
         }
     }
 
@@ -202,7 +204,7 @@ impl Vector {
     pub(crate) fn texts(&self) -> &Texts {
         match self {
             Vector::Bytes(texts) => texts,
-            Vector::Int(_) | Vector::Real(_) => panic!("the vector is of its type's class"),
+            Vector::Int(_) | Vector::Real(_) => panic!("a vector must have the class of its type"),
         }
     }
 

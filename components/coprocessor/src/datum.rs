@@ -28,7 +28,7 @@ const COMPACT_BYTES: u8 = 0x02;
 const INT: u8 = 0x03;
 const UINT: u8 = 0x04;
 const REAL: u8 = 0x05;
-/// There are no durations here, but a key that contains one can be split.
+/// Durations are not supported, but a datum of this type can be skipped in a key.
 const DURATION: u8 = 0x07;
 const VARINT: u8 = 0x08;
 const UVARINT: u8 = 0x09;
@@ -65,7 +65,7 @@ pub enum DatumRef<'a> {
 
 impl Datum {
     /// Returns a reference to the value.
-    pub fn lend(&self) -> DatumRef<'_> {
+    pub fn as_ref(&self) -> DatumRef<'_> {
         match self {
             Datum::Null => DatumRef::Null,
             Datum::Int(value) => DatumRef::Int(*value),
@@ -77,9 +77,9 @@ impl Datum {
 
     /// Replaces the value. A string uses the old buffer.
     pub fn assign(&mut self, value: DatumRef<'_>) {
-        if let (Datum::Bytes(room), DatumRef::Bytes(bytes)) = (&mut *self, value) {
-            room.clear();
-            room.extend_from_slice(bytes);
+        if let (Datum::Bytes(buffer), DatumRef::Bytes(bytes)) = (&mut *self, value) {
+            buffer.clear();
+            buffer.extend_from_slice(bytes);
             return;
         }
         *self = value.to_datum();

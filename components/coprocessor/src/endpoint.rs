@@ -7,11 +7,11 @@
 //! | The plan failed. | a `SelectResponse` with its error and warnings | | the error |
 //! | The plan found a lock. | a `SelectResponse` with its error and warnings | the lock | |
 //! | The statistics are complete. | the statistics | | |
-//! | The collection of statistics failed. | | | the error |
-//! | The collection of statistics found a lock. | | the lock | |
+//! | ANALYZE failed. | | | the error |
+//! | ANALYZE found a lock. | | the lock | |
 //!
-//! A failed request returns no rows. If the region does not serve, or if the disk fails, there is
-//! no response but an error.
+//! A failed request returns no rows. A region error or an engine error is returned as `Err`, and not in a
+//! response.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -22,7 +22,7 @@ use storage::{Budget, KeyError, Locked, Reader};
 
 use crate::analyze;
 use crate::error::{Error, Result};
-use crate::exec::{self, Cancellation, Ranges, View};
+use crate::exec::{self, Cancellation, Ranges, ReadContext};
 use crate::expr::Session;
 use crate::memory::Memory;
 use crate::payload;
@@ -57,7 +57,7 @@ impl Default for Options {
 pub struct Response {
     /// The encoded result, whose message depends on the type of the request.
     pub data: Bytes,
-    /// The lock that the client must resolve before it repeats the request.
+    /// The lock that the client must resolve before it retries the request.
     pub locked: Option<Locked>,
     /// The error, or an empty text.
     pub other_error: String,
@@ -140,8 +140,10 @@ fn ranges<'a>(
     request: &'a Request,
     cancellation: &'a dyn Cancellation,
 ) -> Result<Ranges<'a>> {
-    let ranges =
-        Ranges::new(View { reader, version: request.start_ts, cancellation }, &request.ranges)?;
+    let ranges = Ranges::new(
+        ReadContext { reader, version: request.start_ts, cancellation },
+        &request.ranges,
+    )?;
     for range in &request.ranges {
         reader.check(&encode_user_key(&range.start))?;
         reader.check(&encode_user_key(&last_before(&range.end)))?;

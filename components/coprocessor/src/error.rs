@@ -168,7 +168,7 @@ fn join(
         if index > 0 {
             out.push_str(separator);
         }
-        one(&mut out, *byte).expect("a string takes everything");
+        one(&mut out, *byte).expect("writing to memory cannot fail");
     }
     out
 }

@@ -20,7 +20,7 @@
 //!
 //! # Modules
 //!
-//! [`answer`] takes a snapshot of the region and a request, and returns a [`Response`]:
+//! [`respond`] takes a snapshot of the region and a request, and returns a [`Response`]:
 //!
 //! | module | what it does |
 //! |---|---|
@@ -51,7 +51,7 @@
 //! # What is left out
 //!
 //! What TinySQL does not push down: joins, projections, sub-queries, times, decimals and JSON,
-//! responses in several parts, and the columnar encoding of chunks.
+//! streaming responses, and the columnar encoding of chunks.
 
 mod agg;
 mod analyze;

@@ -31,7 +31,7 @@ const CHAIN_MAX: usize = 1 << 16;
 
 /// A type of message.
 pub(crate) struct Shape {
-    /// What one such message takes in memory.
+    /// The size of one such message in memory.
     bytes: usize,
     /// The fields that contain messages or lists of strings: number and type.
     fields: &'static [(u32, &'static Shape)],
@@ -80,7 +80,7 @@ pub(crate) fn decode<M: prost::Message + Default>(
     let mut payload = payload.clone();
     let mut bytes = decoded_bytes(&payload, shape, 0);
     if bytes == Err(Problem::TooDeep) {
-        // The copies, and the lists of operands and operators.
+        // Memory for the copies, and for the lists of operands and operators.
         memory.take_plan(16 * payload.len())?;
         payload = balanced(&payload, shape, 0).map_err(invalid)?.into();
         bytes = decoded_bytes(&payload, shape, 0);
@@ -112,7 +112,7 @@ impl Problem {
     }
 }
 
-/// Returns what a message takes in memory with all messages in it.
+/// Returns the decoded size of a message, including all nested messages.
 fn decoded_bytes(rest: &[u8], shape: &Shape, depth: usize) -> Result<usize, Problem> {
     if depth > DEPTH_MAX {
         return Err(Problem::TooDeep);
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_message_of_a_payload_counts() {
+    fn decoded_size_includes_nested_messages() {
         let exprs = |count: usize| vec![tipb::Expr::default(); count];
         let rpn = |count: usize| vec![tipb::RpnExpr { exprs: exprs(1) }; count];
         let columns = |count: usize| {

@@ -227,7 +227,9 @@ pub(crate) fn table_columns(infos: &[ColumnInfo], is_original: bool) -> Result<V
     let column = |info: &ColumnInfo| {
         let default = info.default_val.as_deref().filter(|bytes| !bytes.is_empty());
         let default = match default {
-            Some(mut bytes) => row::encode_default(Datum::decode(&mut bytes)?.lend(), is_original),
+            Some(mut bytes) => {
+                row::encode_default(Datum::decode(&mut bytes)?.as_ref(), is_original)
+            }
             None => None,
         };
         let is_handle = handle == Some(info.column_id) || info.column_id == HANDLE_ID;
@@ -329,13 +331,13 @@ fn check_count(count: usize, what: &str) -> Result<()> {
 }
 
 fn output(request: &DagRequest, types: &[Type]) -> Result<Vec<usize>> {
-    check_count(request.output_offsets.len(), "columns to answer")?;
+    check_count(request.output_offsets.len(), "output columns")?;
     let offset = |offset: &u32| {
         let column = *offset as usize;
         if column < types.len() {
             Ok(column)
         } else {
-            Err(Error::invalid(format!("there is no column {offset} to answer")))
+            Err(Error::invalid(format!("there is no output column {offset}")))
         }
     };
     request.output_offsets.iter().map(offset).collect()

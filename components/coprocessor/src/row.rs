@@ -119,7 +119,7 @@ impl<'a> Row<'a> {
 }
 
 fn u32_at(bytes: &[u8], index: usize) -> u32 {
-    let four = bytes[index * 4..].first_chunk().expect("the header was measured");
+    let four = bytes[index * 4..].first_chunk().expect("the length of the header was checked");
     u32::from_le_bytes(*four)
 }
 
@@ -209,10 +209,10 @@ pub(crate) fn encode_uint(out: &mut Vec<u8>, value: u64) {
 /// matter.
 pub fn encode(columns: &[(i64, Datum)]) -> Vec<u8> {
     let mut order: Vec<&(i64, Datum)> = columns.iter().collect();
-    order.sort_by_key(|(id, value)| (value.lend().is_null(), *id));
+    order.sort_by_key(|(id, value)| (value.as_ref().is_null(), *id));
     let mut values = Vec::new();
     let mut ends = Vec::new();
-    for (_, value) in order.iter().filter(|(_, value)| !value.lend().is_null()) {
+    for (_, value) in order.iter().filter(|(_, value)| !value.as_ref().is_null()) {
         encode_value(&mut values, value);
         ends.push(u32::try_from(values.len()).expect("a row is smaller than 4 GiB"));
     }

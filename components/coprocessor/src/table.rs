@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_point_is_a_start_and_what_follows_it() {
+    fn point_range_ends_at_successor_of_start() {
         let cases: [(&[u8], &[u8], bool); 10] = [
             (b"a", b"a\0", true),
             (b"a", b"b", true),
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_key_before_an_end_is_before_it() {
+    fn last_before_is_less_than_end() {
         for end in [&b"\0"[..], b"a", b"a\0", b"\xff\xff"] {
             assert!(last_before(end).as_slice() < end, "{end:?}");
         }

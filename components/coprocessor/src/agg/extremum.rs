@@ -36,8 +36,8 @@ impl Extremum {
                 continue;
             }
             let best = &mut self.best[group];
-            if *best == Datum::Null || value.compare(&best.lend()) == self.better {
-                memory.release(best.lend().size_bytes());
+            if *best == Datum::Null || value.compare(&best.as_ref()) == self.better {
+                memory.release(best.as_ref().size_bytes());
                 memory.take(value.size_bytes()).map_err(|error| (row, error))?;
                 best.assign(value);
             }
@@ -46,6 +46,6 @@ impl Extremum {
     }
 
     pub(super) fn get(&self, group: usize) -> DatumRef<'_> {
-        self.best[group].lend()
+        self.best[group].as_ref()
     }
 }

@@ -33,6 +33,6 @@ impl First {
     }
 
     pub(super) fn get(&self, group: usize) -> DatumRef<'_> {
-        self.first[group].as_ref().map_or(DatumRef::Null, Datum::lend)
+        self.first[group].as_ref().map_or(DatumRef::Null, Datum::as_ref)
     }
 }

@@ -5,7 +5,7 @@
 //! supported; TinySQL uses GROUP BY instead.
 //!
 //! A [`Function`] says what to compute, and a [`State`] contains the results for all groups so far.
-//! There are two steps for each batch, because only the first one can be repeated: first the
+//! There are two steps for each batch, because only the first one can be retried: first the
 //! arguments are evaluated for all rows, and then the states are updated row by row.
 //!
 //! | function | rows | partial result |

@@ -12,9 +12,9 @@ use crate::types::Class;
 /// The sums of all groups.
 #[derive(Debug)]
 pub(crate) enum Sum {
-    /// Of integers.
+    /// Sums of integers.
     Ints(Vec<Option<i64>>),
-    /// Of floats, in the order of the scan.
+    /// Sums of floats, added in scan order.
     Reals(Vec<Option<f64>>),
 }
 
@@ -61,7 +61,7 @@ impl Sum {
             (
                 Sum::Ints(_) | Sum::Reals(_),
                 Evaluated::Int(_) | Evaluated::Uint(_) | Evaluated::Real(_) | Evaluated::Bytes(_),
-            ) => panic!("a sum is of the class of what is added"),
+            ) => panic!("a sum must have the class of its argument"),
         }
         Ok(())
     }

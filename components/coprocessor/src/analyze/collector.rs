@@ -9,7 +9,7 @@ use super::sketch::{CountSketch, DistinctSketch};
 use crate::error::{Error, Result};
 use crate::memory::Memory;
 
-/// What a sample takes in addition to its bytes.
+/// The memory overhead of a sample, in addition to its bytes.
 const SAMPLE_BYTES: usize = 32;
 
 /// The flag of a string in the value encoding.
@@ -26,7 +26,7 @@ pub(crate) struct Collector {
     counts: Option<CountSketch>,
     rng: SampleRng,
     /// A buffer for the second encoding of a value.
-    room: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Collector {
@@ -49,7 +49,7 @@ impl Collector {
             distinct: DistinctSketch::new(hashes_max),
             counts: counts.transpose()?,
             rng: SampleRng(0),
-            room: Vec::new(),
+            buffer: Vec::new(),
         })
     }
 
@@ -59,10 +59,10 @@ impl Collector {
         // The flag does not count.
         self.total_size += i64::try_from(value.len()).unwrap_or(i64::MAX) - 1;
         // Clients hash the encoded value as a string.
-        self.room.clear();
-        self.room.push(COMPACT_BYTES);
-        varint::encode_compact(&mut self.room, value);
-        self.distinct.insert(hash64(&self.room), memory)?;
+        self.buffer.clear();
+        self.buffer.push(COMPACT_BYTES);
+        varint::encode_compact(&mut self.buffer, value);
+        self.distinct.insert(hash64(&self.buffer), memory)?;
         if let Some(counts) = &mut self.counts {
             counts.insert(value);
         }
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_of_a_column_has_its_share_of_the_samples() {
+    fn samples_are_uniform() {
         let request =
             AnalyzeColumnsReq { sample_size: 1000, sketch_size: 10, ..Default::default() };
         let mut memory = Memory::new(1 << 20, &Unlimited);

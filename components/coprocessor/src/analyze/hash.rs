@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_the_published_ones() {
+    fn hashes_match_reference_vectors() {
         let cases: [(&[u8], u64, u64); 8] = [
             (b"", 0, 0),
             (b"hello", 0xcbd8_a7b3_41bd_9b02, 0x5b1e_906a_48ae_1d19),

@@ -17,7 +17,7 @@ use proto::tipb;
 use crate::error::Result;
 use crate::memory::Memory;
 
-/// What a bucket takes in addition to its bounds.
+/// The memory overhead of a bucket, in addition to its bounds.
 const BUCKET_BYTES: usize = 72;
 
 /// A histogram that is being built.

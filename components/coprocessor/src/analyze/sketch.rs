@@ -9,7 +9,7 @@ use super::hash::hash128;
 use crate::error::{Error, Result};
 use crate::memory::Memory;
 
-/// What a hash takes in the set.
+/// The memory of one hash in the set.
 const HASH_BYTES: usize = 24;
 
 /// A Flajolet-Martin sketch, which estimates the number of distinct values.
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sketch_may_be_empty_and_never_negative_or_huge() {
+    fn sketch_size_is_validated() {
         let mut memory = Memory::new(1 << 20, &Unlimited);
         for (depth, width) in [(0, 5), (5, 0), (0, 0)] {
             let mut sketch = CountSketch::new(depth, width, &mut memory, false).unwrap();

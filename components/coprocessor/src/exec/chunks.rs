@@ -63,7 +63,7 @@ impl Chunks {
     pub(crate) fn into_response(mut self, warnings: Vec<tipb::Error>) -> Vec<u8> {
         self.close();
         let rest = SelectResponse { warnings, ..SelectResponse::default() };
-        rest.encode(&mut self.complete).expect("a vector takes everything");
+        rest.encode(&mut self.complete).expect("writing to memory cannot fail");
         self.complete
     }
 }

@@ -166,7 +166,7 @@ fn wrong_kind() -> Error {
 /// Appends the first datum of `input`, in either encoding, without creating a [`Datum`].
 fn push_datum(vector: &mut Vector, column: &Column, input: &mut &[u8]) -> Result<()> {
     let mut datum = Datum::cut(input)?;
-    let (flag, payload) = datum.split_first().expect("what was cut has a flag");
+    let (flag, payload) = datum.split_first().expect("a datum starts with its flag");
     datum = payload;
     match (*flag, vector) {
         (0x00, vector) => vector.push_null(),

@@ -13,7 +13,7 @@ const SLOTS_MIN: usize = 64;
 /// An empty slot of the hash table.
 const FREE: u32 = u32::MAX;
 
-/// What a group takes in addition to its key and its states.
+/// The memory overhead of a group, in addition to its key and its states.
 const GROUP_BYTES: usize = 32;
 
 /// The groups by their keys.

@@ -28,7 +28,7 @@
 //!
 //! # What is left out
 //!
-//! Responses in several parts. A request gets one response or none. [`Memory`] limits its size, and
+//! Streaming responses. A request gets one response or none. [`Memory`] limits its size, and
 //! [`Cancellation`] its time.
 
 pub(crate) mod chunks;
@@ -52,13 +52,13 @@ use sink::{Outcome, Sink};
 use source::{Filled, Source};
 
 pub use ranges::Cancellation;
-pub(crate) use ranges::{Ranges, View};
+pub(crate) use ranges::{Ranges, ReadContext};
 
 /// The number of rows in the first batch, if the number of required rows is unknown. Each batch has
 /// twice as many as the one before.
 const ROWS_MIN: usize = 32;
 
-/// The maximum number of rows in a batch. Its columns should fit into the processor's cache.
+/// The maximum number of rows in a batch. Its columns should fit into the CPU cache.
 pub(crate) const ROWS_MAX: usize = 1024;
 
 /// Executes a plan on ranges, and returns its rows.

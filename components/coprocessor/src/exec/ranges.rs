@@ -4,7 +4,7 @@
 //! In both cases a lock is reported only if the request has to read the key, and not if the lock is
 //! after the last required row or outside the ranges.
 //!
-//! # The newest there is
+//! # Reads at the maximum timestamp
 //!
 //! ANALYZE reads at the maximum timestamp, so all locks are older. If it had to wait for all of
 //! them, it could not run while clients write. Therefore at this timestamp only a lock on the
@@ -24,7 +24,7 @@ const PAIRS_PER_CHECK: usize = 256;
 
 /// The snapshot to read, and when to stop.
 #[derive(Clone, Copy)]
-pub(crate) struct View<'a> {
+pub(crate) struct ReadContext<'a> {
     /// The snapshot.
     pub reader: &'a dyn Reader,
     /// The timestamp to read at.
@@ -58,7 +58,7 @@ pub(crate) enum Points {
 
 /// Iterates over the keys and values of several ranges.
 pub(crate) struct Ranges<'a> {
-    view: View<'a>,
+    context: ReadContext<'a>,
     /// The remaining ranges in reverse order.
     rest: Vec<&'a KeyRange>,
     direction: Direction,
@@ -71,7 +71,7 @@ pub(crate) struct Ranges<'a> {
 
 impl<'a> Ranges<'a> {
     /// Checks the ranges. The iteration starts before the first key.
-    pub(crate) fn new(view: View<'a>, ranges: &'a [KeyRange]) -> Result<Self> {
+    pub(crate) fn new(context: ReadContext<'a>, ranges: &'a [KeyRange]) -> Result<Self> {
         for range in ranges {
             if range.start >= range.end {
                 let start = decimal_list(&range.start);
@@ -80,12 +80,12 @@ impl<'a> Ranges<'a> {
             }
         }
         Ok(Ranges {
-            view,
+            context,
             rest: ranges.iter().rev().collect(),
             direction: Direction::Forward,
             points: Points::None,
             keys_only: false,
-            lookup: MvccReader::new(view.reader),
+            lookup: MvccReader::new(context.reader),
             scanner: None,
             since_check: 0,
         })
@@ -123,7 +123,7 @@ impl<'a> Ranges<'a> {
                     StepRef::Locked(locked) => {
                         let key = locked.key.clone();
                         self.reject(locked)?;
-                        if let Some(value) = self.lookup.value(&key, self.view.version)? {
+                        if let Some(value) = self.lookup.value(&key, self.context.version)? {
                             return Ok(Some(visit(&key, &value)));
                         }
                     }
@@ -140,7 +140,7 @@ impl<'a> Ranges<'a> {
                 }
                 continue;
             }
-            let View { reader, version, .. } = self.view;
+            let ReadContext { reader, version, .. } = self.context;
             let scanner = Scanner::new(reader, &range.start, &range.end, version, self.direction)?;
             self.scanner = Some(scanner.keys_only(self.keys_only));
         }
@@ -157,16 +157,16 @@ impl<'a> Ranges<'a> {
 
     fn look_up(&mut self, key: &Bytes) -> Result<Option<Bytes>> {
         if let Some(lock) = self.lookup.lock(key)?
-            && lock.blocks_read_at(self.view.version)
+            && lock.blocks_read_at(self.context.version)
         {
             self.reject(Locked { key: key.clone(), lock })?;
         }
-        Ok(self.lookup.value(key, self.view.version)?)
+        Ok(self.lookup.value(key, self.context.version)?)
     }
 
     /// Fails because of a lock, unless the read ignores it.
     fn reject(&self, locked: Locked) -> Result<()> {
-        if self.view.version == TS_MAX && locked.lock.primary != locked.key {
+        if self.context.version == TS_MAX && locked.lock.primary != locked.key {
             return Ok(());
         }
         Err(Error::Storage(KeyError::Locked(locked).into()))
@@ -175,7 +175,7 @@ impl<'a> Ranges<'a> {
     /// Checks regularly whether the request is cancelled.
     fn check_cancelled(&mut self) -> Result<()> {
         if self.since_check == 0
-            && let Some(interrupt) = self.view.cancellation.is_over()
+            && let Some(interrupt) = self.context.cancellation.is_over()
         {
             return Err(interrupt.into());
         }

@@ -11,10 +11,10 @@ use crate::error::Result;
 use crate::expr::Evaluated;
 use crate::memory::Memory;
 
-/// What a kept row takes in addition to its bytes.
+/// The memory overhead of a kept row, in addition to its bytes.
 const ENTRY_BYTES: usize = 64;
 
-/// What a part of its key takes in addition to the bytes of a string.
+/// The memory overhead of each part of its sort key, in addition to the bytes of a string.
 const KEY_BYTES: usize = 32;
 
 /// The first rows so far.
@@ -69,7 +69,7 @@ impl Top {
         } else {
             let last = &self.heap[0];
             let key = keys.iter().map(|key| key.at(row));
-            if self.compare(key, last.key.iter().map(Datum::lend)) != Ordering::Less {
+            if self.compare(key, last.key.iter().map(Datum::as_ref)) != Ordering::Less {
                 return Ok(());
             }
             let last = self.heap.swap_remove(0);
@@ -121,7 +121,7 @@ impl Top {
     fn compare_entries(&self, left: &Entry, right: &Entry) -> Ordering {
         let left_key = left.key.iter();
         let right_key = right.key.iter();
-        let keys = self.compare(left_key.map(Datum::lend), right_key.map(Datum::lend));
+        let keys = self.compare(left_key.map(Datum::as_ref), right_key.map(Datum::as_ref));
         keys.then(left.arrived.cmp(&right.arrived))
     }
 
@@ -162,6 +162,6 @@ impl Top {
 
 impl Entry {
     fn size_bytes(&self) -> usize {
-        self.row.len() + self.key.iter().map(|key| key.lend().size_bytes()).sum::<usize>()
+        self.row.len() + self.key.iter().map(|key| key.as_ref().size_bytes()).sum::<usize>()
     }
 }

@@ -96,7 +96,7 @@ impl Expr {
         session: &mut Session,
     ) -> Result<Strings<'a>> {
         match &self.node {
-            Node::Column(offset) => Ok(Strings::Lent(batch.columns[*offset].texts())),
+            Node::Column(offset) => Ok(Strings::Borrowed(batch.columns[*offset].texts())),
             Node::Text(bytes) | Node::Blob(bytes) => Ok(Strings::Same(Some(Cow::Borrowed(bytes)))),
             Node::Null | Node::Int(_) | Node::Real(_) | Node::Call(..) => {
                 self.strings(batch, rows, session)
@@ -154,7 +154,7 @@ fn real_of_bits(value: i64) -> f64 {
     f64::from_bits(value.cast_unsigned())
 }
 
-/// Returns the value of a FLOAT column with its own precision, whose shortest digits are fewer.
+/// Narrows the value of a FLOAT column to `f32`, so that it is printed with fewer digits.
 #[expect(clippy::cast_possible_truncation, reason = "the column contains no other values")]
 fn short(value: f64) -> f32 {
     value as f32

@@ -3,7 +3,7 @@
 //! An [`Expr`] is a tree of constants, columns and functions. Each node is evaluated for all
 //! required rows of a batch. So the comparison of a column with a constant is a loop over a vector.
 //!
-//! # What is promised
+//! # Guarantees
 //!
 //! - The result for a row does not depend on other rows. SQL does not evaluate an argument if the
 //!   one before it is NULL or decides the result. So it is evaluated only for the other rows, and a
@@ -136,7 +136,7 @@ impl Expr {
             Some(Class::Real) => Evaluated::Real(self.reals(batch, rows, session)?),
             // Only arguments of functions are padded.
             Some(Class::Bytes) if let Some(offset) = self.as_column() => {
-                Evaluated::Bytes(Strings::Lent(batch.columns[offset].texts()))
+                Evaluated::Bytes(Strings::Borrowed(batch.columns[offset].texts()))
             }
             Some(Class::Bytes) => Evaluated::Bytes(self.strings(batch, rows, session)?),
         })
@@ -188,7 +188,7 @@ impl Expr {
             Node::Int(value) => Ok(Values::Same(Some(*value))),
             Node::Blob(_) if session.is_original() => Ok(Values::Same(Some(0))),
             Node::Column(offset) if self.own_class() == Class::Int => {
-                Ok(Values::Lent(batch.columns[*offset].ints()))
+                Ok(Values::Borrowed(batch.columns[*offset].ints()))
             }
             Node::Call(function, arguments) if self.own_class() == Class::Int => {
                 call_ints(*function, arguments, batch, rows, session)
@@ -227,7 +227,7 @@ impl Expr {
             Node::Real(value) => Ok(Values::Same(Some(*value))),
             Node::Blob(_) if session.is_original() => Ok(Values::Same(Some(0.0))),
             Node::Column(offset) if self.own_class() == Class::Real => {
-                Ok(Values::Lent(batch.columns[*offset].reals()))
+                Ok(Values::Borrowed(batch.columns[*offset].reals()))
             }
             Node::Call(function, arguments) if self.own_class() == Class::Real => {
                 call_reals(*function, arguments, batch, rows, session)
@@ -250,7 +250,7 @@ impl Expr {
             Node::Null => Ok(Strings::Same(None)),
             Node::Text(bytes) | Node::Blob(bytes) => Ok(Strings::Same(Some(Cow::Borrowed(bytes)))),
             Node::Column(offset) if self.own_class() == Class::Bytes => {
-                let strings = Strings::Lent(batch.columns[*offset].texts());
+                let strings = Strings::Borrowed(batch.columns[*offset].texts());
                 let is_padded = self.ty.kind == Kind::Char && session.pads_chars();
                 Ok(if is_padded { string::padded(&strings, self.ty.width, rows) } else { strings })
             }
@@ -311,7 +311,7 @@ fn call_ints<'a>(
         Function::Length => call.length(session),
         Function::Strcmp => call.strcmp(session),
         Function::Divide | Function::GetVar | Function::SetVar => {
-            panic!("{function:?} makes no integers")
+            panic!("{function:?} does not return integers")
         }
     }
 }
@@ -343,7 +343,7 @@ fn call_reals<'a>(
         | Function::Length
         | Function::Strcmp
         | Function::GetVar
-        | Function::SetVar => panic!("{function:?} makes no floats"),
+        | Function::SetVar => panic!("{function:?} does not return floats"),
     }
 }
 
@@ -374,7 +374,7 @@ fn call_strings<'a>(
         | Function::IsNull(_)
         | Function::In(_)
         | Function::Length
-        | Function::Strcmp => panic!("{function:?} makes no strings"),
+        | Function::Strcmp => panic!("{function:?} does not return strings"),
     }
 }
 

@@ -188,7 +188,7 @@ mod tests {
     type Case = (&'static str, Option<i64>, usize, Option<f64>, usize);
 
     #[test]
-    fn strings_are_numbers_as_far_as_they_go() {
+    fn numeric_prefix_is_parsed() {
         let cases: [Case; 25] = [
             ("", Some(0), 1, Some(0.0), 1),
             (" 12 ", Some(12), 0, Some(12.0), 0),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn without_leave_a_rest_is_an_error_and_a_number_out_of_range_is_a_worse_one() {
+    fn strict_mode_rejects_truncation_and_overflow() {
         let reject = |text: &str| to_int(text.as_bytes(), &mut Session::new(0)).unwrap_err();
         assert_eq!(
             reject("12abc").to_string(),

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn floats_have_the_shortest_digits_and_an_exponent_when_they_are_large_or_small() {
+    fn floats_are_rendered_in_shortest_form() {
         let cases = [
             (0.0, "0"),
             (1.5, "1.5"),

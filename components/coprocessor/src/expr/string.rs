@@ -38,17 +38,17 @@ impl<'a> Call<'a, '_> {
 pub(super) fn padded(strings: &Strings<'_>, width: i32, rows: &[usize]) -> Strings<'static> {
     let width = usize::try_from(width).unwrap_or_default();
     let mut out = Texts::default();
-    let mut room = Vec::new();
+    let mut buffer = Vec::new();
     for &row in rows {
         let Some(text) = strings.get(row) else {
             out.push_at(row, None);
             continue;
         };
         let missing = width.saturating_sub(characters(text));
-        room.clear();
-        room.extend_from_slice(text);
-        room.resize(text.len() + missing, b' ');
-        out.push_at(row, Some(&room));
+        buffer.clear();
+        buffer.extend_from_slice(text);
+        buffer.resize(text.len() + missing, b' ');
+        out.push_at(row, Some(&buffer));
     }
     Strings::Own(out)
 }

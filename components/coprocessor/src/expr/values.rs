@@ -16,7 +16,7 @@ pub(crate) enum Values<'a, T> {
     /// The same value for all rows.
     Same(Option<T>),
     /// A reference to a column.
-    Lent(&'a Cells<T>),
+    Borrowed(&'a Cells<T>),
     /// Computed values.
     Own(Cells<T>),
 }
@@ -27,7 +27,7 @@ impl<T: Copy + Default> Values<'_, T> {
     pub(crate) fn get(&self, row: usize) -> Option<T> {
         match self {
             Values::Same(value) => *value,
-            Values::Lent(cells) => cells.get(row),
+            Values::Borrowed(cells) => cells.get(row),
             Values::Own(cells) => cells.get(row),
         }
     }
@@ -44,7 +44,7 @@ pub(crate) enum Strings<'a> {
     /// The same value for all rows.
     Same(Option<Cow<'a, [u8]>>),
     /// A reference to a column.
-    Lent(&'a Texts),
+    Borrowed(&'a Texts),
     /// Computed values.
     Own(Texts),
 }
@@ -55,7 +55,7 @@ impl Strings<'_> {
     pub(crate) fn get(&self, row: usize) -> Option<&[u8]> {
         match self {
             Strings::Same(value) => value.as_deref(),
-            Strings::Lent(texts) => texts.get(row),
+            Strings::Borrowed(texts) => texts.get(row),
             Strings::Own(texts) => texts.get(row),
         }
     }
@@ -93,10 +93,10 @@ impl Evaluated<'_> {
             Evaluated::Bytes(Strings::Own(texts)) => texts.size_bytes(),
             // A column belongs to the batch, and a constant to the plan.
             Evaluated::Null
-            | Evaluated::Int(Values::Same(_) | Values::Lent(_))
-            | Evaluated::Uint(Values::Same(_) | Values::Lent(_))
-            | Evaluated::Real(Values::Same(_) | Values::Lent(_))
-            | Evaluated::Bytes(Strings::Same(_) | Strings::Lent(_)) => 0,
+            | Evaluated::Int(Values::Same(_) | Values::Borrowed(_))
+            | Evaluated::Uint(Values::Same(_) | Values::Borrowed(_))
+            | Evaluated::Real(Values::Same(_) | Values::Borrowed(_))
+            | Evaluated::Bytes(Strings::Same(_) | Strings::Borrowed(_)) => 0,
         };
         memory.reserve(*bytes)
     }
@@ -159,7 +159,7 @@ pub(crate) fn zip<A: Copy + Default, B: Copy + Default, C: Copy + Default>(
     // A column and a constant are the usual case, so their types are checked once and not for each
     // row.
     match (left, right) {
-        (Values::Lent(cells), Values::Same(Some(constant))) => {
+        (Values::Borrowed(cells), Values::Same(Some(constant))) => {
             for &row in rows {
                 if let Some(value) = cells.get(row) {
                     out.set(row, compute(value, *constant)?);

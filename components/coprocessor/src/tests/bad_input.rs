@@ -1,4 +1,4 @@
-//! Tests of invalid requests and damaged rows. Each causes an error that names the problem, and
+//! Tests of invalid requests and corrupt rows. Each causes an error that names the problem, and
 //! none stops the process.
 
 use bytes::Bytes;
@@ -9,8 +9,8 @@ use proto::tipb::{
     ExecType, Executor, Expr, ExprType, IndexScan, Limit, Selection, TableScan, TopN,
 };
 
+use super::fixture::{Fixture, TABLE, all_rows, column, range};
 use super::language::{self, Parser};
-use super::world::{TABLE, World, all_rows, column, range};
 use crate::datum::Datum;
 use crate::{ANALYZE, DAG, Response, row, table};
 
@@ -37,10 +37,10 @@ pub(super) fn dag(executors: Vec<Executor>) -> DagRequest {
     DagRequest { executors, output_offsets: vec![0], ..DagRequest::default() }
 }
 
-pub(super) fn fixture() -> World {
-    let mut world = World::new();
-    world.put_fixture();
-    world
+pub(super) fn with_rows() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.put_fixture();
+    fixture
 }
 
 pub(super) fn rejection(response: &Response) -> &str {
@@ -72,16 +72,16 @@ fn invalid_plans_are_rejected_with_their_names() {
             vec![id(), Executor { top_n: Some(no_order), ..step(ExecType::TypeTopN) }],
             "the order is missing",
         ),
-        (vec![table_scan(&[])], "there is no column 0 to answer"),
+        (vec![table_scan(&[])], "there is no output column 0"),
     ];
     are_rejected(cases);
 }
 
 /// Checks that each plan is rejected with this text.
 fn are_rejected(cases: Vec<(Vec<Executor>, &str)>) {
-    let world = fixture();
+    let fixture = with_rows();
     for (executors, text) in cases {
-        let response = world.select(&dag(executors.clone()), vec![all_rows(TABLE)], 100);
+        let response = fixture.select(&dag(executors.clone()), vec![all_rows(TABLE)], 100);
         assert!(
             rejection(&response).contains(text),
             "{:?} for {executors:?}",
@@ -151,7 +151,7 @@ fn invalid_columns_and_expressions_are_rejected_with_their_names() {
 
 #[test]
 fn invalid_requests_are_rejected() {
-    let world = fixture();
+    let fixture = with_rows();
     let plan = dag(vec![table_scan(&["id"])]);
     let payload = Bytes::from(plan.encode_to_vec());
     let request = |tp: i64, data: &Bytes, ranges: &[KeyRange]| Request {
@@ -163,7 +163,7 @@ fn invalid_requests_are_rejected() {
     };
     let all = [all_rows(TABLE)];
     let rejected = |request: Request, text: &str| {
-        let response = world.ask(&request);
+        let response = fixture.ask(&request);
         assert!(rejection(&response).contains(text), "{:?} is not {text:?}", response.other_error);
     };
     rejected(request(DAG, &payload, &[]), "request range is null");
@@ -200,15 +200,15 @@ fn invalid_requests_are_rejected() {
     };
     rejected(statistics(AnalyzeReq { idx_req: Some(huge), ..Default::default() }), "of memory");
     assert_eq!(
-        world.ask(&request(ANALYZE, &payload, &[])),
+        fixture.ask(&request(ANALYZE, &payload, &[])),
         Response::default(),
-        "nothing of nothing"
+        "no ranges give empty statistics"
     );
 }
 
-/// Damaged rows, and rows whose types differ from those of the plan.
+/// Corrupt rows, and rows whose types differ from those of the plan.
 #[test]
-fn damaged_rows_are_rejected() {
+fn corrupt_rows_are_rejected() {
     let record = |handle: i64| table::record_key(TABLE, handle);
     let good = row::encode(&[(2, Datum::Int(7)), (6, Datum::Bytes(b"text".to_vec()))]);
     let float = row::encode(&[(4, Datum::Int(7))]);
@@ -225,32 +225,32 @@ fn damaged_rows_are_rejected() {
         (row::encode(&[(2, Datum::Bytes(Vec::new()))]), &["a"], "an integer of 0 bytes"),
     ];
     for (value, columns, text) in cases {
-        let mut world = World::new();
-        world.put(vec![(record(1), value.clone())]);
-        let response = world.select(&dag(vec![table_scan(columns)]), vec![all_rows(TABLE)], 100);
+        let mut fixture = Fixture::new();
+        fixture.put(vec![(record(1), value.clone())]);
+        let response = fixture.select(&dag(vec![table_scan(columns)]), vec![all_rows(TABLE)], 100);
         assert!(rejection(&response).contains(text), "{:?} for {value:x?}", response.other_error);
     }
     let unknown = ColumnInfo { tp: 246, ..column("a") };
     let scan = TableScan { table_id: TABLE, columns: vec![unknown], desc: false };
     let plan = dag(vec![Executor { tbl_scan: Some(scan), ..step(ExecType::TypeTableScan) }]);
-    let mut world = World::new();
-    world.put(vec![(record(1), good)]);
-    let response = world.select(&plan, vec![all_rows(TABLE)], 100);
+    let mut fixture = Fixture::new();
+    fixture.put(vec![(record(1), good)]);
+    let response = fixture.select(&plan, vec![all_rows(TABLE)], 100);
     assert_eq!(rejection(&response), "unknown type 246");
-    let response = world.select(
+    let response = fixture.select(
         &dag(vec![table_scan(&["id"])]),
         vec![range(b"a".to_vec(), b"z".to_vec())],
         100,
     );
     assert_eq!(response.other_error, "");
-    world.put(vec![(b"tail".to_vec(), Vec::new())]);
+    fixture.put(vec![(b"tail".to_vec(), Vec::new())]);
     let anything = vec![range(b"a".to_vec(), b"z".to_vec())];
-    let response = world.select(&dag(vec![table_scan(&["id"])]), anything, 100);
+    let response = fixture.select(&dag(vec![table_scan(&["id"])]), anything, 100);
     assert_eq!(rejection(&response), "[18:8221]invalid key - \"7461696c\"");
 }
 
 #[test]
-fn damaged_entries_are_rejected() {
+fn corrupt_index_entries_are_rejected() {
     let prefix = table::index_prefix(TABLE, 1);
     let entry = |rest: &[u8]| [&prefix[..], rest].concat();
     let handle = [3, 0x80, 0, 0, 0, 0, 0, 0, 1];
@@ -264,13 +264,13 @@ fn damaged_entries_are_rejected() {
         (prefix[..18].to_vec(), b"0", "insufficient bytes"),
     ];
     for (key, value, text) in cases {
-        let mut world = World::new();
-        world.put(vec![(key.clone(), value.to_vec())]);
+        let mut fixture = Fixture::new();
+        fixture.put(vec![(key.clone(), value.to_vec())]);
         let columns = vec![column("a"), column("id")];
         let scan = IndexScan { table_id: TABLE, index_id: 1, columns, ..IndexScan::default() };
         let plan = dag(vec![Executor { idx_scan: Some(scan), ..step(ExecType::TypeIndexScan) }]);
         let plan = DagRequest { output_offsets: vec![0, 1], ..plan };
-        let response = world.select(&plan, vec![range(b"t".to_vec(), b"u".to_vec())], 100);
+        let response = fixture.select(&plan, vec![range(b"t".to_vec(), b"u".to_vec())], 100);
         assert!(rejection(&response).contains(text), "{:?} for {key:x?}", response.other_error);
     }
 }

@@ -9,18 +9,18 @@ use proto::tipb::{
 use test_support::fuzz::{cases, corrupt};
 use util::Rng;
 
-use super::bad_input::{dag, fixture, selection, step, table_scan};
+use super::bad_input::{dag, selection, step, table_scan, with_rows};
+use super::fixture::{Fixture, TABLE, all_rows, column, range};
 use super::language::Parser;
-use super::world::{TABLE, World, all_rows, column, range};
 use crate::datum::Datum;
 use crate::{ANALYZE, DAG, row, table};
 
-/// The number of damaged plans and rows, unless the environment sets another one.
+/// The number of corrupt plans and rows, unless the environment sets another one.
 const CASES: u64 = 20_000;
 
 #[test]
-fn any_bytes_for_a_plan_are_answered() {
-    let world = fixture();
+fn fuzzed_plans_get_a_response() {
+    let fixture = with_rows();
     let mut rng = Rng::new(1);
     let names = ["id", "a", "u", "f", "g", "s", "late"].map(str::to_owned);
     let conditions = [
@@ -66,13 +66,13 @@ fn any_bytes_for_a_plan_are_answered() {
         let ranges = vec![all_rows(TABLE)];
         let request =
             Request { tp, data: bytes.into(), ranges, start_ts: 100, ..Request::default() };
-        served += u64::from(world.ask(&request).other_error.is_empty());
+        served += u64::from(fixture.ask(&request).other_error.is_empty());
     }
     assert!(served > cases(CASES) / 100 && served < cases(CASES), "{served} were served");
 }
 
 #[test]
-fn any_bytes_for_rows_are_answered() {
+fn fuzzed_rows_get_a_response() {
     let mut rng = Rng::new(2);
     let good = row::encode(&[
         (2, Datum::Int(7)),
@@ -82,16 +82,16 @@ fn any_bytes_for_rows_are_answered() {
         (6, Datum::Bytes(b"text".to_vec())),
         (300, Datum::Int(1)),
     ]);
-    let entry = table::index_key(TABLE, 1, &[Datum::Bytes(b"ab".to_vec()).lend()], Some(3));
+    let entry = table::index_key(TABLE, 1, &[Datum::Bytes(b"ab".to_vec()).as_ref()], Some(3));
     let mut outcomes = [0_u64; 2];
     for number in 0..cases(CASES) / 10 {
-        let mut world = World::new();
+        let mut fixture = Fixture::new();
         let mut value = good.clone();
         let mut key = entry[table::RECORD_KEY_LEN..].to_vec();
         corrupt(&mut value, &mut rng);
         corrupt(&mut key, &mut rng);
         let key = [&entry[..table::RECORD_KEY_LEN], &key].concat();
-        world.put(vec![(table::record_key(TABLE, 1), value), (key, b"12345678".to_vec())]);
+        fixture.put(vec![(table::record_key(TABLE, 1), value), (key, b"12345678".to_vec())]);
         let plan = if number % 2 == 0 {
             dag(vec![table_scan(&["id", "a", "u", "f", "g", "s", "late"])])
         } else {
@@ -105,7 +105,7 @@ fn any_bytes_for_rows_are_answered() {
         } else {
             vec![range(table::index_prefix(TABLE, 1), table::index_prefix(TABLE, 2))]
         };
-        let response = world.select(&plan, ranges, 100);
+        let response = fixture.select(&plan, ranges, 100);
         outcomes[usize::from(response.other_error.is_empty())] += 1;
     }
     assert!(outcomes.iter().all(|count| *count > cases(CASES) / 100), "{outcomes:?}");

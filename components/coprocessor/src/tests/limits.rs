@@ -16,15 +16,15 @@ use proto::tipb::{
 use storage::mvcc::encode_user_key;
 use storage::{Reader, RegionError, Stamp, Unlimited};
 
-use super::bad_input::{dag, fixture, rejection, selection, step, table_scan};
+use super::bad_input::{dag, rejection, selection, step, table_scan, with_rows};
+use super::fixture::{Fixture, TABLE, all_rows, one_row, range, wait};
 use super::language::Parser;
-use super::world::{TABLE, World, all_rows, one_row, range, wait};
 use crate::datum::Datum;
 use crate::{ANALYZE, DAG, Interrupt, Options, respond, row, table};
 
 #[test]
 fn a_cancelled_request_returns_the_reason() {
-    let world = fixture();
+    let fixture = with_rows();
     for (interrupt, text) in [
         (Interrupt::Deadline, "coprocessor: the request took longer than it may"),
         (Interrupt::Cancelled, "coprocessor: the request was cancelled"),
@@ -32,15 +32,15 @@ fn a_cancelled_request_returns_the_reason() {
         let data = dag(vec![table_scan(&["id"])]).encode_to_vec().into();
         let ranges = vec![all_rows(TABLE)];
         let request = Request { tp: DAG, data, ranges, start_ts: 100, ..Request::default() };
-        assert_eq!(world.ask_with(&request, Some(interrupt)).other_error, text);
+        assert_eq!(fixture.ask_with(&request, Some(interrupt)).other_error, text);
     }
 }
 
 #[test]
-fn an_answer_that_is_too_large_is_rejected() {
-    let mut world = fixture();
-    world.put((1..=1000).map(|handle| super::world::record(handle, &[])).collect());
-    world.options.memory_bytes = 1000;
+fn oversized_response_is_rejected() {
+    let mut fixture = with_rows();
+    fixture.put((1..=1000).map(|handle| super::fixture::record(handle, &[])).collect());
+    fixture.options.memory_bytes = 1000;
     let all = || vec![all_rows(TABLE)];
     let text = "coprocessor: the request would take more than 1000 bytes of memory";
     let parse = |text: &str| Parser::one(text, &["id".to_owned()]);
@@ -59,16 +59,16 @@ fn an_answer_that_is_too_large_is_rejected() {
         Some(Executor { aggregation: Some(groups), ..step(ExecType::TypeAggregation) }),
     ] {
         let plan = dag([table_scan(&["id"])].into_iter().chain(last).collect());
-        assert_eq!(rejection(&world.select(&plan, all(), 100)), text);
+        assert_eq!(rejection(&fixture.select(&plan, all(), 100)), text);
     }
     let limit = Executor { limit: Some(Limit { limit: 3 }), ..step(ExecType::TypeLimit) };
-    let response = world.select(&dag(vec![table_scan(&["id"]), limit]), all(), 100);
+    let response = fixture.select(&dag(vec![table_scan(&["id"]), limit]), all(), 100);
     assert_eq!(response.other_error, "", "a part of it is small enough");
 }
 
 #[test]
 fn a_plan_of_a_hundred_thousand_parts_is_rejected() {
-    let world = fixture();
+    let fixture = with_rows();
     let many = |text: &str| vec![Parser::one(text, &["id".to_owned()]); 100_000];
     let order_by = many("id")
         .into_iter()
@@ -91,34 +91,34 @@ fn a_plan_of_a_hundred_thousand_parts_is_rejected() {
         dag(vec![id(), step_of(functions)]),
         wide,
     ] {
-        let response = world.select(&plan, vec![all_rows(TABLE)], 100);
+        let response = fixture.select(&plan, vec![all_rows(TABLE)], 100);
         assert!(rejection(&response).contains("100000"), "{}", response.other_error);
     }
     // A plan with a long string in many columns.
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     let text = vec![b'x'; 5 << 20];
     let row = row::encode(&[(6, Datum::Bytes(text))]);
-    world.put(vec![(table::record_key(TABLE, 1), row)]);
-    let response = world.select(&dag(vec![table_scan(&["s"])]), vec![all_rows(TABLE)], 100);
+    fixture.put(vec![(table::record_key(TABLE, 1), row)]);
+    let response = fixture.select(&dag(vec![table_scan(&["s"])]), vec![all_rows(TABLE)], 100);
     assert_eq!(response.other_error, "");
     let mut four = dag(vec![table_scan(&["s"; 4])]);
     four.output_offsets = vec![0, 1, 2, 3];
-    let response = world.select(&four, vec![all_rows(TABLE)], 100);
+    let response = fixture.select(&four, vec![all_rows(TABLE)], 100);
     assert!(rejection(&response).contains("of memory"), "{}", response.other_error);
-    world.options.memory_bytes = 8 << 20;
+    fixture.options.memory_bytes = 8 << 20;
     let mut twice = dag(vec![table_scan(&["s"])]);
     twice.output_offsets = vec![0; 4000];
-    let response = world.select(&twice, vec![all_rows(TABLE)], 100);
+    let response = fixture.select(&twice, vec![all_rows(TABLE)], 100);
     assert!(rejection(&response).contains("of memory"), "{}", response.other_error);
 }
 
 /// A few MiB on the wire would take gigabytes in memory.
 #[test]
-fn a_request_is_rejected_before_its_parts_take_memory() {
-    let world = fixture();
+fn oversized_payload_is_rejected_before_decoding() {
+    let fixture = with_rows();
     let ask = |tp: i64, data: Vec<u8>| {
         let ranges = vec![all_rows(TABLE)];
-        world.ask(&Request { tp, data: data.into(), ranges, start_ts: 100, ..Request::default() })
+        fixture.ask(&Request { tp, data: data.into(), ranges, start_ts: 100, ..Request::default() })
     };
     // `AnalyzeReq.col_req` with two million empty messages in `columns_info`.
     let mut statistics = vec![0x32, 0x80, 0x92, 0xf4, 0x01];
@@ -155,27 +155,27 @@ fn a_request_is_rejected_before_its_parts_take_memory() {
 }
 
 #[test]
-fn values_that_are_computed_for_a_batch_count() {
-    let mut world = World::new();
+fn intermediate_values_count_against_memory_limit() {
+    let mut fixture = Fixture::new();
     let row = row::encode(&[(6, Datum::Bytes(vec![b'x'; 5 << 20]))]);
-    world.put(vec![(table::record_key(TABLE, 1), row)]);
-    world.options.memory_bytes = 12 << 20;
+    fixture.put(vec![(table::record_key(TABLE, 1), row)]);
+    fixture.options.memory_bytes = 12 << 20;
     for (functions, is_served) in [(2, true), (3, false)] {
         let names = ["s".to_owned()];
         let agg_func = vec![Parser::one("count(IfNullString(s, 'x'))", &names); functions];
         let aggregation = Some(Aggregation { agg_func, ..Aggregation::default() });
         let last = Executor { aggregation, ..step(ExecType::TypeAggregation) };
         let plan = dag(vec![table_scan(&["s"]), last]);
-        let response = world.select(&plan, vec![all_rows(TABLE)], 100);
+        let response = fixture.select(&plan, vec![all_rows(TABLE)], 100);
         assert_eq!(response.other_error.is_empty(), is_served, "{}", response.other_error);
     }
 }
 
 #[test]
-fn a_request_that_finds_no_memory_is_busy() {
-    let mut world = World::new();
-    world.put((1..=10_000).map(|handle| super::world::record(handle, &[])).collect());
-    let reader = wait(world.kv.reader(&Context::default(), 100)).unwrap();
+fn exhausted_budget_returns_busy() {
+    let mut fixture = Fixture::new();
+    fixture.put((1..=10_000).map(|handle| super::fixture::record(handle, &[])).collect());
+    let reader = wait(fixture.kv.reader(&Context::default(), 100)).unwrap();
     let data: Bytes = dag(vec![table_scan(&["id"])]).encode_to_vec().into();
     let steps = AtomicUsize::new(0);
     let ask = |rows: i64, budget_bytes: usize| {
@@ -235,8 +235,8 @@ impl Reader for Part {
 
 #[test]
 fn ranges_outside_the_region_cause_a_region_error() {
-    let world = fixture();
-    let whole = wait(world.kv.reader(&Context::default(), 100)).unwrap();
+    let fixture = with_rows();
+    let whole = wait(fixture.kv.reader(&Context::default(), 100)).unwrap();
     let bound = |handle: i64| encode_user_key(&table::record_key(TABLE, handle));
     let part = Part { whole, start: bound(2), end: bound(5) };
     let ask = |start: i64, end: i64| {
@@ -257,26 +257,26 @@ fn ranges_outside_the_region_cause_a_region_error() {
 
 #[test]
 fn a_million_ranges_are_served() {
-    let world = fixture();
+    let fixture = with_rows();
     let ranges = (0..1_000_000).map(|handle| one_row(handle % 7)).collect();
     let counted =
         Aggregation { agg_func: vec![Parser::one("count(1)", &[])], ..Aggregation::default() };
     let aggregation = Executor { aggregation: Some(counted), ..step(ExecType::TypeAggregation) };
     let plan = dag(vec![table_scan(&["id"]), aggregation]);
-    let response = world.select(&plan, ranges, 100);
+    let response = fixture.select(&plan, ranges, 100);
     // Rows 1 to 5 exist, rows 0 and 6 do not.
     let expected = 1_000_000 / 7 * 5 + 1_000_000 % 7 - 1;
-    assert_eq!(super::world::rows_of(&response, 1), [[Datum::Int(expected)]]);
+    assert_eq!(super::fixture::rows_of(&response, 1), [[Datum::Int(expected)]]);
 }
 
 #[test]
-fn a_chain_of_three_hundred_ors_or_ands_is_answered() {
-    let mut world = World::new();
-    world.put((1..=310).map(|handle| super::world::record(handle, &[])).collect());
+fn long_and_or_chains_are_served() {
+    let mut fixture = Fixture::new();
+    fixture.put((1..=310).map(|handle| super::fixture::record(handle, &[])).collect());
     let parse = |text: &str| Parser::one(text, &["id".to_owned()]);
     let select = |condition: Expr| {
         let plan = dag(vec![table_scan(&["id"]), selection(condition)]);
-        let response = world.select(&plan, vec![all_rows(TABLE)], 100);
+        let response = fixture.select(&plan, vec![all_rows(TABLE)], 100);
         assert_eq!(response.other_error, "");
         response.data
     };

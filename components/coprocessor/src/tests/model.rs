@@ -396,7 +396,7 @@ impl Value {
 
 #[test]
 fn the_model_detects_errors() {
-    let row = Row { values: &[Datum::Int(3)], columns: &[super::world::column("a")] };
+    let row = Row { values: &[Datum::Int(3)], columns: &[super::fixture::column("a")] };
     let columns = ["a".to_owned()];
     let of = |text: &str| {
         let expr = super::language::Parser::one(text, &columns);

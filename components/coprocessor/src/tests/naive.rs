@@ -67,7 +67,7 @@ impl Naive<'_> {
             kept.push((key.collect::<Result<_, _>>()?, values.clone()));
         }
         if last.aggregation.is_some() {
-            return Ok(groups.into_iter().map(answered_group).collect());
+            return Ok(groups.into_iter().map(group_result).collect());
         }
         if let Some(top) = &last.top_n {
             kept.sort_by(|left, right| compare_keys(top, &left.0, &right.0));
@@ -105,7 +105,7 @@ fn compare_keys(top: &TopN, left: &[Datum], right: &[Datum]) -> Ordering {
 fn compare(left: &Datum, right: &Datum) -> Ordering {
     match (left, right) {
         (Datum::Real(left), Datum::Real(right)) => compare_reals(*left, *right),
-        (left, right) => left.lend().compare(&right.lend()),
+        (left, right) => left.as_ref().compare(&right.as_ref()),
     }
 }
 
@@ -142,8 +142,8 @@ fn fold(
         let mut left = Vec::new();
         let mut right = Vec::new();
         for (known, datum) in known.iter().zip(&key) {
-            known.lend().encode_value(&mut left);
-            datum.lend().encode_value(&mut right);
+            known.as_ref().encode_value(&mut left);
+            datum.as_ref().encode_value(&mut right);
         }
         left == right
     };
@@ -187,7 +187,7 @@ impl Folding {
         Ok(())
     }
 
-    fn answered(self) -> Vec<Datum> {
+    fn into_datums(self) -> Vec<Datum> {
         let there = || self.values.iter().filter(|value| **value != Datum::Null);
         let count = Datum::Int(i64::try_from(there().count()).unwrap());
         let sum = || self.sum.clone().unwrap_or(Datum::Null);
@@ -208,12 +208,12 @@ impl Folding {
     }
 }
 
-fn answered_group((key, foldings): (Vec<Datum>, Vec<Folding>)) -> Vec<Datum> {
-    let mut row: Vec<Datum> = foldings.into_iter().flat_map(Folding::answered).collect();
+fn group_result((key, foldings): (Vec<Datum>, Vec<Folding>)) -> Vec<Datum> {
+    let mut row: Vec<Datum> = foldings.into_iter().flat_map(Folding::into_datums).collect();
     // Both zeros have the same encoding.
     row.extend(key);
     for value in &mut row {
-        if value.lend() == DatumRef::Real(0.0) {
+        if value.as_ref() == DatumRef::Real(0.0) {
             *value = Datum::Real(0.0);
         }
     }

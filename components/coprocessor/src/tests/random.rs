@@ -7,10 +7,10 @@ use proto::tipb::{
 };
 use util::Rng;
 
+use super::fixture::{self, Fixture, TABLE, range, rows_of};
 use super::language::{column, constant, function};
 use super::model::cut;
 use super::naive::{Naive, Outcome};
-use super::world::{self, TABLE, World, range, rows_of};
 use crate::datum::Datum;
 use crate::table;
 
@@ -48,21 +48,21 @@ fn any_plan_has_the_same_result_as_in_the_model() {
 }
 
 fn columns() -> Vec<ColumnInfo> {
-    NAMES.iter().map(|name| world::column(name)).collect()
+    NAMES.iter().map(|name| fixture::column(name)).collect()
 }
 
 /// Returns the response of the executor.
 fn respond(plan: &DagRequest, rows: &[Vec<Datum>], ranges: &[(i64, i64)]) -> Outcome {
-    let mut world = World::new();
-    world.put(rows.iter().map(|row| stored(row)).collect());
+    let mut fixture = Fixture::new();
+    fixture.put(rows.iter().map(|row| stored(row)).collect());
     let key = |handle: &i64| table::record_key(TABLE, *handle);
     let ranges = ranges.iter().map(|(start, end)| range(key(start), key(end))).collect();
-    let answer = world.select(plan, ranges, 100);
-    let response = SelectResponse::decode(answer.data.clone()).unwrap();
+    let response = fixture.select(plan, ranges, 100);
+    let decoded = SelectResponse::decode(response.data.clone()).unwrap();
     Outcome {
-        rows: rows_of(&answer, width(plan)),
-        warnings: response.warnings.into_iter().map(|warning| warning.msg).collect(),
-        failure: response.error.map(|error| cut(&error.msg)),
+        rows: rows_of(&response, width(plan)),
+        warnings: decoded.warnings.into_iter().map(|warning| warning.msg).collect(),
+        failure: decoded.error.map(|error| cut(&error.msg)),
     }
 }
 
@@ -71,7 +71,7 @@ fn stored(row: &[Datum]) -> (Vec<u8>, Vec<u8>) {
     // Two columns with defaults come before the last one.
     let (last, others) = row[1..].split_last().expect("a row has columns");
     let null = [Datum::Null, Datum::Null];
-    world::record(handle, &[others, &null, std::slice::from_ref(last)].concat())
+    fixture::record(handle, &[others, &null, std::slice::from_ref(last)].concat())
 }
 
 fn width(plan: &DagRequest) -> usize {

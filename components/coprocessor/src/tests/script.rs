@@ -24,8 +24,8 @@ use std::path::Path;
 use codec::{bytes, number, varint};
 use goldenscript::{Argument, ArgumentConsumer, Command, Context, Runner};
 
+use super::fixture::shown;
 use super::language::datum;
-use super::world::shown;
 use crate::datum::Datum;
 use crate::error::hex;
 use crate::{row, table};
@@ -87,8 +87,8 @@ fn encoded(name: &str, arguments: &mut ArgumentConsumer<'_>) -> Vec<u8> {
             for argument in positions(arguments) {
                 let datum = datum(&argument);
                 match name {
-                    "key" => datum.lend().encode_key(&mut out),
-                    _ => datum.lend().encode_value(&mut out),
+                    "key" => datum.as_ref().encode_key(&mut out),
+                    _ => datum.as_ref().encode_value(&mut out),
                 }
             }
             return out;
@@ -98,7 +98,7 @@ fn encoded(name: &str, arguments: &mut ArgumentConsumer<'_>) -> Vec<u8> {
             let table = next(arguments);
             let index = next(arguments);
             let values: Vec<Datum> = positions(arguments).map(|text| datum(&text)).collect();
-            let values: Vec<_> = values.iter().map(Datum::lend).collect();
+            let values: Vec<_> = values.iter().map(Datum::as_ref).collect();
             let table = table.parse().unwrap();
             let index = index.parse().unwrap();
             return table::index_key(table, index, &values, handle);
@@ -139,7 +139,7 @@ fn decoded(mut bytes: &[u8], only_cut: bool) -> String {
         let datum = if only_cut {
             Datum::cut(&mut bytes).map(|datum| hex(datum, ""))
         } else {
-            Datum::decode(&mut bytes).map(|datum| shown(&datum.lend()))
+            Datum::decode(&mut bytes).map(|datum| shown(&datum.as_ref()))
         };
         match datum {
             Ok(text) => writeln!(out, "{text}").unwrap(),

@@ -35,9 +35,9 @@ use proto::tipb::{
 };
 use storage::Locked;
 
+use super::fixture::{self, Fixture, TABLE, all_rows, column, one_row, range, shown};
 use super::language::{Parser, datum};
 use super::script::unhex;
-use super::world::{self, TABLE, World, all_rows, column, one_row, range, shown};
 use crate::datum::Datum;
 use crate::error::hex;
 use crate::{Response, table};
@@ -48,12 +48,12 @@ const FLAGS: u64 = 0xe2;
 #[test]
 fn plans_have_the_expected_responses() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts/plans");
-    let count = test_support::scripts::run_all(&directory, || Script { world: World::new() });
+    let count = test_support::scripts::run_all(&directory, || Script { fixture: Fixture::new() });
     assert!(count > 5, "the scripts are there");
 }
 
 struct Script {
-    world: World,
+    fixture: Fixture,
 }
 
 /// The named and positional arguments of a command.
@@ -98,24 +98,24 @@ impl Runner for Script {
         let arguments = Arguments::of(command);
         Ok(match command.name.as_str() {
             "fixture" => {
-                self.world.put_fixture();
+                self.fixture.put_fixture();
                 String::new()
             }
             "rows" => {
                 let count: i64 = arguments.others[0].parse()?;
-                self.world.put((1..=count).map(|handle| world::record(handle, &[])).collect());
+                self.fixture.put((1..=count).map(|handle| fixture::record(handle, &[])).collect());
                 String::new()
             }
             "row" => {
                 let handle = arguments.others[0].parse()?;
                 let row: Vec<Datum> =
                     arguments.others[1..].iter().map(|word| datum(word)).collect();
-                let mut pairs = vec![world::record(handle, &row)];
+                let mut pairs = vec![fixture::record(handle, &row)];
                 if arguments.get("indexed").is_some() {
-                    pairs.push(world::entry(1, &row[0], handle, false));
-                    pairs.push(world::entry(3, &row[4], handle, true));
+                    pairs.push(fixture::entry(1, &row[0], handle, false));
+                    pairs.push(fixture::entry(3, &row[4], handle, true));
                 }
-                self.world.put(pairs);
+                self.fixture.put(pairs);
                 String::new()
             }
             "lock" => {
@@ -124,11 +124,11 @@ impl Runner for Script {
                 let primary = table::record_key(TABLE, primary);
                 let ts = arguments.number("ts").expect("ts");
                 let ttl = arguments.number("ttl");
-                self.world.lock(key, primary, ts, ttl.unwrap_or(3000));
+                self.fixture.lock(key, primary, ts, ttl.unwrap_or(3000));
                 String::new()
             }
             "original" => {
-                self.world.options.go_compat = true;
+                self.fixture.options.go_compat = true;
                 String::new()
             }
             "raw" => {
@@ -138,7 +138,7 @@ impl Runner for Script {
                 let ranges = ranges(&arguments, index);
                 let request =
                     Request { tp, data: data.into(), ranges, start_ts: 100, ..Request::default() };
-                let response = self.world.ask(&request);
+                let response = self.fixture.ask(&request);
                 format!("{}{}\n", text_of(&response, 0), hex(&response.data, ""))
             }
             "select" => self.query(&arguments, &arguments.others, None),
@@ -157,14 +157,14 @@ impl Script {
     fn query(&self, arguments: &Arguments, columns: &[String], index: Option<i64>) -> String {
         let plan = plan(arguments, columns, index);
         let at = arguments.number("at").unwrap_or(100);
-        let response = self.world.select(&plan, ranges(arguments, index), at);
+        let response = self.fixture.select(&plan, ranges(arguments, index), at);
         let groups = ["agg", "stream"].iter().find_map(|name| arguments.get(name));
         let width = match groups {
             Some(functions) => width_of(functions, arguments.get("by"), columns),
             None => plan.output_offsets.len(),
         };
         let mut out = if arguments.get("count").is_some() {
-            format!("{} rows\n", world::rows_of(&response, width).len())
+            format!("{} rows\n", fixture::rows_of(&response, width).len())
         } else {
             text_of(&response, width)
         };
@@ -198,14 +198,14 @@ impl Script {
         };
         let request =
             AnalyzeReq { tp: 1, flags: 129, col_req: Some(request), ..Default::default() };
-        let answer = self.world.analyze(&request, ranges(arguments, None));
-        let mut out = text_of(&answer, 0);
-        if answer == (Response { data: answer.data.clone(), ..Response::default() }) {
-            let response = AnalyzeColumnsResp::decode(answer.data.clone()).unwrap();
-            if let Some(histogram) = &response.pk_hist {
-                tell_histogram(histogram, &mut out);
+        let response = self.fixture.analyze(&request, ranges(arguments, None));
+        let mut out = text_of(&response, 0);
+        if response == (Response { data: response.data.clone(), ..Response::default() }) {
+            let decoded = AnalyzeColumnsResp::decode(response.data.clone()).unwrap();
+            if let Some(histogram) = &decoded.pk_hist {
+                write_histogram(histogram, &mut out);
             }
-            for collector in &response.collectors {
+            for collector in &decoded.collectors {
                 let samples: Vec<String> =
                     collector.samples.iter().map(|sample| hex(sample, "")).collect();
                 let nulls = collector.null_count;
@@ -221,7 +221,7 @@ impl Script {
                     writeln!(out, "counters {:?}", row.counters).unwrap();
                 }
             }
-            writeln!(out, "{}", hex(&answer.data, "")).unwrap();
+            writeln!(out, "{}", hex(&response.data, "")).unwrap();
         }
         out
     }
@@ -235,21 +235,21 @@ impl Script {
             cmsketch_width: arguments.number("width"),
         };
         let request = AnalyzeReq { flags: 129, idx_req: Some(request), ..Default::default() };
-        let answer = self.world.analyze(&request, ranges(arguments, Some(index)));
-        let mut out = text_of(&answer, 0);
-        if !answer.data.is_empty() {
-            let response = AnalyzeIndexResp::decode(answer.data.clone()).unwrap();
-            tell_histogram(&response.hist.unwrap(), &mut out);
-            for row in response.cms.iter().flat_map(|sketch| &sketch.rows) {
+        let response = self.fixture.analyze(&request, ranges(arguments, Some(index)));
+        let mut out = text_of(&response, 0);
+        if !response.data.is_empty() {
+            let decoded = AnalyzeIndexResp::decode(response.data.clone()).unwrap();
+            write_histogram(&decoded.hist.unwrap(), &mut out);
+            for row in decoded.cms.iter().flat_map(|sketch| &sketch.rows) {
                 writeln!(out, "counters {:?}", row.counters).unwrap();
             }
-            writeln!(out, "{}", hex(&answer.data, "")).unwrap();
+            writeln!(out, "{}", hex(&response.data, "")).unwrap();
         }
         out
     }
 }
 
-fn tell_histogram(histogram: &Histogram, out: &mut String) {
+fn write_histogram(histogram: &Histogram, out: &mut String) {
     writeln!(out, "{} different values", histogram.ndv).unwrap();
     for bucket in &histogram.buckets {
         let lower = hex(bucket.lower_bound(), "");
@@ -360,7 +360,7 @@ fn ranges(arguments: &Arguments, index: Option<i64>) -> Vec<KeyRange> {
     let id = if arguments.get("none").is_some() { TABLE + 1 } else { TABLE };
     let Some(index) = index else { return vec![all_rows(id)] };
     if let Some(value) = arguments.get("entry") {
-        let start = table::index_key(TABLE, index, &[datum(value).lend()], None);
+        let start = table::index_key(TABLE, index, &[datum(value).as_ref()], None);
         let mut end = start.clone();
         *end.last_mut().unwrap() += 1;
         return vec![range(start, end)];
@@ -369,30 +369,30 @@ fn ranges(arguments: &Arguments, index: Option<i64>) -> Vec<KeyRange> {
 }
 
 /// Returns the text of a response.
-fn text_of(answer: &Response, width: usize) -> String {
+fn text_of(response: &Response, width: usize) -> String {
     let mut out = String::new();
-    if let Some(locked) = &answer.locked {
+    if let Some(locked) = &response.locked {
         let key = hex(&locked.key, "");
         let primary = hex(&locked.lock.primary, "");
         let ts = locked.lock.ts;
         let ttl = locked.lock.ttl;
         writeln!(out, "locked {key} by {primary} from {ts} for {ttl}").unwrap();
     }
-    if !answer.other_error.is_empty() {
-        writeln!(out, "rejected: {}", answer.other_error).unwrap();
+    if !response.other_error.is_empty() {
+        writeln!(out, "rejected: {}", response.other_error).unwrap();
     }
     if width == 0 {
         return out;
     }
-    for row in world::rows_of(answer, width) {
-        let row: Vec<String> = row.iter().map(|value| shown(&value.lend())).collect();
+    for row in fixture::rows_of(response, width) {
+        let row: Vec<String> = row.iter().map(|value| shown(&value.as_ref())).collect();
         writeln!(out, "{}", row.join(" ")).unwrap();
     }
-    let response = SelectResponse::decode(answer.data.clone()).unwrap();
-    if let Some(error) = response.error {
+    let decoded = SelectResponse::decode(response.data.clone()).unwrap();
+    if let Some(error) = decoded.error {
         writeln!(out, "error {}: {}", error.code, error.msg).unwrap();
     }
-    for warning in response.warnings {
+    for warning in decoded.warnings {
         writeln!(out, "warning {}: {}", warning.code, warning.msg).unwrap();
     }
     out

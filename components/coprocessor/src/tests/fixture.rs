@@ -36,7 +36,7 @@ const COLUMNS: [(&str, i64, i32, i32); 13] = [
 ];
 
 /// A storage with the options of a server.
-pub(super) struct World {
+pub(super) struct Fixture {
     pub(super) kv: Kv,
     pub(super) options: Options,
     clock: u64,
@@ -46,20 +46,20 @@ pub(super) struct World {
 pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
     let mut context = TaskContext::from_waker(Waker::noop());
     let mut future = pin!(future);
-    // Long work pauses, but waits for nothing.
+    // Long work yields, but never blocks.
     for _ in 0..1000 {
         if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
             return value;
         }
     }
-    panic!("a storage in memory answers without waiting");
+    panic!("an in-memory storage must not block");
 }
 
-impl World {
+impl Fixture {
     pub(super) fn new() -> Self {
         let storage = Arc::new(Standalone::in_memory());
         let kv = Kv::new(storage, Limits::default());
-        World { kv, options: Options::default(), clock: 1 }
+        Fixture { kv, options: Options::default(), clock: 1 }
     }
 
     /// Commits keys and values.
@@ -111,7 +111,7 @@ impl World {
         self.ask_with(request, None)
     }
 
-    /// Sends a request that is cancelled at once if `over` contains a reason.
+    /// Sends a request that is cancelled immediately if `over` contains a reason.
     pub(super) fn ask_with(&self, request: &Request, over: Option<Interrupt>) -> Response {
         let reader = wait(self.kv.reader(&Context::default(), request.start_ts)).unwrap();
         respond(&*reader, request, &self.options, &Unlimited, &|| over).unwrap()
@@ -144,7 +144,7 @@ pub(super) fn record(handle: i64, row: &[Datum]) -> (Vec<u8>, Vec<u8>) {
 
 /// Returns the key and value of an index entry.
 pub(super) fn entry(index: i64, value: &Datum, handle: i64, is_unique: bool) -> (Vec<u8>, Vec<u8>) {
-    let value = value.lend();
+    let value = value.as_ref();
     if is_unique && !value.is_null() {
         return (table::index_key(TABLE, index, &[value], None), handle.to_be_bytes().to_vec());
     }
@@ -193,10 +193,10 @@ pub(super) fn one_row(handle: i64) -> KeyRange {
 }
 
 /// Returns the rows of a response.
-pub(super) fn rows_of(answer: &Response, width: usize) -> Vec<Vec<Datum>> {
-    let response = SelectResponse::decode(answer.data.clone()).unwrap();
+pub(super) fn rows_of(response: &Response, width: usize) -> Vec<Vec<Datum>> {
+    let decoded = SelectResponse::decode(response.data.clone()).unwrap();
     let mut rows = Vec::new();
-    for chunk in response.chunks {
+    for chunk in decoded.chunks {
         let mut rest = &chunk.rows_data[..];
         while !rest.is_empty() {
             rows.push((0..width).map(|_| Datum::decode(&mut rest).unwrap()).collect());
