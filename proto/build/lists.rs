@@ -9,7 +9,7 @@ use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 /// The fields of each message, by the full name of the message.
 type Messages<'a> = BTreeMap<String, &'a [FieldDescriptorProto]>;
 
-/// Returns a table for each message that contains a list, and a function that finds the table of a call.
+/// Returns a table for each message that contains a list, and a function that finds the table of an RPC.
 pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, fmt::Error> {
     let mut messages = Messages::new();
     for file in &descriptors.file {

@@ -23,7 +23,7 @@ fn kind(method: &Method) -> &'static str {
 impl ServiceGenerator for Stubs {
     fn generate(&mut self, service: Service, text: &mut String) {
         let written = client(&service, text).and_then(|()| server(&service, text));
-        written.expect("a string takes all text");
+        written.expect("writing to memory cannot fail");
     }
 }
 

@@ -1,27 +1,27 @@
-//! The table of the calls that read and write data. The server and the client generate their code for these
-//! calls from it.
+//! The table of the RPCs that read and write data. The server and the client generate their code for these
+//! RPCs from it.
 //!
-//! A new call needs three things:
+//! A new RPC needs three things:
 //!
 //! 1. its method, and its request and response in the batches, in `tikvpb.proto`;
 //! 2. a row in the table below;
-//! 3. a handler: a method of `server::service::Service` that has the name of the call.
+//! 3. a handler: a method of `server::service::Service` that has the name of the RPC.
 
-/// What a call does to the data, and so whether a client may repeat it.
+/// What an RPC does to the data, and so whether a client may retry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The call changes nothing.
+    /// The RPC changes nothing.
     Read,
-    /// A repeated call changes nothing more.
+    /// A retried RPC changes nothing more.
     Idempotent,
-    /// A repeated call changes nothing more. The outcome of the call is the outcome of the transaction.
+    /// A retried RPC changes nothing more. The outcome of the RPC is the outcome of the transaction.
     Commit,
-    /// A repeated call could overwrite a newer write.
+    /// A retried RPC could overwrite a newer write.
     NonIdempotent,
 }
 
 impl Effect {
-    /// Returns whether the outcome of an operation is unknown if the outcome of this call is unknown.
+    /// Returns whether the outcome of an operation is unknown if the outcome of this RPC is unknown.
     pub fn decides_outcome(self) -> bool {
         match self {
             Effect::Read | Effect::Idempotent => false,
@@ -31,7 +31,7 @@ impl Effect {
 }
 
 /// Passes the table to a macro. A row contains the method, the name in a batch, the effect, the request and the
-/// response. These are the calls of `tikvpb.Tikv` that a batch can contain.
+/// response. These are the RPCs of `tikvpb.Tikv` that a batch can contain.
 #[macro_export]
 macro_rules! for_each_call {
     ($macro:ident) => {
@@ -90,7 +90,7 @@ macro_rules! for_each_call {
     };
 }
 
-/// Passes the unary calls of `tinykvpb.TinyKv` to a macro. A row contains the method, the request and the response.
+/// Passes the unary RPCs of `tinykvpb.TinyKv` to a macro. A row contains the method, the request and the response.
 #[macro_export]
 macro_rules! for_each_course_call {
     ($macro:ident) => {

@@ -106,7 +106,7 @@ mod tests {
     use crate::eraftpb::ConfChangeType;
 
     #[test]
-    fn what_is_at_zero_says_nothing() {
+    fn default_messages_are_empty() {
         assert!(Entry::default().is_empty() && Entry::empty(2, 3).is_empty());
         assert!(HardState::default().is_empty() && HardState::new(0, 0, 0).is_empty());
         assert!(ConfState::default().is_empty() && ConfState::new([]).is_empty());
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_at_zero_says_something() {
+    fn non_default_messages_are_not_empty() {
         assert!(!Entry::normal(1, 1, "x").is_empty());
         for state in [HardState::new(1, 0, 0), HardState::new(0, 1, 0), HardState::new(0, 0, 1)] {
             assert!(!state.is_empty(), "{state:?}");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conf_change_comes_out_of_its_entry_as_it_went_in() {
+    fn conf_change_round_trips_through_entry() {
         let change_type = ConfChangeType::RemoveNode.into();
         let change = ConfChange { change_type, node_id: 4, context: "ctx".into(), replaces: 0 };
         let entry = Entry::conf_change(2, 7, &change);

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_numbers_in_both_directions_and_in_order() {
+    fn ids_convert_and_sort_like_numbers() {
         let id = PeerId::from(7);
         assert_eq!((u64::from(id), id.get(), id), (7, 7, PeerId::new(7)));
         assert_eq!(format!("{id} {id:>3} {id:?}"), "7   7 PeerId(7)");
@@ -113,13 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn zero_is_nobody() {
+    fn zero_id_is_invalid() {
         assert_eq!(StoreId::default(), StoreId::INVALID);
         assert!(!RegionId::INVALID.is_valid() && RegionId::new(1).is_valid());
     }
 
     #[test]
-    fn messages_tell_their_ids_by_kind() {
+    fn messages_return_typed_ids() {
         let peer = metapb::Peer { id: 3, store_id: 1 };
         assert_eq!((peer.peer_id(), peer.on_store()), (PeerId::new(3), StoreId::new(1)));
         let region = metapb::Region { id: 2, ..Default::default() };

@@ -1,6 +1,6 @@
 //! All messages and services of TinyKV.
 //!
-//! Other programs rely on these messages: TinySQL, the clients and tests of the original TinyKV,
+//! Other software relies on these messages: TinySQL, the clients and tests of the original TinyKV,
 //! and etcdctl send them, and data directories contain them. So the number of a field never
 //! changes. A test compares the .proto files with the golden listing in `wire.txt`.
 //!
@@ -8,7 +8,7 @@
 //!
 //! | package | network | disk | used by |
 //! |---|---|---|---|
-//! | [`metapb`] | yes | yes | all programs: stores, regions and peers |
+//! | [`metapb`] | yes | yes | all binaries: stores, regions and peers |
 //! | [`eraftpb`] | yes | yes | the members of a Raft group; entries and hard states are on disk |
 //! | [`errorpb`] | yes | | a store and its clients: errors of a region |
 //! | [`kvrpcpb`] | yes | | a store and its clients: raw and transactional requests |
@@ -19,7 +19,7 @@
 //! | [`pdpb`] | yes | | the scheduler and TiKV's clients |
 //! | [`schedulerpb`] | yes | | the scheduler, stores and clients |
 //! | `tinykvpb` | yes | | the service of a store, which has no messages of its own |
-//! | [`tikvpb`] | yes | | a store and its clients: TiKV's calls, and batches of them |
+//! | [`tikvpb`] | yes | | a store and its clients: TiKV's RPCs, and batches of them |
 //! | [`tinykvext`] | yes | | our own client and tools, and a store |
 //! | [`etcdserverpb`] | yes | | the scheduler, TinySQL and etcdctl |
 //! | [`mvccpb`] | yes | | the scheduler, TinySQL and etcdctl: keys |
@@ -63,7 +63,7 @@
 //! transport: a client uses a channel that its owner has connected. Without the feature, the crate
 //! contains only messages. That is sufficient for Raft, the regions and the simulator.
 //!
-//! [`ids`], [`region`] and [`entry`] add a few functions to these messages. [`calls`] is the table of calls
+//! [`ids`], [`region`] and [`entry`] add a few functions to these messages. [`calls`] is the table of RPCs
 //! that the server and the client share.
 
 pub mod calls;
@@ -77,7 +77,7 @@ pub mod rpc;
 
 pub use ids::{PeerId, RegionId, StoreId};
 
-/// The metadata key with which a store marks the status of a call that it has not executed. The
+/// The metadata key with which a store marks the status of an RPC that it has not executed. The
 /// status code is not sufficient, because a broken connection can have any code.
 pub const NOT_DONE: &str = "tinykv-not-done";
 
@@ -100,7 +100,7 @@ macro_rules! package {
             missing_docs,
             clippy::all,
             clippy::pedantic,
-            reason = "generated; what needs a comment has it in the .proto file"
+            reason = "generated; the comments are in the .proto files"
         )]
         pub mod $name {
             include!(concat!(env!("OUT_DIR"), "/", stringify!($name), ".rs"));

@@ -1,4 +1,4 @@
-//! Where requests contain lists.
+//! Tables of the repeated fields in requests.
 //!
 //! A server counts the parts of a request before it decodes the request. On the wire, a message looks like a key or a
 //! value, so the server needs these tables. The build script derives them from the .proto files, so no list is missing.
@@ -14,7 +14,7 @@ pub struct Lists {
 /// A message without such fields.
 pub static FLAT: Lists = Lists { messages: &[], numbers: &[] };
 
-/// Returns the lists in the requests of a call. Calls of other packages, such as health checks, are flat.
+/// Returns the lists in the requests of an RPC. RPCs of other packages, such as health checks, are flat.
 pub fn of_call(path: &str) -> &'static Lists {
     generated::find(path).unwrap_or(&FLAT)
 }

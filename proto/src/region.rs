@@ -118,7 +118,7 @@ impl Region {
         self.peers.iter().filter(|peer| !self.is_learner(peer.id))
     }
 
-    /// Returns whether the leader has still to promote, demote or remove a peer.
+    /// Returns whether the leader still has to promote, demote or remove a peer.
     pub fn is_changing_peers(&self) -> bool {
         !self.learners.is_empty() || self.replacement.is_some()
     }
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_belongs_to_the_region_that_starts_at_or_before_it_and_ends_behind_it() {
+    fn region_range_is_half_open() {
         for (range, key, contains, inside) in [
             (("", ""), "", true, false),
             (("", ""), "a", true, true),
@@ -283,8 +283,8 @@ mod tests {
         let region = region("", "").with_peers([peer]);
         assert_eq!(region.peer(PeerId::new(3)), Some(&peer));
         assert_eq!(region.peer_on_store(StoreId::new(1)), Some(&peer));
-        assert_eq!(region.peer(PeerId::new(1)), None, "that is the store's number");
-        assert_eq!(region.peer_on_store(StoreId::new(3)), None, "that is the peer's number");
+        assert_eq!(region.peer(PeerId::new(1)), None, "that is a store id");
+        assert_eq!(region.peer_on_store(StoreId::new(3)), None, "that is a peer id");
         assert!(!region.is_uninitialized() && Region::default().is_uninitialized());
     }
 

@@ -1,4 +1,4 @@
-//! The client side of gRPC calls.
+//! The client side of gRPC.
 
 use std::fmt;
 use std::pin::Pin;
@@ -16,15 +16,15 @@ use tower::util::BoxCloneSyncService;
 
 use super::codec::{AsBytes, AsMessages, MessageCodec, Outgoing, decode};
 
-/// A call in progress.
+/// An RPC in progress.
 pub type Call<'a, A> = Pin<Box<dyn Future<Output = Result<Response<A>, Status>> + Send + 'a>>;
 
-/// The messages of a client in one call.
+/// The messages of a client in one RPC.
 pub type Messages<M> = Pin<Box<dyn Stream<Item = M> + Send>>;
 
 type Transport = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;
 
-/// Makes calls over a channel. Clones share it.
+/// Makes RPCs over a channel. Clones share it.
 #[derive(Clone)]
 pub struct Client(Grpc<Transport>);
 
@@ -86,7 +86,7 @@ impl Client {
         })
     }
 
-    /// Makes a call with one request and one response.
+    /// Makes an RPC with one request and one response.
     pub fn unary<Q, A>(&mut self, path: &'static str, request: Request<Q>) -> Call<'_, A>
     where
         Q: Message + 'static,
@@ -95,7 +95,7 @@ impl Client {
         decoded(self.exchange(path, request.map(Outgoing::new)))
     }
 
-    /// Makes a call with a stream of requests and one response.
+    /// Makes an RPC with a stream of requests and one response.
     pub fn client_streaming<Q, A>(
         &mut self,
         path: &'static str,
@@ -108,7 +108,7 @@ impl Client {
         decoded(self.send(path, request.map(outgoing)))
     }
 
-    /// Makes a call with a stream in both directions.
+    /// Makes an RPC with a stream in both directions.
     pub fn streaming<Q, A>(
         &mut self,
         path: &'static str,

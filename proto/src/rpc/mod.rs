@@ -1,6 +1,6 @@
 //! The code that all clients and servers share.
 //!
-//! A call carries bytes. Only the method of the client and the method of the server know the type of the
+//! An RPC carries bytes. Only the method of the client and the method of the server know the type of the
 //! message:
 //!
 //! ```text
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! So everything between the two is compiled once, in this crate. With the code of tonic's own generator, it
-//! would be compiled for each type of message, again for each program and each test. The compiler would spend
+//! would be compiled for each type of message, again for each binary and each test. The compiler would spend
 //! a third of its time there.
 
 pub mod client;

@@ -1,4 +1,4 @@
-//! The server side of gRPC calls.
+//! The server side of gRPC.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -21,8 +21,8 @@ pub type ResponseFuture =
 pub type MethodFuture<A> =
     Pin<Box<dyn Future<Output = Result<Response<A>, Status>> + Send + 'static>>;
 
-/// The messages of a server in one call. It is a struct because the compiler cannot prove that the future of
-/// a call is `Send` if the trait object is a type parameter.
+/// The messages of a server in one RPC. It is a struct because the compiler cannot prove that the future of
+/// an RPC is `Send` if the trait object is a type parameter.
 struct Responses(Pin<Box<dyn Stream<Item = Result<Outgoing, Status>> + Send>>);
 
 impl Stream for Responses {
@@ -53,7 +53,7 @@ impl<Q, A> Method<Q, A> {
     }
 
     fn call_once(&mut self, request: Request<Q>) -> MethodFuture<A> {
-        self.0.take().expect("a request is answered once")(request)
+        self.0.take().expect("a method is called once")(request)
     }
 }
 
@@ -100,7 +100,7 @@ fn exchange(
     Box::pin(async move { Ok(grpc::<AsBytes>(limits).unary(method, request).await) })
 }
 
-/// Serves a call with one request and one response.
+/// Serves an RPC with one request and one response.
 pub fn unary<Q, A>(
     limits: Limits,
     request: http::Request<Body>,
@@ -119,7 +119,7 @@ where
     exchange(limits, request, method)
 }
 
-/// Serves a call with a stream of requests and one response.
+/// Serves an RPC with a stream of requests and one response.
 pub fn client_streaming<Q, A>(
     limits: Limits,
     request: http::Request<Body>,
@@ -138,7 +138,7 @@ where
     )
 }
 
-/// Serves a call with a stream in both directions.
+/// Serves an RPC with a stream in both directions.
 pub fn streaming<Q, A, S>(
     limits: Limits,
     request: http::Request<Body>,
@@ -150,18 +150,18 @@ where
     S: Stream<Item = Result<A, Status>> + Send + 'static,
 {
     let method = Method::new(|request| {
-        let answer = method(request);
+        let response = method(request);
         Box::pin(async move {
             let boxed = |responses: S| {
                 Responses(Box::pin(responses.map(|response| response.map(Outgoing::new))))
             };
-            Ok(answer.await?.map(boxed))
+            Ok(response.await?.map(boxed))
         })
     });
     Box::pin(async move { Ok(grpc::<AsMessages<Q>>(limits).streaming(method, request).await) })
 }
 
-/// Returns the response to a call of an unknown method.
+/// Returns the response to an RPC of an unknown method.
 pub fn unimplemented() -> ResponseFuture {
     Box::pin(async { Ok(Status::unimplemented("").into_http()) })
 }

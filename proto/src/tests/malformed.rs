@@ -1,5 +1,5 @@
 //! Invalid bytes cause an error and never a panic. Such bytes can come from the network, from
-//! clients in other languages, or from a damaged disk.
+//! clients in other languages, or from a corrupt disk.
 
 use std::fmt::Debug;
 use std::iter;
@@ -18,7 +18,7 @@ use crate::tipb::{Expr, RpnExpr};
 const DEPTH_MAX: usize = 100;
 
 #[test]
-fn bytes_that_are_no_region_are_an_error() {
+fn malformed_region_fails_to_decode() {
     let too_deep = [0x3b; 2 * DEPTH_MAX]; // groups in groups, of an unknown field
     let cases: [(&str, &[u8]); 14] = [
         ("a varint that is cut off", b"\x08\xff"),
@@ -70,7 +70,7 @@ fn nesting_is_limited() {
 /// Truncates a message at every byte, and changes every byte. Each result is either rejected, or
 /// decodes to a message that survives encoding and decoding.
 #[test]
-fn damaged_messages_are_read_as_messages_or_not_at_all() {
+fn corrupt_messages_round_trip_or_are_rejected() {
     let message = eraftpb::Message {
         entries: vec![Entry::normal(5, 300, "data"), Entry::empty(6, 301)],
         snapshot: Some(Snapshot::new(5, 9, eraftpb::ConfState::new([1, 2, 3]), "snapshot")),
@@ -79,14 +79,14 @@ fn damaged_messages_are_read_as_messages_or_not_at_all() {
         ..Default::default()
     };
     let exprs = vec![Expr { val: Some("constant".into()), ..Default::default() }; 2];
-    let (read, rejected) = [damage(&message), damage(&RpnExpr { exprs })]
+    let (read, rejected) = [corrupt(&message), corrupt(&RpnExpr { exprs })]
         .into_iter()
         .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     assert!(read > 1_000 && rejected > 1_000, "{read} were read and {rejected} rejected");
 }
 
-/// Returns how many damaged forms of a message were decoded, and how many were rejected.
-fn damage<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usize) {
+/// Returns how many corrupt forms of a message were decoded, and how many were rejected.
+fn corrupt<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usize) {
     let whole = message.encode_to_vec();
     let cut = (0..whole.len()).map(|length| whole[..length].to_vec());
     let changed = (0..whole.len()).flat_map(|place| {
@@ -101,9 +101,9 @@ fn damage<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usiz
     let mut rejected = 0;
     for bytes in cut.chain(changed) {
         match M::decode(Bytes::from(bytes)) {
-            Ok(damaged) => {
-                let again = M::decode(damaged.encode_to_vec().as_slice());
-                assert_eq!(again, Ok(damaged), "is read as another message");
+            Ok(corrupted) => {
+                let again = M::decode(corrupted.encode_to_vec().as_slice());
+                assert_eq!(again, Ok(corrupted), "is read as another message");
                 read += 1;
             }
             Err(_) => rejected += 1,
@@ -114,7 +114,7 @@ fn damage<M: Message + Default + PartialEq + Debug>(message: &M) -> (usize, usiz
 
 /// Such a request has two bytes on the network, and a batch can contain millions of them.
 #[test]
-fn a_request_of_a_batch_that_says_nothing_is_small() {
+fn empty_batched_request_is_small_in_memory() {
     let said = b"\x0a\x00\x0a\x00".as_slice();
     assert_eq!(BatchCommandsRequest::decode(said).map(|batch| batch.requests.len()), Ok(2));
     assert!(size_of::<BatchedRequest>() <= 32, "{} bytes", size_of::<BatchedRequest>());

@@ -1,4 +1,4 @@
-//! The paths of the calls. The names of services and methods are a part of the protocol, like the
+//! The paths of the RPCs. The names of services and methods are a part of the protocol, like the
 //! numbers of fields.
 
 use std::convert::Infallible;
@@ -36,16 +36,16 @@ impl Service<http::Request<Body>> for Recorder {
     }
 }
 
-/// Returns the result of a future that is ready at once.
+/// Returns the result of a future that is ready immediately.
 fn now<F: Future>(future: F) -> F::Output {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
-        Poll::Pending => panic!("the recorder answers at once"),
+        Poll::Pending => panic!("the recorder responds immediately"),
     }
 }
 
 /// Calls every method of a client with an empty message or an empty stream, and returns the
-/// requested paths. The calls fail, because the responses of the recorder are empty.
+/// requested paths. The RPCs fail, because the responses of the recorder are empty.
 macro_rules! paths {
     ($client:ident: unary $($unary:ident)* ; stream $($stream:ident)*) => {{
         let recorder = Recorder::default();

@@ -26,7 +26,7 @@ const MINUS_ONE: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
 #[track_caller]
 fn is_written_as<M: Message + Default + PartialEq + Debug>(message: M, fields: &[&[u8]]) {
     let bytes = fields.concat();
-    assert_eq!(hex(&message.encode_to_vec()), hex(&bytes), "{message:?} is written otherwise");
+    assert_eq!(hex(&message.encode_to_vec()), hex(&bytes), "{message:?} is encoded differently");
     is_read_from(message, fields);
 }
 
@@ -34,7 +34,7 @@ fn is_written_as<M: Message + Default + PartialEq + Debug>(message: M, fields: &
 #[track_caller]
 fn is_read_from<M: Message + Default + PartialEq + Debug>(message: M, fields: &[&[u8]]) {
     let bytes = Bytes::from(fields.concat());
-    assert_eq!(M::decode(bytes.clone()), Ok(message), "{} is read otherwise", hex(&bytes));
+    assert_eq!(M::decode(bytes.clone()), Ok(message), "{} is decoded differently", hex(&bytes));
 }
 
 fn hex(bytes: &[u8]) -> String {

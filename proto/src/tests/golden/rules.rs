@@ -15,11 +15,11 @@ fn repeated_numbers_are_written_packed_and_read_both_ways() {
 }
 
 #[test]
-fn an_enum_number_that_nobody_knows_survives() {
+fn unknown_enum_value_is_preserved() {
     let error = schedulerpb::Error { r#type: 77, message: String::new() };
     is_written_as(error.clone(), &[b"\x08\x4d"]);
     assert_eq!(error.r#type(), schedulerpb::ErrorType::Ok, "the getter takes the first value");
-    assert!(schedulerpb::ErrorType::try_from(error.r#type).is_err(), "the conversion tells");
+    assert!(schedulerpb::ErrorType::try_from(error.r#type).is_err(), "the conversion fails");
     let negative = schedulerpb::Error { r#type: -1, message: String::new() };
     is_written_as(negative, &[b"\x08", MINUS_ONE]);
 }

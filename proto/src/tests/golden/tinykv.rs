@@ -116,7 +116,7 @@ fn errorpb_error() {
         &[
             b"\x0a\x04busy",             // message
             b"\x12\x02\x08\x02",         // not_leader: region_id, and no leader
-            b"\x3a\x00", // stale_command: has no fields, and its being there says all
+            b"\x3a\x00",                 // stale_command: an empty message
             b"\x42\x04\x08\x01\x10\x02", // store_not_match
         ],
     );
@@ -186,7 +186,7 @@ fn kvrpcpb_responses() {
             value: Bytes::new(),
         },
         &[
-            b"\x0a\x0c", // error, 12 bytes; that it is boxed is ours
+            b"\x0a\x0c", // error, 12 bytes (boxing does not affect the encoding)
             b"\x0a\x0a\x0a\x01k\x10\x07\x1a\x01a\x20\x01", //   locked: primary, version, key, ttl
             b"\x12\x01a", // key
         ],
@@ -321,7 +321,7 @@ fn schedulerpb_responses() {
     );
     is_written_as(
         schedulerpb::Member { leader_priority: -1, ..Default::default() },
-        &[b"\x28", MINUS_ONE], // an int32, and ten bytes all the same
+        &[b"\x28", MINUS_ONE], // an int32, but still ten bytes
     );
     is_written_as(
         schedulerpb::RegionHeartbeatRequest { approximate_size: 96, ..Default::default() },

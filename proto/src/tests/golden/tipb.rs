@@ -11,7 +11,7 @@ use crate::tipb::{
 };
 
 #[test]
-fn marked_fields_are_written_at_zero_and_are_zero_when_missing() {
+fn required_fields_are_always_written() {
     is_written_as(SelectResponse::default(), &[b"\x48\x00"]); // encode_type
     is_written_as(Error::default(), &[b"\x08\x00", b"\x12\x00"]); // code, msg: an empty string
     is_written_as(Chunk::default(), &[b"\x1a\x00"]); // rows_data: empty bytes
@@ -82,7 +82,7 @@ fn repeated_numbers_are_written_one_by_one_and_read_both_ways() {
 }
 
 #[test]
-fn a_plan_as_it_is_sent() {
+fn dag_request_encoding() {
     let handle = ColumnInfo {
         column_id: 1,
         tp: 3,
@@ -129,7 +129,7 @@ fn a_plan_as_it_is_sent() {
 }
 
 #[test]
-fn an_expression_with_a_function_nobody_knows_keeps_its_number() {
+fn unknown_function_signature_is_preserved() {
     let column = Expr { tp: ExprType::ColumnRef.into(), ..Default::default() };
     let function = Expr {
         tp: ExprType::ScalarFunc.into(),
@@ -149,7 +149,7 @@ fn an_expression_with_a_function_nobody_knows_keeps_its_number() {
 }
 
 #[test]
-fn statistics_as_they_are_answered() {
+fn analyze_response_encoding() {
     let bucket = Bucket {
         count: 1,
         lower_bound: Some("a".into()),
