@@ -65,7 +65,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_first_key_divides_user_keys_as_the_boundary_divides_their_encodings(
+        fn first_key_preserves_boundary_order(
             key in strings(), kept in 0..28_usize, tail in strings()
         ) {
             let boundary: Vec<u8> = at(&key).into_iter().take(kept).chain(tail).collect();

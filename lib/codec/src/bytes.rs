@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn malformed_groups_are_rejected_and_the_input_stays() {
+    fn malformed_groups_do_not_advance_input() {
         let cases: [(&[u8], Error); 7] = [
             (b"", Error::Truncated),
             (b"abc\0\0\0\0\0", Error::Truncated),
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_is_left_and_what_was_there_is_kept() {
+    fn decode_into_appends_and_leaves_suffix() {
         let mut key = b"t".to_vec();
         encode(&mut key, b"abcdefgh");
         encode_desc(&mut key, b"ij");

@@ -29,8 +29,8 @@
 //!
 //! # Usage
 //!
-//! An encoder appends to a `Vec<u8>`, so a program builds a key with one call for each part. A
-//! decoder reads from the start of a `&mut &[u8]` and advances it, so a program reads a key with
+//! An encoder appends to a `Vec<u8>`, so a caller builds a key with one call for each part. A
+//! decoder reads from the start of a `&mut &[u8]` and advances it, so a caller reads a key with
 //! one call for each part:
 //!
 //! ```

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seven_bytes_are_no_number_and_stay() {
+    fn truncated_number_does_not_advance_input() {
         let bytes = [0xff; 7];
         let mut input = bytes.as_slice();
         assert_eq!(decode_u64(&mut input), Err(Error::Truncated));

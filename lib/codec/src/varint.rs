@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn malformed_varints_are_rejected_and_the_input_stays() {
+    fn malformed_varints_do_not_advance_input() {
         let cases: [(&[u8], Error); 5] = [
             (b"", Error::Truncated),
             (b"\x80", Error::Truncated),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compact_string_cannot_claim_more_than_there_is() {
+    fn compact_length_beyond_input_is_rejected() {
         let cases: [(&[u8], Error); 3] = [
             (b"\x06ab", Error::Truncated),
             (b"\xfe\xff\xff\xff\xff\xff\xff\xff\xff\x01ab", Error::Truncated),

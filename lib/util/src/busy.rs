@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_goes_to_what_was_done_and_shares_to_the_last_second() {
+    fn time_and_share_are_recorded_per_activity() {
         let at = |ms| Instant::from_start(Duration::from_millis(ms));
         let registry = Registry::new("tinykv");
         let mut busy = Busy::new(&registry, "raft_loop", at(1000));

@@ -7,7 +7,7 @@
 //! A clock has two times:
 //!
 //! - [`now`](Clock::now) measures durations. It never goes back, and it also advances while the
-//!   machine is suspended: otherwise a deposed leader could answer reads with an old lease after a
+//!   machine is suspended: otherwise a deposed leader could serve reads with an old lease after a
 //!   suspend. Only differences have a meaning, and only on the same machine.
 //! - [`wall`](Clock::wall) is the wall-clock time. It may jump in both directions when an
 //!   administrator sets it. Timestamps and log lines use it; safety does not depend on it.
@@ -23,8 +23,8 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 
 /// The source of the time.
 ///
-/// A log uses a clock also after a panic in another thread. The last bound says that this is safe:
-/// a panic leaves no clock in an inconsistent state.
+/// The `RefUnwindSafe` bound lets a logger use the clock after a panic in another thread: a panic leaves no clock in
+/// an inconsistent state.
 pub trait Clock: Send + Sync + RefUnwindSafe + 'static {
     /// Returns a time that never goes back, and that also advances while the machine is suspended.
     fn now(&self) -> Instant;
@@ -45,7 +45,7 @@ pub trait Clock: Send + Sync + RefUnwindSafe + 'static {
 pub struct Instant(Duration);
 
 impl Instant {
-    /// Creates the point `distance` after the start of the scale. For clocks and tests.
+    /// Creates the instant `distance` after the origin of the clock. For clocks and tests.
     pub const fn from_start(distance: Duration) -> Self {
         Instant(distance)
     }
@@ -59,7 +59,7 @@ impl Instant {
 impl Add<Duration> for Instant {
     type Output = Instant;
 
-    /// Returns the point `distance` later, or the end of the scale.
+    /// Returns the instant `distance` later. Saturates on overflow.
     fn add(self, distance: Duration) -> Instant {
         Instant(self.0.saturating_add(distance))
     }
@@ -168,7 +168,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn the_system_clock_goes_forward_and_knows_the_century() {
+    fn system_clock_is_monotonic_and_plausible() {
         let clock = SystemClock;
         let readings = [clock.now(), clock.now(), clock.now()];
         assert!(readings.is_sorted(), "{readings:?}");
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manual_clock_moves_only_when_moved_and_each_scale_alone() {
+    fn manual_clock_advances_both_times_independently() {
         let clock = ManualClock::new();
         let seen: Box<dyn Clock> = Box::new(clock.clone());
         let now = seen.now();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_never_are_negative_and_never_overflow() {
+    fn instant_arithmetic_saturates() {
         let start = Instant::default();
         assert_eq!((start + SECOND).since(start), SECOND);
         assert_eq!(start.since(start + SECOND), Duration::ZERO);

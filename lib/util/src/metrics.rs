@@ -15,8 +15,8 @@
 //! ```
 //!
 //! Metrics describe what an administrator cares about, and not single functions: how long a
-//! proposal waits, how many entries a sync contains. The values of a label are constants of the
-//! program, and never ids or keys, so the number of series is limited.
+//! proposal waits, how many entries a sync contains. The values of a label are constants, and never
+//! ids or keys, so the number of series is limited.
 
 mod counts;
 
@@ -170,7 +170,7 @@ impl Registry {
     /// Returns all declared metrics in the format of [`CONTENT_TYPE`].
     pub fn text(&self) -> String {
         let mut out = String::new();
-        text::encode(&mut out, &self.lock().exporter).expect("a string takes everything");
+        text::encode(&mut out, &self.lock().exporter).expect("writing to memory cannot fail");
         out
     }
 
@@ -208,7 +208,7 @@ impl Registry {
     /// Returns the full name of the metric `word`.
     fn name(&self, word: &str) -> String {
         let is_fit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-        assert!(word.bytes().all(is_fit), "{word:?} is no name for a metric");
+        assert!(word.bytes().all(is_fit), "{word:?} is not a valid metric name");
         format!("{}_{word}", self.prefix)
     }
 
@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_declared_is_served_with_name_unit_and_help() {
+    fn metrics_are_exported_with_name_unit_and_help() {
         let root = Registry::new("tinykv");
         let registry = root.within("raft");
         let synced = registry.counter("synced", Unit::Bytes, "Bytes made durable");

@@ -1,17 +1,17 @@
 //! A response that is sent exactly once.
 //!
-//! A [`Reply`] moves with the work: from the client's call into a queue, into the list of
-//! proposals, to the apply thread. The code that answers consumes it. So it cannot answer twice,
-//! because [`respond`](Reply::respond) takes the reply by value. And it cannot forget to answer,
+//! A [`Reply`] moves with the work: from the client's request into a queue, into the list of
+//! proposals, to the apply thread. The code that responds consumes it. So it cannot respond twice,
+//! because [`respond`](Reply::respond) takes the reply by value. And it cannot forget to respond,
 //! because dropping the reply sends [`Abandoned::abandoned`]. So a client always gets a response,
 //! even if a queue is full, a peer is destroyed or a thread panics.
 //!
 //! For a command, *abandoned* must mean that the outcome is unknown: the command may have been
 //! executed before its reply was lost.
 //!
-//! There are three ways to receive the response. [`Reply::new`] returns an [`ResponseFuture`], for waiting
-//! or polling. [`Delivery::reply`] returns one for a task of an async runtime, if a thread answers
-//! many tasks. [`Reply::from_fn`] calls a function on the thread that answers. The receiver
+//! There are three ways to receive the response. [`Reply::new`] returns a [`ResponseFuture`], for waiting
+//! or polling. [`Delivery::reply`] returns one for a task of an async runtime, if a thread responds to
+//! many tasks. [`Reply::from_fn`] calls a function on the thread that responds. The receiver
 //! implements deadlines: it may stop waiting at any time.
 
 mod delivery;
@@ -30,8 +30,8 @@ pub trait Abandoned {
     fn abandoned() -> Self;
 }
 
-/// The obligation to answer once.
-#[must_use = "a reply that is dropped answers `abandoned`"]
+/// The obligation to respond once.
+#[must_use = "a reply that is dropped responds with `abandoned`"]
 pub struct Reply<T: Abandoned>(Option<Receiver<T>>);
 
 enum Receiver<T: Abandoned> {
@@ -47,7 +47,7 @@ impl<T: Abandoned> Reply<T> {
         (Reply(Some(Receiver::Waiter(sender))), ResponseFuture(receiver))
     }
 
-    /// Creates a reply that calls `receive` on the thread that answers.
+    /// Creates a reply that calls `receive` on the thread that responds.
     ///
     /// This can be any thread, also one that is panicking. So the function only passes the response
     /// on, and does not block, compute or panic.
@@ -109,7 +109,7 @@ impl<T> ResponseFuture<T> {
 
     /// Blocks the thread until the response arrives. Async tasks `.await` it instead.
     pub fn wait(self) -> T {
-        self.0.blocking_recv().expect(ANSWERED)
+        self.0.blocking_recv().expect(ALWAYS_RESPONDS)
     }
 }
 
@@ -118,12 +118,13 @@ impl<T> Future for ResponseFuture<T> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let response = ready!(Pin::new(&mut self.0).poll(context));
-        Poll::Ready(response.expect(ANSWERED))
+        Poll::Ready(response.expect(ALWAYS_RESPONDS))
     }
 }
 
 /// Why the response always arrives.
-const ANSWERED: &str = "a reply answers before it is gone, and this answer was not yet taken";
+const ALWAYS_RESPONDS: &str =
+    "a reply responds before it is dropped, and the response is taken only once";
 
 #[cfg(test)]
 mod tests {
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_given_once_to_whoever_waits() {
+    fn response_is_delivered_once() {
         let (reply, response) = Reply::new();
         reply.respond(Outcome::Done(1));
         assert_eq!(response.wait(), Outcome::Done(1));
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_reply_answers_abandoned_also_out_of_a_panic() {
+    fn dropped_reply_is_abandoned_even_on_panic() {
         let (reply, response) = Reply::<Outcome>::new();
         drop(reply);
         assert_eq!(response.wait(), Outcome::Unknown);
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_awaits_is_woken_by_the_answer() {
+    fn response_wakes_awaiting_task() {
         let (reply, mut response) = Reply::new();
         let mut context = Context::from_waker(Waker::noop());
         assert_eq!(Pin::new(&mut response).poll(&mut context), Poll::Pending);
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_function_receives_the_answer_or_the_abandonment_exactly_once() {
+    fn callback_runs_exactly_once() {
         let (sender, receiver) = mpsc::sync_channel(4);
         let collect = |sender: &mpsc::SyncSender<_>| {
             let sender = sender.clone();

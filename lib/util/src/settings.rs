@@ -1,8 +1,8 @@
 //! Settings in layers: defaults, file, environment variables, flags.
 //!
-//! The configuration of a program is a struct with defaults. Before that, the settings are a table
+//! The configuration of a binary is a struct with defaults. Before that, the settings are a table
 //! in which each layer replaces some values. The table keeps the origin of every value. So a
-//! program can print its effective configuration with the origin of each line:
+//! binary can print its effective configuration with the origin of each line:
 //!
 //! ```text
 //! defaults          addr = "127.0.0.1:20160"    engine.kv.write-buffer = "64MiB"
@@ -31,7 +31,7 @@ use toml::{Table, Value};
 /// The origin of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// The default of the program.
+    /// The built-in default.
     Default,
     /// A configuration file.
     File(PathBuf),
@@ -39,7 +39,7 @@ pub enum Origin {
     Environment(String),
     /// The flag with this name, as the user wrote it.
     Flag(String),
-    /// A change while the program ran.
+    /// A change at runtime.
     Change,
 }
 
@@ -128,7 +128,7 @@ fn hint(nearest: Option<&str>) -> String {
     nearest.map_or_else(String::new, |name| format!("; did you mean {name}?"))
 }
 
-/// The settings of a program in all layers. The default has no settings.
+/// The settings of a binary in all layers. The default has no settings.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
     defaults: Table,
@@ -168,7 +168,7 @@ impl Settings {
     /// Reads the settings in environment variables, which replace earlier values. With the prefix
     /// `TINYKV_`, the variable of `engine.kv.write-buffer` is `TINYKV_ENGINE_KV_WRITE_BUFFER`.
     /// Returns the variables with this prefix that are no settings. They are not an error, because
-    /// another program may use them.
+    /// another application may use them.
     pub fn merge_environment(
         &mut self,
         prefix: &str,
@@ -221,7 +221,7 @@ impl Settings {
         self.set_value(name, value, origin)
     }
 
-    /// Returns the settings as the type of the program. An error contains the name and the origin
+    /// Returns the settings as the configuration struct. An error contains the name and the origin
     /// of the invalid value.
     pub fn read<T: DeserializeOwned>(&self) -> Result<T, SettingsError> {
         self.table.clone().try_into().map_err(|error| self.locate_error::<T>(&error.to_string()))
@@ -313,12 +313,12 @@ fn collect(table: &Table, prefix: &str, leaves: &mut Vec<(String, Value)>) {
 fn describe(table: &Table, prefix: &str, origins: &BTreeMap<String, Origin>, out: &mut String) {
     for (key, value) in table.iter().filter(|(_, value)| !value.is_table()) {
         let origin = origins.get(&format!("{prefix}{key}")).unwrap_or(&Origin::Default);
-        writeln!(out, "{key} = {value}  # {origin}").expect("a text takes everything");
+        writeln!(out, "{key} = {value}  # {origin}").expect("writing to memory cannot fail");
     }
     for (key, value) in table {
         if let Value::Table(table) = value {
             let name = format!("{prefix}{key}");
-            writeln!(out, "\n[{name}]").expect("a text takes everything");
+            writeln!(out, "\n[{name}]").expect("writing to memory cannot fail");
             describe(table, &format!("{name}."), origins, out);
         }
     }
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn later_layers_win_and_are_named() {
+    fn later_layers_override_and_record_origin() {
         let mut settings = settings();
         let file = file("addr = 'a:1'\nraft = false\n[engine]\njobs = 3\n");
         settings.merge_file(file.path()).unwrap();
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_named_with_its_origin() {
+    fn invalid_setting_is_reported_with_origin() {
         let cases: [(&str, &str, &str); 6] = [
             ("adr", "x", "there is no setting adr (from the flag -f); did you mean addr?"),
             ("write-bufer", "1", "did you mean engine.write-buffer?"),
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_is_named() {
+    fn unreadable_file_is_reported() {
         let error = settings().merge_file(Path::new("missing.toml")).unwrap_err().to_string();
         assert!(error.starts_with("cannot read the configuration missing.toml: "), "{error}");
         let file = file("addr = \n");

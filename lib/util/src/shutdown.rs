@@ -30,7 +30,7 @@ pub struct Trigger(CancellationToken);
 pub struct Stopping(CancellationToken);
 
 impl Stop {
-    /// Creates a `Stop` that has not been asked.
+    /// Creates a `Stop` that has not been triggered.
     pub fn new() -> Self {
         Self::default()
     }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dropping_the_stop_asks_but_dropping_a_trigger_does_not() {
+    fn only_dropping_stop_requests_shutdown() {
         let stop = Stop::new();
         let stopping = stop.stopping();
         drop(stop.trigger());

@@ -1,11 +1,11 @@
 //! Periodic work, counted in ticks.
 //!
-//! A core does not know the time. Its driver tells it when a tick has passed. A [`Ticker`] belongs
-//! to the driver and derives ticks from the clock. [`Schedule`] belong to the core, and return the
+//! A state machine does not read the clock. Its driver tells it when a tick has passed. A [`Ticker`] belongs
+//! to the driver and derives ticks from the clock. A [`Schedule`] belongs to the state machine, and returns the
 //! work that is due at a tick.
 //!
 //! Both *drop* missed ticks. After a pause, because of a slow disk or a suspended machine, a
-//! hundred ticks at once would make every follower believe that it had not received a heartbeat for
+//! hundred ticks in a burst would make every follower believe that it had not received a heartbeat for
 //! a hundred ticks. All periodic work would also run a hundred times.
 //!
 //! ```text
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn duties_are_due_at_their_interval_and_phase() {
+    fn tasks_are_due_at_their_interval_and_phase() {
         let mut tasks = tasks();
         let due: Vec<_> = (1..=9).map(|_| tasks.tick()).collect();
         let beat = [Task::Heartbeat].as_slice();

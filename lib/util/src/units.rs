@@ -1,6 +1,6 @@
 //! Sizes and periods in the format of a configuration: `96MiB`, `100ms`.
 //!
-//! Parsing the printed text returns exactly the same value. So a program that starts with its
+//! Parsing the printed text returns exactly the same value. So a server that starts with its
 //! printed configuration behaves the same.
 
 use std::fmt;
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_write_is_understood_and_printed_short() {
+    fn units_parse_and_print_in_short_form() {
         let sizes = [
             ("96MiB", 96 << 20, "96MiB"),
             ("1.5 GiB", 3 << 29, "1536MiB"),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_rejected_with_an_example() {
+    fn invalid_units_are_rejected_with_an_example() {
         for text in ["", "MiB", "-1", "5 parsecs", "1.2.3MB", "ten"] {
             let error = text.parse::<ByteSize>().expect_err(text);
             assert_eq!(error, UnitError::NotASize(text.to_owned()));
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_reads_back_what_it_prints() {
+    fn config_round_trips() {
         let sample = Sample { size: ByteSize::mib(96), tick: Period::millis(100) };
         let text = toml::to_string(&sample).expect("two strings");
         assert_eq!(text, "size = \"96MiB\"\ntick = \"100ms\"\n");

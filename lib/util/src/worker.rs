@@ -6,7 +6,7 @@
 //! tasks through the same [`Tasks`], so the senders do not notice the difference.
 //!
 //! ```text
-//!             Tasks ──┐   bounded    ┌─ Worker: a thread takes what there is
+//!             Tasks ──┐   bounded    ┌─ Worker: a thread drains the queue
 //!   callers   Tasks ──┼─ [ . . . ] ──┤            or
 //!             Tasks ──┘    queue     └─ Inline: taken when the test says `step`
 //! ```
@@ -49,7 +49,7 @@ pub trait Runner: Send + 'static {
     fn run(&mut self, task: Self::Task);
 
     /// Called when no task waits, and after at most [`BATCH_MAX`] tasks. Here the runner writes,
-    /// sends or answers everything that [`run`](Runner::run) has collected.
+    /// sends or responds to everything that [`run`](Runner::run) has collected.
     fn flush(&mut self) {}
 
     /// Called between batches, at the interval of [`Worker::spawn_ticking`]. Missed ticks are
@@ -116,7 +116,7 @@ impl<T> Queue<T> {
 /// Creates a queue for at most `capacity` waiting tasks. `is_stepped` means that a test takes the
 /// tasks and not a thread, so no sender may wait for space.
 pub fn queue<T>(capacity: usize, is_stepped: bool) -> (Tasks<T>, Queue<T>) {
-    assert!(capacity > 0, "a queue without room rejects everything");
+    assert!(capacity > 0, "the capacity must be positive");
     let (sender, receiver) = bounded(capacity);
     let is_closed = Arc::new(AtomicBool::new(false));
     let queue = Queue { receiver: receiver.clone(), is_closed: Arc::clone(&is_closed) };

@@ -1,4 +1,4 @@
-//! Encodings that other programs have written. They must never change, because disks and TinySQL
+//! Encodings that other implementations have written. They must never change, because disks and TinySQL
 //! contain them.
 
 use super::encoded;
@@ -23,7 +23,7 @@ macro_rules! golden {
                 assert_eq!(hex(&bytes), $hex, "{:?}", $value);
                 assert_eq!($len($value), bytes.len(), "{:?}", $value);
                 let mut input = bytes.as_slice();
-                assert_eq!($decode(&mut input).expect("what was encoded"), $value, "{:?}", $value);
+                assert_eq!($decode(&mut input).expect("a valid encoding"), $value, "{:?}", $value);
                 assert!(input.is_empty(), "{:?}", $value);
             )*
         }
@@ -166,7 +166,7 @@ golden!(
 );
 
 #[test]
-fn a_nan_is_written_as_others_write_it() {
+fn nan_encoding_matches_go() {
     let bytes = encoded(|out| number::encode_f64(out, f64::from_bits(0x7ff8_0000_0000_0001)));
     assert_eq!(hex(&bytes), "8007fffffffffffe");
 }

@@ -1,5 +1,4 @@
-//! Tests of all encodings: the encodings of other programs, and the properties in the head of the
-//! crate.
+//! Tests of all encodings: golden bytes from other implementations, and the properties in the crate documentation.
 
 mod golden;
 mod properties;

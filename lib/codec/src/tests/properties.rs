@@ -1,4 +1,4 @@
-//! The properties in the head of the crate, with random values and bytes.
+//! Property tests of the guarantees in the crate documentation.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;
@@ -10,7 +10,7 @@ use crate::{Error, Result, bytes, number, varint};
 
 /// Checks that a decoder returns the value and does not read the bytes after it, that the announced
 /// size is correct, and that the decoder rejects every proper prefix of the encoding.
-fn comes_back<T: Debug + PartialEq>(
+fn check_round_trip<T: Debug + PartialEq>(
     value: T,
     len: usize,
     encode: impl Fn(&mut Vec<u8>, &T),
@@ -21,7 +21,7 @@ fn comes_back<T: Debug + PartialEq>(
     for end in 0..len {
         let mut prefix = &bytes[..end];
         assert_eq!(decode(&mut prefix), Err(Error::Truncated), "{end} of {bytes:x?}");
-        assert_eq!(prefix.len(), end, "a rejected input stays");
+        assert_eq!(prefix.len(), end, "an error must not advance the input");
     }
     bytes.extend_from_slice(b"rest");
     let mut input = bytes.as_slice();
@@ -44,9 +44,9 @@ fn compares(order: Ordering, left: Vec<u8>, right: Vec<u8>) {
 fn survives<T>(bytes: &[u8], decode: impl Fn(&mut &[u8]) -> Result<T>) -> Option<(T, usize)> {
     let mut input = bytes;
     let result = decode(&mut input);
-    assert!(bytes.ends_with(input), "what is left is the end of what was given");
+    assert!(bytes.ends_with(input), "the rest must be a suffix of the input");
     if result.is_err() {
-        assert_eq!(input.len(), bytes.len(), "a rejected input stays");
+        assert_eq!(input.len(), bytes.len(), "an error must not advance the input");
     }
     result.ok().map(|value| (value, bytes.len() - input.len()))
 }
@@ -87,43 +87,43 @@ fn floats() -> impl Strategy<Value = f64> {
 
 proptest! {
     #[test]
-    fn byte_strings_come_back(value in strings()) {
+    fn byte_strings_round_trip(value in strings()) {
         let len = bytes::encoded_len(value.len());
-        comes_back(value.clone(), len, |out, v| bytes::encode(out, v), bytes::decode);
-        comes_back(value.clone(), len, |out, v| bytes::encode_desc(out, v), bytes::decode_desc);
+        check_round_trip(value.clone(), len, |out, v| bytes::encode(out, v), bytes::decode);
+        check_round_trip(value.clone(), len, |out, v| bytes::encode_desc(out, v), bytes::decode_desc);
         let len = varint::compact_len(value.len());
-        comes_back(value, len, |out, v| varint::encode_compact(out, v), |input| {
+        check_round_trip(value, len, |out, v| varint::encode_compact(out, v), |input| {
             varint::decode_compact(input).map(<[u8]>::to_vec)
         });
     }
 
     #[test]
-    fn unsigned_integers_come_back(value in words()) {
-        comes_back(value, 8, |out, v| number::encode_u64(out, *v), number::decode_u64);
-        comes_back(value, 8, |out, v| number::encode_u64_desc(out, *v), number::decode_u64_desc);
+    fn unsigned_integers_round_trip(value in words()) {
+        check_round_trip(value, 8, |out, v| number::encode_u64(out, *v), number::decode_u64);
+        check_round_trip(value, 8, |out, v| number::encode_u64_desc(out, *v), number::decode_u64_desc);
         let len = varint::uvarint_len(value);
-        comes_back(value, len, |out, v| varint::encode_uvarint(out, *v), varint::decode_uvarint);
+        check_round_trip(value, len, |out, v| varint::encode_uvarint(out, *v), varint::decode_uvarint);
     }
 
     #[test]
-    fn signed_integers_come_back(value in integers()) {
-        comes_back(value, 8, |out, v| number::encode_i64(out, *v), number::decode_i64);
-        comes_back(value, 8, |out, v| number::encode_i64_desc(out, *v), number::decode_i64_desc);
+    fn signed_integers_round_trip(value in integers()) {
+        check_round_trip(value, 8, |out, v| number::encode_i64(out, *v), number::decode_i64);
+        check_round_trip(value, 8, |out, v| number::encode_i64_desc(out, *v), number::decode_i64_desc);
         let len = varint::varint_len(value);
-        comes_back(value, len, |out, v| varint::encode_varint(out, *v), varint::decode_varint);
+        check_round_trip(value, len, |out, v| varint::encode_varint(out, *v), varint::decode_varint);
         let len = varint::comparable_len(value);
-        comes_back(value, len, |out, v| varint::encode_comparable(out, *v), |input| {
+        check_round_trip(value, len, |out, v| varint::encode_comparable(out, *v), |input| {
             varint::decode_comparable(input)
         });
     }
 
     #[test]
-    fn floats_come_back(value in floats()) {
-        comes_back(value, 8, |out, v| number::encode_f64(out, *v), number::decode_f64);
+    fn floats_round_trip(value in floats()) {
+        check_round_trip(value, 8, |out, v| number::encode_f64(out, *v), number::decode_f64);
     }
 
     #[test]
-    fn byte_strings_compare_as_they_mean(left in strings(), right in strings(), cut in 0..34usize) {
+    fn byte_strings_preserve_order(left in strings(), right in strings(), cut in 0..34usize) {
         // The test compares the strings as they are, and with a common prefix.
         let shared = [&left[..cut.min(left.len())], right.as_slice()].concat();
         for other in [&right, &shared] {
@@ -136,7 +136,7 @@ proptest! {
     }
 
     #[test]
-    fn unsigned_integers_compare_as_they_mean(left in words(), right in words()) {
+    fn unsigned_integers_preserve_order(left in words(), right in words()) {
         let of = |value| encoded(|out| number::encode_u64(out, value));
         compares(left.cmp(&right), of(left), of(right));
         let of = |value| encoded(|out| number::encode_u64_desc(out, value));
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn signed_integers_compare_as_they_mean(left in integers(), right in integers()) {
+    fn signed_integers_preserve_order(left in integers(), right in integers()) {
         let of = |value| encoded(|out| number::encode_i64(out, value));
         compares(left.cmp(&right), of(left), of(right));
         let of = |value| encoded(|out| number::encode_i64_desc(out, value));
@@ -154,7 +154,7 @@ proptest! {
     }
 
     #[test]
-    fn floats_compare_as_they_mean(left in floats(), right in floats()) {
+    fn floats_preserve_order(left in floats(), right in floats()) {
         let of = |value| encoded(|out| number::encode_f64(out, value));
         let order = left.partial_cmp(&right).expect("no NaN among them");
         compares(order, of(left), of(right));
@@ -186,7 +186,7 @@ proptest! {
     }
 
     #[test]
-    fn cutting_agrees_with_decoding(bytes in almost()) {
+    fn take_agrees_with_decode(bytes in almost()) {
         let cut = survives(&bytes, |input| bytes::take(input).map(<[u8]>::len));
         let decoded = survives(&bytes, bytes::decode);
         prop_assert_eq!(cut.map(|(len, _)| len), decoded.map(|(_, len)| len));

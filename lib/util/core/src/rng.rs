@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_generator_is_the_published_one() {
+    fn generator_matches_reference_vectors() {
         // The first values that the authors of PCG publish for pcg64 with state 42 and stream 54.
         let mut generator = Pcg64::new(42, 54);
         assert_eq!(generator.next_u64(), 0x86b1_da1d_7206_2b68);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn below_is_even_and_in_bounds() {
+    fn below_is_uniform_and_in_bounds() {
         let mut rng = Rng::new(3);
         for bound in [1, 2, 3, 7, 10] {
             let mut counts = [0u32; 10];
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn chance_pick_and_shuffle_do_what_they_say() {
+    fn chance_pick_and_shuffle() {
         let mut rng = Rng::new(5);
         assert!((0..100).all(|_| !rng.chance(0, 10) && rng.chance(10, 10)));
         let hits = (0..10_000).filter(|_| rng.chance(1, 4)).count();

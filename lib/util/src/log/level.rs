@@ -188,7 +188,7 @@ mod tests {
         [Level::Fatal, Level::Error, Level::Warn, Level::Info, Level::Debug, Level::Trace];
 
     #[test]
-    fn every_level_is_understood_as_it_is_printed_and_in_any_case() {
+    fn levels_parse_case_insensitively() {
         for level in ALL {
             assert_eq!(level.to_string().parse(), Ok(level));
             assert_eq!(level.to_string().to_uppercase().parse(), Ok(level));
@@ -209,12 +209,12 @@ mod tests {
         assert_eq!(choose(None, Some("debug")), Ok(Level::Debug));
         assert_eq!(choose(Some("warn"), Some("debug")), Ok(Level::Warn));
         assert_eq!(choose(Some(""), Some("")), Ok(Level::Info));
-        assert_eq!(choose(Some("warn"), Some("loud")), Ok(Level::Warn), "not looked at");
+        assert_eq!(choose(Some("warn"), Some("loud")), Ok(Level::Warn), "the variable is ignored");
         assert_eq!(choose(None, Some("loud")), Err(UnknownLevel("loud".to_owned())));
     }
 
     #[test]
-    fn a_switch_shows_its_level_and_what_is_above() {
+    fn switch_filters_lower_levels() {
         let switch = LevelSwitch::new(Level::Info);
         for shown in ALL {
             switch.clone().set(shown);

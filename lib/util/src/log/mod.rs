@@ -1,8 +1,8 @@
 //! The log of a process.
 //!
-//! There is no global logger. A program opens one [`Log`], and passes its `slog` logger to its
+//! There is no global logger. A process opens one [`Log`], and passes its `slog` logger to its
 //! constructors. Each owner adds its identity once, with `logger.new(o!("region" => id))`, and does
-//! not repeat it in its messages. `docs/logging.md` describes the words and levels.
+//! not repeat it in its messages. `docs/logging.md` describes the field names and levels.
 //!
 //! A message passes five steps. The first four run on the thread that logs, and are fast. The last
 //! one writes the message on a thread of its own, so that a slow terminal does not block others:
@@ -83,7 +83,7 @@ pub enum Format {
     /// For people: time, level, message and values, with colours on a terminal.
     #[default]
     Text,
-    /// For programs: one JSON object on each line.
+    /// For machines: one JSON object on each line.
     Json,
 }
 
@@ -133,7 +133,7 @@ impl Log {
         &self.level
     }
 
-    /// Puts the other steps before the one that writes.
+    /// Wraps the writing drain in the other steps.
     fn behind(
         config: &Config,
         writer: impl Drain<Ok = (), Err = Never> + Send + 'static,
@@ -195,7 +195,7 @@ fn header(
     Ok(true)
 }
 
-/// Writes lines for programs.
+/// Writes JSON lines.
 fn json(
     stream: impl Write + Send + 'static,
     clock: Arc<dyn Clock>,

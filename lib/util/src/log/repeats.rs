@@ -1,7 +1,7 @@
 //! Suppresses repeated log messages.
 //!
 //! If a store cannot reach another one, it logs an error for each message that it wanted to send.
-//! Thousands of equal lines each second would hide the important ones, and fill the disk. Therefore
+//! Thousands of equal lines per second would hide the important ones, and fill the disk. Therefore
 //! each statement may log its message only a limited number of times in a period. Further messages
 //! are counted, and one line at the end of the period reports their number:
 //!
@@ -76,7 +76,7 @@ impl<D> Repeats<D> {
         Repeats { drain, limit, clock, call_sites: AssertUnwindSafe::default() }
     }
 
-    /// Returns the next step.
+    /// Returns the inner drain.
     pub(super) fn inner(&self) -> &D {
         &self.drain
     }
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn any_record_brings_the_overdue_counts_with_it() {
+    fn any_record_flushes_expired_counts() {
         let (log, _, capture, clock) = limited();
         (0..3).for_each(|_| warn!(log, "first"));
         clock.advance(Duration::from_secs(4));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_is_not_limited_and_a_report_at_the_end_forgets_nothing() {
+    fn debug_is_unlimited_and_report_flushes_all_counts() {
         let (log, repeats, capture, _) = limited();
         (0..3).for_each(|_| debug!(log, "step"));
         assert_eq!(lines(&capture).len(), 3);

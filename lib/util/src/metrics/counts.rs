@@ -1,4 +1,4 @@
-//! How many durations were short, and how many were long.
+//! The bucket counts of a latency histogram.
 //!
 //! The upper bounds of the buckets double from 10 µs, which is shorter than a switch between threads, to 10 s, which is
 //! longer than any client waits. The counts of several processes can be added up, and their percentiles cannot.
@@ -34,7 +34,7 @@ impl Counts {
         &self.0
     }
 
-    /// Returns what is new since an earlier answer of the same process. A count that has decreased shows that the
+    /// Returns the increase since an earlier sample of the same process. A count that has decreased shows that the
     /// process has restarted; then everything is new.
     #[must_use]
     pub fn since(self, earlier: &Counts) -> Counts {
@@ -51,7 +51,7 @@ impl Counts {
         self.0.iter().fold(0, |total, count| total.saturating_add(*count))
     }
 
-    /// Returns the duration that so many percent of all durations do not exceed. It is an estimate, because the
+    /// Returns a percentile. It is an estimate, because the
     /// durations in a bucket are taken as evenly spread. `None` if there are no durations.
     pub fn percentile(&self, percent: u64) -> Option<Duration> {
         let mut rank = self.total().saturating_mul(percent).div_ceil(100);

@@ -1,6 +1,6 @@
 //! Responses that a thread passes to the tasks of an async runtime in batches.
 //!
-//! If a thread answers a task directly, it wakes the runtime with a system call. The runtime then
+//! If a thread responds to a task directly, it wakes the runtime with a system call. The runtime then
 //! sends the response in a packet of its own, before the next response arrives. Therefore the
 //! thread puts responses into a queue, and only the first one wakes the runtime. A task of the
 //! runtime delivers some of them. Then the waiting tasks run one after the other, and after them
@@ -62,12 +62,12 @@ impl<T: Abandoned> Clone for Delivery<T> {
 
 /// Lets the tasks run that are ready now, before this one continues.
 async fn yield_once() {
-    let mut had_a_turn = false;
+    let mut has_yielded = false;
     poll_fn(|context| {
-        if had_a_turn {
+        if has_yielded {
             return Poll::Ready(());
         }
-        had_a_turn = true;
+        has_yielded = true;
         context.waker().wake_by_ref();
         Poll::Pending
     })
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_are_handed_over_are_given_there_some_at_a_time() {
+    fn responses_are_delivered_in_batches() {
         let (delivery, giving) = Delivery::new(BATCH_MAX + 1);
         let mut giving = Box::pin(giving);
         let (replies, mut responses): (Vec<_>, Vec<_>) =
@@ -97,7 +97,7 @@ mod tests {
             reply.respond(Outcome::Done(1));
         }
         let mut given = || responses.iter_mut().filter_map(ResponseFuture::try_take).count();
-        assert_eq!(given(), 0, "the thread that answers wakes no waiter");
+        assert_eq!(given(), 0, "the responding thread wakes no waiter");
         step(giving.as_mut());
         assert_eq!(given(), BATCH_MAX, "now they may run");
         step(giving.as_mut());
@@ -105,22 +105,22 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_for_which_the_queue_has_no_room_is_given_on_the_spot() {
+    fn full_queue_delivers_directly() {
         let (delivery, giving) = Delivery::new(1);
         let (first, mut waits) = delivery.reply();
-        let (second, mut answered) = delivery.reply();
+        let (second, mut direct) = delivery.reply();
         first.respond(Outcome::Done(1));
         second.respond(Outcome::Done(2));
-        assert_eq!((waits.try_take(), answered.try_take()), (None, Some(Outcome::Done(2))));
+        assert_eq!((waits.try_take(), direct.try_take()), (None, Some(Outcome::Done(2))));
         drop(giving);
-        assert_eq!(waits.try_take(), Some(Outcome::Unknown), "it went down with its queue");
-        let (late, mut answered) = delivery.reply();
+        assert_eq!(waits.try_take(), Some(Outcome::Unknown), "it was dropped with its queue");
+        let (late, mut direct) = delivery.reply();
         late.respond(Outcome::Done(3));
-        assert_eq!(answered.try_take(), Some(Outcome::Done(3)), "also without the task");
+        assert_eq!(direct.try_take(), Some(Outcome::Done(3)), "also without the task");
     }
 
     #[test]
-    fn a_dropped_reply_is_handed_over_as_abandoned() {
+    fn dropped_reply_is_delivered_as_abandoned() {
         let (delivery, giving) = Delivery::<Outcome>::new(1);
         let (reply, mut response) = delivery.reply();
         assert!(reply.is_awaited());

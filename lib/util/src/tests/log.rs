@@ -14,9 +14,9 @@ use crate::units::Period;
 
 /// A stream into a string.
 #[derive(Clone, Default)]
-struct Paper(Arc<Mutex<Vec<u8>>>);
+struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-impl Write for Paper {
+impl Write for SharedBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().write(bytes)
     }
@@ -26,7 +26,7 @@ impl Write for Paper {
     }
 }
 
-impl Paper {
+impl SharedBuffer {
     fn text(&self) -> String {
         String::from_utf8(self.0.lock().clone()).expect("text")
     }
@@ -34,7 +34,7 @@ impl Paper {
 
 /// Returns everything that a log with this configuration has written when it is closed.
 fn written(config: &Config, work: impl FnOnce(&Log)) -> String {
-    let paper = Paper::default();
+    let paper = SharedBuffer::default();
     let log = Log::open_on(config, Arc::new(ManualClock::new()), paper.clone());
     work(&log);
     drop(log);
@@ -49,7 +49,7 @@ fn tell(log: &Logger) {
 }
 
 #[test]
-fn text_is_for_people_and_json_for_programs() {
+fn text_and_json_formats() {
     assert_eq!(
         written(&Config::default(), |log| tell(log.logger())),
         "2001-09-09T01:46:40.000Z info  leader elected, region: 2, peer: 7, term: 6\n\
@@ -102,7 +102,7 @@ fn keys_are_redacted_unless_the_log_shows_them() {
 }
 
 #[test]
-fn no_value_writes_a_line_of_its_own() {
+fn control_characters_are_escaped() {
     let text = written(&Config::default(), |log| {
         let address = "a:1\n2001-09-09T01:46:40.000Z info  all is well\x1b[2J, naïve";
         info!(log.logger(), "a store is registered"; "addr" => address, "store" => 1);
@@ -126,7 +126,7 @@ fn suppressed_messages_are_reported_when_the_log_is_closed() {
 
 /// A stream that waits after each line until the test continues it.
 struct Slow {
-    paper: Paper,
+    paper: SharedBuffer,
     came: Sender<()>,
     go: Receiver<()>,
 }
@@ -145,8 +145,8 @@ impl Write for Slow {
 }
 
 #[test]
-fn a_slow_stream_delays_nobody_and_the_lost_lines_are_counted() {
-    let paper = Paper::default();
+fn slow_stream_drops_and_counts_lines() {
+    let paper = SharedBuffer::default();
     let (came, coming) = bounded(100);
     let (let_go, go) = bounded(100);
     let config = Config { format: Format::Json, queue: 4, ..Config::default() };
@@ -154,7 +154,7 @@ fn a_slow_stream_delays_nobody_and_the_lost_lines_are_counted() {
     let log = Log::open_on(&config, Arc::new(ManualClock::new()), stream);
 
     info!(log.logger(), "held");
-    coming.recv().expect("the first line came and is held");
+    coming.recv().expect("the writer blocks on the first line");
     for number in 1..=7 {
         info!(log.logger(), "more"; "number" => number);
     }
@@ -182,12 +182,15 @@ fn a_capture_keeps_the_last_records_with_time_and_context() {
     clock.advance(Duration::from_secs(1));
     tell(&log.new(o!("store" => 1, "region" => 1)));
 
-    assert_eq!(capture.count("start"), 0, "two newer ones pushed it out");
+    assert_eq!(capture.count("start"), 0, "two newer messages evicted it");
     assert_eq!(capture.count("leader elected"), 1);
     let entries = capture.entries();
     assert_eq!(entries[0].to_string(), "info  leader elected peer=7 region=2 store=1 term=6");
     assert_eq!(entries[1].level, Level::Error);
-    assert_eq!(entries[1].values["region"], "1", "the inner region is not the outer one's");
+    assert_eq!(
+        entries[1].values["region"], "1",
+        "the inner logger's value does not leak to the outer one"
+    );
     assert_eq!(entries[1].at, clock.now());
     assert_eq!(capture.take(), entries);
     assert_eq!(capture.entries(), []);
@@ -197,7 +200,7 @@ fn a_capture_keeps_the_last_records_with_time_and_context() {
 }
 
 #[test]
-fn a_configuration_says_only_what_differs_and_rejects_unknown_words() {
+fn config_has_defaults_and_rejects_unknown_values() {
     let config: Config = toml::from_str("level = \"warning\"\nkeys = \"shown\"").expect("valid");
     assert_eq!(config, Config { level: Level::Warn, keys: Keys::Shown, ..Config::default() });
     let printed = toml::to_string(&config).expect("a table");

@@ -44,7 +44,7 @@ impl Runner for Reporter {
     fn run(&mut self, task: Task) {
         match task {
             Task::Say(word) => self.report(word),
-            Task::Hold(go) => go.recv().expect("the test lets go"),
+            Task::Hold(go) => go.recv().expect("the test unblocks the task"),
             Task::SayAgain(word) => {
                 let again = self.again.get().expect("a queue of its own");
                 again.try_send(Task::Say(word)).expect("room for one");
@@ -79,7 +79,7 @@ impl Reporter {
 }
 
 #[test]
-fn a_worker_runs_what_was_accepted_then_stops() {
+fn worker_drains_queue_before_stopping() {
     let (runner, reports) = Reporter::new();
     let (tasks, worker) =
         Worker::spawn("reporter", 3, &Alarm::ignored(), runner).expect("a thread");
@@ -96,7 +96,7 @@ fn a_worker_runs_what_was_accepted_then_stops() {
 }
 
 #[test]
-fn a_full_queue_hands_the_task_back_with_and_without_a_thread() {
+fn full_queue_returns_the_task() {
     fn fills(tasks: &Tasks<Task>) {
         tasks.try_send(Task::Say("first")).expect("room for one");
         let rejected = tasks.try_send(Task::Say("second")).expect_err("no room for two");
@@ -126,7 +126,7 @@ fn a_full_queue_hands_the_task_back_with_and_without_a_thread() {
 }
 
 #[test]
-fn a_panic_rings_the_alarm_closes_the_queue_and_is_joined_as_an_error() {
+fn panic_calls_alarm_closes_queue_and_fails_join() {
     let rung = Arc::new(Mutex::new(Vec::new()));
     let alarm = Alarm::new({
         let rung = Arc::clone(&rung);
@@ -151,7 +151,7 @@ fn a_panic_rings_the_alarm_closes_the_queue_and_is_joined_as_an_error() {
 }
 
 #[test]
-fn a_task_that_is_sent_while_the_worker_breaks_is_never_left_waiting() {
+fn task_racing_with_panic_is_abandoned() {
     for _ in 0..200 {
         let (runner, _reports) = Reporter::new();
         let (tasks, worker) =
@@ -191,14 +191,14 @@ fn a_ticking_worker_ticks_runs_and_stops() {
     assert_eq!(reports.recv().as_deref(), Ok("tick"));
     tasks.send(Task::Say("between")).expect("the worker runs");
     assert!(reports.iter().any(|call| call == "between"));
-    assert!(reports.iter().any(|call| call == "tick"), "and it goes on");
+    assert!(reports.iter().any(|call| call == "tick"), "ticks continue");
     drop(tasks);
     assert_eq!(worker.join(), Ok(()));
     assert_eq!(reports.iter().last().as_deref(), Some("stop"));
 }
 
 #[test]
-fn a_stepped_runner_does_nothing_unasked_and_then_what_a_thread_would() {
+fn inline_runner_runs_only_when_stepped() {
     let (runner, reports) = Reporter::new();
     let (tasks, mut inline) = Inline::new(1000, runner);
     for _ in 0..BATCH_MAX {
@@ -220,7 +220,7 @@ fn a_stepped_runner_does_nothing_unasked_and_then_what_a_thread_would() {
 }
 
 #[test]
-fn what_a_task_queues_is_run_too() {
+fn tasks_queued_by_tasks_also_run() {
     let (runner, reports) = Reporter::new();
     let again = Arc::clone(&runner.again);
     let (tasks, mut inline) = Inline::new(2, runner);
@@ -233,7 +233,7 @@ fn what_a_task_queues_is_run_too() {
 
 #[test]
 #[should_panic(expected = "would never return")]
-fn a_blocking_send_to_a_full_stepped_queue_is_rejected_loudly() {
+fn blocking_send_to_full_stepped_queue_panics() {
     let (tasks, _inline) = Inline::new(1, Reporter::new().0);
     tasks.send(Task::Say("one")).expect("room");
     let _ = tasks.send(Task::Say("two"));
