@@ -29,10 +29,10 @@ use proto::kvrpcpb::Context;
 
 use crate::error::{RegionError, Result};
 
-/// The least that a response takes from its budget at a time, in bytes.
+/// The minimum that a response reserves from its budget at a time, in bytes.
 const STEP_MIN: usize = 4 << 10;
 
-/// The most that a response takes in advance. Each step is as large as all earlier steps together, up to
+/// The maximum that a response reserves in advance. Each step is as large as all earlier steps together, up to
 /// this size.
 const STEP_MAX: usize = 256 << 10;
 
@@ -69,7 +69,7 @@ impl Budget for Unlimited {
     }
 }
 
-/// What a request brings beside its parameters.
+/// The context of a request, in addition to its parameters.
 #[derive(Clone, Copy)]
 pub struct RequestContext<'a> {
     /// The region that the request is for, and what the client knows about it.
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_takes_memory_in_growing_steps_and_never_too_little() {
+    fn reservation_grows_in_steps() {
         let steps = Mutex::new(Vec::new());
         let budget = |bytes| {
             steps.lock().push(bytes);

@@ -1,4 +1,4 @@
-//! Errors of requests, with one variant for each reaction of a caller.
+//! Errors of requests. Each variant exists because a caller handles it differently.
 
 use bytes::Bytes;
 pub use raftstore::RegionError;
@@ -24,7 +24,7 @@ pub enum Error {
     #[error(transparent)]
     Key(#[from] Box<KeyError>),
 
-    /// The request is invalid, and repeating it does not help.
+    /// The request is invalid, and retrying it does not help.
     #[error("invalid request: {0}")]
     Invalid(String),
 
@@ -35,8 +35,8 @@ pub enum Error {
         limit: usize,
     },
 
-    /// A record cannot be parsed. Another replica may have an undamaged copy.
-    #[error("damaged {record} record: {reason}")]
+    /// A record cannot be parsed. Another replica may have an intact copy.
+    #[error("corrupt {record} record: {reason}")]
     Corrupt {
         /// The kind of record, for example "lock".
         record: &'static str,

@@ -1,17 +1,17 @@
-//! Collects the garbage of the regions that a store leads, one page at a time.
+//! Garbage collection (GC) of the regions that a store leads, one page at a time.
 //!
-//! [`txn::gc`](crate::txn::gc) decides what garbage is. The [`GcWorker`] decides which region is worth a pass, from the
+//! [`txn::gc`](crate::txn::gc) decides what garbage is. The [`GcWorker`] decides which region needs a pass, from the
 //! counts of its last pass and the number of records that were written since:
 //!
 //! ```text
 //!   the region has                          the next pass begins
-//!   a new leader or epoch                   at once
+//!   a new leader or epoch                   immediately
 //!   no new records, and no garbage is due   never
 //!   many of them, or few records in all     with the next safe point, or after a minute
 //!   few of them among many records          after ten minutes
 //! ```
 //!
-//! The collector keeps nothing on disk. After a restart, a pass finds the garbage that is left.
+//! The worker keeps nothing on disk. After a restart, a pass finds the garbage that is left.
 //!
 //! A pass reads without a lease, because the garbage of an older state is still garbage. The region rejects the deletes
 //! if its term or its range has changed since.
@@ -31,13 +31,13 @@ use crate::replicated::Replicated;
 use crate::storage::Stamp;
 use crate::txn::gc::{Counts, GC_PAGE_RECORDS, Pass};
 
-/// The pause for each record that stays, in microseconds. A store reads at most 500,000 records a second.
+/// The pause for each kept record, in microseconds. A store reads at most 500,000 records per second.
 const KEPT_MICROS: u64 = 2;
 
-/// The pause for each deleted record, in microseconds. A store deletes at most 200,000 records a second.
+/// The pause for each deleted record, in microseconds. A store deletes at most 200,000 records per second.
 const REMOVED_MICROS: u64 = 5;
 
-/// The number of records that are worth reading for one that may be garbage.
+/// A pass starts early if at least one in this many records may be garbage.
 const READS_PER_GARBAGE: u64 = 16;
 
 /// The time after which a changed region is counted again, although the safe point has not moved.
@@ -69,7 +69,7 @@ struct Progress {
 }
 
 impl GcWorker {
-    /// Creates the collector of the store behind `router`.
+    /// Creates the GC worker of the store behind `router`.
     pub fn new(router: Router) -> Self {
         let regions = BTreeMap::new();
         let queue = VecDeque::new();
@@ -92,14 +92,14 @@ impl GcWorker {
         let safe_point = router.raise_safe_point(safe_point);
         if self.queue.is_empty() {
             self.regions.retain(|id, _| router.delegate(*id).as_ref().is_some_and(is_led));
-            let due = self.led().filter(|view| self.is_due(view, safe_point, now));
-            self.queue = due.map(|view| view.region.region_id()).collect();
+            let due = self.led().filter(|delegate| self.is_due(delegate, safe_point, now));
+            self.queue = due.map(|delegate| delegate.region.region_id()).collect();
         }
         let Some(id) = self.queue.pop_front() else { return Ok(None) };
-        let Some(view) = router.delegate(id).filter(is_led) else {
+        let Some(delegate) = router.delegate(id).filter(is_led) else {
             return Ok(Some(Duration::ZERO));
         };
-        let stamp = stamp_of(&view);
+        let stamp = stamp_of(&delegate);
         let progress = match self.regions.remove(&id) {
             Some(known) if known.stamp == stamp && !known.pass.is_finished => known,
             known => Progress {
@@ -111,8 +111,9 @@ impl GcWorker {
             },
         };
         let Progress { pass, counts, .. } = self.regions.entry(id).or_insert(progress);
-        let reader = RegionReader::new(router.read_stale(&view)?);
-        let context = Context { region_id: id.get(), peer: Some(view.peer), ..Context::default() };
+        let reader = RegionReader::new(router.read_stale(&delegate)?);
+        let context =
+            Context { region_id: id.get(), peer: Some(delegate.peer), ..Context::default() };
         let before = pass.counts;
         let page = pass.collect_page(&self.storage, &context, &reader, self.page_records).await;
         if matches!(page, Err(Error::Invalid(_))) {
@@ -138,10 +139,10 @@ impl GcWorker {
         let safe_point = router.safe_point();
         let mut stats =
             GcStats { store_id, safe_point, removed: self.removed, ..GcStats::default() };
-        for view in self.led() {
+        for delegate in self.led() {
             stats.regions += 1;
-            stats.regions_pending += u64::from(self.is_due(&view, safe_point, now));
-            if let Some(known) = self.regions.get(&view.region.region_id()) {
+            stats.regions_pending += u64::from(self.is_due(&delegate, safe_point, now));
+            if let Some(known) = self.regions.get(&delegate.region.region_id()) {
                 stats.live_bytes += known.counts.live_bytes;
                 stats.garbage_bytes += known.counts.garbage_bytes;
             }
@@ -159,10 +160,10 @@ impl GcWorker {
     }
 
     /// Whether a pass over a region must begin or continue.
-    fn is_due(&self, view: &ReadDelegate, safe_point: u64, now: Instant) -> bool {
-        let id = view.region.region_id();
+    fn is_due(&self, delegate: &ReadDelegate, safe_point: u64, now: Instant) -> bool {
+        let id = delegate.region.region_id();
         let Some(known) = self.regions.get(&id) else { return true };
-        if known.stamp != stamp_of(view) || !known.pass.is_finished {
+        if known.stamp != stamp_of(delegate) || !known.pass.is_finished {
             return true;
         }
         let mut garbage = self.storage.router().records_written(id).saturating_sub(known.written);
@@ -180,10 +181,10 @@ impl GcWorker {
     }
 }
 
-fn is_led(view: &ReadDelegate) -> bool {
-    view.leader == Some(view.peer)
+fn is_led(delegate: &ReadDelegate) -> bool {
+    delegate.leader == Some(delegate.peer)
 }
 
-fn stamp_of(view: &ReadDelegate) -> Stamp {
-    Stamp { term: view.term, epoch: view.region.epoch() }
+fn stamp_of(delegate: &ReadDelegate) -> Stamp {
+    Stamp { term: delegate.term, epoch: delegate.region.epoch() }
 }

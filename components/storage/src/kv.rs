@@ -7,8 +7,8 @@
 //! ```
 //!
 //! All waiting happens here, for latches, snapshots and writes, and it never blocks a thread. Long
-//! work pauses regularly, so that other requests can run. If a client disconnects, the future of
-//! its call is dropped. Then the client loses the response, but a write that has started continues,
+//! work yields regularly, so that other requests can run. If a client disconnects, the future of
+//! its request is dropped. Then the client loses the response, but a write that has started continues,
 //! and its latches are held until its outcome is known.
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub struct Kv {
     timestamps: Option<Arc<dyn Timestamps>>,
     pub(crate) waits: LockWaits,
     pub(crate) latches: Arc<Latches>,
-    /// A raw key has nothing to do with the transactional key of the same bytes.
+    /// Raw keys have their own latches, because they are independent of transactional keys with the same bytes.
     pub(crate) raw_latches: Arc<Latches>,
     pub(crate) locks: Arc<LockTable>,
     reads: ReadExecutor,
@@ -99,7 +99,7 @@ impl Kv {
     ) -> Result<()> {
         if let Some(commits) = self.latches.commits(context.region_id, keys, version) {
             util::mark!("a read waits for a one-phase commit");
-            // A former leader that is cut off does not learn the fate of its writes. It sends the client away.
+            // A partitioned former leader never learns the outcome of its writes, so return its region error first.
             self.storage.snapshot(context).await?;
             commits.await;
         }
@@ -149,7 +149,7 @@ impl Kv {
         options: PrewriteOptions,
     ) -> Result<Prewritten> {
         let context = context.into();
-        // A repetition must reach a key with its commit record before the list of conflicts is full.
+        // A retry must reach a key with its commit record before the list of conflicts is full.
         prewrite.mutations.sort_by_key(Mutation::only_checks);
         let request = FullPrewrite { prewrite, options };
         request.check(&self.limits)?;
@@ -220,7 +220,7 @@ impl Kv {
     /// Releases the pessimistic locks of the transaction `unlocked` on latched keys, and wakes the waiters for the keys.
     fn notify(&self, unlocked: Option<u64>, keys: impl Fn() -> Vec<Bytes>) {
         if let Some(start_ts) = unlocked {
-            // The latches keep the keys from here on. If the write fails, the locks are lost, which is safe.
+            // From here on the latches protect the keys. If the write fails, the locks are lost, which is safe.
             self.locks.release(start_ts, u64::MAX, &keys);
         }
         self.waits.wake(keys);
@@ -291,11 +291,11 @@ impl Kv {
     }
 
     /// Deletes the versions that only snapshots before `safe_point` see, and returns the number of
-    /// deleted records. The safe point must already be raised to this value. This is a whole pass at
-    /// once, for tests; a store has a [`GcWorker`](crate::GcWorker).
+    /// deleted records. The safe point must already be raised to this value. This runs a whole pass, for
+    /// tests; a store has a [`GcWorker`](crate::GcWorker).
     pub async fn collect_garbage(&self, context: &Context, safe_point: u64) -> Result<u64> {
         if safe_point > self.storage.safe_point() {
-            return Err(Error::invalid("the safe point must be raised before it is collected to"));
+            return Err(Error::invalid("the safe point must be raised before garbage collection"));
         }
         let mut pass = Pass::new(safe_point);
         while !pass.is_finished {

@@ -50,10 +50,10 @@ pub struct Latches {
 
 /// The commands that hold latches or wait for them.
 ///
-/// L1: a command is in the queue of each of its keys once, and in no other queue.
-/// L2: a command runs if and only if it is the first in all its queues; `missing` is the number of
-/// queues in which it is not.
-/// L3: a key without a latch has no queue, and no queue is empty.
+/// - **Queued once:** a command is in the queue of each of its keys once, and in no other queue.
+/// - **First runs:** a command runs if and only if it is the first in all its queues; `missing` is the number of
+///   queues in which it is not.
+/// - **No empty queues:** a key without a latch has no queue, and no queue is empty.
 #[derive(Debug, Default)]
 struct Queues {
     by_key: BTreeMap<Bytes, VecDeque<u64>>,
@@ -62,7 +62,7 @@ struct Queues {
     ranges: BTreeMap<u64, (Bytes, Bytes)>,
     /// The commands for which readers wait.
     published: BTreeMap<u64, Published>,
-    /// The raw writes under way that hold no latch.
+    /// The raw writes in flight that hold no latch.
     blind: BTreeMap<Bytes, BlindWrites>,
     last: u64,
     /// The number of waiting commands.
@@ -164,7 +164,7 @@ impl Queues {
 
     /// Removes a command from all its queues. Returns the wakers of the commands that can run now.
     fn leave(&mut self, command: u64) -> Vec<Waker> {
-        let left = self.commands.remove(&command).expect("L1: a guard has its command");
+        let left = self.commands.remove(&command).expect("a guard has its command");
         self.ranges.remove(&command);
         self.waiting -= usize::from(left.missing > 0);
         let readers = self.published.remove(&command).into_iter().flat_map(Published::into_readers);
@@ -173,9 +173,9 @@ impl Queues {
 
     /// Removes a command from one queue. Returns the waker of the next command if it can run now.
     fn leave_queue(&mut self, command: u64, key: &Bytes) -> Option<Waker> {
-        let queue = self.by_key.get_mut(key).expect("L1: a command is in the queues of its keys");
+        let queue = self.by_key.get_mut(key).expect("a command is in the queues of its keys");
         let position = queue.iter().position(|waiting| *waiting == command);
-        let position = position.expect("L1: a command is in the queues of its keys");
+        let position = position.expect("a command is in the queues of its keys");
         queue.remove(position);
         let next = queue.front().copied();
         if next.is_none() {
@@ -184,9 +184,8 @@ impl Queues {
         if position > 0 {
             return None; // the first command stays the same
         }
-        let next =
-            self.commands.get_mut(&next?).expect("L1: a command in a queue is in `commands`");
-        assert!(next.missing > 0, "L2: another command was before it");
+        let next = self.commands.get_mut(&next?).expect("a command in a queue is in `commands`");
+        assert!(next.missing > 0, "a command that was not first must be waiting");
         next.missing -= 1;
         if next.missing > 0 {
             return None;
@@ -209,11 +208,11 @@ impl Future for Acquire {
         let mut queues = guard.latches.lock();
         if !queues.is_granted(guard.command) {
             let waiting = queues.commands.get_mut(&guard.command);
-            waiting.expect("L1: a guard has its command").waker = Some(context.waker().clone());
+            waiting.expect("a guard has its command").waker = Some(context.waker().clone());
             return Poll::Pending;
         }
         drop(queues);
-        Poll::Ready(self.0.take().expect("looked at above"))
+        Poll::Ready(self.0.take().expect("checked above"))
     }
 }
 
@@ -221,7 +220,7 @@ impl Future for Acquire {
 pub struct LatchGuard {
     latches: Arc<Latches>,
     command: u64,
-    /// The key of a blind write, which is no command.
+    /// The key of a blind write, which is not queued as a command.
     blind: Option<Bytes>,
 }
 
@@ -243,7 +242,7 @@ impl LatchGuard {
         let mut wakers = Vec::new();
         for key in keys {
             let held = queues.commands.get_mut(&self.command);
-            if held.expect("L1: a guard has its command").keys.remove(&key) {
+            if held.expect("a guard has its command").keys.remove(&key) {
                 wakers.extend(queues.leave_queue(self.command, &key));
             }
         }

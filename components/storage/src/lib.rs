@@ -1,4 +1,4 @@
-//! Raw calls and transactions over a key space.
+//! Raw requests and transactions over a key space.
 //!
 //! ```text
 //!             server, coprocessor

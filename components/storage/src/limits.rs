@@ -4,7 +4,7 @@ use crate::budget::{Budget, Reservation};
 use crate::error::{Error, Result};
 use crate::mvcc::Row;
 
-/// What a row takes in a response beside its key and value, in bytes. Without this, a response of
+/// The overhead of a row in a response, beyond its key and value, in bytes. Without this, a response of
 /// empty rows would have no limit.
 pub(crate) const ROW_OVERHEAD_BYTES: usize = 64;
 
@@ -15,8 +15,8 @@ pub struct Limits {
     pub key_bytes: usize,
     /// Maximum length of a value in a request.
     pub value_bytes: usize,
-    /// A shorter value lies in its lock and in its commit record. At most 256; with 0, all records are those of the
-    /// original TinyKV.
+    /// Values shorter than this are stored inline, in the lock and in the commit record. At most 256; with 0, all
+    /// records have the format of the original TinyKV.
     pub short_value_bytes: usize,
     /// Maximum number of keys in a request that writes. All of them are in one write.
     pub request_keys: usize,
@@ -103,14 +103,14 @@ impl Limits {
     }
 }
 
-/// After so many bytes, a scan lets other tasks run.
-const TURN_BYTES: usize = 64 << 10;
+/// A scan yields to other tasks after this many bytes.
+const BYTES_PER_YIELD: usize = 64 << 10;
 
 /// The size of a response that is being collected.
 pub(crate) struct ResponseSize<'a> {
     bytes: usize,
-    /// The size at which the current turn ends.
-    turn_end: usize,
+    /// The size at which the scan yields next.
+    yield_at: usize,
     limit: usize,
     reservation: Reservation<'a>,
 }
@@ -119,7 +119,7 @@ impl<'a> ResponseSize<'a> {
     pub(crate) fn new(limits: &Limits, budget: &'a dyn Budget) -> Self {
         ResponseSize {
             bytes: 0,
-            turn_end: TURN_BYTES,
+            yield_at: BYTES_PER_YIELD,
             limit: limits.response_bytes,
             reservation: Reservation::new(budget),
         }
@@ -130,11 +130,11 @@ impl<'a> ResponseSize<'a> {
         self.bytes
     }
 
-    /// Returns whether the scan has collected so much that other tasks should run. Then the next turn begins.
-    pub(crate) fn is_turn_over(&mut self) -> bool {
-        let is_over = self.bytes >= self.turn_end;
+    /// Returns whether the scan should yield to other tasks. If so, the count starts again.
+    pub(crate) fn should_yield(&mut self) -> bool {
+        let is_over = self.bytes >= self.yield_at;
         if is_over {
-            self.turn_end = self.bytes + TURN_BYTES;
+            self.yield_at = self.bytes + BYTES_PER_YIELD;
         }
         is_over
     }
@@ -175,13 +175,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_ends_after_many_bytes() {
+    fn scan_yields_after_many_bytes() {
         let mut size = ResponseSize::new(&Limits::default(), &crate::Unlimited);
-        let turns = (0..64).filter(|_| {
+        let yields = (0..64).filter(|_| {
             size.add(b"key", &[0; 16 << 10]).expect("there is room");
-            size.is_turn_over()
+            size.should_yield()
         });
-        assert_eq!(turns.count(), 16);
+        assert_eq!(yields.count(), 16);
     }
 
     #[test]

@@ -10,11 +10,11 @@ use crate::budget::RequestContext;
 use crate::error::{Error, KeyError, Result};
 use crate::kv::Kv;
 use crate::read_phase::OfCommand;
-use crate::txn::{AcquireLocks, Acquired, Command, KEYS_PER_TURN, ReleaseLocks, StagedLocks};
+use crate::txn::{AcquireLocks, Acquired, Command, KEYS_PER_YIELD, ReleaseLocks, StagedLocks};
 use crate::waits::Ticket;
 use crate::yield_now::YieldNow;
 
-/// The longest wait. Only a client can find out that the holder of a lock has died.
+/// The maximum wait. Only a client can detect that the holder of a lock has died.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Kv {
@@ -92,14 +92,15 @@ impl Kv {
             release.keys =
                 StagedLocks::new(&self.locks).keys_of(&*reader, |ts| ts == release.start_ts);
         }
-        for keys in release.keys.chunks(KEYS_PER_TURN) {
+        for keys in release.keys.chunks(KEYS_PER_YIELD) {
             self.perform(context.into(), ReleaseLocks { keys: keys.to_vec(), ..release }).await?;
             YieldNow::default().await;
         }
         Ok(())
     }
 
-    /// Lets [`WAIT_TICK`](crate::WAIT_TICK) pass for the waiters. Returns the waits that may be part of a deadlock.
+    /// Advances the time of the waiters by [`WAIT_TICK`](crate::WAIT_TICK). Returns the waits that may be in a
+    /// deadlock.
     pub fn tick_waits(&self) -> Vec<WaitFor> {
         self.waits.tick()
     }

@@ -1,7 +1,7 @@
-//! Raw calls: keys and values without versions and transactions.
+//! Raw requests: keys and values without versions and transactions.
 //!
-//! In a cluster, raw keys have a column family of their own, which clients call `default`. So a raw call can neither
-//! see nor change the records of transactions. On a single engine, raw calls use the three column families of
+//! In a cluster, raw keys have a column family of their own, which clients call `default`. So a raw request can neither
+//! see nor change the records of transactions. On a single engine, raw requests use the three column families of
 //! transactions, because the tests of the first project require it.
 //!
 //! No write may come between the read and the write of a compare-and-swap. Latches exclude the writes of this store,
@@ -17,10 +17,10 @@ use crate::budget::{RequestContext, Unlimited};
 use crate::error::{Error, Result};
 use crate::kv::Kv;
 use crate::limits::ResponseSize;
-use crate::mvcc::scanner::TURN_RECORDS;
+use crate::mvcc::scanner::RECORDS_PER_YIELD;
 use crate::read_phase::{ReadPhase, Short};
 use crate::storage::{Changes, Reader, Stamp};
-use crate::txn::{KEYS_PER_TURN, LatchGuard, View};
+use crate::txn::{KEYS_PER_YIELD, LatchGuard, View};
 use crate::yield_now::YieldNow;
 
 /// A raw key and its value.
@@ -214,12 +214,14 @@ impl Kv {
     fn raw_cf(&self, name: &str) -> Result<Cf> {
         let named = if name.is_empty() { Some(Cf::Default) } else { Cf::from_name(name) };
         let Some(cf) = named else {
-            // Escapes make a name six times as long, and no limit counts the response of a write.
+            // Truncated, because escaping can make a name six times as long, and write responses have no size limit.
             let name: String = name.chars().take(32).collect();
             return Err(Error::invalid(format!("there is no column family {name:?}")));
         };
         self.storage().raw_cf(cf).ok_or_else(|| {
-            Error::invalid(format!("raw calls have no access to the column family {name:?} here"))
+            Error::invalid(format!(
+                "raw requests have no access to the column family {name:?} here"
+            ))
         })
     }
 }
@@ -246,7 +248,7 @@ impl ReadPhase for BatchGet {
                 size.add(key, &value)?;
                 pairs.push((key.clone(), value));
             }
-            if size.is_turn_over() || (index + 1).is_multiple_of(KEYS_PER_TURN) {
+            if size.should_yield() || (index + 1).is_multiple_of(KEYS_PER_YIELD) {
                 YieldNow::default().await;
             }
         }
@@ -285,7 +287,7 @@ impl ReadPhase for Scan {
                 let value = if scan.key_only { &[][..] } else { value };
                 size.add(key, value)?;
                 pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-                if size.is_turn_over() || (pairs.len() as u64).is_multiple_of(TURN_RECORDS) {
+                if size.should_yield() || (pairs.len() as u64).is_multiple_of(RECORDS_PER_YIELD) {
                     YieldNow::default().await;
                 }
             }

@@ -90,7 +90,7 @@ impl ReadPhase for DeleteRange {
     }
 }
 
-/// A read phase that is too short to need a pause.
+/// A read phase that is too short to need to yield.
 pub(crate) struct Short<F>(pub(crate) F);
 
 impl<T, F> ReadPhase for Short<F>

@@ -30,7 +30,7 @@ impl RegionReader {
         RegionReader(snapshot, None)
     }
 
-    /// Shows the first key that is read to `probe`.
+    /// Reports the first key that is read to `probe`.
     pub(crate) fn with_probe(self, probe: Option<Probe>) -> Self {
         RegionReader(self.0, probe)
     }

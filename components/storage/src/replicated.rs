@@ -1,6 +1,6 @@
 //! The storage of a store in a cluster: regions, each replicated by a Raft group.
 //!
-//! A leader with a lease returns a snapshot at once. A leader without a lease asks its followers first.
+//! A leader with a lease returns a snapshot immediately. Without a lease it first confirms its leadership (read index).
 //!
 //! A write becomes an entry in the log of its region. The write has the term of the snapshot from which it was
 //! computed, and a leader of another term rejects it: another leader may have written in between, so the command's
@@ -19,7 +19,7 @@ use crate::region_reader::{RegionReader, lock_key};
 use crate::sampler::Sampler;
 use crate::storage::{Changes, Pending, Reader, Stamp, Storage};
 
-/// Maximum number of responses that wait for tasks of the runtime. A connection may have the same number of calls in
+/// Maximum number of responses that wait for tasks of the runtime. A connection may have the same number of requests in
 /// progress.
 const RESPONSES_WAITING_MAX: usize = 1024;
 
@@ -49,7 +49,7 @@ impl Replicated {
         &self.router
     }
 
-    /// Returns the sampler of the calls to this storage.
+    /// Returns the sampler of the requests to this storage.
     pub fn sampler(&self) -> Arc<Sampler> {
         Arc::clone(&self.sampler)
     }
@@ -73,7 +73,7 @@ fn header(context: &Context) -> Header {
     }
 }
 
-/// Translates a rejection into an error of commands. A client must not repeat a request that a region will always
+/// Translates a rejection into an error of commands. A client must not retry a request that a region will always
 /// reject.
 fn rejection(error: RegionError) -> Error {
     match error {
@@ -93,7 +93,7 @@ impl Storage for Replicated {
         let header = header(context);
         match self.router.read(&header) {
             LocalRead::Served(response) => {
-                let reader = response.map(|view| self.reader(view));
+                let reader = response.map(|snapshot| self.reader(snapshot));
                 Box::pin(std::future::ready(reader.map_err(rejection)))
             }
             LocalRead::Ask => {
@@ -102,7 +102,7 @@ impl Storage for Replicated {
                 Box::pin(async move {
                     let CommandResult(response) = response.await;
                     match response.map_err(rejection)?.into_snapshot() {
-                        Some(view) => Ok(self.reader(view)),
+                        Some(snapshot) => Ok(self.reader(snapshot)),
                         None => Err(RegionError::StaleCommand.into()),
                     }
                 })
@@ -120,7 +120,7 @@ impl Storage for Replicated {
         {
             probe.record(context.region_id, key);
         }
-        // GC1: a replica that applies the deletes of garbage collection must reject older reads.
+        // A replica that applies the deletes of garbage collection must reject older reads.
         if batch.ops().iter().any(|op| matches!(op, Op::Delete { cf: Cf::Write, .. })) {
             raftstore::safe_point::put(&mut batch, self.router.safe_point());
         }

@@ -1,7 +1,7 @@
-//! A random sample of the calls of a store, which shows the hot regions and their keys.
+//! A random sample of the requests of a store, which shows the hot regions and their keys.
 //!
-//! Each snapshot and each write counts as a call. Most calls cost one atomic addition, and regions without calls cost
-//! nothing.
+//! Each snapshot and each write counts as a request. Most requests cost one atomic addition, and regions without
+//! requests cost nothing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use util::Rng;
 
-/// One call in this many may get into the sample. It is a prime, because clients repeat short series of calls.
+/// One request in this many may get into the sample. It is a prime, because clients repeat short series of requests.
 const STRIDE: u64 = 31;
 
 /// Maximum number of keys in a sample. Further keys replace random ones.
 const KEYS_MAX: usize = 1024;
 
-/// The calls of a period.
+/// The requests of a period.
 #[derive(Debug, Default)]
 pub struct Sample {
-    /// The approximate number of all calls.
+    /// The approximate number of all requests.
     pub calls: u64,
-    /// The region and the first key of some calls. The keys have the form of boundaries.
+    /// The region and the first key of some requests. The keys have the form of boundaries.
     pub keys: Vec<(u64, Vec<u8>)>,
 }
 
@@ -42,14 +42,14 @@ impl Sampler {
         std::mem::take(&mut self.sample.lock().0)
     }
 
-    /// Counts a call, and returns a probe if the key of the call is wanted.
+    /// Counts a request, and returns a probe if the key of the request is wanted.
     pub(crate) fn count(self: &Arc<Self>) -> Option<Probe> {
         let is_wanted = self.calls.fetch_add(1, Ordering::Relaxed).is_multiple_of(STRIDE);
         is_wanted.then(|| Probe { sampler: Arc::clone(self), is_used: AtomicBool::new(false) })
     }
 }
 
-/// Records the first key of a call.
+/// Records the first key of a request.
 pub(crate) struct Probe {
     sampler: Arc<Sampler>,
     is_used: AtomicBool,
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn early_and_late_calls_have_the_same_chance() {
+    fn sample_is_uniform_over_time() {
         let sampler = Arc::new(Sampler::default());
         for call in 0..310_000 {
             if let Some(probe) = sampler.count() {

@@ -47,7 +47,8 @@ impl Standalone {
 
     /// Creates an empty storage in memory.
     pub fn in_memory() -> Self {
-        Self::unsynced(Arc::new(engine::Memory::new(Layout::Kv))).expect("nothing is on this disk")
+        Self::unsynced(Arc::new(engine::Memory::new(Layout::Kv)))
+            .expect("an empty engine has no corrupt safe point")
     }
 
     fn open(engine: Arc<dyn Engine>, writer: Option<Tasks<WriteTask>>) -> Result<Self> {
@@ -150,7 +151,7 @@ pub struct WriteTask {
     queued_bytes: QueuedBytes,
 }
 
-/// The size of a waiting write. Dropping it returns the bytes.
+/// The size of a waiting write. Dropping it releases the bytes.
 #[derive(Debug)]
 struct QueuedBytes {
     taken: Arc<AtomicUsize>,
@@ -161,7 +162,7 @@ impl QueuedBytes {
     /// Takes the bytes, if the limit permits it.
     fn take(taken: &Arc<AtomicUsize>, bytes: usize) -> Option<QueuedBytes> {
         let before = taken.fetch_add(bytes, Ordering::SeqCst);
-        // Dropping this returns the bytes if they were too many.
+        // Dropping this releases the bytes if they exceed the limit.
         let queued_bytes = QueuedBytes { taken: Arc::clone(taken), bytes };
         (before + bytes <= WAITING_BYTES_MAX).then_some(queued_bytes)
     }
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_raise_of_the_safe_point_ends_the_engine_like_any_failed_write() {
+    fn failed_safe_point_write_poisons_the_engine() {
         let faults = engine::Faults::none();
         let engine = Arc::new(engine::Faulty::new(Layout::Kv, Arc::clone(&faults)));
         let storage = Standalone::unsynced(engine).unwrap();

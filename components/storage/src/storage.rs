@@ -13,8 +13,8 @@
 //!   rejects changes that were computed in another term, because another leader may have executed
 //!   other commands in the meantime.
 //! - **The latches are held longer than the caller waits.** If a client disconnects, the future of
-//!   its write is dropped, but the write may already be on its way to other stores. If the latches
-//!   were released at once, the next command could read a state without this write, and make a
+//!   its write is dropped, but the write may already be in flight to other stores. If the latches
+//!   were released immediately, the next command could read a state without this write, and make a
 //!   decision that contradicts it. Therefore [`Changes::latches`] contains the latches, and the
 //!   storage drops them when the outcome of the write is known.
 //! - **A failed write says whether it may have happened.** All region errors except
@@ -48,7 +48,7 @@ pub trait Storage: Send + Sync {
     /// column families.
     fn write<'a>(&'a self, context: &'a Context, changes: Changes) -> Pending<'a, ()>;
 
-    /// Returns the column family for a raw call that names `named`, or `None` if the call has no access.
+    /// Returns the column family for a raw request that names `named`, or `None` if the call has no access.
     fn raw_cf(&self, named: Cf) -> Option<Cf>;
 
     /// Returns the safe point. Versions that only older snapshots see may be deleted.
@@ -121,7 +121,7 @@ impl Changes {
 
     /// Checks what every storage requires.
     pub(crate) fn assert_sound(&self) {
-        assert!(!self.batch.is_empty(), "a storage is not asked to write nothing");
+        assert!(!self.batch.is_empty(), "a write must not be empty");
         for op in self.batch.ops() {
             match op {
                 Op::Put { cf, .. } | Op::Delete { cf, .. } | Op::DeleteRange { cf, .. } => {

@@ -155,7 +155,7 @@ impl Exchange {
                     Err(_) => return,
                 },
                 advanced = poll_fn(|context| self.advance(context)) => match advanced {
-                    Ok(is_turn_over) if is_turn_over => yield_now().await,
+                    Ok(should_yield) if should_yield => yield_now().await,
                     Ok(_) => {}
                     Err(status) => {
                         drop(self);
@@ -173,14 +173,14 @@ impl Exchange {
     /// changed, and returns whether other tasks should run now.
     fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, Status>> {
         let mut is_new = false;
-        let mut is_turn_over = false;
+        let mut should_yield = false;
         if self.closing.as_mut().is_some_and(|closing| closing.as_mut().poll(context).is_ready()) {
             self.closing = None;
             self.is_closing = true;
             is_new = true;
         }
         while !self.is_ended
-            && !is_turn_over
+            && !should_yield
             && self.in_progress.len() + self.ready.len() < IN_PROGRESS_MAX
         {
             let Poll::Ready(next) = Pin::new(&mut self.requests).poll_next(context) else { break };
@@ -203,7 +203,7 @@ impl Exchange {
             if requests != batch.request_ids.len() {
                 return Poll::Ready(Err(unmatched_ids(requests, batch.request_ids.len())));
             }
-            is_turn_over = requests >= TURN_REQUESTS;
+            should_yield = requests >= TURN_REQUESTS;
             let requests = batch.request_ids.into_iter().zip(batch.requests);
             let rejected = requests.filter_map(|(id, request)| self.start(id, request));
             let rejected: Vec<_> = rejected.map(|response| (response, None)).collect();
@@ -221,7 +221,7 @@ impl Exchange {
                 return Poll::Ready(Ok(true));
             }
         }
-        if is_new || responses > 0 { Poll::Ready(Ok(is_turn_over)) } else { Poll::Pending }
+        if is_new || responses > 0 { Poll::Ready(Ok(should_yield)) } else { Poll::Pending }
     }
 
     /// Starts a request, or returns the response that rejects it.

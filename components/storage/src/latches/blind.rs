@@ -1,6 +1,6 @@
-//! Writes that read nothing, and so may be under way on the same key together.
+//! Blind writes: they read nothing, so several may be in flight on the same key concurrently.
 //!
-//! With a latch, a hot raw key would take only one put in each round of Raft. So a put is only counted. A
+//! With a latch, a hot raw key would accept only one put per Raft round trip. So a put is only counted. A
 //! compare-and-swap takes the latch, which stops later puts, and waits for those that are counted:
 //!
 //! ```text

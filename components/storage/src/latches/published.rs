@@ -1,6 +1,6 @@
-//! The locks in memory of a [one-phase commit](crate::txn::one_phase).
+//! The in-memory locks of a [one-phase commit](crate::txn::one_phase).
 //!
-//! Such a lock must stay until the fate of the write is known, and so do latches. Therefore the commit only
+//! Such a lock must stay until the outcome of the write is known, and so do latches. Therefore the commit only
 //! *publishes* its latches: from then on, readers wait for them too.
 
 use std::collections::BTreeMap;

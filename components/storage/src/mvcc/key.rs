@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_of_a_key_stand_together_newest_first() {
+    fn versions_are_adjacent_newest_first() {
         let ascending = [
             encode_user_key(b"a"),
             encode_key(b"a", TS_MAX),
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_rejected() {
+    fn malformed_keys_are_rejected() {
         for bytes in [&b""[..], b"\0\0\0\0\0\0\0\0"] {
             assert!(split_key(bytes).is_err(), "{bytes:?}");
         }

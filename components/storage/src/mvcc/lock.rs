@@ -80,7 +80,7 @@ impl Lock {
     }
 
     /// Returns whether other clients may roll the transaction back at `now`, which is the case from
-    /// the end of the time to live on. The last timestamp forces a rollback, so no lock outlives it.
+    /// the end of the time to live on. The maximum timestamp forces a rollback, so no lock outlives it.
     pub fn is_expired_at(&self, now: u64) -> bool {
         now == u64::MAX || physical_ms(self.ts).saturating_add(self.ttl) <= physical_ms(now)
     }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_the_bytes_of_the_original() {
+    fn encoding_matches_go_tinykv() {
         let bytes = [16, 3, 0, 0, 0, 0, 0, 0, 0, 100, 0, 0, 0, 0, 0, 1, 134, 160];
         let lock_of_course = lock(&[16], WriteKind::Rollback, 100, 100_000);
         assert_eq!(lock_of_course.to_bytes(), bytes);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_rejected() {
+    fn malformed_records_are_rejected() {
         for bytes in [&b""[..], &[1; 16], &[0; 17], &[5; 17], &[0x81; 17], &[0x81; 40], &[255; 40]]
         {
             let error = Lock::parse(bytes).unwrap_err();

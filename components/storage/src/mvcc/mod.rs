@@ -1,7 +1,7 @@
 //! Multi-version concurrency control: several versions of each key, so that a reader sees the state
 //! at one timestamp while others write.
 //!
-//! # Columns
+//! # Column families
 //!
 //! Every transaction has a *start timestamp*, which identifies it. A committed transaction also has
 //! a *commit timestamp*. All timestamps are different, and come from one source that never goes
@@ -16,8 +16,8 @@
 //! The encodings are those of the original TinyKV, see [`key`], [`lock`] and [`mod@write`]. Keys
 //! contain the inverted timestamp, so the newest version of a user key comes first.
 //!
-//! A *short value* is an addition to the original. It lies in the lock, and then in the record of the
-//! commit, so that nobody writes or reads `default` for it.
+//! A *short value* is an addition to the original. It is stored inline in the lock, and then in the commit
+//! record, so it needs no entry in `default`.
 //!
 //! # What a read at a timestamp sees
 //!

@@ -82,7 +82,7 @@ impl<'a> MvccTxn<'a> {
         self.writes.put(Cf::Write, encode_key(user_key, ts), write.to_bytes());
     }
 
-    /// Writes the commit record that stands for `lock`.
+    /// Writes the commit record that replaces `lock`.
     pub fn put_commit(&mut self, user_key: &[u8], commit_ts: u64, lock: &Lock) {
         let write = Write { kind: lock.kind, start_ts: self.start_ts };
         let record = write.to_bytes_with_value(lock.short_value.as_deref());

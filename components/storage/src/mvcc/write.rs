@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_the_bytes_of_the_original() {
+    fn encoding_matches_go_tinykv() {
         let cases = [
             (WriteKind::Put, 100, [1, 0, 0, 0, 0, 0, 0, 0, 100]),
             (WriteKind::Delete, 0x0102_0304_0506_0708, [2, 1, 2, 3, 4, 5, 6, 7, 8]),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_rejected() {
+    fn malformed_records_are_rejected() {
         for bytes in [&b""[..], &[1; 8], &[1; 10], b"\x0212345678v", &[0; 9], &[5; 9], &[255; 9]] {
             let error = Write::parse(bytes).unwrap_err();
             assert!(matches!(error, Error::Corrupt { record: "write", .. }), "{bytes:?}");

@@ -34,7 +34,7 @@ fn ask(builder: &Builder, context: RequestContext<'_>, limit: u8) -> [Result<usi
 }
 
 #[test]
-fn a_response_that_finds_no_memory_fails_as_busy_and_is_never_short() {
+fn exhausted_budget_returns_busy_not_a_short_response() {
     let mut rows: Vec<Row> = Vec::new();
     for key in 0..ROWS {
         rows.extend([value(&[key], 1, &[7; 1000]), write(&[key], 2, Put, 1)]);
@@ -85,7 +85,7 @@ fn a_rejected_prewrite_reports_conflicts_up_to_a_limit() {
 
 /// Each lock repeats the primary key.
 #[test]
-fn a_prewrite_that_finds_no_memory_for_its_locks_writes_nothing() {
+fn prewrite_over_budget_writes_nothing() {
     let builder = Builder::new();
     let region = Context::default();
     let used = AtomicUsize::new(0);

@@ -17,7 +17,7 @@ use crate::{Error, GroupWriter, RegionError, Stamp, Standalone};
 pub(super) struct Subject {
     pub(super) storage: Box<dyn Storage>,
     /// Executes the pending work.
-    pub(super) turn: Box<dyn Fn()>,
+    pub(super) run_pending: Box<dyn Fn()>,
     /// The region of the requests.
     pub(super) region: Context,
 }
@@ -30,9 +30,9 @@ impl Subject {
             if let Poll::Ready(value) = pending.as_mut().poll(&mut context) {
                 return value;
             }
-            (self.turn)();
+            (self.run_pending)();
         }
-        panic!("the storage does not answer");
+        panic!("the storage does not respond");
     }
 
     fn write(&self, batch: WriteBatch) -> crate::Result<()> {
@@ -47,17 +47,17 @@ impl Subject {
 
 fn unsynced(engine: Arc<dyn Engine>) -> Subject {
     let storage = Box::new(Standalone::unsynced(engine).unwrap());
-    Subject { storage, turn: Box::new(|| {}), region: Context::default() }
+    Subject { storage, run_pending: Box::new(|| {}), region: Context::default() }
 }
 
 fn synced(engine: Arc<dyn Engine>) -> Subject {
     let (tasks, writer) = Inline::new(8, GroupWriter::new(Arc::clone(&engine)));
     let writer = Mutex::new(writer);
-    let turn = Box::new(move || {
+    let run_pending = Box::new(move || {
         writer.lock().run_all();
     });
     let storage = Box::new(Standalone::synced(engine, tasks).unwrap());
-    Subject { storage, turn, region: Context::default() }
+    Subject { storage, run_pending, region: Context::default() }
 }
 
 fn memory() -> Arc<dyn Engine> {
@@ -107,7 +107,7 @@ fn on_rocks(open: fn(Arc<dyn Engine>) -> Subject, case: fn(&Subject)) {
 
 contract! {
     a_reader_does_not_change
-    what_was_acknowledged_is_seen
+    acknowledged_writes_are_visible
     changes_are_atomic
     column_families_are_independent
     a_cursor_walks_its_range_both_ways
@@ -128,7 +128,7 @@ fn a_reader_does_not_change(subject: &Subject) {
     assert!(reader.check(b"any key").is_ok(), "a region of all keys");
 }
 
-fn what_was_acknowledged_is_seen(subject: &Subject) {
+fn acknowledged_writes_are_visible(subject: &Subject) {
     for value in ["1", "2", "3"] {
         subject.write(put(Cf::Write, &[("a", value)])).unwrap();
         assert_eq!(subject.get(Cf::Write, b"a").unwrap(), value.as_bytes());
@@ -147,7 +147,7 @@ fn changes_are_atomic(subject: &Subject) {
         let seen = [subject.get(Cf::Default, b"b"), subject.get(Cf::Lock, b"a")];
         assert_eq!(seen[0].is_some(), seen[1].is_some());
         assert_eq!(seen[0].is_some(), subject.get(Cf::Default, b"a").is_none());
-        (subject.turn)();
+        (subject.run_pending)();
     }
     let mut context = TaskContext::from_waker(Waker::noop());
     assert!(pending.as_mut().poll(&mut context).is_ready());
@@ -186,8 +186,8 @@ fn latches_outlive_the_caller_until_the_write_is_decided(subject: &Subject) {
     // The client disconnects before its write is executed.
     drop(subject.storage.write(&subject.region, changes));
     if subject.get(Cf::Default, b"a").is_none() {
-        assert!(latches.try_acquire(keys(&[b"a"])).is_none(), "the write is still to come");
-        (subject.turn)();
+        assert!(latches.try_acquire(keys(&[b"a"])).is_none(), "the write is still pending");
+        (subject.run_pending)();
     }
     assert_eq!(subject.get(Cf::Default, b"a").unwrap(), b"1");
     assert!(latches.try_acquire(keys(&[b"a"])).is_some());
@@ -201,7 +201,7 @@ fn the_safe_point_only_rises(subject: &Subject) {
 }
 
 #[test]
-fn the_safe_point_survives_a_power_cut_and_a_damaged_one_is_rejected() {
+fn safe_point_is_durable_and_corruption_is_detected() {
     let engine = Arc::new(Faulty::new(Layout::Kv, Faults::none()));
     let storage = Standalone::unsynced(Arc::clone(&engine) as _).unwrap();
     wait(storage.raise_safe_point(7)).unwrap();
@@ -216,13 +216,13 @@ fn the_safe_point_survives_a_power_cut_and_a_damaged_one_is_rejected() {
 }
 
 #[test]
-fn what_a_group_acknowledged_survives_a_power_cut_and_costs_one_sync() {
+fn group_commit_is_durable_with_one_sync() {
     let engine = Arc::new(Faulty::new(Layout::Kv, Faults::none()));
     let subject = synced(Arc::clone(&engine) as _);
     let region = Context::default();
     let first = subject.storage.write(&region, Changes::blind(put(Cf::Default, &[("a", "1")])));
     let second = subject.storage.write(&region, Changes::blind(put(Cf::Default, &[("b", "2")])));
-    (subject.turn)();
+    (subject.run_pending)();
     wait(first).unwrap();
     wait(second).unwrap();
     let engine = engine.crash(0);
@@ -243,7 +243,7 @@ fn a_full_queue_is_busy_and_a_failed_sync_fails_all_writes() {
     assert!(matches!(*rejected, RegionError::Busy(_)), "{rejected}");
 
     faults.fail_sync_after(0);
-    (subject.turn)();
+    (subject.run_pending)();
     for pending in pending.drain(..) {
         let error = wait(pending).unwrap_err();
         assert!(matches!(error, Error::Engine(engine::Error::Poisoned { .. })), "{error}");
@@ -251,7 +251,7 @@ fn a_full_queue_is_busy_and_a_failed_sync_fails_all_writes() {
 }
 
 #[test]
-fn a_write_that_its_writer_dropped_has_an_unknown_fate() {
+fn dropped_write_has_undetermined_outcome() {
     let engine = memory();
     let (tasks, writer) = Inline::new(8, GroupWriter::new(Arc::clone(&engine)));
     let storage = Standalone::synced(engine, tasks).unwrap();

@@ -18,7 +18,7 @@ fn range(version: u64) -> DeleteRange {
 }
 
 #[test]
-fn a_range_delete_keeps_what_decides_about_other_keys() {
+fn delete_range_keeps_records_that_secondaries_need() {
     let stays = [
         version(b"a", 8, 9),
         [lock(b"cc", b"a", Put, 21, 0), value(b"cc", 21, b"v")],
@@ -39,7 +39,7 @@ fn a_range_delete_keeps_what_decides_about_other_keys() {
 }
 
 #[test]
-fn a_range_delete_of_several_writes_begins_with_the_oldest_version() {
+fn paged_delete_range_deletes_oldest_version_first() {
     let key = vec![b'k'; 8000];
     let rows: Vec<Row> = (1..=100).flat_map(|ts| version(&key, 2 * ts, 2 * ts + 1)).collect();
     let builder = Builder::with(&rows);

@@ -1,4 +1,4 @@
-//! Tests of single rules: limits, pages, damaged records, column families.
+//! Tests of single rules: limits, pages, corrupt records, column families.
 
 use std::task::{Context as TaskContext, Poll, Waker};
 
@@ -10,7 +10,7 @@ use util::mark;
 use super::fixture::{Builder, Row, delete, lock, put, value, wait, write};
 use crate::limits::ROW_OVERHEAD_BYTES;
 use crate::mvcc::WriteKind::{Delete, Put, Rollback};
-use crate::mvcc::scanner::TURN_RECORDS;
+use crate::mvcc::scanner::RECORDS_PER_YIELD;
 use crate::mvcc::{Direction, TS_MAX, encode_key};
 use crate::storage::{Changes, Storage};
 use crate::txn::check_status::TxnStatus;
@@ -44,7 +44,7 @@ fn numbered(number: usize) -> [u8; 4] {
 }
 
 #[test]
-fn what_is_too_large_or_empty_is_rejected_and_writes_nothing() {
+fn oversized_or_empty_input_is_rejected() {
     let builder = Builder::new();
     let long = Bytes::from(vec![7; (8 << 10) + 1]);
     let huge = Bytes::from(vec![7; (6 << 20) + 1]);
@@ -96,7 +96,7 @@ fn the_longest_key_and_an_empty_value_are_stored_and_found() {
 
 /// A small request becomes large because every lock repeats a long primary key.
 #[test]
-fn a_request_that_would_become_too_large_is_rejected_before_it_does() {
+fn prewrite_size_includes_repeated_primary_key() {
     let mut builder = Builder::new();
     let limits = Limits::default();
     let many = |count: usize| (0..count).map(|n| delete(&numbered(n))).collect::<Vec<_>>();
@@ -146,7 +146,7 @@ fn the_maximum_timestamp_is_rejected_for_writes() {
 /// GC has deleted the record of the commit, and another transaction has locked the key since. "Rolled back" would let the
 /// client run the transaction again.
 #[test]
-fn a_repeated_commit_below_the_safe_point_is_not_called_rolled_back() {
+fn commit_retry_below_safe_point_does_not_report_rollback() {
     let builder = Builder::with(&[lock(b"k", b"k", Put, 30, 1)]);
     wait(builder.kv.raise_safe_point(20)).unwrap();
     let k = Bytes::from_static(b"k");
@@ -159,7 +159,7 @@ fn a_repeated_commit_below_the_safe_point_is_not_called_rolled_back() {
 }
 
 #[test]
-fn the_record_of_a_transaction_is_found_without_reading_later_versions() {
+fn txn_record_lookup_skips_later_versions() {
     let builder = Builder::with(&[write(b"k", 11, Rollback, 11), write(b"k", 12, Delete, 10)]);
     let mut batch = WriteBatch::new();
     batch.put(Cf::Write, encode_key(b"k", 20), "unreadable");
@@ -185,14 +185,14 @@ fn any_limit_of_a_scan_works() {
 }
 
 #[test]
-fn a_scan_with_too_large_a_response_fails_instead_of_stopping_early() {
+fn oversized_scan_fails_instead_of_truncating() {
     let rows: Vec<Row> = (0..10_u8)
         .flat_map(|key| [value(&[key], 1, &[7; 100]), write(&[key], 2, Put, 1)])
         .collect();
     let mut builder = Builder::with(&rows);
     let limits = Limits { response_bytes: 5 * (1 + 100 + ROW_OVERHEAD_BYTES), ..Limits::default() };
     builder.kv = Kv::new(std::sync::Arc::clone(&builder.storage) as _, limits);
-    assert_eq!(scan(&builder, b"", 5).unwrap(), 5, "exactly as much as may be");
+    assert_eq!(scan(&builder, b"", 5).unwrap(), 5, "exactly at the limit");
     mark::reset();
     assert!(matches!(scan(&builder, b"", 6), Err(Error::TooLarge { limit: 825 })));
     let raw = wait(builder.kv.raw_scan(&Context::default(), "default", Bytes::new(), 6));
@@ -215,12 +215,12 @@ fn pauses<T>(future: impl Future<Output = T>) -> (usize, T) {
 
 /// One thread may serve all connections, so a scan must not occupy it for long.
 #[test]
-fn a_scan_that_finds_nothing_for_long_pauses() {
-    let turn = usize::try_from(TURN_RECORDS).unwrap();
-    let deleted = 3 * turn;
+fn long_empty_scan_yields() {
+    let per_yield = usize::try_from(RECORDS_PER_YIELD).unwrap();
+    let deleted = 3 * per_yield;
     let mut rows: Vec<Row> = (0..deleted).map(|n| write(&numbered(n), 2, Delete, 1)).collect();
     rows.extend([value(&numbered(deleted), 1, b"v"), write(&numbered(deleted), 2, Put, 1)]);
-    rows.push(lock(&numbered(turn + 1), b"p", Delete, 3, 0));
+    rows.push(lock(&numbered(per_yield + 1), b"p", Delete, 3, 0));
     let builder = Builder::with(&rows);
     for direction in [Direction::Forward, Direction::Reverse] {
         mark::reset();
@@ -231,7 +231,7 @@ fn a_scan_that_finds_nothing_for_long_pauses() {
         assert!(mark::hits("a scan pauses") >= 2, "{direction:?}");
         let mut rows: Vec<_> = rows.unwrap().iter().map(|row| row.key().to_vec()).collect();
         rows.sort();
-        assert_eq!(rows, [numbered(turn + 1), numbered(deleted)], "{direction:?}");
+        assert_eq!(rows, [numbered(per_yield + 1), numbered(deleted)], "{direction:?}");
     }
     let (pauses, found) =
         pauses(builder.kv.raw_scan(&Context::default(), "write", Bytes::new(), u32::MAX));
@@ -240,7 +240,7 @@ fn a_scan_that_finds_nothing_for_long_pauses() {
 }
 
 #[test]
-fn raw_calls_on_a_single_engine_have_three_column_families() {
+fn standalone_raw_requests_have_three_column_families() {
     let builder = Builder::new();
     let region = Context::default();
     let key = || Bytes::from_static(b"k");
@@ -248,7 +248,7 @@ fn raw_calls_on_a_single_engine_have_three_column_families() {
         wait(builder.kv.raw_put(&region, name, key(), Bytes::from(name))).unwrap();
     }
     let found = |name| wait(builder.kv.raw_get(&region, name, key())).unwrap();
-    assert_eq!(found(""), Some(Bytes::from("default")), "no name is default");
+    assert_eq!(found(""), Some(Bytes::from("default")), "an empty name means default");
     assert_eq!(found("lock"), Some(Bytes::from("lock")));
     for name in ["local", "raft", "Default", "default "] {
         let error = wait(builder.kv.raw_get(&region, name, key())).unwrap_err();
@@ -258,13 +258,13 @@ fn raw_calls_on_a_single_engine_have_three_column_families() {
 }
 
 #[test]
-fn damaged_records_cause_errors() {
-    let damage = |cf, key: Vec<u8>, record: &'static [u8]| {
+fn corrupt_records_cause_errors() {
+    let corrupt = |cf, key: Vec<u8>, record: &'static [u8]| {
         let mut builder = Builder::with(&[value(b"a", 1, b"v"), write(b"a", 2, Put, 1)]);
         let mut batch = WriteBatch::new();
         batch.put(cf, key, record);
-        let damaged = Changes::blind(batch);
-        wait(builder.storage.write(&Context::default(), damaged)).unwrap();
+        let corrupted = Changes::blind(batch);
+        wait(builder.storage.write(&Context::default(), corrupted)).unwrap();
         let prewrite = builder.prewrite(&[delete(b"a")]);
         [
             get(&builder, b"a", 10).map(drop),
@@ -274,17 +274,17 @@ fn damaged_records_cause_errors() {
     };
     let is_corrupt = |result: &crate::Result<()>| matches!(result, Err(Error::Corrupt { .. }));
     for record in [&b""[..], b"short", b"a record with a strange kind"] {
-        assert!(damage(Cf::Lock, b"a".to_vec(), record).iter().all(is_corrupt), "{record:?}");
+        assert!(corrupt(Cf::Lock, b"a".to_vec(), record).iter().all(is_corrupt), "{record:?}");
     }
     for record in [&b""[..], b"\x01short", b"\x00\0\0\0\0\0\0\0\x01", b"\x05\0\0\0\0\0\0\0\x01"] {
-        let results = damage(Cf::Write, encode_key(b"a", 3), record);
+        let results = corrupt(Cf::Write, encode_key(b"a", 3), record);
         assert!(results.iter().all(is_corrupt), "{record:?}");
     }
     // A put without its value. A prewrite does not read values.
-    let results = damage(Cf::Write, encode_key(b"a", 3), b"\x01\0\0\0\0\0\0\0\x63");
+    let results = corrupt(Cf::Write, encode_key(b"a", 3), b"\x01\0\0\0\0\0\0\0\x63");
     assert!(is_corrupt(&results[0]) && is_corrupt(&results[1]) && results[2].is_ok());
     // A key with a wrong encoding, or without a timestamp.
-    assert!(is_corrupt(&damage(Cf::Write, b"a".to_vec(), b"\x01\0\0\0\0\0\0\0\x01")[1]));
+    assert!(is_corrupt(&corrupt(Cf::Write, b"a".to_vec(), b"\x01\0\0\0\0\0\0\0\x01")[1]));
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn a_rejected_prewrite_locks_nothing_and_reports_all_conflicts() {
 }
 
 #[test]
-fn a_living_lock_never_has_a_time_to_live_of_zero() {
+fn live_lock_never_reports_zero_ttl() {
     // The clock of the client is behind the lock.
     let lock_ts = 50 << crate::mvcc::LOGICAL_BITS;
     let builder = Builder::with(&[lock(b"a", b"a", Put, lock_ts, 0)]);
@@ -318,7 +318,7 @@ fn a_living_lock_never_has_a_time_to_live_of_zero() {
 }
 
 #[test]
-fn a_commit_without_a_trace_is_rejected_once_traces_are_collected() {
+fn commit_without_lock_or_record_is_rejected_below_safe_point() {
     let builder = Builder::new();
     let commit = |start_ts| {
         let keys = vec![Bytes::from_static(b"a")];
@@ -483,7 +483,7 @@ fn a_key_with_more_garbage_than_a_page_is_collected_in_several() {
         assert!(mark::hits("a page of garbage was full") > 1);
         assert_eq!(removed, versions + 1);
         builder.check_untouched(&[value(b"b", 1, b"v"), write(b"b", 2, Put, 1)]);
-        assert_eq!(builder.lens(), (1, 0, 1), "and the delete went last");
+        assert_eq!(builder.lens(), (1, 0, 1), "the delete record is removed last");
     }
 }
 
@@ -509,7 +509,7 @@ fn a_lock_that_was_resolved_after_the_search_is_ignored() {
 }
 
 #[test]
-fn a_prewrite_that_comes_too_late_is_rejected_or_does_nothing() {
+fn late_prewrite_is_rejected_or_ignored() {
     mark::reset();
     let rows = [write(b"a", 100, Rollback, 100)];
     let mut builder = Builder::with(&rows);
@@ -528,7 +528,7 @@ fn a_prewrite_that_comes_too_late_is_rejected_or_does_nothing() {
 }
 
 #[test]
-fn the_status_is_asked_at_the_primary_key_only() {
+fn status_check_requires_the_primary_key() {
     mark::reset();
     let rows = [lock(b"b", b"a", Put, 10, 0)];
     let builder = Builder::with(&rows);

@@ -1,4 +1,4 @@
-//! Bugs that TiKV has had in one-phase commits and pessimistic locks, and their relatives in our
+//! Bugs that TiKV has had in one-phase commits and pessimistic locks, and their equivalents in our
 //! design. `docs/transactions.md` has their numbers.
 
 use std::pin::{Pin, pin};
@@ -20,7 +20,7 @@ use crate::txn::{
 use crate::yield_now::YieldNow;
 use crate::{KeyError, Kv, Limits, Result, Timestamps};
 
-/// Gives the timestamps 100, 200, and so on. Each is under way for one poll.
+/// Returns the timestamps 100, 200, and so on. Each request is pending for one poll.
 #[derive(Default)]
 struct Hundreds(AtomicU64);
 
@@ -120,7 +120,7 @@ fn read_during_commit<Q: Query>(query: Q) -> Q::Output {
         assert!(is_pending(commit.as_mut()));
     }
     let mut read = pin!(store.kv.read(&context, query));
-    assert!((0..10).all(|_| is_pending(read.as_mut())), "the read has passed the commit");
+    assert!((0..10).all(|_| is_pending(read.as_mut())), "the read must wait for the commit");
     wait(commit).unwrap();
     wait(read).unwrap()
 }
@@ -184,7 +184,7 @@ fn a_commit_is_never_below_the_requested_minimum() {
 }
 
 #[test]
-fn a_repetition_agrees_about_the_number_of_phases() {
+fn prewrite_retry_keeps_its_commit_mode() {
     let store = Store::new();
     let until = |max_commit_ts| PrewriteOptions { max_commit_ts, ..one_phase() };
     for _ in 0..2 {
@@ -196,7 +196,7 @@ fn a_repetition_agrees_about_the_number_of_phases() {
 }
 
 #[test]
-fn a_repetition_finds_its_commit_behind_conflicts_and_locks() {
+fn prewrite_retry_finds_its_commit_despite_conflicts() {
     let store = Store::new();
     let mutations =
         vec![Mutation::CheckNotExists("b".into()), Mutation::Insert("a".into(), "1".into())];
@@ -215,7 +215,7 @@ fn a_repetition_finds_its_commit_behind_conflicts_and_locks() {
 }
 
 #[test]
-fn a_lock_excuses_the_conflict_of_its_own_key_only() {
+fn pessimistic_lock_waives_conflicts_only_on_its_key() {
     let store = Store::new();
     store.commit(20, "ab");
     store.run(Rollback { keys: keys(&[b"c"]), start_ts: 110 }).unwrap();
@@ -264,7 +264,7 @@ fn a_stale_lock_does_not_decide_its_transaction() {
 }
 
 #[test]
-fn a_lost_lock_excuses_nothing_even_if_a_late_request_restores_it() {
+fn restored_pessimistic_lock_waives_no_conflict() {
     let store = Store::new();
     store.run(lock(10)).unwrap();
     store.lose_locks(10);

@@ -15,17 +15,17 @@ use crate::{Error, RegionError};
 
 /// Counts how often a waker was called.
 #[derive(Default)]
-struct Bell(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Bell {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 /// Returns the latches if the command has them now.
-fn granted(acquire: &mut Acquire, bell: &Arc<Bell>) -> Option<LatchGuard> {
-    let waker = Waker::from(Arc::clone(bell));
+fn granted(acquire: &mut Acquire, wakes: &Arc<WakeCounter>) -> Option<LatchGuard> {
+    let waker = Waker::from(Arc::clone(wakes));
     match Pin::new(acquire).poll(&mut Context::from_waker(&waker)) {
         Poll::Ready(guard) => Some(guard),
         Poll::Pending => None,
@@ -39,16 +39,16 @@ fn latches() -> Arc<Latches> {
 #[test]
 fn a_waiting_command_is_woken_once_when_it_has_all_latches() {
     let latches = latches();
-    let bell = Arc::<Bell>::default();
+    let wakes = Arc::<WakeCounter>::default();
     let a = latches.try_acquire(keys(&[b"a"])).unwrap();
     let b = latches.try_acquire(keys(&[b"b"])).unwrap();
     let mut both = latches.acquire(keys(&[b"b", b"a", b"b"])).unwrap();
-    assert!(granted(&mut both, &bell).is_none());
+    assert!(granted(&mut both, &wakes).is_none());
     drop(a);
-    assert_eq!(bell.0.load(Ordering::SeqCst), 0, "b is still held");
+    assert_eq!(wakes.0.load(Ordering::SeqCst), 0, "b is still held");
     drop(b);
-    assert_eq!(bell.0.load(Ordering::SeqCst), 1);
-    let both = granted(&mut both, &bell).unwrap();
+    assert_eq!(wakes.0.load(Ordering::SeqCst), 1);
+    let both = granted(&mut both, &wakes).unwrap();
     assert!(both.covers(b"a") && both.covers(b"b") && !both.covers(b"c"));
     drop(both);
     assert_eq!(latches.commands(), 0);
@@ -57,56 +57,56 @@ fn a_waiting_command_is_woken_once_when_it_has_all_latches() {
 #[test]
 fn a_range_waits_for_earlier_commands_and_rejects_later_ones() {
     let latches = latches();
-    let bell = Arc::<Bell>::default();
+    let wakes = Arc::<WakeCounter>::default();
     let earlier = latches.try_acquire(keys(&[b"a", b"c"])).unwrap();
     let mut range = latches.acquire_range(&"b".into(), &"d".into());
-    assert!(granted(&mut range, &bell).is_none());
+    assert!(granted(&mut range, &wakes).is_none());
     assert!(latches.acquire(keys(&[b"b"])).is_err());
     assert!(latches.try_acquire(keys(&[b"d"])).is_some());
     drop(earlier);
-    drop(granted(&mut range, &bell).unwrap());
+    drop(granted(&mut range, &wakes).unwrap());
     assert!(latches.try_acquire(keys(&[b"b"])).is_some());
 }
 
 #[test]
 fn no_command_overtakes_an_earlier_one_with_a_common_key() {
     let latches = latches();
-    let bell = Arc::<Bell>::default();
+    let wakes = Arc::<WakeCounter>::default();
     let first = latches.try_acquire(keys(&[b"b"])).unwrap();
     let mut wants_both = latches.acquire(keys(&[b"a", b"b"])).unwrap();
     // Key a is free, but an earlier command waits for it.
     let mut late = latches.acquire(keys(&[b"a"])).unwrap();
-    assert!(granted(&mut late, &bell).is_none());
+    assert!(granted(&mut late, &wakes).is_none());
     assert!(latches.try_acquire(keys(&[b"a"])).is_none());
     drop(first);
-    let both = granted(&mut wants_both, &bell).unwrap();
-    assert!(granted(&mut late, &bell).is_none());
+    let both = granted(&mut wants_both, &wakes).unwrap();
+    assert!(granted(&mut late, &wakes).is_none());
     drop(both);
-    assert!(granted(&mut late, &bell).is_some());
+    assert!(granted(&mut late, &wakes).is_some());
 }
 
 #[test]
 fn commands_with_keys_in_opposite_order_do_not_deadlock() {
     let latches = latches();
-    let bell = Arc::<Bell>::default();
+    let wakes = Arc::<WakeCounter>::default();
     let mut first = latches.acquire(keys(&[b"a", b"b"])).unwrap();
     let mut second = latches.acquire(keys(&[b"b", b"a"])).unwrap();
-    assert!(granted(&mut second, &bell).is_none());
-    drop(granted(&mut first, &bell).unwrap());
-    assert!(granted(&mut second, &bell).is_some());
+    assert!(granted(&mut second, &wakes).is_none());
+    drop(granted(&mut first, &wakes).unwrap());
+    assert!(granted(&mut second, &wakes).is_some());
 }
 
 #[test]
 fn a_dropped_command_leaves_its_queues() {
     let latches = latches();
-    let bell = Arc::<Bell>::default();
+    let wakes = Arc::<WakeCounter>::default();
     let held = latches.try_acquire(keys(&[b"b"])).unwrap();
     let wants_both = latches.acquire(keys(&[b"a", b"b"])).unwrap();
     let mut late = latches.acquire(keys(&[b"a"])).unwrap();
-    assert!(granted(&mut late, &bell).is_none());
+    assert!(granted(&mut late, &wakes).is_none());
     drop(wants_both); // its client went away
-    assert_eq!(bell.0.load(Ordering::SeqCst), 1);
-    assert!(granted(&mut late, &bell).is_some());
+    assert_eq!(wakes.0.load(Ordering::SeqCst), 1);
+    assert!(granted(&mut late, &wakes).is_some());
     drop(held);
     assert_eq!(latches.commands(), 0);
 }
@@ -130,25 +130,25 @@ fn too_many_waiting_commands_are_rejected_as_busy() {
 struct Waiter {
     keys: Vec<Bytes>,
     acquire: Acquire,
-    bell: Arc<Bell>,
-    heard: usize,
+    wakes: Arc<WakeCounter>,
+    seen_wakes: usize,
 }
 
 impl Waiter {
     fn new(keys: Vec<Bytes>, latches: &Arc<Latches>) -> Self {
         let acquire = latches.acquire(keys.clone()).unwrap();
         // It is polled once without a wake-up.
-        let bell = Arc::new(Bell(AtomicUsize::new(1)));
-        Waiter { keys, acquire, bell, heard: 0 }
+        let wakes = Arc::new(WakeCounter(AtomicUsize::new(1)));
+        Waiter { keys, acquire, wakes, seen_wakes: 0 }
     }
 
     /// Returns the latches if the command was woken and has them.
     fn granted(&mut self) -> Option<LatchGuard> {
-        let rung = self.bell.0.load(Ordering::SeqCst);
-        if std::mem::replace(&mut self.heard, rung) == rung {
+        let count = self.wakes.0.load(Ordering::SeqCst);
+        if std::mem::replace(&mut self.seen_wakes, count) == count {
             return None;
         }
-        granted(&mut self.acquire, &self.bell)
+        granted(&mut self.acquire, &self.wakes)
     }
 }
 

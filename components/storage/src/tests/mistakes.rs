@@ -1,4 +1,4 @@
-//! Tests that the lessons have beside those of the course, for common mistakes that these do not notice.
+//! Additional tests for the lessons. They catch common mistakes that the course's own tests miss.
 
 mod project4b {
     use crate::KeyError;

@@ -59,10 +59,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 0..60)
 }
 
-fn held() -> impl Strategy<Value = Vec<RemainingLock>> {
-    let held = (0..KEYS.len(), kind(false), 0_u64..30);
+fn remaining_locks() -> impl Strategy<Value = Vec<RemainingLock>> {
+    let remaining_locks = (0..KEYS.len(), kind(false), 0_u64..30);
     proptest::collection::vec(
-        held.prop_map(|(key, kind, age)| RemainingLock { key, kind, age }),
+        remaining_locks.prop_map(|(key, kind, age)| RemainingLock { key, kind, age }),
         0..3,
     )
 }
@@ -78,7 +78,7 @@ struct Model {
 }
 
 impl Model {
-    fn new(steps: &[Step], held: &[RemainingLock]) -> Self {
+    fn new(steps: &[Step], remaining_locks: &[RemainingLock]) -> Self {
         let mut model = Model::default();
         let mut ts = 1;
         for step in steps {
@@ -88,9 +88,9 @@ impl Model {
             model.happen(KEYS[step.key], step.kind, start_ts, commit_ts);
         }
         model.end = ts + 1;
-        for held in held {
-            let lock_ts = model.end.saturating_sub(held.age).max(1);
-            model.lock(KEYS[held.key], held.kind, lock_ts);
+        for remaining_locks in remaining_locks {
+            let lock_ts = model.end.saturating_sub(remaining_locks.age).max(1);
+            model.lock(KEYS[remaining_locks.key], remaining_locks.kind, lock_ts);
         }
         model
     }
@@ -205,7 +205,8 @@ fn prewrite_known(model: &Model, builder: &Builder, cases: &[(u8, u8)]) -> (Know
     let mut known = KnownLocks::default();
     let mut rows = Vec::new();
     for ((start_ts, key), &(change, outcome)) in (model.end..).zip(KEYS).zip(cases) {
-        let (key, old) = (Bytes::from_static(key), model.value(key, start_ts));
+        let old = model.value(key, start_ts);
+        let key = Bytes::from_static(key);
         // A delete, a short value or a long value.
         let new = (change > 0).then(|| Bytes::from(vec![7; 200 * usize::from(change)]));
         let mutation = match new.clone() {
@@ -287,8 +288,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn every_read_finds_what_the_model_finds(steps in steps(), held in held()) {
-        let model = Model::new(&steps, &held);
+    fn reads_match_the_model(steps in steps(), remaining_locks in remaining_locks()) {
+        let model = Model::new(&steps, &remaining_locks);
         let builder = Builder::with(&model.records);
         model.check(&*reader(&builder), 0);
         for since in [0, model.end / 2, model.end] {
@@ -297,7 +298,7 @@ proptest! {
     }
 
     #[test]
-    fn reads_through_known_locks_find_what_the_model_finds(
+    fn reads_through_known_locks_match_the_model(
         steps in steps(),
         cases in proptest::collection::vec((0_u8..3, 0_u8..4), KEYS.len()),
         limit in 0_u32..8,
@@ -310,7 +311,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_record_or_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+    fn fuzzed_records_parse_or_are_rejected(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
         if let Ok(lock) = Lock::parse(&bytes) {
             prop_assert_eq!(lock.to_bytes(), &bytes[..]);
         }
@@ -324,7 +325,7 @@ proptest! {
     }
 
     #[test]
-    fn collecting_changes_no_read_at_the_safe_point_or_later(
+    fn gc_preserves_reads_at_or_after_safe_point(
         steps in steps(),
         at in 0_u64..130,
     ) {
@@ -355,7 +356,7 @@ proptest! {
 }
 
 #[test]
-fn long_chains_are_left_by_seeking() {
+fn scan_seeks_past_long_version_chains() {
     let mut steps = vec![Step { key: 0, kind: WriteKind::Put }];
     steps.extend((0..40).map(|_| Step { key: 1, kind: WriteKind::Put }));
     steps.extend((0..40).map(|_| Step { key: 1, kind: WriteKind::Rollback }));

@@ -21,31 +21,31 @@ use crate::{
     Changes, KeyError, Kv, Limits, Pending, RegionError, Result, Storage, Timestamps, Wrapper,
 };
 
-/// In the place of a timestamp: the scheduler has not answered yet.
-const SILENT: u64 = 0;
-/// In the place of a timestamp: the scheduler cannot be reached.
-const AWAY: u64 = 1;
+/// A sentinel timestamp: the scheduler has not responded yet.
+const PENDING: u64 = 0;
+/// A sentinel timestamp: the scheduler is unreachable.
+const UNREACHABLE: u64 = 1;
 
-/// A storage that can hold a write back, and a scheduler.
-struct World {
+/// A storage that can delay a write, and a source of timestamps.
+struct Fixture {
     storage: Arc<Recorder>,
     now: AtomicU64,
     is_slow: AtomicBool,
     is_deposed: AtomicBool,
-    held: Mutex<Option<Changes>>,
+    delayed: Mutex<Option<Changes>>,
 }
 
-impl Timestamps for World {
+impl Timestamps for Fixture {
     fn next(&self) -> Pending<'_, u64> {
         Box::pin(poll_fn(|_| match self.now.load(Relaxed) {
-            SILENT => Poll::Pending,
-            AWAY => Poll::Ready(Err(RegionError::Busy("no timestamp").into())),
+            PENDING => Poll::Pending,
+            UNREACHABLE => Poll::Ready(Err(RegionError::Busy("no timestamp").into())),
             _ => Poll::Ready(Ok(self.now.fetch_add(10, Relaxed))),
         }))
     }
 }
 
-impl Wrapper for World {
+impl Wrapper for Fixture {
     fn inner(&self) -> &dyn Storage {
         &*self.storage
     }
@@ -61,33 +61,33 @@ impl Wrapper for World {
         if !self.is_slow.swap(false, Relaxed) {
             return self.inner().write(context, changes);
         }
-        *self.held.lock() = Some(changes);
+        *self.delayed.lock() = Some(changes);
         Box::pin(std::future::pending())
     }
 }
 
-impl World {
-    /// Commits `k` at 20 for a client that leaves while the write is on its way.
+impl Fixture {
+    /// Commits `k` at 20 for a client that disconnects while the write is in flight.
     fn abandon_commit(&self, builder: &Builder) -> Changes {
         self.is_slow.store(true, Relaxed);
         drop(waiting(commit(builder, 10, &[put(b"k", b"v")])));
-        self.held.lock().take().unwrap()
+        self.delayed.lock().take().unwrap()
     }
 }
 
 /// Returns a store whose commit timestamps are 20, 30, and so on.
-fn store() -> (Builder, Arc<World>) {
+fn store() -> (Builder, Arc<Fixture>) {
     let mut builder = Builder::new();
-    let world = Arc::new(World {
+    let fixture = Arc::new(Fixture {
         storage: Arc::clone(&builder.storage),
         now: 20.into(),
         is_slow: false.into(),
         is_deposed: false.into(),
-        held: Mutex::default(),
+        delayed: Mutex::default(),
     });
-    let kv = Kv::new(Arc::clone(&world) as _, Limits::default());
-    builder.kv = kv.with_timestamps(Arc::clone(&world) as _);
-    (builder, world)
+    let kv = Kv::new(Arc::clone(&fixture) as _, Limits::default());
+    builder.kv = kv.with_timestamps(Arc::clone(&fixture) as _);
+    (builder, fixture)
 }
 
 fn prewrite(start_ts: u64, mutations: &[Mutation]) -> Prewrite {
@@ -140,10 +140,10 @@ fn a_short_value_is_one_record_after_one_phase_or_two() {
 }
 
 #[test]
-fn every_reader_waits_for_a_commit_whose_client_has_left() {
-    let (builder, world) = store();
+fn readers_wait_for_abandoned_one_phase_commit() {
+    let (builder, fixture) = store();
     let region = Context::default();
-    let changes = world.abandon_commit(&builder);
+    let changes = fixture.abandon_commit(&builder);
     let kv = &builder.kv;
     let scan = |start: &'static str, direction| {
         kv.read(&region, Scan { start: start.into(), limit: 9, version: 25, direction })
@@ -167,7 +167,7 @@ fn every_reader_waits_for_a_commit_whose_client_has_left() {
     wait(kv.reader(&Context { region_id: 7, ..Context::default() }, 25)).unwrap();
     assert_eq!(mark::hits("a read waits for a one-phase commit"), 7);
 
-    wait(world.inner().write(&region, changes)).unwrap();
+    wait(fixture.inner().write(&region, changes)).unwrap();
     assert_eq!(gets.map(|get| wait(get).unwrap().unwrap()), ["v", "v"]);
     assert_eq!(scans.map(|scan| wait(scan).unwrap().len()), [1, 1, 1]);
     assert_eq!(wait(backup).unwrap().changes, [("k".into(), Some("v".into()))]);
@@ -177,35 +177,35 @@ fn every_reader_waits_for_a_commit_whose_client_has_left() {
 
 #[test]
 fn a_former_leader_does_not_let_readers_wait() {
-    let (builder, world) = store();
-    let _changes = world.abandon_commit(&builder);
-    world.is_deposed.store(true, Relaxed);
+    let (builder, fixture) = store();
+    let _changes = fixture.abandon_commit(&builder);
+    fixture.is_deposed.store(true, Relaxed);
     assert!(wait(get(&builder, "k", 25)).is_err());
 }
 
 #[test]
 fn the_delete_of_a_range_waits_for_a_commit() {
-    let (builder, world) = store();
+    let (builder, fixture) = store();
     let region = Context::default();
-    let changes = world.abandon_commit(&builder);
+    let changes = fixture.abandon_commit(&builder);
     let range = DeleteRange { start: "a".into(), end: "z".into(), version: 25 };
     let delete = waiting(builder.kv.delete_range(&region, range));
-    wait(world.inner().write(&region, changes)).unwrap();
+    wait(fixture.inner().write(&region, changes)).unwrap();
     wait(delete).unwrap();
     assert_eq!(builder.lens(), (0, 0, 0));
 }
 
 #[test]
-fn readers_wait_before_the_timestamp_is_known_and_wake_if_the_client_leaves() {
+fn readers_wait_for_commit_ts_and_wake_on_cancel() {
     struct Flag(AtomicBool);
     impl Wake for Flag {
         fn wake(self: Arc<Self>) {
             self.0.store(true, Relaxed);
         }
     }
-    let (builder, world) = store();
+    let (builder, fixture) = store();
     let mutations = [put(b"k", b"v")];
-    world.now.store(SILENT, Relaxed);
+    fixture.now.store(PENDING, Relaxed);
     let writer = waiting(commit(&builder, 10, &mutations));
     let woken = Arc::new(Flag(false.into()));
     let [patient, impatient] = [25, 26].map(|version| {
@@ -249,15 +249,15 @@ fn a_late_request_does_not_commit_after_the_rollback_of_one_key() {
 }
 
 #[test]
-fn without_a_suitable_timestamp_the_store_declines_for_good_or_writes_nothing() {
+fn unsuitable_commit_ts_falls_back_or_fails() {
     mark::reset();
     for (now, min_commit_ts, for_update_ts) in
-        [(AWAY, 0, 0), (10, 0, 0), (20, 21, 0), (20, 0, 20), (51, 0, 0)]
+        [(UNREACHABLE, 0, 0), (10, 0, 0), (20, 21, 0), (20, 0, 20), (51, 0, 0)]
     {
-        let (builder, world) = store();
+        let (builder, fixture) = store();
         let mutations = [put(b"k", b"v")];
         let send = |max_commit_ts| {
-            world.now.store(now, Relaxed);
+            fixture.now.store(now, Relaxed);
             let options =
                 PrewriteOptions { min_commit_ts, max_commit_ts, for_update_ts, ..one_phase() };
             wait(builder.kv.prewrite(&Context::default(), prewrite(10, &mutations), options))
@@ -267,7 +267,7 @@ fn without_a_suitable_timestamp_the_store_declines_for_good_or_writes_nothing() 
             assert_eq!(builder.storage.writes(), 0);
         }
         assert_eq!(send(50).unwrap(), Prewritten::Locked);
-        world.now.store(40, Relaxed);
+        fixture.now.store(40, Relaxed);
         assert_eq!(wait(commit(&builder, 10, &mutations)), Prewritten::Locked);
         assert_eq!(builder.lens(), (0, 1, 0));
     }

@@ -55,7 +55,7 @@ fn release(store: &Builder, start_ts: u64, for_update_ts: u64) {
 }
 
 /// Returns the number of pessimistic locks of the transaction 10.
-fn held(store: &Builder) -> usize {
+fn lock_count(store: &Builder) -> usize {
     let reader = wait(store.kv.storage().snapshot(&Context::default())).unwrap();
     crate::txn::StagedLocks::new(&store.kv.locks).keys_of(&*reader, |ts| ts == 10).len()
 }
@@ -82,7 +82,7 @@ fn a_lock_writes_nothing_and_stops_only_writers() {
     let options = PrewriteOptions { locking: Locking::Optimistic, ..PrewriteOptions::default() };
     let response = wait(store.kv.prewrite(&context, prewrite(30), options)).unwrap();
     assert_eq!(response, Prewritten::Rejected(vec![store.rejected(acquire(30, 30))]));
-    assert_eq!((prewrite_locked(&store, TS_MAX), held(&store)), (None, 0));
+    assert_eq!((prewrite_locked(&store, TS_MAX), lock_count(&store)), (None, 0));
     assert!(matches!(store.rejected(acquire(30, 30)), KeyError::Locked(_)));
 }
 
@@ -93,7 +93,7 @@ fn a_newer_commit_rejects_all_keys_unless_the_lock_is_forced() {
     store.run(Rollback { keys: vec![K], start_ts: 25 }).unwrap();
     let both = AcquireLocks { keys: keys(&[b"a", b"k"]), ..acquire(10, 20) };
     assert!(matches!(store.rejected(both), KeyError::Conflict(_)));
-    assert_eq!(held(&store), 0);
+    assert_eq!(lock_count(&store), 0);
     for _ in 0..2 {
         let newest = Acquired { value: Some("v".into()), conflict_ts: Some(21) };
         assert_eq!(store.run(forced()).unwrap(), [newest]);
@@ -102,7 +102,7 @@ fn a_newer_commit_rejects_all_keys_unless_the_lock_is_forced() {
 }
 
 #[test]
-fn a_lost_lock_fails_the_prewrite_only_if_another_transaction_has_used_the_key() {
+fn lost_lock_fails_prewrite_only_on_conflict() {
     assert_eq!(prewrite_locked(&Builder::new(), TS_MAX), None);
     let store = locked();
     release(&store, 10, TS_MAX);
@@ -113,7 +113,7 @@ fn a_lost_lock_fails_the_prewrite_only_if_another_transaction_has_used_the_key()
 }
 
 #[test]
-fn a_lock_that_comes_back_does_not_hide_a_commit() {
+fn reacquired_lock_does_not_hide_a_commit() {
     let relock = AcquireLocks { may_be_relock: true, ..acquire(10, 40) };
     for (again, known_ts) in [(forced(), 22), (relock, TS_MAX)] {
         let kept = locked();
@@ -139,7 +139,7 @@ fn a_late_request_locks_nothing() {
     assert!(matches!(store.rejected(forced()), KeyError::Retryable(_)));
     wait(store.kv.raise_safe_point(10)).unwrap();
     assert!(matches!(store.rejected(forced()), KeyError::Abort(Abort::BelowSafePoint { .. })));
-    assert_eq!(held(&store), 0);
+    assert_eq!(lock_count(&store), 0);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_lock_can_depend_on_the_existence_of_its_key() {
     let insert = AcquireLocks { absent: [K].into(), ..acquire(10, 22) };
     assert_eq!(store.rejected(insert), KeyError::AlreadyExists { key: K });
     store.run(AcquireLocks { keys: numbered(1), only_if_exists: true, ..acquire(10, 22) }).unwrap();
-    assert_eq!(held(&store), 1);
+    assert_eq!(lock_count(&store), 1);
 }
 
 #[test]
@@ -170,9 +170,9 @@ fn one_request_releases_a_thousand_locks_but_no_newer_one() {
     store.run(AcquireLocks { keys: numbered(1000), ..acquire(10, 10) }).unwrap();
     store.run(acquire(10, 21)).unwrap();
     release(&store, 11, TS_MAX);
-    assert_eq!(held(&store), 1001);
+    assert_eq!(lock_count(&store), 1001);
     release(&store, 10, 21);
-    assert_eq!((held(&store), store.storage.writes()), (1, 2));
+    assert_eq!((lock_count(&store), store.storage.writes()), (1, 2));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_resolved_pessimistic_lock_leaves_no_record() {
     for (keys, left, records) in [(numbered(300), 300, 0), (Vec::new(), 0, 1)] {
         let resolve = ResolveLock::new(10, Some(11)).of_keys(keys);
         wait(store.kv.resolve_lock(&Context::default(), resolve)).unwrap();
-        assert_eq!((held(&store), store.lens().2), (left, records));
+        assert_eq!((lock_count(&store), store.lens().2), (left, records));
     }
 }
 
@@ -195,7 +195,7 @@ fn a_full_table_drops_its_older_locks() {
         let primary = vec![1; 8000].into();
         store.run(AcquireLocks { keys, primary, ..acquire(10, 10) }).unwrap();
     }
-    assert!((2000..3000).contains(&held(&store)));
+    assert!((2000..3000).contains(&lock_count(&store)));
     assert!(store.run(acquire(30, 30)).is_ok());
 }
 
@@ -204,9 +204,9 @@ fn a_client_of_the_course_sees_a_conflict_until_the_lock_expires() {
     let store = locked();
     assert!(matches!(store.run(prewrite(EXPIRY - 1)).unwrap()[..], [KeyError::Conflict(_)]));
     assert_eq!(store.run(status(30, true, false).check).unwrap(), TxnStatus::Alive { ttl: TTL });
-    assert_eq!(held(&store), 1);
+    assert_eq!(lock_count(&store), 1);
     commit(&store, EXPIRY);
-    assert_eq!(held(&store), 0);
+    assert_eq!(lock_count(&store), 0);
 }
 
 #[test]
@@ -234,13 +234,13 @@ fn a_status_is_final_only_with_a_record() {
     for (store, first) in [(store, TxnStatus::NeverSeen), (locked(), TxnStatus::Expired)] {
         for expected in [first, TxnStatus::RolledBack] {
             let response = store.run(status(EXPIRY, true, false)).unwrap();
-            assert_eq!((response, held(&store)), (FullStatus::Decided(expected), 0));
+            assert_eq!((response, lock_count(&store)), (FullStatus::Decided(expected), 0));
         }
     }
 }
 
 #[test]
-fn a_lock_with_another_primary_key_does_not_tell_the_status() {
+fn status_check_reports_primary_mismatch() {
     let store = Builder::new();
     store.run(AcquireLocks { primary: "a".into(), ..forced() }).unwrap();
     assert!(matches!(store.rejected(status(TS_MAX, true, true)), KeyError::PrimaryMismatch(_)));
@@ -266,7 +266,7 @@ fn a_strict_commit_succeeds_only_for_a_committed_transaction() {
 }
 
 #[test]
-fn a_cleanup_spares_a_living_transaction_only_with_a_timestamp() {
+fn cleanup_without_current_ts_rolls_back_live_txn() {
     let store = locked();
     let cleanup = |start_ts, now| store.run(CheckTxnStatus::cleanup(K, start_ts, now)).unwrap();
     assert_eq!(cleanup(20, 0), FullStatus::Decided(TxnStatus::Committed { commit_ts: 21 }));
@@ -280,6 +280,6 @@ fn the_release_of_a_range_keeps_the_locks_outside() {
     let store = locked();
     for (start, end, left) in [("", "k", 1), ("l", "", 1), ("k", "", 0)] {
         store.kv.release_range(start.as_bytes(), end.as_bytes()).unwrap();
-        assert_eq!(held(&store), left);
+        assert_eq!(lock_count(&store), left);
     }
 }

@@ -1,4 +1,4 @@
-//! The course's tests of project 1: raw calls on one engine. This is RocksDB if the feature is
+//! The course's tests of project 1: raw requests on one engine. This is RocksDB if the feature is
 //! enabled.
 
 use std::sync::Arc;

@@ -152,9 +152,9 @@ fn most_recent_write() {
     let put = Write { kind: WriteKind::Put, start_ts: 50 };
     assert_eq!(newest(&[], 50, KEY), None);
     assert_eq!(newest(&two(), 50, KEY), Some((put, 52)));
-    assert_eq!(newest(&two(), 50, &[16]), None, "the beginning of a key is another key");
+    assert_eq!(newest(&two(), 50, &[16]), None, "a prefix of a key is a different key");
     let deleted = newest(&deleted(), 50, KEY);
     assert_eq!(deleted, Some((Write { kind: WriteKind::Delete, start_ts: 50 }, 52)));
     assert_eq!(newest(&two(), 5000, KEY), Some((put, 52)));
-    assert_eq!(newest(&two(), 1, KEY), Some((put, 52)), "whatever the transaction's own start");
+    assert_eq!(newest(&two(), 1, KEY), Some((put, 52)), "regardless of the start timestamp");
 }

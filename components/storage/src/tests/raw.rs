@@ -22,11 +22,11 @@ use crate::{
 
 const KEY: &[u8] = b"k";
 
-struct Fate(Result<()>);
+struct WriteOutcome(Result<()>);
 
-impl Abandoned for Fate {
+impl Abandoned for WriteOutcome {
     fn abandoned() -> Self {
-        Fate(Err(RegionError::StaleCommand.into()))
+        WriteOutcome(Err(RegionError::StaleCommand.into()))
     }
 }
 
@@ -34,7 +34,7 @@ impl Abandoned for Fate {
 struct Register {
     inner: Standalone,
     stamp: Mutex<Stamp>,
-    in_flight: Mutex<Vec<(Changes, Reply<Fate>)>>,
+    in_flight: Mutex<Vec<(Changes, Reply<WriteOutcome>)>>,
 }
 
 impl Wrapper for Register {
@@ -56,7 +56,7 @@ impl Wrapper for Register {
         if [Stamp::NONE, *self.stamp.lock()].contains(&changes.stamp) {
             self.in_flight.lock().push((changes, reply));
         } else {
-            reply.respond(Fate(Err(RegionError::Busy("the region has changed").into())));
+            reply.respond(WriteOutcome(Err(RegionError::Busy("the region has changed").into())));
         }
         Box::pin(async { response.await.0 })
     }
@@ -75,7 +75,7 @@ impl Register {
         wait(self.inner.snapshot(&Context::default())).unwrap().get(Cf::Default, KEY).unwrap()
     }
 
-    /// Applies any of the writes. Some answers are lost.
+    /// Applies a random pending write. Some responses are lost.
     fn apply_one(&self, rng: &mut Rng) {
         let Some((changes, reply)) = take(&mut self.in_flight.lock(), rng) else { return };
         if let [Op::Put { value, .. }] = changes.batch.ops()
@@ -84,7 +84,11 @@ impl Register {
             assert_eq!(self.value().unwrap_or_default(), expected, "a swap has missed a write");
         }
         wait(self.inner.write(&Context::default(), changes)).unwrap();
-        reply.respond(if rng.chance(1, 10) { Fate::abandoned() } else { Fate(Ok(())) });
+        reply.respond(if rng.chance(1, 10) {
+            WriteOutcome::abandoned()
+        } else {
+            WriteOutcome(Ok(()))
+        });
     }
 
     /// Another store writes the key, after an election or a split. Then the key comes back.
@@ -115,12 +119,12 @@ impl Wake for Woken {
     }
 }
 
-/// A call that runs only after it was woken, so that a lost wake-up shows.
-struct Call<'a>(Pin<Box<dyn Future<Output = Result<()>> + 'a>>, Arc<Woken>);
+/// A request that is polled only after it was woken, so that a lost wake-up fails the test.
+struct Request<'a>(Pin<Box<dyn Future<Output = Result<()>> + 'a>>, Arc<Woken>);
 
-impl<'a> Call<'a> {
+impl<'a> Request<'a> {
     fn new(future: impl Future<Output = Result<()>> + 'a) -> Self {
-        Call(Box::pin(future), Arc::new(Woken(true.into())))
+        Request(Box::pin(future), Arc::new(Woken(true.into())))
     }
 
     fn continues(&mut self) -> bool {
@@ -158,39 +162,41 @@ fn no_write_comes_between_the_comparison_and_the_swap() {
     for seed in 0..200 {
         let (register, kv) = Register::open();
         let mut rng = Rng::new(seed);
-        let mut calls = Vec::new();
+        let mut requests = Vec::new();
         for _ in 0..400 {
             match rng.below(40) {
                 0 => register.write_elsewhere(&mut rng),
-                1 => drop(take(&mut calls, &mut rng)), // the client disconnects
-                2..10 if calls.len() < 4 => {
-                    calls.push(Call::new(request(&kv, rng.below(8000), &swaps)));
+                1 => drop(take(&mut requests, &mut rng)), // the client disconnects
+                2..10 if requests.len() < 4 => {
+                    requests.push(Request::new(request(&kv, rng.below(8000), &swaps)));
                 }
                 10..18 => register.apply_one(&mut rng),
-                _ => calls.retain_mut(|call| rng.chance(1, 2) || call.continues()),
+                _ => requests.retain_mut(|call| rng.chance(1, 2) || call.continues()),
             }
         }
         for _ in 0..40 {
             register.apply_one(&mut rng);
-            calls.retain_mut(Call::continues);
+            requests.retain_mut(Request::continues);
         }
-        assert_eq!((calls.len(), kv.raw_latches.commands()), (0, 0), "seed {seed}");
+        assert_eq!((requests.len(), kv.raw_latches.commands()), (0, 0), "seed {seed}");
     }
     assert!(swaps.get() > 200, "only {swaps:?} swaps have succeeded");
 }
 
 #[test]
-fn puts_of_one_key_are_under_way_together_before_and_after_a_swap() {
+fn puts_run_concurrently_around_compare_and_swap() {
     let (register, kv) = Register::open();
     let swaps = Cell::new(0);
-    let mut calls = Vec::new();
-    let settle = |calls: &mut Vec<Call<'_>>| (0..4).for_each(|_| calls.retain_mut(Call::continues));
+    let mut requests = Vec::new();
+    let settle = |requests: &mut Vec<Request<'_>>| {
+        (0..4).for_each(|_| requests.retain_mut(Request::continues))
+    };
     for number in [PUT, PUT, SWAP, PUT, PUT, PUT] {
-        calls.push(Call::new(request(&kv, number, &swaps)));
-        settle(&mut calls);
+        requests.push(Request::new(request(&kv, number, &swaps)));
+        settle(&mut requests);
     }
     for together in [2, 1, 3] {
         assert_eq!(register.in_flight.lock().drain(..).count(), together);
-        settle(&mut calls);
+        settle(&mut requests);
     }
 }

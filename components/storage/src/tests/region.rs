@@ -144,7 +144,7 @@ fn a_key_outside_of_the_region_is_rejected_by_every_command() {
 }
 
 #[test]
-fn a_transaction_over_two_regions_is_resolved_in_each_by_itself() {
+fn cross_region_txn_is_resolved_per_region() {
     let (left, right) = regions();
     let region = Context::default();
     // The keys are close to the boundary, where raw and encoded keys have a different order.
@@ -189,7 +189,7 @@ fn a_raw_range_that_exceeds_its_region_is_cut_at_the_boundary() {
 }
 
 #[test]
-fn raw_calls_on_regions_have_only_the_default_column_family() {
+fn cluster_raw_requests_have_only_default_column_family() {
     let (kv, _) = regions();
     let region = Context::default();
     let key = || Bytes::from_static(b"k");

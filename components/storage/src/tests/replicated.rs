@@ -32,15 +32,15 @@ use crate::{Error, RegionError, Replicated};
 const REGION: RegionId = RegionId::new(2);
 
 /// There are no other stores, and no scheduler.
-struct Nowhere;
+struct NoCluster;
 
-impl Transport for Nowhere {
+impl Transport for NoCluster {
     fn send(&self, _message: RaftMessage) -> Result<(), Unsent> {
         Err(Unsent { why: "there is one store" })
     }
 }
 
-impl SchedulerClient for Nowhere {
+impl SchedulerClient for NoCluster {
     fn alloc_id(&self) -> Result<u64, SchedulerError> {
         Err(SchedulerError("there is no scheduler".to_owned()))
     }
@@ -85,13 +85,13 @@ impl Stepped {
     fn tick(&mut self) {
         self.clock.advance(Duration::from_millis(100));
         self.raft.tick(self.clock.now()).unwrap();
-        self.turn();
+        self.run_pending();
     }
 
     /// Executes all workers until they have no work left.
-    pub(super) fn turn(&mut self) {
+    pub(super) fn run_pending(&mut self) {
         loop {
-            self.raft.turn(self.clock.now()).unwrap();
+            self.raft.run_once(self.clock.now()).unwrap();
             self.raft.write_log().unwrap();
             let batches = self.apply.run_all() + self.region.run_all() + self.scheduler.run_all();
             if batches == 0 && !self.raft.has_arrivals() {
@@ -124,8 +124,8 @@ pub(super) fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
         config: Config::default(),
         engines,
         store,
-        transport: Arc::new(Nowhere),
-        scheduler: Arc::new(Nowhere),
+        transport: Arc::new(NoCluster),
+        scheduler: Arc::new(NoCluster),
         snapshots: Arc::new(snapshots),
         clock: Arc::new(clock.clone()),
         rng: Rng::new(1),
@@ -146,12 +146,12 @@ pub(super) fn store() -> (Stepped, Replicated, Arc<dyn Engine>) {
 }
 
 pub(super) fn context(storage: &Replicated) -> Context {
-    let view = storage.router().delegate(REGION).unwrap();
-    assert_eq!(view.leader, Some(view.peer), "a group of one elects itself");
+    let delegate = storage.router().delegate(REGION).unwrap();
+    assert_eq!(delegate.leader, Some(delegate.peer), "a group of one elects itself");
     Context {
         region_id: REGION.get(),
-        region_epoch: Some(view.region.epoch()),
-        peer: Some(view.peer),
+        region_epoch: Some(delegate.region.epoch()),
+        peer: Some(delegate.peer),
         ..Context::default()
     }
 }
@@ -159,7 +159,7 @@ pub(super) fn context(storage: &Replicated) -> Context {
 /// Returns a storage for the tests of the contract.
 pub(super) fn subject() -> Subject {
     let (subject, _) = waiting();
-    // The region sleeps. This read renews its lease, so that later reads do not run the store.
+    // The region is hibernated. This read renews its lease, so that later reads do not run the store.
     drop(subject.wait(subject.storage.snapshot(&subject.region)).unwrap());
     subject
 }
@@ -175,8 +175,8 @@ fn waiting() -> (Subject, Arc<dyn Engine>) {
     let (stepped, storage, kv) = store();
     let stepped = Mutex::new(stepped);
     let region = context(&storage);
-    let turn = Box::new(move || stepped.lock().turn());
-    (Subject { storage: Box::new(storage), turn, region }, kv)
+    let run_pending = Box::new(move || stepped.lock().run_pending());
+    (Subject { storage: Box::new(storage), run_pending, region }, kv)
 }
 
 #[test]
@@ -197,11 +197,11 @@ fn a_write_that_was_computed_in_another_term_is_rejected() {
     let mut changes = Changes::blind(put(Cf::Default, b"k", b"v"));
     changes.stamp = stamp;
     subject.wait(subject.storage.write(&subject.region, changes)).unwrap();
-    assert_eq!(reader.get(Cf::Default, b"k").unwrap(), None, "a reader does not move");
+    assert_eq!(reader.get(Cf::Default, b"k").unwrap(), None, "a snapshot does not change");
 }
 
 #[test]
-fn a_lock_lies_under_the_encoded_key_and_is_shown_under_its_own() {
+fn lock_is_stored_under_encoded_key() {
     let (subject, kv) = waiting();
     let key: &'static [u8] = b"a key of more than eight bytes";
     let changes = Changes::blind(put(Cf::Lock, key, b"lock"));
@@ -222,14 +222,14 @@ fn an_unknown_region_and_an_old_epoch_have_their_own_errors() {
     let (subject, _) = waiting();
     let elsewhere = Context { region_id: 77, ..subject.region.clone() };
     let Err(Error::Region(error)) = subject.wait(subject.storage.snapshot(&elsewhere)) else {
-        panic!("there is no region 77")
+        panic!("expected an error for the unknown region 77")
     };
     assert_eq!(*error, RegionError::NotFound { region: 77 });
 
     let mut old = subject.region.clone();
     old.region_epoch = Some(proto::metapb::RegionEpoch { conf_ver: 1, version: 9 });
     let Err(Error::Region(error)) = subject.wait(subject.storage.snapshot(&old)) else {
-        panic!("it is not of that epoch")
+        panic!("expected an epoch mismatch")
     };
     assert!(matches!(*error, RegionError::EpochNotMatch { ref regions } if regions.len() == 1));
     assert_eq!(Cf::DATA.map(|cf| subject.storage.raw_cf(cf)), [Some(Cf::Raw), None, None, None]);

@@ -48,7 +48,7 @@ type Output = Result<String, Box<dyn Error>>;
 fn percolator() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts");
     let count = test_support::scripts::run_all(&directory, Script::new);
-    assert!(count >= 20, "{count} stories");
+    assert!(count >= 20, "only {count} scripts were found");
 }
 
 struct Script {

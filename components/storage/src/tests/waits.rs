@@ -17,9 +17,9 @@ use crate::{
     Error, KeyError, Kv, Limits, Pending, Reader, RegionError, Result, Standalone, Storage, Wrapper,
 };
 
-struct Bell(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Bell {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::SeqCst);
     }
@@ -27,14 +27,14 @@ impl Wake for Bell {
 
 struct Request<'a> {
     future: Pending<'a, Vec<Acquired>>,
-    bell: Arc<Bell>,
+    wakes: Arc<WakeFlag>,
 }
 
 impl Request<'_> {
     fn respond(&mut self) -> Option<Result<Vec<Acquired>>> {
-        let waker = Waker::from(Arc::clone(&self.bell));
+        let waker = Waker::from(Arc::clone(&self.wakes));
         let mut context = task::Context::from_waker(&waker);
-        while self.bell.0.swap(false, Ordering::SeqCst) {
+        while self.wakes.0.swap(false, Ordering::SeqCst) {
             if let Poll::Ready(response) = self.future.as_mut().poll(&mut context) {
                 return Some(response);
             }
@@ -77,7 +77,7 @@ fn request_for<'a>(kv: &'a Kv, keys: &str, start_ts: u64, timeout: Duration) -> 
         ..AcquireLocks::default()
     };
     let future = Box::pin(async move { kv.lock(&Context::default(), command, timeout).await });
-    Request { future, bell: Arc::new(Bell(AtomicBool::new(true))) }
+    Request { future, wakes: Arc::new(WakeFlag(AtomicBool::new(true))) }
 }
 
 fn request<'a>(kv: &'a Kv, keys: &str, start_ts: u64) -> Request<'a> {
@@ -106,17 +106,17 @@ fn stalled(kv: &Kv) -> Vec<WaitFor> {
 }
 
 #[test]
-fn a_released_lock_goes_to_the_oldest_waiter_and_no_newcomer_passes() {
+fn released_lock_goes_to_oldest_waiter() {
     let kv = Builder::new().kv;
     hold(&kv, "k", 50);
     let mut young = waiter(&kv, "k", 30);
     let mut old = waiter(&kv, "k", 20);
     assert_eq!(hits("a request waits for a lock"), 2);
-    // The holder repeats its request, and does not wait for its own lock.
+    // The holder retries its request, and does not wait for its own lock.
     hold(&kv, "k", 50);
     assert!(old.waits());
     release(&kv, "k", 50);
-    assert!(!young.bell.0.load(Ordering::SeqCst), "a release wakes one waiter");
+    assert!(!young.wakes.0.load(Ordering::SeqCst), "a release wakes one waiter");
     let mut newcomer = waiter(&kv, "k", 40);
     assert!(old.has_locked() && young.waits());
     release(&kv, "k", 20);
@@ -127,7 +127,7 @@ fn a_released_lock_goes_to_the_oldest_waiter_and_no_newcomer_passes() {
 }
 
 #[test]
-fn a_commit_hands_the_lock_over_with_the_new_value() {
+fn waiter_gets_lock_and_new_value_after_commit() {
     let mut store = Builder::new();
     let prewrite = store.prewrite(&[put(b"k", b"new")]);
     let mut commit = store.commit(&[b"k"]);
@@ -143,7 +143,7 @@ fn a_commit_hands_the_lock_over_with_the_new_value() {
 }
 
 #[test]
-fn a_waiter_that_disconnects_gives_up_or_needs_another_key_passes_its_turn_on() {
+fn leaving_waiter_wakes_the_next() {
     let kv = Builder::new().kv;
     hold(&kv, "kl", 10);
     let gone = waiter(&kv, "k", 20);
@@ -160,7 +160,7 @@ fn a_waiter_that_disconnects_gives_up_or_needs_another_key_passes_its_turn_on() 
 }
 
 #[test]
-fn a_wait_ends_with_the_lock_of_the_holder_when_its_time_is_over() {
+fn wait_timeout_returns_the_blocking_lock() {
     let kv = Builder::new().kv;
     hold(&kv, "k", 10);
     let _first = waiter(&kv, "k", 15);
@@ -178,7 +178,7 @@ fn a_wait_ends_with_the_lock_of_the_holder_when_its_time_is_over() {
 }
 
 #[test]
-fn of_ten_thousand_requests_for_one_key_a_limited_number_waits() {
+fn waiters_per_key_are_limited() {
     let kv = Builder::new().kv;
     hold(&kv, "klm", 1);
     let mut crowd: Vec<_> = (10..10_010).map(|ts| request(&kv, "k", ts)).collect();
@@ -211,7 +211,7 @@ impl Wrapper for Changing {
 }
 
 #[test]
-fn all_waiters_learn_of_a_split_a_merge_or_a_new_leader_within_a_tick() {
+fn region_errors_reach_waiters_within_a_tick() {
     for change in [
         RegionError::EpochNotMatch { regions: Vec::new() },
         RegionError::NotFound { region: 1 },
@@ -252,7 +252,7 @@ fn a_cycle_over_three_stores_has_one_victim() {
 }
 
 #[test]
-fn a_store_alone_finds_a_cycle_through_a_lock_that_was_handed_over() {
+fn local_deadlock_is_detected_after_lock_changes_holder() {
     let kv = Builder::new().kv;
     hold(&kv, "a", 10);
     hold(&kv, "b", 40);

@@ -61,7 +61,7 @@ impl Command for CheckTxnStatus {
 }
 
 impl CheckTxnStatus {
-    /// Creates the check of older clients, `KvCleanup`. Without a `current_ts`, it also rolls back a living transaction.
+    /// Creates the check of older clients, `KvCleanup`. Without a `current_ts`, it also rolls back a live transaction.
     pub fn cleanup(primary: Bytes, lock_ts: u64, current_ts: u64) -> Self {
         let current_ts = if current_ts == 0 { TS_MAX } else { current_ts };
         let check = CheckStatus { primary, lock_ts, current_ts };

@@ -2,14 +2,14 @@
 //!
 //! The commit of the primary key decides about the whole transaction; the other keys follow. If a
 //! commit does not find its lock, it reads the record of the transaction. If the transaction is
-//! committed, the request is a repetition, and succeeds. If it was rolled back, the client must not
+//! committed, the request is a retry, and succeeds. If it was rolled back, the client must not
 //! believe that it is committed.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
+use super::{Command, KEYS_PER_YIELD, Outcome, View, check_write_ts};
 use crate::error::{Abort, Error, KeyError, Result, Retryable};
 use crate::limits::Limits;
 use crate::mvcc::{Lock, MvccTxn, Write, WriteKind, encode_user_key};
@@ -48,7 +48,7 @@ impl Command for Commit {
         // The search for a record can take long, and a request may repeat a key.
         let mut checked = BTreeSet::new();
         for (count, key) in (1..).zip(&self.keys) {
-            if count % KEYS_PER_TURN == 0 {
+            if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             view.reader.check(&encode_user_key(key))?;

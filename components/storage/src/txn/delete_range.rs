@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   version 20   records            result
-//!    a  b  c     commits up to 20   one range of the engine goes
+//!    a  b  c     commits up to 20   deleted by one range delete
 //!    d           25 put,  9 put     25 stays: its other keys may still be locked
 //!    e           lock,    9 put     the lock stays, with its value
 //!    f           18 rollback        stays: a late commit must fail
@@ -16,7 +16,7 @@
 use bytes::Bytes;
 use engine::{Cf, Cursor, KeyRange, WriteBatch};
 
-use super::{KEYS_PER_TURN, Outcome, check_write_ts};
+use super::{KEYS_PER_YIELD, Outcome, check_write_ts};
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::mvcc::{Write, WriteKind, decode_user_key, encode_key, encode_user_key, split_key};
@@ -73,7 +73,7 @@ impl DeleteRange {
                 goes_whole &= self.old_commit(records.as_ref())?.is_some();
                 records.next()?;
                 count += 1;
-                if count.is_multiple_of(KEYS_PER_TURN) {
+                if count.is_multiple_of(KEYS_PER_YIELD) {
                     YieldNow::default().await;
                 }
             }
@@ -123,7 +123,7 @@ impl DeleteRange {
 #[derive(Default)]
 struct Deletes {
     batch: WriteBatch,
-    /// The first and the last of consecutive encoded keys of which nothing stays.
+    /// The first and the last of a run of consecutive encoded keys that are deleted entirely.
     run: Option<(Vec<u8>, Vec<u8>)>,
 }
 

@@ -1,7 +1,7 @@
 //! The reads of TiKV's protocol: gets of many keys, scans with an end, and reads through locks.
 //!
-//! TiKV's Go client resolves locks in the background. It repeats its read at once, and says what it has learnt at the
-//! primary keys:
+//! TiKV's Go client resolves locks in the background. It retries its read immediately, and passes what it has learnt
+//! at the primary keys:
 //!
 //! ```text
 //!   x@5 = old,  lock of 10 = new      the request lists 10     as resolved     as committed     not at all
@@ -13,7 +13,7 @@
 use bytes::Bytes;
 use engine::Cf;
 
-use super::{Get, KEYS_PER_TURN, Keys, Query, Scan, View};
+use super::{Get, KEYS_PER_YIELD, Keys, Query, Scan, View};
 use crate::error::{KeyError, Locked, Result};
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::reader::value_is_missing;
@@ -130,7 +130,7 @@ impl Query for BatchGet {
         let mut rows = Vec::new();
         let mut size = ResponseSize::new(&view.limits, view.budget);
         for (count, key) in (1..).zip(&self.keys) {
-            if count % KEYS_PER_TURN == 0 || size.is_turn_over() {
+            if count % KEYS_PER_YIELD == 0 || size.should_yield() {
                 YieldNow::default().await;
             }
             let get = Get { key: key.clone(), version: self.version };

@@ -4,12 +4,12 @@
 //! snapshot at the safe point or later sees it:
 //!
 //! ```text
-//!   records of a key, safe point 20            why
-//!    31  put(30)        stays                  newer than the safe point
-//!    19  rollback(19)   goes                   prewrites at 19 are rejected from now on
-//!    18  put(17)        stays                  the newest value at the safe point
-//!    12  lock(11)       goes                   no reader looks at it
-//!     9  put(8)         goes, with its value   covered by 18
+//!   records of a key, safe point 20               why
+//!    31  put(30)        kept                      newer than the safe point
+//!    19  rollback(19)   deleted                   prewrites at 19 are rejected from now on
+//!    18  put(17)        kept                      the newest value at the safe point
+//!    12  lock(11)       deleted                   readers ignore it
+//!     9  put(8)         deleted, with its value   superseded by 18
 //! ```
 //!
 //! If the record at 18 were a delete, it would be deleted as well, but after all older records.
@@ -25,7 +25,7 @@
 //!    below the safe point.
 //!
 //! If a client checks the status of a transaction after its records were deleted, it gets the
-//! answer that the transaction was rolled back. This may be wrong, but it has no effect: a client
+//! response that the transaction was rolled back. This may be wrong, but it has no effect: a client
 //! uses the response only for locks of this transaction, and after step 1 there are none.
 //!
 //! A `Pass` reads each record once, and deletes by ordinary writes in pages. It may stop after any
@@ -49,7 +49,7 @@ pub const GC_PAGE_DELETES: usize = 2048;
 /// into a log entry.
 pub const GC_PAGE_BYTES: usize = 1 << 20;
 
-/// A pass reads this many values, and then one in this many, to estimate the size of the others.
+/// To estimate value sizes, a pass reads the first `SAMPLE` values, and then one in `SAMPLE`.
 const SAMPLE: u64 = 61;
 
 /// What a pass has found so far.
@@ -59,7 +59,7 @@ pub(crate) struct Counts {
     pub(crate) removed: u64,
     /// The records that stay.
     pub(crate) kept: u64,
-    /// Those of them that a later safe point deletes.
+    /// The kept records that a later safe point will delete.
     pub(crate) garbage: u64,
     /// Their approximate size, with their values.
     pub(crate) garbage_bytes: u64,
@@ -79,10 +79,10 @@ pub(crate) struct Pass {
     next: Bytes,
     /// The encoded user key of the last record.
     user: Vec<u8>,
-    /// The timestamp of the last put or delete of this key. It covers the records that follow.
+    /// The timestamp of the last put or delete of this key. It supersedes the records that follow.
     covered_at: Option<u64>,
     /// The record of a delete of this key, which must stay until all older ones are gone.
-    last_to_go: Option<Bytes>,
+    deferred_delete: Option<Bytes>,
     /// The number of puts with a long value that stay.
     puts: u64,
     /// The size of the last value that was read.
@@ -102,7 +102,7 @@ impl Pass {
         reader: &dyn Reader,
         records: usize,
     ) -> Result<()> {
-        assert!(self.safe_point <= storage.safe_point(), "GC1: the safe point is raised first");
+        assert!(self.safe_point <= storage.safe_point(), "the safe point must be raised before GC");
         let mut advanced = self.clone();
         let batch = advanced.read_page(reader, records)?;
         if !batch.is_empty() {
@@ -159,8 +159,8 @@ impl Pass {
         }
         self.counts.removed += 1;
         let key = Bytes::copy_from_slice(key);
-        if write.kind == WriteKind::Delete && self.last_to_go.is_none() {
-            self.last_to_go = Some(key);
+        if write.kind == WriteKind::Delete && self.deferred_delete.is_none() {
+            self.deferred_delete = Some(key);
             return Ok(());
         }
         batch.delete(Cf::Write, key);
@@ -172,7 +172,7 @@ impl Pass {
 
     fn leave_key(&mut self, batch: &mut WriteBatch) {
         self.covered_at = None;
-        if let Some(key) = self.last_to_go.take() {
+        if let Some(key) = self.deferred_delete.take() {
             batch.delete(Cf::Write, key);
         }
     }

@@ -1,6 +1,6 @@
 //! Distributed transactions without a coordinator, as in Percolator.
 //!
-//! # In one page
+//! # Overview
 //!
 //! A client gets a start timestamp, reads at this timestamp, and buffers its writes. One of the
 //! written keys is the *primary key*. Then:
@@ -10,7 +10,7 @@
 //!                                                       commit at or after the start
 //!   ---        take a commit timestamp
 //!   commit     turn the primary's lock into a record    the one write that decides everything
-//!   commit     the same for the others, at leisure      they only follow
+//!   commit     the same for the secondaries, later      they follow the primary
 //! ```
 //!
 //! A client may fail at any point. Another client that finds one of its locks checks the status of
@@ -89,7 +89,7 @@ use crate::limits::Limits;
 use crate::mvcc::TS_MAX;
 use crate::storage::Reader;
 
-/// All that a request can reach during its read phase. Nothing in it can write.
+/// Everything that a request can access during its read phase. It gives no way to write.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// The snapshot.
@@ -121,8 +121,8 @@ pub(crate) fn check_write_ts(ts: u64) -> Result<()> {
     Ok(())
 }
 
-/// The number of keys that a command reads before it lets other requests run.
-pub(crate) const KEYS_PER_TURN: usize = 256;
+/// The number of keys that a command reads before it yields.
+pub(crate) const KEYS_PER_YIELD: usize = 256;
 
 /// A request that reads.
 pub trait Query: Send + Sync + 'static {
@@ -138,7 +138,7 @@ pub trait Query: Send + Sync + 'static {
     /// Returns the keys that the request may read, and the newest commit timestamp that it sees.
     fn reads(&self) -> (Keys<'_>, u64);
 
-    /// Executes the request. It does not wait, but pauses regularly, so that other requests can
+    /// Executes the request. It does not wait, but yields regularly, so that other requests can
     /// run.
     fn execute(&self, view: &View<'_>) -> impl Future<Output = Result<Self::Output>> + Send;
 }
@@ -159,7 +159,7 @@ pub trait Command: Send + Sync + 'static {
         None
     }
 
-    /// Returns the changes and the response. After an error nothing is written. It does not wait, but pauses after 256
+    /// Returns the changes and the response. After an error nothing is written. It does not wait, but yields after 256
     /// keys.
     fn execute(
         &self,

@@ -6,10 +6,11 @@
 //! ```
 //!
 //! A reader that came before the publication already had its timestamp, so it reads below the commit. A later reader
-//! waits until the fate of the write is known. A reader at another leader, or in a region that was split off, cannot
+//! waits until the outcome of the write is known. A reader at another leader, or in a region that was split off, cannot
 //! miss the commit either: the write is applied only in the term and the epoch of its snapshot.
 //!
-//! Without a suitable timestamp, the store *declines*: it writes ordinary locks, and the client commits them.
+//! Without a suitable timestamp, the store *declines* and falls back to two phases: it writes ordinary locks, and the
+//! client commits them.
 //!
 //! Left out: TiKV computes the timestamp from those of its readers. That saves a round trip to the scheduler, but
 //! timestamps are then no longer unique.
@@ -17,7 +18,7 @@
 use engine::WriteBatch;
 
 use super::prewrite::Checked;
-use super::{Command, KEYS_PER_TURN, Latches, Locking, Outcome, Prewrite};
+use super::{Command, KEYS_PER_YIELD, Latches, Locking, Outcome, Prewrite};
 use crate::budget::Budget;
 use crate::error::{Error, KeyError, Result};
 use crate::limits::Limits;
@@ -28,11 +29,11 @@ use crate::yield_now::YieldNow;
 /// The source of commit timestamps.
 pub trait Timestamps: Send + Sync {
     /// Returns a timestamp that is greater than all that anybody has received before this call. Readers wait
-    /// meanwhile, so the call must fail soon if the scheduler is away.
+    /// meanwhile, so the call must fail soon if the scheduler is unreachable.
     fn next(&self) -> Pending<'_, u64>;
 }
 
-/// What TiKV's prewrite has beyond that of the course.
+/// The options that TiKV's prewrite has in addition to those of the course.
 #[derive(Clone, Debug, Default)]
 pub struct PrewriteOptions {
     /// Whether the request contains the whole transaction, and the store should commit it.
@@ -145,7 +146,7 @@ impl FullPrewrite {
     async fn commit(&self, reader: &dyn Reader, limits: &Limits, commit_ts: u64) -> WriteBatch {
         let mut txn = MvccTxn::new(reader, self.prewrite.start_ts);
         for (count, mutation) in (1..).zip(&self.prewrite.mutations) {
-            if count % KEYS_PER_TURN == 0 {
+            if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             // A status check needs a record at the primary key.

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use engine::WriteBatch;
 
-use super::{Command, KEYS_PER_TURN, Locking, Outcome, View, check_write_ts};
+use super::{Command, KEYS_PER_YIELD, Locking, Outcome, View, check_write_ts};
 use crate::budget::{Budget, Reservation};
 use crate::error::{Abort, Conflict, Error, KeyError, Locked, Result};
 use crate::limits::{Limits, ROW_OVERHEAD_BYTES, ResponseSize};
@@ -132,7 +132,7 @@ impl Command for Prewrite {
 pub(crate) enum Checked {
     /// The indexes of the mutations that still need a lock, each with its time to live.
     Free(Vec<(usize, u64)>),
-    /// The request is a repetition, and the transaction is committed at this timestamp.
+    /// The request is a retry, and the transaction is committed at this timestamp.
     Committed(u64),
     Rejected(Vec<KeyError>),
 }
@@ -162,7 +162,7 @@ impl Prewrite {
         let mut rejected = Vec::new();
         let mut size = ResponseSize::new(&view.limits, view.budget);
         for (count, mutation) in (1..).zip(&self.mutations) {
-            if count % KEYS_PER_TURN == 0 {
+            if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             // The locks of other transactions can be much larger than the request.
@@ -175,7 +175,7 @@ impl Prewrite {
                 KeyState::Free(ttl) => free.push((count - 1, ttl)),
                 KeyState::Duplicate => {}
                 KeyState::Rejected(error) => {
-                    // The obstacle may be the transaction's own commit, or may have come after it.
+                    // The conflict may be the transaction's own commit, or may have come after it.
                     if let Some((write, commit_ts)) = txn.current_write(mutation.key())?
                         && write.kind != WriteKind::Rollback
                     {
@@ -266,7 +266,7 @@ impl Prewrite {
         let mut memory = Reservation::new(budget);
         for (count, &(index, ttl)) in (1..).zip(free) {
             let mutation = &self.mutations[index];
-            if count % KEYS_PER_TURN == 0 {
+            if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             if !mutation.only_checks() {

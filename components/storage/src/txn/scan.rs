@@ -85,14 +85,14 @@ impl Scan {
                 continue;
             };
             if keys_only && let Row::Value { value, .. } = &mut row {
-                *value = Bytes::new(); // a known lock brings its value
+                *value = Bytes::new(); // a row read through a lock has its value
             }
             size.add_row(&row)?;
             rows.push(row);
             if rows.len() as u64 == u64::from(self.limit) {
                 break;
             }
-            if size.is_turn_over() {
+            if size.should_yield() {
                 YieldNow::default().await;
             }
         }

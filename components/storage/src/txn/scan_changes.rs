@@ -6,7 +6,7 @@
 //!    a    31 put        18 put                   unchanged: 31 is too new, and 18 too old
 //!    b    25 delete     18 put                   deleted
 //!    c    25 put        22 delete     18 put     written: only the newest change counts
-//!    d    27 rollback   26 lock       18 put     unchanged: neither of both changes the value
+//!    d    27 rollback   26 lock       18 put     unchanged: neither changes the value
 //! ```
 //!
 //! Garbage collection deletes the record of a delete, and later nothing shows that the key existed. Therefore the store
@@ -34,8 +34,8 @@ pub const CHANGES_PAGE_BYTES: usize = 4 << 20;
 /// The maximum number of locks in a response.
 const LOCKS_MAX: usize = 256;
 
-/// The number of keys that are read before other requests can run.
-const TURN_KEYS: usize = 1024;
+/// The number of keys that the search reads before it yields.
+const SEARCH_KEYS_PER_YIELD: usize = 1024;
 
 /// The number of old records of a key that the search steps over before it seeks to the next key.
 const STEPS_BEFORE_SEEK: usize = 6;
@@ -54,7 +54,7 @@ pub struct ScanChanges {
 /// Some of the changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesFound {
-    /// Locks that the client must resolve first. Then there are no changes, and the client repeats the request.
+    /// Locks that the client must resolve first. Then there are no changes, and the client retries the request.
     pub locks: Vec<Locked>,
     /// The changed keys in order, each with its value, or `None` if it is deleted.
     pub changes: Vec<(Bytes, Option<Bytes>)>,
@@ -107,7 +107,7 @@ impl Query for ScanChanges {
                 return Ok(ChangesFound { locks: Vec::new(), changes, next });
             }
             keys += 1;
-            if keys.is_multiple_of(TURN_KEYS) {
+            if keys.is_multiple_of(SEARCH_KEYS_PER_YIELD) {
                 YieldNow::default().await;
             }
             if self.seek_change(cursor.as_mut(), &user)? {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use engine::{Cf, Op};
 
-use super::{Command, Commit, KEYS_PER_TURN, Outcome, View};
+use super::{Command, Commit, KEYS_PER_YIELD, Outcome, View};
 use crate::error::{Abort, Error, KeyError, Result, Retryable};
 use crate::limits::Limits;
 use crate::mvcc::MvccReader;
@@ -50,7 +50,7 @@ impl Command for StrictCommit {
         let mut reader = MvccReader::new(view.reader);
         let keys: BTreeSet<Bytes> = keys.iter().cloned().collect();
         for (count, key) in (1..).zip(keys) {
-            if count % KEYS_PER_TURN == 0 {
+            if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             if reader.lock(&key)?.is_none() && reader.write_of(&key, start_ts)?.is_none() {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   holder        prewrite: latch, wake ---- write ---- unlatch
-//!   first waiter                   `--> waits for the latch --> locks, answers with the new value
+//!   first waiter                   `--> waits for the latch --> locks, responds with the new value
 //! ```
 //!
 //! A waiter holds no latch and no snapshot. When it is woken, it executes its command again. So a

@@ -13,7 +13,7 @@ use super::WAIT_TICK;
 use super::deadlock::Graph;
 use crate::error::{Error, KeyError, RegionError, Result};
 
-const W1: &str = "W1: a waiter is in the queue of its key";
+const IN_QUEUE: &str = "a waiter must be in the queue of its key";
 
 /// The requests of a store that wait for locks.
 pub(crate) struct LockWaits {
@@ -21,7 +21,7 @@ pub(crate) struct LockWaits {
     waiters_max: usize,
 }
 
-/// W1: a waiter is in the queue of its key and in no other one, and no queue is empty.
+/// **Queued once:** a waiter is in the queue of its key and in no other one, and no queue is empty.
 #[derive(Default)]
 struct State {
     queues: BTreeMap<Bytes, Queue>,
@@ -33,7 +33,7 @@ struct State {
     woken: Vec<Waker>,
 }
 
-/// The order in a queue. A client that repeats its request gets its place back.
+/// The order in a queue. A client that retries its request gets its place back.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     start_ts: u64,
@@ -43,7 +43,7 @@ struct Place {
 #[derive(Default)]
 struct Queue {
     places: BTreeSet<Place>,
-    /// The transaction whose lock the latest attempt has met, and since when attempts meet it.
+    /// The holder of the lock that blocked the latest attempt, and since when it has been the holder.
     holder: Option<(u64, Duration)>,
 }
 
@@ -73,7 +73,7 @@ impl LockWaits {
     }
 
     /// Ends the waits of a transaction that gives up locks. Otherwise a request whose caller has gone
-    /// would get a lock that nobody releases. A client that still waits repeats its request.
+    /// would get a lock that nobody releases. A client that still waits retries its request.
     pub(crate) fn cancel(&self, start_ts: u64) {
         self.change(|state| {
             let own = Place { start_ts, request: 0 }..=Place { start_ts, request: u64::MAX };
@@ -89,7 +89,7 @@ impl LockWaits {
         let mut state = self.lock();
         state.last_request += 1;
         let place = Place { start_ts, request: state.last_request };
-        // The next tick may come at once.
+        // The next tick may come immediately.
         Ticket { waits: self, place, deadline: state.now + WAIT_TICK + timeout }
     }
 
@@ -97,7 +97,7 @@ impl LockWaits {
         self.change(|state| {
             state.now += WAIT_TICK;
             for (place, waiter) in &mut state.waiters {
-                // No command announces that the region has changed, so the first waiter looks.
+                // Region changes are not announced, so the first waiter retries to detect them.
                 let is_first = state.queues[&waiter.key].places.first() == Some(place);
                 if is_first || waiter.deadline <= state.now {
                     state.woken.extend(waiter.wake());
@@ -144,14 +144,14 @@ impl LockWaits {
 impl State {
     fn wake_first(&mut self, key: &Bytes) {
         if let Some(first) = self.queues.get(key).and_then(|queue| queue.places.first()) {
-            self.woken.extend(self.waiters.get_mut(first).expect(W1).wake());
+            self.woken.extend(self.waiters.get_mut(first).expect(IN_QUEUE).wake());
         }
     }
 
     /// Removes a waiter. The next one finds the key free, or learns the new holder.
     fn leave(&mut self, place: Place) -> Option<Waiter> {
         let waiter = self.waiters.remove(&place)?;
-        let places = &mut self.queues.get_mut(&waiter.key).expect(W1).places;
+        let places = &mut self.queues.get_mut(&waiter.key).expect(IN_QUEUE).places;
         places.remove(&place);
         if places.is_empty() {
             self.queues.remove(&waiter.key);
@@ -160,8 +160,8 @@ impl State {
         Some(waiter)
     }
 
-    /// Returns the waits for locks that have had one holder for a whole tick. A queue that moves is
-    /// in no deadlock, and its waits would be out of date before other stores see them.
+    /// Returns the waits for locks that have had one holder for a whole tick. A queue that advances is
+    /// not deadlocked, and its waits would be stale before other stores see them.
     fn stalled(&self) -> BTreeMap<Place, WaitFor> {
         let waits = self.waiters.iter().filter_map(|(place, waiter)| {
             let (holder, since) = self.queues[&waiter.key].holder?;
@@ -194,13 +194,13 @@ impl Ticket<'_> {
         first.is_some_and(|first| first.start_ts < self.place.start_ts)
     }
 
-    /// Enters the queue of `key`, or stays in it. `holder` has the lock that the request has met.
+    /// Enters the queue of `key`, or stays in it. `holder` has the lock that blocks the request.
     pub(crate) fn enter(&self, key: &Bytes, holder: Option<u64>) -> Result<()> {
         self.waits.change(|state| {
             if state.waiters.get(&self.place).is_none_or(|waiter| waiter.key != *key) {
                 self.move_to(state, key)?;
             }
-            let queue = state.queues.get_mut(key).expect(W1);
+            let queue = state.queues.get_mut(key).expect(IN_QUEUE);
             if let Some(holder) = holder
                 && queue.holder.is_none_or(|(known, _)| known != holder)
             {
@@ -232,7 +232,7 @@ impl Ticket<'_> {
     pub(crate) async fn woken(&self) -> Result<bool> {
         poll_fn(|context| {
             let mut state = self.waits.lock();
-            let waiter = state.waiters.get_mut(&self.place).expect(W1);
+            let waiter = state.waiters.get_mut(&self.place).expect(IN_QUEUE);
             if !std::mem::take(&mut waiter.is_woken) {
                 waiter.waker = Some(context.waker().clone());
                 return Poll::Pending;

@@ -56,8 +56,8 @@ const WINDOW_BYTES: usize = 1 << 20;
 /// The maximum number of values that are read in one batch.
 const ROWS_TOGETHER_MAX: usize = 32;
 
-/// The approximate number of records that are read before other requests can run.
-pub const TURN_RECORDS: u64 = 4096;
+/// The approximate number of records that a scan reads before it yields.
+pub const RECORDS_PER_YIELD: u64 = 4096;
 
 /// The number of keys that are read before the number of records is checked.
 const KEYS_BETWEEN_COUNTS: usize = 256;
@@ -150,7 +150,7 @@ pub struct Scanner<'a> {
     /// The size of the largest value so far. It determines how many values are read in one batch.
     largest_value: Option<usize>,
     /// The number of records since the last pause.
-    turn_records: u64,
+    records_since_yield: u64,
 }
 
 impl<'a> Scanner<'a> {
@@ -181,7 +181,7 @@ impl<'a> Scanner<'a> {
             window: None,
             window_rows: WINDOW_ROWS_MIN,
             largest_value: None,
-            turn_records: 0,
+            records_since_yield: 0,
         })
     }
 
@@ -251,9 +251,9 @@ impl<'a> Scanner<'a> {
             if self.is_finished {
                 return Ok(Found::End);
             }
-            if self.turn_records >= TURN_RECORDS {
+            if self.records_since_yield >= RECORDS_PER_YIELD {
                 util::mark!("a scan pauses");
-                self.turn_records = 0;
+                self.records_since_yield = 0;
                 return Ok(Found::Pause);
             }
             if self.window.is_some() {
@@ -296,12 +296,12 @@ impl<'a> Scanner<'a> {
         let mut rows = Rows::with_capacity(self.window_rows, last_bytes.min(WINDOW_BYTES));
         while rows.len() < self.window_rows
             && rows.size_bytes() < WINDOW_BYTES
-            && self.turn_records < TURN_RECORDS
+            && self.records_since_yield < RECORDS_PER_YIELD
             && !self.is_finished
         {
             self.decide(self.rows_together().min(self.window_rows - rows.len()))?;
             let (records, far_apart) = self.writes.pace.take();
-            self.turn_records += records;
+            self.records_since_yield += records;
             if self.keys_only {
                 for user in self.wanted.users() {
                     rows.push(user, b"")?;

@@ -2,7 +2,7 @@
 //!
 //! A seek takes as long as several steps, but the number of records of a key is not known in
 //! advance. Keys of a table are similar: if one has many records, the next one probably has many as
-//! well. So after a key that needed a seek, the cursor seeks at once for the next keys. Then it
+//! well. So after a key that needed a seek, the cursor seeks immediately for the next keys. Then it
 //! tries steps again, to detect whether the keys have changed.
 
 /// The number of records that are stepped over before a seek. In measurements on files, a seek took
@@ -12,7 +12,7 @@ pub(super) const STEPS_BEFORE_SEEK: usize = 6;
 /// The number of keys with an immediate seek, after a key that needed one.
 const KEYS_SOUGHT: u32 = 31;
 
-/// The average number of records per key from which on the values are far apart. Then a point read
+/// The average number of records per key at which the values count as far apart. Then a point read
 /// is as fast as stepping over this many values.
 const FAR_APART: u64 = 4;
 
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn long_keys_are_sought_past_and_short_ones_stepped_over() {
+    fn seeks_over_many_versions_and_steps_over_few() {
         let mut pace = Pace::default();
         assert!((0..100).all(|_| !pass(&mut pace, STEPS_BEFORE_SEEK)), "short keys");
         assert_eq!(pace.take(), (100 * 7, true));

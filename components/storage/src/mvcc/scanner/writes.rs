@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::mvcc::key::split_key;
 use crate::mvcc::write::{Write, WriteKind};
 
-/// A cursor over the records of commits.
+/// A cursor over the commit records.
 pub(super) struct Writes<'a> {
     cursor: Box<dyn Cursor + 'a>,
     /// The current key, encoded, without a timestamp.
@@ -102,7 +102,7 @@ impl<'a> Writes<'a> {
         Ok((user == self.user).then_some(ts))
     }
 
-    /// Moves behind the remaining records of the current key. This happens as late as possible, so
+    /// Moves past the remaining records of the current key. This happens as late as possible, so
     /// that a scan that ends with this key does not search for the next one.
     fn leave(&mut self, direction: Direction) -> Result<()> {
         if !self.is_inside {

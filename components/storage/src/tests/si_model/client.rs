@@ -6,7 +6,7 @@ use bytes::Bytes;
 use proto::kvrpcpb::Context;
 use util::Rng;
 
-use super::world::{Outcome, World};
+use super::simulation::{Outcome, Simulation};
 use super::{ATTEMPTS_MAX, KEYS};
 use crate::mvcc::{Direction, Row};
 use crate::txn::{Commit, Get, Mutation, Prewrite, Rollback, Scan};
@@ -14,7 +14,7 @@ use crate::{KeyError, Locked};
 
 /// A client with one transaction.
 pub(super) struct Client {
-    pub(super) world: Rc<World>,
+    pub(super) simulation: Rc<Simulation>,
     pub(super) rng: Rng,
     pub(super) id: usize,
     pub(super) start_ts: u64,
@@ -28,7 +28,7 @@ impl Client {
             }
         }
         let mutations = self.choose_writes();
-        self.world.with(self.id, |transaction| transaction.writes.clone_from(&mutations));
+        self.simulation.with(self.id, |transaction| transaction.writes.clone_from(&mutations));
         let Some(primary) = mutations.first().map(|first| first.key().clone()) else { return };
         if !is_course {
             return self.write_in_any_mode(&mutations).await;
@@ -55,11 +55,11 @@ impl Client {
 
     pub(super) async fn second_phase(&mut self, mutations: &[Mutation]) {
         let (primaries, secondaries) = mutations.split_at(1);
-        let commit_ts = self.world.next_ts();
+        let commit_ts = self.simulation.next_ts();
         if !self.commit(primaries, commit_ts).await {
             return;
         }
-        self.world.with(self.id, |transaction| {
+        self.simulation.with(self.id, |transaction| {
             assert!(transaction.outcome.is_none());
             transaction.outcome = Some(Outcome::CommittedAt(commit_ts));
         });
@@ -71,7 +71,7 @@ impl Client {
     /// Reads one key or several. Returns whether there was a response.
     pub(super) async fn read(&mut self) -> bool {
         let version = self.start_ts;
-        let world = Rc::clone(&self.world);
+        let simulation = Rc::clone(&self.simulation);
         let key = Bytes::from_static(self.rng.pick(&KEYS).unwrap());
         let is_scan = self.rng.chance(1, 3);
         let limit = u32::try_from(self.rng.range(1..6)).unwrap();
@@ -80,16 +80,21 @@ impl Client {
         for _ in 0..ATTEMPTS_MAX {
             let get = Get { key: key.clone(), version };
             let locked = if is_scan {
-                let rows = world.ask(async |kv| kv.read(&Context::default(), scan.clone()).await);
+                let rows =
+                    simulation.ask(async |kv| kv.read(&Context::default(), scan.clone()).await);
                 let Some(Ok(rows)) = rows.await else { return false };
                 match self.note_scan(&scan, &rows) {
                     None => return true,
                     Some(locked) => locked,
                 }
             } else {
-                match world.ask(async |kv| kv.read(&Context::default(), get.clone()).await).await {
+                match simulation
+                    .ask(async |kv| kv.read(&Context::default(), get.clone()).await)
+                    .await
+                {
                     Some(Ok(value)) => {
-                        world.with(self.id, |transaction| transaction.note(&key, value.as_ref()));
+                        simulation
+                            .with(self.id, |transaction| transaction.note(&key, value.as_ref()));
                         return true;
                     }
                     Some(Err(KeyError::Locked(locked))) => locked,
@@ -97,7 +102,7 @@ impl Client {
                     None => return false,
                 }
             };
-            world.settle(&locked, world.next_ts()).await;
+            simulation.settle(&locked, simulation.next_ts()).await;
         }
         false
     }
@@ -123,7 +128,7 @@ impl Client {
                 Row::Value { key: found, value } if *found == key => Some(value),
                 Row::Value { .. } | Row::Locked(_) => None,
             });
-            self.world.with(self.id, |transaction| transaction.note(&key, value));
+            self.simulation.with(self.id, |transaction| transaction.note(&key, value));
         }
         None
     }
@@ -146,11 +151,11 @@ impl Client {
     pub(super) async fn prewrite(&mut self, mutations: Vec<Mutation>, primary: &Bytes) -> bool {
         let start_ts = self.start_ts;
         let ttl = self.rng.range(1..40);
-        let world = Rc::clone(&self.world);
+        let simulation = Rc::clone(&self.simulation);
         let prewrite = Prewrite { mutations, primary: primary.clone(), start_ts, ttl };
         for _ in 0..ATTEMPTS_MAX {
             let rejected =
-                world.ask(async |kv| kv.run(&Context::default(), prewrite.clone()).await);
+                simulation.ask(async |kv| kv.run(&Context::default(), prewrite.clone()).await);
             let Some(Ok(rejected)) = rejected.await else { return false };
             if rejected.is_empty() {
                 if self.rng.chance(1, 6) {
@@ -161,10 +166,10 @@ impl Client {
             for error in rejected {
                 match error {
                     KeyError::Locked(locked) => {
-                        world.settle(&locked, world.next_ts()).await;
+                        simulation.settle(&locked, simulation.next_ts()).await;
                     }
                     KeyError::Conflict(_) | KeyError::Retryable(_) | KeyError::Abort(_) => {
-                        world.seen.borrow_mut().rejected += 1;
+                        simulation.seen.borrow_mut().rejected += 1;
                         return false;
                     }
                     KeyError::PessimisticallyLocked(_)
@@ -183,11 +188,11 @@ impl Client {
     pub(super) async fn commit(&self, mutations: &[Mutation], commit_ts: u64) -> bool {
         let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
         let commit = Commit { keys, start_ts: self.start_ts, commit_ts };
-        let world = &self.world;
-        match world.ask(async |kv| kv.run(&Context::default(), commit.clone()).await).await {
+        let simulation = &self.simulation;
+        match simulation.ask(async |kv| kv.run(&Context::default(), commit.clone()).await).await {
             Some(Ok(())) => true,
             Some(Err(_)) => {
-                world.with(self.id, |transaction| {
+                simulation.with(self.id, |transaction| {
                     assert_eq!(transaction.outcome, None, "a committed transaction is rejected");
                     transaction.outcome = Some(Outcome::RolledBack);
                 });
@@ -200,12 +205,14 @@ impl Client {
     pub(super) async fn roll_back(&self, mutations: &[Mutation]) {
         let keys = mutations.iter().map(|mutation| mutation.key().clone()).collect();
         let rollback = Rollback { keys, start_ts: self.start_ts };
-        let world = &self.world;
-        let response =
-            world.ask(async |kv| kv.rollback(&Context::default(), rollback.clone()).await).await;
+        let simulation = &self.simulation;
+        let response = simulation
+            .ask(async |kv| kv.rollback(&Context::default(), rollback.clone()).await)
+            .await;
         match response {
             Some(Ok(())) => {
-                world.with(self.id, |transaction| transaction.outcome = Some(Outcome::RolledBack));
+                simulation
+                    .with(self.id, |transaction| transaction.outcome = Some(Outcome::RolledBack));
             }
             // Only this client can commit the transaction, and it has not done so.
             Some(Err(error)) => panic!("a rollback was rejected: {error}"),

@@ -1,10 +1,10 @@
-//! Tests snapshot isolation with concurrent clients that repeat requests and fail.
+//! Tests snapshot isolation with concurrent clients that retry requests and fail.
 //!
-//! Each seed determines a world, which runs in one thread. Its storage behaves like a replicated
+//! Each seed determines a simulation, which runs in one thread. Its storage behaves like a replicated
 //! one: snapshots and writes take some time and complete in any order, responses are lost, and the
 //! leader changes. A new leader has no latches, and does not receive some of the pending writes.
 //! Clients are futures. A client that fails is dropped at any point, also during a request.
-//! Meanwhile garbage is collected up to the oldest active transaction. In three worlds of four, the
+//! Meanwhile garbage is collected up to the oldest active transaction. In three runs of four, the
 //! course's transactions share their keys with one-phase commits and pessimistic locks ([`modes`]).
 //!
 //! At the end all locks are resolved. Then the test compares all records that were ever written
@@ -24,8 +24,8 @@
 mod client;
 mod modes;
 mod rules;
+mod simulation;
 pub(super) mod slow;
-mod world;
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -36,7 +36,7 @@ use proto::kvrpcpb::Context;
 use util::Rng;
 
 use self::client::Client;
-use self::world::{Seen, Transaction, World};
+use self::simulation::{Coverage, Simulation, Transaction};
 use super::fixture::wait;
 use crate::txn::ScanLocks;
 
@@ -44,96 +44,110 @@ const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"d", b"e"];
 const CLIENTS: usize = 4;
 const TRANSACTIONS: usize = 60;
 
-/// The number of worlds in a test run, unless `TINYKV_SEEDS` sets another one.
+/// The number of seeds in a test run, unless `TINYKV_SEEDS` sets another one.
 const SEEDS: u64 = 2000;
 
-/// How often a client repeats a request.
+/// How often a client retries a request.
 const ATTEMPTS_MAX: usize = 12;
 
 /// Resolves the locks of transactions that started at or before `max_ts`, even if they have not
 /// expired.
-async fn settle_all(world: &World, max_ts: u64) {
+async fn settle_all(simulation: &Simulation, max_ts: u64) {
     let scan = ScanLocks { start: Bytes::new(), end: Bytes::new(), max_ts, limit: 2 };
     for _ in 0..ATTEMPTS_MAX {
-        let found = world.ask(async |kv| kv.scan_locks(&Context::default(), scan.clone()).await);
+        let found =
+            simulation.ask(async |kv| kv.scan_locks(&Context::default(), scan.clone()).await);
         let Some(Ok(found)) = found.await else { return };
         if found.locks.is_empty() {
             return;
         }
         for locked in found.locks {
-            world.settle(&locked, u64::MAX).await;
+            simulation.settle(&locked, u64::MAX).await;
         }
     }
 }
 
 /// Collects the garbage that no active transaction can see.
-async fn collect(world: Rc<World>) {
-    let oldest = world.alive.borrow().values().next().copied();
-    let safe_point = oldest.unwrap_or_else(|| world.next_ts()) - 1;
-    wait(world.kv.borrow().raise_safe_point(safe_point)).unwrap();
-    settle_all(&world, safe_point).await;
+async fn collect(simulation: Rc<Simulation>) {
+    let oldest = simulation.alive.borrow().values().next().copied();
+    let safe_point = oldest.unwrap_or_else(|| simulation.next_ts()) - 1;
+    wait(simulation.kv.borrow().raise_safe_point(safe_point)).unwrap();
+    settle_all(&simulation, safe_point).await;
     let removed =
-        world.ask(async |kv| kv.collect_garbage(&Context::default(), safe_point).await).await;
+        simulation.ask(async |kv| kv.collect_garbage(&Context::default(), safe_point).await).await;
     if let Some(Ok(removed)) = removed {
-        world.seen.borrow_mut().collected += removed;
+        simulation.seen.borrow_mut().collected += removed;
     }
 }
 
 type Task = Pin<Box<dyn Future<Output = ()>>>;
 
-/// Runs one world and checks it.
-fn run(seed: u64) -> Seen {
+/// Runs one simulation and checks it.
+fn run(seed: u64) -> Coverage {
     let mut rng = Rng::new(seed);
-    let world = World::new(&rng);
+    let simulation = Simulation::new(&rng);
     let mut tasks: Vec<(Option<usize>, Task)> = Vec::new();
     let mut started = 0;
     while started < TRANSACTIONS || !tasks.is_empty() {
         let clients = tasks.iter().filter(|(id, _)| id.is_some()).count();
         if started < TRANSACTIONS && clients < CLIENTS {
             let is_course = seed.is_multiple_of(4) || rng.chance(1, 3);
-            tasks.push(begin(&world, rng.fork(&format!("client {started}")), started, is_course));
+            tasks.push(begin(
+                &simulation,
+                rng.fork(&format!("client {started}")),
+                started,
+                is_course,
+            ));
             started += 1;
         }
         match rng.below(100) {
-            0 => kill_one(&world, &mut rng, &mut tasks),
-            1 if rng.chance(1, 4) => world.change_leader(),
-            2 if rng.chance(1, 4) => tasks.push((None, Box::pin(collect(Rc::clone(&world))))),
-            3..30 => world.storage.apply_one(),
+            0 => kill_one(&simulation, &mut rng, &mut tasks),
+            1 if rng.chance(1, 4) => simulation.change_leader(),
+            2 if rng.chance(1, 4) => tasks.push((None, Box::pin(collect(Rc::clone(&simulation))))),
+            3..30 => simulation.storage.apply_one(),
             30..33 => {
-                let mut late = world.late.borrow_mut();
+                let mut late = simulation.late.borrow_mut();
                 rng.shuffle(&mut late);
                 if let Some(request) = late.pop() {
-                    tasks.push((None, Box::pin(request.deliver(Rc::clone(&world)))));
+                    tasks.push((None, Box::pin(request.deliver(Rc::clone(&simulation)))));
                 }
             }
-            _ => poll_one(&world, &mut rng, &mut tasks),
+            _ => poll_one(&simulation, &mut rng, &mut tasks),
         }
     }
-    while !world.storage.state.lock().in_flight.is_empty() {
-        world.storage.apply_one();
+    while !simulation.storage.state.lock().in_flight.is_empty() {
+        simulation.storage.apply_one();
     }
-    finish(&world);
-    rules::check(&world);
-    let world = Rc::into_inner(world).expect("all clients are gone");
-    world.seen.into_inner()
+    finish(&simulation);
+    rules::check(&simulation);
+    let simulation = Rc::into_inner(simulation).expect("all clients are gone");
+    simulation.seen.into_inner()
 }
 
-fn begin(world: &Rc<World>, rng: Rng, id: usize, is_course: bool) -> (Option<usize>, Task) {
-    let start_ts = world.next_ts();
-    world.history.borrow_mut().push(Transaction { start_ts, ..Transaction::default() });
-    world.alive.borrow_mut().insert(id, start_ts);
-    (Some(id), Box::pin(Client { world: Rc::clone(world), rng, id, start_ts }.run(is_course)))
+fn begin(
+    simulation: &Rc<Simulation>,
+    rng: Rng,
+    id: usize,
+    is_course: bool,
+) -> (Option<usize>, Task) {
+    let start_ts = simulation.next_ts();
+    simulation.history.borrow_mut().push(Transaction { start_ts, ..Transaction::default() });
+    simulation.alive.borrow_mut().insert(id, start_ts);
+    (
+        Some(id),
+        Box::pin(Client { simulation: Rc::clone(simulation), rng, id, start_ts }.run(is_course)),
+    )
 }
 
-fn kill_one(world: &World, rng: &mut Rng, tasks: &mut Vec<(Option<usize>, Task)>) {
+fn kill_one(simulation: &Simulation, rng: &mut Rng, tasks: &mut Vec<(Option<usize>, Task)>) {
     rng.shuffle(tasks);
     if let Some((Some(id), _)) = tasks.pop() {
-        world.alive.borrow_mut().remove(&id);
-        world.seen.borrow_mut().deaths += 1;
+        simulation.alive.borrow_mut().remove(&id);
+        simulation.seen.borrow_mut().deaths += 1;
     }
 }
 
-fn poll_one(world: &World, rng: &mut Rng, tasks: &mut Vec<(Option<usize>, Task)>) {
+fn poll_one(simulation: &Simulation, rng: &mut Rng, tasks: &mut Vec<(Option<usize>, Task)>) {
     if tasks.is_empty() {
         return;
     }
@@ -142,17 +156,17 @@ fn poll_one(world: &World, rng: &mut Rng, tasks: &mut Vec<(Option<usize>, Task)>
     if tasks[index].1.as_mut().poll(&mut context).is_ready()
         && let (Some(id), _) = tasks.swap_remove(index)
     {
-        world.alive.borrow_mut().remove(&id);
+        simulation.alive.borrow_mut().remove(&id);
     }
 }
 
 /// Resolves the remaining locks without faults.
-fn finish(world: &Rc<World>) {
+fn finish(simulation: &Rc<Simulation>) {
     for _ in 0..100 {
-        let mut settling = Box::pin(settle_all(world, u64::MAX));
+        let mut settling = Box::pin(settle_all(simulation, u64::MAX));
         let mut context = TaskContext::from_waker(Waker::noop());
         while settling.as_mut().poll(&mut context).is_pending() {
-            world.storage.apply_one();
+            simulation.storage.apply_one();
         }
     }
 }
@@ -167,7 +181,7 @@ fn concurrent_transactions_keep_snapshot_isolation() {
         Some(seed) => (seed, 1),
         None => (0, number("TINYKV_SEEDS").unwrap_or(SEEDS)),
     };
-    let mut total = Seen::default();
+    let mut total = Coverage::default();
     for seed in first..first + count {
         let seen = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map_or("", String::as_str);
@@ -181,7 +195,7 @@ fn concurrent_transactions_keep_snapshot_isolation() {
 }
 
 #[test]
-fn a_seed_replays_to_the_same_end() {
+fn same_seed_gives_same_result() {
     for seed in [1, 2] {
         assert_eq!(format!("{:?}", run(seed)), format!("{:?}", run(seed)));
     }

@@ -10,23 +10,23 @@ use proto::kvrpcpb::Context;
 
 use super::ATTEMPTS_MAX;
 use super::client::Client;
+use super::simulation::{Outcome, Simulation};
 use super::slow::Delay;
-use super::world::{Outcome, World};
 use crate::txn::{
     AcquireLocks, CheckStatus, CheckTxnStatus, FullStatus, Locking, Mutation, Prewrite,
     PrewriteOptions, Prewritten, ReleaseLocks, TxnStatus,
 };
 use crate::{KeyError, PessimisticallyLocked};
 
-/// A request for whose response no client waits.
+/// A delayed request whose client no longer waits for the response.
 pub(super) enum Late {
     Prewrite(Prewrite, PrewriteOptions),
     Acquire(AcquireLocks),
 }
 
 impl Late {
-    pub(super) async fn deliver(self, world: Rc<World>) {
-        let kv = Rc::clone(&world.kv.borrow());
+    pub(super) async fn deliver(self, simulation: Rc<Simulation>) {
+        let kv = Rc::clone(&simulation.kv.borrow());
         let context = Context::default();
         let is_executed = match self {
             Late::Prewrite(prewrite, options) => {
@@ -34,7 +34,7 @@ impl Late {
             }
             Late::Acquire(acquire) => kv.run(&context, acquire).await.is_ok(),
         };
-        world.seen.borrow_mut().late += u64::from(is_executed);
+        simulation.seen.borrow_mut().late += u64::from(is_executed);
     }
 }
 
@@ -49,7 +49,7 @@ impl Client {
             locked.insert(mutation.key().clone(), ts);
         }
         if !locked.is_empty() && self.rng.chance(1, 4) {
-            self.world.release(self.start_ts).await;
+            self.simulation.release(self.start_ts).await;
             Delay(self.rng.below(40)).await;
         }
         let options = PrewriteOptions {
@@ -72,43 +72,48 @@ impl Client {
             match self.prewrite_with(&prewrite, &options).await {
                 Some(Prewritten::Locked) => {}
                 Some(Prewritten::Committed { commit_ts }) => {
-                    self.world.seen.borrow_mut().one_phase += 1;
+                    self.simulation.seen.borrow_mut().one_phase += 1;
                     return self.report(Outcome::CommittedAt(commit_ts));
                 }
                 Some(Prewritten::Rejected(_)) | None => return self.decide(mutations).await,
             }
         }
-        self.world.seen.borrow_mut().declined += u64::from(options.try_one_pc);
+        self.simulation.seen.borrow_mut().declined += u64::from(options.try_one_pc);
         self.second_phase(mutations).await;
     }
 
     /// Locks and reads a key. Returns the timestamp as of which the value was read.
     async fn lock(&mut self, key: &Bytes, primary: &Bytes) -> Option<u64> {
-        let world = Rc::clone(&self.world);
+        let simulation = Rc::clone(&self.simulation);
         let force = self.rng.chance(2, 3);
         for _ in 0..ATTEMPTS_MAX {
             let acquire = AcquireLocks {
                 keys: vec![key.clone()],
                 primary: primary.clone(),
                 start_ts: self.start_ts,
-                for_update_ts: if force { self.start_ts } else { world.next_ts() },
+                for_update_ts: if force { self.start_ts } else { simulation.next_ts() },
                 ttl: self.rng.range(1..40),
                 read: true,
                 force,
                 ..AcquireLocks::default()
             };
             if self.rng.chance(1, 5) {
-                world.late.borrow_mut().push(Late::Acquire(acquire.clone()));
+                simulation.late.borrow_mut().push(Late::Acquire(acquire.clone()));
             }
-            match world.ask(async |kv| kv.run(&Context::default(), acquire.clone()).await).await? {
+            match simulation
+                .ask(async |kv| kv.run(&Context::default(), acquire.clone()).await)
+                .await?
+            {
                 Ok(found) => {
-                    world.seen.borrow_mut().forced += u64::from(found[0].conflict_ts.is_some());
+                    simulation.seen.borrow_mut().forced +=
+                        u64::from(found[0].conflict_ts.is_some());
                     let ts = found[0].conflict_ts.unwrap_or(acquire.for_update_ts);
                     let read = (ts, found[0].value.clone());
-                    world.with(self.id, |transaction| transaction.locked.insert(key.clone(), read));
+                    simulation
+                        .with(self.id, |transaction| transaction.locked.insert(key.clone(), read));
                     return Some(ts);
                 }
-                Err(error) => world.clear(&error).await?,
+                Err(error) => simulation.clear(&error).await?,
             }
         }
         None
@@ -119,18 +124,18 @@ impl Client {
         prewrite: &Prewrite,
         options: &PrewriteOptions,
     ) -> Option<Prewritten> {
-        let world = Rc::clone(&self.world);
+        let simulation = Rc::clone(&self.simulation);
         let context = Context::default();
         if self.rng.chance(1, 4) {
-            world.late.borrow_mut().push(Late::Prewrite(prewrite.clone(), options.clone()));
+            simulation.late.borrow_mut().push(Late::Prewrite(prewrite.clone(), options.clone()));
         }
         for _ in 0..ATTEMPTS_MAX {
-            let response = world
+            let response = simulation
                 .ask(async |kv| kv.prewrite(&context, prewrite.clone(), options.clone()).await);
             let response = response.await?.ok()?;
             let Prewritten::Rejected(errors) = &response else { return Some(response) };
             for error in errors {
-                world.clear(error).await?;
+                simulation.clear(error).await?;
             }
         }
         None
@@ -140,7 +145,7 @@ impl Client {
     async fn decide(&self, mutations: &[Mutation]) {
         let primary = mutations[0].key().clone();
         let check = CheckStatus { primary, lock_ts: self.start_ts, current_ts: u64::MAX };
-        match self.world.status(check, false).await {
+        match self.simulation.status(check, false).await {
             Some(FullStatus::Decided(TxnStatus::Committed { commit_ts })) => {
                 self.report(Outcome::CommittedAt(commit_ts));
             }
@@ -148,17 +153,17 @@ impl Client {
                 self.report(Outcome::RolledBack);
                 self.roll_back(&mutations[1..]).await;
             }
-            Some(other) => panic!("{other:?} decides nothing"),
+            Some(other) => panic!("expected a final status, got {other:?}"),
             None => {}
         }
     }
 
     fn report(&self, outcome: Outcome) {
-        self.world.with(self.id, |transaction| transaction.outcome = Some(outcome));
+        self.simulation.with(self.id, |transaction| transaction.outcome = Some(outcome));
     }
 }
 
-impl World {
+impl Simulation {
     async fn release(&self, start_ts: u64) {
         let all = || ReleaseLocks { keys: Vec::new(), start_ts, for_update_ts: u64::MAX };
         let response =
@@ -178,7 +183,7 @@ impl World {
             .map(Result::unwrap)
     }
 
-    /// Tries to resolve the lock that has stopped a request. Returns `None` if a repetition is useless.
+    /// Tries to resolve the lock that has stopped a request. Returns `None` if a retry is useless.
     async fn clear(&self, error: &KeyError) -> Option<()> {
         if let KeyError::Locked(locked) = error {
             self.settle(locked, self.next_ts()).await;

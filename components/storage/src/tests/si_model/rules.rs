@@ -7,34 +7,34 @@ use engine::{Cf, KeyRange};
 use proto::kvrpcpb::Context;
 
 use super::super::fixture::wait;
-use super::world::{Outcome, Transaction, World};
+use super::simulation::{Outcome, Simulation, Transaction};
 use crate::mvcc::{Write, WriteKind};
 use crate::storage::Storage;
 use crate::txn::Mutation;
 
 /// Checks all rules.
-pub(super) fn check(world: &World) {
-    let history = world.history.borrow();
-    let fates = check_fates(world, &history);
+pub(super) fn check(simulation: &Simulation) {
+    let history = simulation.history.borrow();
+    let commit_timestamps = check_outcomes(simulation, &history);
     let mut versions: BTreeMap<Bytes, BTreeMap<u64, &Mutation>> = BTreeMap::new();
     let mut timestamps = BTreeSet::new();
     for transaction in history.iter() {
         assert!(timestamps.insert(transaction.start_ts), "a timestamp is used twice");
-        let Some(commit_ts) = fates.get(&transaction.start_ts) else { continue };
+        let Some(commit_ts) = commit_timestamps.get(&transaction.start_ts) else { continue };
         assert!(timestamps.insert(*commit_ts), "a timestamp is used twice");
         for mutation in &transaction.writes {
             versions.entry(mutation.key().clone()).or_default().insert(*commit_ts, mutation);
         }
     }
     check_reads(&history, &versions);
-    check_intervals(&history, &fates);
-    check_left(world);
-    world.seen.borrow_mut().write_skew += count_write_skew(&history, &fates);
+    check_intervals(&history, &commit_timestamps);
+    check_leftovers(simulation);
+    simulation.seen.borrow_mut().write_skew += count_write_skew(&history, &commit_timestamps);
 }
 
 /// Checks rule 1. Returns the commit timestamps of the committed transactions.
-fn check_fates(world: &World, history: &[Transaction]) -> BTreeMap<u64, u64> {
-    let state = world.storage.state.lock();
+fn check_outcomes(simulation: &Simulation, history: &[Transaction]) -> BTreeMap<u64, u64> {
+    let state = simulation.storage.state.lock();
     let mut commits: BTreeMap<u64, BTreeMap<Bytes, u64>> = BTreeMap::new();
     let mut rollbacks: BTreeSet<(u64, Bytes)> = BTreeSet::new();
     let mut places = BTreeSet::new();
@@ -52,8 +52,8 @@ fn check_fates(world: &World, history: &[Transaction]) -> BTreeMap<u64, u64> {
             }
         }
     }
-    let mut fates = BTreeMap::new();
-    let mut seen = world.seen.borrow_mut();
+    let mut commit_timestamps = BTreeMap::new();
+    let mut seen = simulation.seen.borrow_mut();
     for transaction in history {
         let start_ts = transaction.start_ts;
         let keys = commits.remove(&start_ts).unwrap_or_default();
@@ -74,11 +74,11 @@ fn check_fates(world: &World, history: &[Transaction]) -> BTreeMap<u64, u64> {
         assert_eq!(keys.len(), transaction.writes.len());
         let outcome = transaction.outcome.unwrap_or(Outcome::CommittedAt(commit_ts));
         assert_eq!(outcome, Outcome::CommittedAt(commit_ts), "{transaction:?}");
-        fates.insert(start_ts, commit_ts);
+        commit_timestamps.insert(start_ts, commit_ts);
         seen.committed += 1;
     }
     assert!(commits.is_empty(), "a transaction without a history was committed");
-    fates
+    commit_timestamps
 }
 
 /// Checks rule 2.
@@ -99,10 +99,10 @@ fn check_reads(history: &[Transaction], versions: &BTreeMap<Bytes, BTreeMap<u64,
 }
 
 /// Checks rule 3.
-fn check_intervals(history: &[Transaction], fates: &BTreeMap<u64, u64>) {
+fn check_intervals(history: &[Transaction], commit_timestamps: &BTreeMap<u64, u64>) {
     let mut intervals: BTreeMap<&Bytes, Vec<(u64, u64)>> = BTreeMap::new();
     for transaction in history {
-        let Some(commit_ts) = fates.get(&transaction.start_ts) else { continue };
+        let Some(commit_ts) = commit_timestamps.get(&transaction.start_ts) else { continue };
         for mutation in &transaction.writes {
             // A lock has seen the commit at its own timestamp.
             let locked = transaction.locked.get(mutation.key());
@@ -120,8 +120,8 @@ fn check_intervals(history: &[Transaction], fates: &BTreeMap<u64, u64>) {
 }
 
 /// Checks rule 4.
-fn check_left(world: &World) {
-    let reader = wait(world.storage.inner.snapshot(&Context::default())).unwrap();
+fn check_leftovers(simulation: &Simulation) {
+    let reader = wait(simulation.storage.inner.snapshot(&Context::default())).unwrap();
     let count = |cf, wanted: fn(&[u8]) -> bool| {
         let mut cursor = reader.cursor(cf, KeyRange::ALL).unwrap();
         let mut count = 0;
@@ -142,10 +142,12 @@ fn check_left(world: &World) {
 
 /// Counts the pairs of concurrent committed transactions in which each has read what the other one
 /// has written.
-fn count_write_skew(history: &[Transaction], fates: &BTreeMap<u64, u64>) -> u64 {
+fn count_write_skew(history: &[Transaction], commit_timestamps: &BTreeMap<u64, u64>) -> u64 {
     let committed: Vec<_> = history
         .iter()
-        .filter_map(|transaction| Some((transaction, *fates.get(&transaction.start_ts)?)))
+        .filter_map(|transaction| {
+            Some((transaction, *commit_timestamps.get(&transaction.start_ts)?))
+        })
         .collect();
     let overwrites = |reader: &Transaction, writer: &Transaction| {
         writer.writes.iter().any(|mutation| {

@@ -42,17 +42,17 @@ pub(super) struct SlowState {
     pub(super) rng: Rng,
     pub(super) term: u64,
     clock: u64,
-    pub(super) in_flight: Vec<(Changes, Reply<Fate>)>,
+    pub(super) in_flight: Vec<(Changes, Reply<WriteOutcome>)>,
     /// All records that were ever written, except late rollbacks.
     pub(super) records: Vec<(Bytes, u64, Write)>,
 }
 
 /// The outcome of a write.
-pub(super) struct Fate(std::result::Result<(), RegionError>);
+pub(super) struct WriteOutcome(std::result::Result<(), RegionError>);
 
-impl Abandoned for Fate {
+impl Abandoned for WriteOutcome {
     fn abandoned() -> Self {
-        Fate(Err(RegionError::StaleCommand))
+        WriteOutcome(Err(RegionError::StaleCommand))
     }
 }
 
@@ -99,9 +99,9 @@ impl Slow {
             }
         }
         wait(self.inner.write(&Context::default(), changes)).unwrap();
-        let is_answered = !state.rng.chance(1, 15);
+        let has_response = !state.rng.chance(1, 15);
         drop(state);
-        reply.respond(if is_answered { Fate(Ok(())) } else { Fate::abandoned() });
+        reply.respond(if has_response { WriteOutcome(Ok(())) } else { WriteOutcome::abandoned() });
     }
 
     /// Changes the leader. Some of the pending writes are executed before, and the others never.
@@ -113,7 +113,7 @@ impl Slow {
         state.term += 1;
         let lost = std::mem::take(&mut state.in_flight);
         drop(state);
-        drop(lost); // their replies answer that the fate is unknown
+        drop(lost); // their replies report an unknown outcome
     }
 }
 
@@ -124,7 +124,11 @@ impl Timestamps for Slow {
             let ts = self.next_ts();
             self.delay().await;
             let is_lost = self.state.lock().rng.chance(1, 10);
-            if is_lost { Err(RegionError::Busy("the scheduler is away").into()) } else { Ok(ts) }
+            if is_lost {
+                Err(RegionError::Busy("the scheduler is unreachable").into())
+            } else {
+                Ok(ts)
+            }
         })
     }
 }
@@ -156,7 +160,7 @@ impl Wrapper for Leader {
                 let mut state = self.slow.state.lock();
                 self.check_term(state.term)?;
                 if state.rng.chance(1, 40) {
-                    return Err(RegionError::Busy("so it is").into());
+                    return Err(RegionError::Busy("injected fault").into());
                 }
                 let reader = wait(self.slow.inner.snapshot(context))?;
                 Stamped { reader, stamp: Stamp { term: state.term, ..Stamp::NONE } }
@@ -172,7 +176,10 @@ impl Wrapper for Leader {
             let (reply, response) = Reply::new();
             {
                 let mut state = self.slow.state.lock();
-                assert_eq!(changes.stamp.term, self.term, "a write says what it was computed from");
+                assert_eq!(
+                    changes.stamp.term, self.term,
+                    "a write must carry the term of its snapshot"
+                );
                 self.check_term(state.term)?;
                 state.in_flight.push((changes, reply));
             }

@@ -11,7 +11,7 @@ use crate::error::{
 };
 use crate::limits::{Limits, ResponseSize};
 use crate::mvcc::{MvccReader, TS_MAX, WriteKind, encode_user_key};
-use crate::txn::{Command, KEYS_PER_TURN, Outcome, View, check_write_ts};
+use crate::txn::{Command, KEYS_PER_YIELD, Outcome, View, check_write_ts};
 use crate::yield_now::YieldNow;
 
 /// Locks keys before the prewrite. If one key is rejected, none is locked.
@@ -36,7 +36,8 @@ pub struct AcquireLocks {
     pub only_if_exists: bool,
     /// Whether to lock the one key despite a conflict, so that a waiter needs no second request.
     pub force: bool,
-    /// Whether the client may have read a key under an earlier lock, which may be lost. A new lock then excuses no commit.
+    /// Whether the client may have read a key under an earlier lock that was lost. If so, all commits since the start
+    /// of the transaction still conflict at the prewrite.
     pub may_be_relock: bool,
 }
 
@@ -76,9 +77,9 @@ impl Command for AcquireLocks {
             return Err(KeyError::Abort(rejected).into());
         }
         let mut reader = MvccReader::new(view.reader);
-        // Values count against the memory of the call until it ends, so an attempt that must wait reads none.
+        // Values count against the memory budget until the request ends, so an attempt that must wait reads none.
         for (count, key) in (1..).zip(&self.keys) {
-            if count % KEYS_PER_TURN == 0 {
+            if count % KEYS_PER_YIELD == 0 {
                 YieldNow::default().await;
             }
             view.reader.check(&encode_user_key(key))?;
@@ -88,7 +89,7 @@ impl Command for AcquireLocks {
         let mut response = Vec::new();
         let mut granted = Vec::new();
         for (count, key) in (1..).zip(&self.keys) {
-            if count % KEYS_PER_TURN == 0 || size.is_turn_over() {
+            if count % KEYS_PER_YIELD == 0 || size.should_yield() {
                 YieldNow::default().await;
             }
             let commit_ts = self.newest_commit(&mut reader, key)?;
@@ -103,7 +104,7 @@ impl Command for AcquireLocks {
             let primary = self.primary.clone();
             let for_update_ts = self.for_update_ts.max(commit_ts);
             let lock = PessimisticLock { primary, start_ts, ttl, for_update_ts };
-            // Memory is not ahead of the disk here: these locks are never written.
+            // These locks are never persisted, so they need not wait for a write.
             view.locks.put(key.clone(), lock, if self.may_be_relock { 0 } else { commit_ts });
         }
         Ok(Outcome::unchanged(response))

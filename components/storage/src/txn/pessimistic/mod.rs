@@ -8,9 +8,9 @@
 //!
 //! These locks exist only in the memory of the leader, and stop only writers. A lock may be lost at any time, so no
 //! guarantee depends on it. A prewrite always reads the records since the start of its transaction. The lock merely
-//! excuses the commits that the key already had when the transaction locked it.
+//! exempts from the conflict check the commits that the key already had when the transaction locked it.
 //!
-//! Left out: a leader does not hand its locks to its successor. [`Kv::lock`](crate::Kv::lock) does the waiting.
+//! Left out: locks are not transferred to a new leader. [`Kv::lock`](crate::Kv::lock) implements the waiting.
 
 mod acquire;
 mod release;
@@ -43,10 +43,10 @@ pub enum Locking {
     Pessimistic(BTreeMap<Bytes, u64>),
 }
 
-/// The terms on which a key may be prewritten.
+/// The conditions under which a key may be prewritten.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Admitted {
-    /// Commits up to this timestamp are no conflict.
+    /// Commits up to this timestamp do not conflict.
     checked_ts: u64,
     /// The time to live of the new lock, which keeps the effect of heartbeats.
     pub(crate) ttl: u64,

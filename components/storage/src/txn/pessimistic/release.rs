@@ -1,4 +1,4 @@
-//! Releases pessimistic locks. Unlike a rollback, this leaves no record, so the transaction may go on.
+//! Releases pessimistic locks. Unlike a rollback, this leaves no record, so the transaction may continue.
 
 use bytes::Bytes;
 

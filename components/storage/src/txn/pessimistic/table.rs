@@ -12,10 +12,10 @@ use crate::storage::Reader;
 pub use crate::txn_types::PessimisticLock;
 
 /// The maximum size of all locks. Beyond it, the older locks are dropped. Rejecting new locks instead would let the
-/// locks of dead clients fill the table for ever.
+/// locks of dead clients fill the table forever.
 const TABLE_BYTES_MAX: usize = 32 << 20;
 
-/// The memory of a lock beside its key and its primary key.
+/// The memory overhead of a lock, in addition to its key and its primary key.
 const ENTRY_BYTES: usize = 256;
 
 impl PessimisticLock {
@@ -41,7 +41,7 @@ pub(super) struct Entry {
     pub(super) lock: PessimisticLock,
     /// The transaction knows the commits of the key up to this timestamp.
     pub(super) checked_ts: u64,
-    /// In another term the lock is void, because the transaction may have ended at another leader.
+    /// In another term the lock is invalid, because the transaction may have ended at another leader.
     term: u64,
     /// [`Entries::added`] before this lock.
     position: u64,

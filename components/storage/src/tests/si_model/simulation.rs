@@ -32,9 +32,9 @@ pub(super) enum Outcome {
     RolledBack,
 }
 
-/// How often certain events occurred in all worlds.
+/// How often certain events occurred in all runs.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Coverage {
     pub(super) committed: u64,
     pub(super) rolled_back: u64,
     pub(super) rejected: u64,
@@ -52,7 +52,7 @@ pub(super) struct Seen {
     pub(super) late: u64,
 }
 
-pub(super) struct World {
+pub(super) struct Simulation {
     pub(super) storage: Arc<Slow>,
     /// Each leader has its own `Kv`, with its own latches.
     pub(super) kv: RefCell<Rc<Kv>>,
@@ -60,15 +60,15 @@ pub(super) struct World {
     pub(super) history: RefCell<Vec<Transaction>>,
     /// The start timestamps of the active clients.
     pub(super) alive: RefCell<BTreeMap<usize, u64>>,
-    pub(super) seen: RefCell<Seen>,
+    pub(super) seen: RefCell<Coverage>,
 }
 
-pub(super) type Heard<T> = Option<std::result::Result<T, KeyError>>;
+pub(super) type Response<T> = Option<std::result::Result<T, KeyError>>;
 
-impl World {
+impl Simulation {
     pub(super) fn new(rng: &Rng) -> Rc<Self> {
         let storage = Slow::new(rng.fork("storage"));
-        Rc::new(World {
+        Rc::new(Simulation {
             kv: RefCell::new(leader(&storage)),
             storage,
             late: RefCell::default(),
@@ -88,9 +88,9 @@ impl World {
         self.seen.borrow_mut().leaders += 1;
     }
 
-    /// Repeats a request until the response is not a region error. Returns `None` after too many
+    /// Retries a request until the response is not a region error. Returns `None` after too many
     /// attempts.
-    pub(super) async fn ask<T>(&self, request: impl AsyncFn(&Kv) -> Result<T>) -> Heard<T> {
+    pub(super) async fn ask<T>(&self, request: impl AsyncFn(&Kv) -> Result<T>) -> Response<T> {
         for _ in 0..ATTEMPTS_MAX {
             let kv = Rc::clone(&self.kv.borrow());
             match request(&kv).await {
@@ -103,7 +103,7 @@ impl World {
         None
     }
 
-    /// Resolves a lock like a real client. Returns whether the client can try again at once.
+    /// Resolves a lock like a real client. Returns whether the client can try again immediately.
     pub(super) async fn settle(&self, locked: &Locked, now: u64) -> bool {
         let lock_ts = locked.lock.ts;
         let primary = locked.lock.primary.clone();
@@ -138,12 +138,12 @@ impl Transaction {
         let before = self.reads.insert(key.clone(), value.cloned());
         assert!(
             before.is_none_or(|before| before.as_ref() == value),
-            "a key changed under its reader"
+            "a repeated read must return the same value"
         );
     }
 }
 
-impl Seen {
+impl Coverage {
     pub(super) fn note(&mut self, status: TxnStatus) {
         match status {
             TxnStatus::Alive { .. } => self.waited += 1,
@@ -153,7 +153,7 @@ impl Seen {
         }
     }
 
-    pub(super) fn add(&mut self, other: &Seen) {
+    pub(super) fn add(&mut self, other: &Coverage) {
         self.committed += other.committed;
         self.rolled_back += other.rolled_back;
         self.rejected += other.rejected;
@@ -171,14 +171,14 @@ impl Seen {
         self.late += other.late;
     }
 
-    /// Checks that the worlds have reached the interesting cases.
+    /// Checks that the runs have reached the interesting cases.
     pub(super) fn assert_interesting(&self) {
-        let Seen { committed, rolled_back, rejected, deaths, waited, .. } = *self;
-        let Seen { expired, unknown, leaders, collected, write_skew, .. } = *self;
-        let Seen { one_phase, declined, forced, released, late, .. } = *self;
+        let Coverage { committed, rolled_back, rejected, deaths, waited, .. } = *self;
+        let Coverage { expired, unknown, leaders, collected, write_skew, .. } = *self;
+        let Coverage { one_phase, declined, forced, released, late, .. } = *self;
         let all = [committed, rolled_back, rejected, deaths, waited, expired, unknown];
         let rare = [leaders, collected, write_skew, one_phase, declined, forced, released, late];
         assert!(all.iter().chain(&rare).all(|count| *count >= 100), "{self:?}");
-        assert!(committed > rolled_back / 4, "most transactions get somewhere: {self:?}");
+        assert!(committed > rolled_back / 4, "too few transactions commit: {self:?}");
     }
 }
