@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn every_difference_inside_the_region_counts_and_none_outside() {
+    fn hash_covers_exactly_the_region() {
         let base = hash_of(&[(Cf::Default, "b", "12"), (Cf::Write, "c", "3")]);
         let same = [(Cf::Write, "c", "3"), (Cf::Default, "a", "9"), (Cf::Default, "b", "12")];
         assert_eq!(hash_of(&same), base, "the order of writes, and what belongs to others");

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_read_back_and_ranges_hold_what_they_name() {
+    fn keys_round_trip_and_fall_into_their_ranges() {
         assert_eq!(region_of_state(&region_state(REGION)), Some(REGION));
         assert_eq!(index_of_entry(&raft_log(REGION, 9)), Some(9));
         assert_eq!(region_of_state(&raft_state(REGION)), None);

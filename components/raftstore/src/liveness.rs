@@ -54,13 +54,13 @@ impl Liveness {
     }
 
     /// Returns the ticks since the last message from a store, or zero if the store is not watched.
-    pub(crate) fn silent_ticks(&self, store: u64) -> u64 {
+    pub(crate) fn idle_ticks(&self, store: u64) -> u64 {
         self.last_message_at.get(&store).map_or(0, |last_message_at| self.now - last_message_at)
     }
 
     /// Whether a store has sent a message within the last election timeout.
     pub(crate) fn is_live(&self, store: u64) -> bool {
-        self.silent_ticks(store) < self.timeout_ticks
+        self.idle_ticks(store) < self.timeout_ticks
     }
 
     /// Counts a tick, and returns the stores that need a ping.
@@ -68,12 +68,12 @@ impl Liveness {
         self.now += 1;
         let mut quiet = Vec::new();
         for (store, last_message_at) in &self.last_message_at {
-            let silent_ticks = self.now - last_message_at;
-            if silent_ticks == self.timeout_ticks {
+            let idle_ticks = self.now - last_message_at;
+            if idle_ticks == self.timeout_ticks {
                 util::mark!("a store becomes unresponsive");
                 self.changed.insert(*store);
             }
-            if silent_ticks.is_multiple_of(self.ping_ticks) {
+            if idle_ticks.is_multiple_of(self.ping_ticks) {
                 quiet.push(*store);
             }
         }

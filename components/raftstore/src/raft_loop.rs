@@ -56,7 +56,7 @@ impl RaftLoop {
         wait(&self.worker, self.ticker.until_due(now));
         let now = self.clock.now();
         self.worker.metrics.begin(Activity::Working, now);
-        self.steps.during(|| self.worker.turn(now))
+        self.steps.during(|| self.worker.run_once(now))
     }
 }
 

@@ -159,12 +159,12 @@ pub fn recover(
     }
     let changed = || restarts.iter().flat_map(|(replicas, _)| replicas.iter());
     let kept = || restarts.iter().flat_map(|(_, kept)| kept);
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     for Install { store, own, region, applying } in &survivors.installs {
         let mut ranges = changed().map(|it| &it.region).chain(&gaps);
         let is_affected = ranges.any(|it| it.overlaps(&applying.clear_start, &applying.clear_end));
-        if applying.is_damaged {
-            damaged.extend(is_affected.then_some((*own, region)));
+        if applying.is_corrupt {
+            corrupt.extend(is_affected.then_some((*own, region)));
         } else if is_affected || !survivors.has_majority(region) {
             found.installing.push((region.region_id(), *store));
         }
@@ -183,7 +183,7 @@ pub fn recover(
         found.gaps.extend(taker.map(|it| Gap { start, end, taken_by: it.region.region_id() }));
     }
     if writes {
-        for (own, region) in damaged {
+        for (own, region) in corrupt {
             survivors.remove(own, region)?;
         }
         // The sources of merges come first. Beside a recovered target, the next run could take them for an overlap.
@@ -333,7 +333,7 @@ impl<'a> Survivors<'a> {
             }
             for (id, applying) in applying_states {
                 let region = applying.region.clone().unwrap_or_default();
-                if applying.is_damaged {
+                if applying.is_corrupt {
                     tombstones.insert((id, store), region.clone());
                 }
                 installs.push(Install { store, own: own_peer(&region, store)?, region, applying });
@@ -448,7 +448,7 @@ impl<'a> Survivors<'a> {
             let key = (region.region_id(), peer.on_store());
             let tombstone = self.tombstones.get(&key);
             let is_broken =
-                |it: &Install| it.applying.is_damaged && (it.region.region_id(), it.store) == key;
+                |it: &Install| it.applying.is_corrupt && (it.region.region_id(), it.store) == key;
             self.stores.contains_key(&key.1)
                 && !self.installs.iter().any(is_broken)
                 && tombstone.is_none_or(|gone| stale::is_newer_peer(*peer, region.epoch(), gone))

@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "overlaps")]
-    fn an_overlap_of_regions_is_our_own_mistake() {
+    fn overlapping_regions_panic() {
         index().put(&region(9, "b", "d"));
     }
 }

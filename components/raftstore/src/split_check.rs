@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn all_families_count() {
+    fn all_column_families_count() {
         let rows = [
             (Cf::Default, b"a".to_vec(), 39),
             (Cf::Lock, b"b".to_vec(), 19),
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_region_of_one_large_key_is_not_cut_before_it() {
+    fn region_with_one_large_key_is_not_split() {
         let rows: Vec<_> = (1..9).map(|ts| (Cf::Write, version("k", ts), 100)).collect();
         let mut region = whole();
         region.start_key = version("k", 0)[..9].to_vec().into();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_keys_that_share_eight_bytes_are_fenced_off_before_they_are_divided() {
+    fn raw_keys_with_common_prefix_are_isolated_before_splitting() {
         let cases: [(&[u8], &[u8]); 2] =
             [(b"a", b"user000/\xff"), (b"user000/\xffz", b"user000/\xffz\0")];
         for (locked, lower) in cases {

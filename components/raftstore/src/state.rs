@@ -49,7 +49,7 @@ pub struct ApplyingState {
     pub clear_end: bytes::Bytes,
     /// Whether the install has failed because of the files. [`crate::recover`] does not wait for such a snapshot.
     #[prost(bool, tag = "6")]
-    pub is_damaged: bool,
+    pub is_corrupt: bool,
 }
 
 /// Reads a record, if it exists.
@@ -105,8 +105,8 @@ pub(crate) fn vote_guard(raft: &dyn Engine) -> Result<Duration> {
 }
 
 /// Writes the [vote guard](keys::VOTE_GUARD).
-pub(crate) fn put_vote_guard(batch: &mut WriteBatch, promise: Duration) {
-    let micros = u64::try_from(promise.as_micros()).unwrap_or(u64::MAX);
+pub(crate) fn put_vote_guard(batch: &mut WriteBatch, duration: Duration) {
+    let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
     batch.put(Cf::Local, keys::VOTE_GUARD, micros.to_be_bytes().to_vec());
 }
 

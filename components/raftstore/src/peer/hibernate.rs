@@ -219,8 +219,8 @@ impl Peer {
             return Ok(());
         }
         let leader = self.leader().filter(|leader| Some(leader.id) != leaderless);
-        let silent = leader.map_or(missed, |leader| context.liveness.silent_ticks(leader.store_id));
-        for _ in 0..missed.min(silent) {
+        let idle = leader.map_or(missed, |leader| context.liveness.idle_ticks(leader.store_id));
+        for _ in 0..missed.min(idle) {
             util::mark!("a follower makes up a tick after its hibernation");
             self.node.tick().map_err(at(self.region_id()))?;
         }

@@ -1,8 +1,8 @@
 //! Promoting learners. `docs/learners.md` explains why.
 //!
 //! Under load a learner always lacks the newest entries. So the leader sets it a goal: the present commit index, and an
-//! answer to the next heartbeat, which shows whether the snapshot is installed. A learner that reaches a goal within an
-//! election timeout is promoted. Otherwise it gets a new goal (thesis, section 4.2.1).
+//! response to the next heartbeat, which shows whether the snapshot is installed. A learner that reaches a goal
+//! within an election timeout is promoted. Otherwise it gets a new goal (thesis, section 4.2.1).
 
 use raft::RawNode;
 

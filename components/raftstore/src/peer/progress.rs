@@ -26,7 +26,7 @@ pub(crate) fn replica_progress(peer: &Peer, context: &Context) -> Option<Replica
     let followers = peer.node.status().followers;
     let is_unresponsive = |id: u64| {
         let follower = followers.iter().find(|follower| follower.id == id);
-        follower.is_some_and(|it| it.silent_ticks >= context.config.election_ticks)
+        follower.is_some_and(|it| it.idle_ticks >= context.config.election_ticks)
     };
     let unreachable = region
         .peers

@@ -261,10 +261,10 @@ impl Peer {
 /// proposes nothing during a transfer, so a transferee that is down would stop the region for an election timeout,
 /// at each attempt.
 pub(super) fn is_responsive(context: &Context, follower: &FollowerStatus) -> bool {
-    follower.has_responded && follower.silent_ticks <= 2 * context.config.heartbeat_ticks
+    follower.has_responded && follower.idle_ticks <= 2 * context.config.heartbeat_ticks
 }
 
-/// Whether this store has, or had, or has heard of a region with this id. The scheduler never gives out an id twice,
+/// Whether this store has, or had, or knows of a region with this id. The scheduler never gives out an id twice,
 /// so a second region with the id is a mistake.
 fn is_known(context: &Context, id: RegionId) -> bool {
     context.router.delegate(id).is_some()

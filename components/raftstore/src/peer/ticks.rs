@@ -179,7 +179,7 @@ impl Peer {
         }
     }
 
-    /// Asks the scheduler about the region if no leader has been heard for long, because the peer may have
+    /// Asks the scheduler about the region if there has been no leader for long, because the peer may have
     /// been removed.
     fn check_leader(&mut self, context: &Context, out: &mut Outgoing) {
         // Peers that have missed the end of a merge may still elect a leader.
@@ -334,8 +334,7 @@ impl Peer {
         let down = followers.filter_map(|follower| {
             let peer = self.find(follower.id)?;
             // A hibernated leader counts no ticks, but its store does.
-            let ticks =
-                context.liveness.silent_ticks(peer.store_id).max(follower.silent_ticks.into());
+            let ticks = context.liveness.idle_ticks(peer.store_id).max(follower.idle_ticks.into());
             let down_seconds = (tick * u32::try_from(ticks).unwrap_or(u32::MAX)).as_secs();
             (ticks >= context.ticks.leader_missing)
                 .then_some(PeerStats { peer: Some(peer), down_seconds })

@@ -145,7 +145,7 @@ impl FileName {
     }
 
     /// Reads a file name. Returns `None` for every name that [`FileName`] would not produce, such as
-    /// `gen_01_1_1.meta`; that file belongs to another program.
+    /// `gen_01_1_1.meta`; that file belongs to another application.
     pub(super) fn parse(text: &str) -> Option<FileName> {
         let side = Side::ALL.into_iter().find(|side| text.starts_with(side.prefix()))?;
         let (head, endings) = text.split_once('.')?;
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_we_would_not_have_written_is_not_ours() {
+    fn foreign_file_names_are_rejected() {
         for text in [
             "",
             "gen",

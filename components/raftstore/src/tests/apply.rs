@@ -32,13 +32,13 @@ use crate::worker::apply::ApplyWorker;
 const REGION: RegionId = RegionId::new(1);
 
 /// Returns metrics that are not exported.
-fn unread() -> ApplyMetrics {
+fn unexported_metrics() -> ApplyMetrics {
     let clock: Arc<dyn Clock> = Arc::new(ManualClock::new());
     metrics::declare(&Registry::new("unread"), &clock).1
 }
 
 /// An apply worker with one region, whose peer is on store 1.
-pub(crate) struct Bench {
+pub(crate) struct Fixture {
     pub(crate) kv: Arc<Faulty>,
     tasks: Tasks<Vec<ApplyTask>>,
     pub(crate) worker: Inline<ApplyWorker>,
@@ -48,9 +48,9 @@ pub(crate) struct Bench {
     term: u64,
 }
 
-impl Bench {
+impl Fixture {
     pub(crate) fn new() -> Self {
-        Bench::with(Faults::none())
+        Fixture::with(Faults::none())
     }
 
     /// Returns a bench whose disk has these faults.
@@ -65,18 +65,18 @@ impl Bench {
             engine,
             router,
             reports,
-            unread(),
+            unexported_metrics(),
             util::progress::Steps::default(),
             log,
         );
         let (tasks, worker) = Inline::new(100, worker);
         let region = Region::new(REGION, "", "").with_peers([peer(1), peer(2)]);
-        let bench = Bench { kv, tasks, worker, completions, region, next: 6, term: 6 };
+        let fixture = Fixture { kv, tasks, worker, completions, region, next: 6, term: 6 };
         let mut batch = engine::WriteBatch::new();
-        state::put_region(&mut batch, &bench.region);
-        bench.kv.write(&batch, engine::Durability::Synced).unwrap();
-        bench.register();
-        bench
+        state::put_region(&mut batch, &fixture.region);
+        fixture.kv.write(&batch, engine::Durability::Synced).unwrap();
+        fixture.register();
+        fixture
     }
 
     fn register(&self) {
@@ -128,7 +128,7 @@ impl Bench {
         waiters.iter_mut().map(|waiter| waiter.try_take().map(|response| response.0)).collect()
     }
 
-    /// The same, and returns the clients.
+    /// Like `apply`, but returns the waiters for the responses.
     pub(crate) fn begin(&mut self, entries: Vec<Entry>) -> Vec<Waiter> {
         let mut waiters = Vec::new();
         let mut proposals = Vec::new();
@@ -145,7 +145,7 @@ impl Bench {
     }
 
     pub(crate) fn apply_one(&mut self, entry: Entry) -> Result<CommandResponse, RegionError> {
-        self.apply(vec![entry]).remove(0).expect("it is answered")
+        self.apply(vec![entry]).remove(0).expect("a response")
     }
 
     pub(crate) fn reports(&self) -> Vec<Applied> {
@@ -170,77 +170,78 @@ fn split_at(key: &str) -> Admin {
 }
 
 #[test]
-fn a_command_is_done_whole_or_not_at_all() {
-    let mut bench = Bench::new();
-    let entry = bench.write(&[("a", "1"), ("b", "2")]);
-    assert!(matches!(bench.apply_one(entry), Ok(CommandResponse::Written)));
-    assert_eq!((bench.get("a"), bench.get("b")), (Some("1".into()), Some("2".into())));
+fn commands_are_atomic() {
+    let mut fixture = Fixture::new();
+    let entry = fixture.write(&[("a", "1"), ("b", "2")]);
+    assert!(matches!(fixture.apply_one(entry), Ok(CommandResponse::Written)));
+    assert_eq!((fixture.get("a"), fixture.get("b")), (Some("1".into()), Some("2".into())));
 
-    let split = bench.admin(&split_at("b"));
-    bench.apply_one(split).unwrap();
-    bench.region.region_epoch = Some(RegionEpoch::new(1, 2));
-    let entry = bench.write(&[("a", "3"), ("c", "4")]);
-    let rejected = bench.apply_one(entry).unwrap_err();
+    let split = fixture.admin(&split_at("b"));
+    fixture.apply_one(split).unwrap();
+    fixture.region.region_epoch = Some(RegionEpoch::new(1, 2));
+    let entry = fixture.write(&[("a", "3"), ("c", "4")]);
+    let rejected = fixture.apply_one(entry).unwrap_err();
     assert!(matches!(rejected, RegionError::KeyNotInRegion { .. }), "{rejected}");
-    assert_eq!(bench.get("a"), Some("1".into()), "none of it");
+    assert_eq!(fixture.get("a"), Some("1".into()), "a rejected write must have no effect");
 }
 
 #[test]
-fn a_read_sees_its_own_time_even_if_the_peer_is_removed_right_after() {
-    let mut bench = Bench::new();
+fn log_read_is_unaffected_by_later_peer_removal() {
+    let mut fixture = Fixture::new();
     let entries = vec![
-        bench.write(&[("a", "1")]),
-        bench.read("a"),
-        bench.change(ConfChangeType::RemoveNode, peer(1)),
+        fixture.write(&[("a", "1")]),
+        fixture.read("a"),
+        fixture.change(ConfChangeType::RemoveNode, peer(1)),
     ];
-    let mut responses = bench.apply(entries);
+    let mut responses = fixture.apply(entries);
     let read = responses.remove(1).unwrap();
     assert_eq!(found(read, "a").as_deref(), Some("1"), "the value at the entry of the read");
-    assert_eq!(bench.get("a"), None, "the peer is gone, and its data");
+    assert_eq!(fixture.get("a"), None, "the data of a removed peer is deleted");
     assert_eq!(mark::hits("written before an entry that changes the region"), 1);
 }
 
 #[test]
-fn a_read_sees_its_own_time_even_if_a_part_is_given_up_right_after() {
-    let mut bench = Bench::new();
+fn log_read_is_unaffected_by_later_split() {
+    let mut fixture = Fixture::new();
     let right = Region::new(RegionId::new(2), "m", "").with_peers([Peer { id: 21, store_id: 1 }]);
     let mut batch = engine::WriteBatch::new();
     state::put_tombstone(&mut batch, &right);
-    bench.kv.write(&batch, engine::Durability::Synced).unwrap();
+    fixture.kv.write(&batch, engine::Durability::Synced).unwrap();
 
-    let entries = vec![bench.write(&[("x", "1")]), bench.read("x"), bench.admin(&split_at("m"))];
-    let read = bench.apply(entries).remove(1).unwrap();
+    let entries =
+        vec![fixture.write(&[("x", "1")]), fixture.read("x"), fixture.admin(&split_at("m"))];
+    let read = fixture.apply(entries).remove(1).unwrap();
     assert_eq!(found(read, "x").as_deref(), Some("1"));
-    assert_eq!(bench.get("x"), None, "the right part's peer was removed before it was made");
+    assert_eq!(fixture.get("x"), None, "the right part's peer was removed before it was created");
     assert_eq!(mark::hits("a split whose right part was removed already"), 1);
 }
 
 #[test]
 fn a_read_does_not_show_what_a_later_leader_has_written() {
-    let mut bench = Bench::new();
-    let mut entries = vec![bench.write(&[("a", "1")]), bench.read("a")];
-    bench.term += 1;
-    entries.push(bench.entry(EntryType::EntryNormal, ""));
-    entries.push(bench.write(&[("a", "2")]));
-    let read = bench.apply(entries).remove(1).unwrap();
+    let mut fixture = Fixture::new();
+    let mut entries = vec![fixture.write(&[("a", "1")]), fixture.read("a")];
+    fixture.term += 1;
+    entries.push(fixture.entry(EntryType::EntryNormal, ""));
+    entries.push(fixture.write(&[("a", "2")]));
+    let read = fixture.apply(entries).remove(1).unwrap();
     assert_eq!(
         found(read, "a").as_deref(),
         Some("1"),
         "the later leader may not have applied its own write"
     );
-    assert_eq!(bench.get("a"), Some("2".into()));
+    assert_eq!(fixture.get("a"), Some("2".into()));
     assert_eq!(mark::hits("written before the first entry of a later term"), 1);
 }
 
 #[test]
-fn what_is_applied_and_how_far_is_one_write() {
+fn data_and_applied_index_are_written_atomically() {
     for keep in 0..=6 {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         for key in ["a", "b", "c"] {
-            let entry = bench.write(&[(key, "1")]);
-            assert!(bench.apply_one(entry).is_ok());
+            let entry = fixture.write(&[(key, "1")]);
+            assert!(fixture.apply_one(entry).is_ok());
         }
-        let kv = bench.kv.crash(keep);
+        let kv = fixture.kv.crash(keep);
         let state = state::apply_state(&kv, REGION).unwrap();
         let applied = state.map_or(5, |state| state.applied_index);
         for (index, key) in (6..).zip(["a", "b", "c"]) {
@@ -251,24 +252,26 @@ fn what_is_applied_and_how_far_is_one_write() {
 }
 
 #[test]
-fn a_read_is_of_the_term_of_its_entry() {
-    let mut bench = Bench::new();
-    bench.term = 9;
-    let entry = bench.read("a");
-    let Ok(CommandResponse::Read(view)) = bench.apply_one(entry) else { panic!("no response") };
-    assert_eq!(view.term, 9);
+fn log_read_has_the_term_of_its_entry() {
+    let mut fixture = Fixture::new();
+    fixture.term = 9;
+    let entry = fixture.read("a");
+    let Ok(CommandResponse::Read(snapshot)) = fixture.apply_one(entry) else {
+        panic!("no response")
+    };
+    assert_eq!(snapshot.term, 9);
 }
 
 #[test]
 fn the_epoch_is_checked_when_a_command_is_applied() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let stale = [
-        bench.admin(&split_at("m")),
-        bench.write(&[("a", "1")]),
-        bench.admin(&split_at("c")),
-        bench.change(ConfChangeType::RemoveNode, peer(2)),
+        fixture.admin(&split_at("m")),
+        fixture.write(&[("a", "1")]),
+        fixture.admin(&split_at("c")),
+        fixture.change(ConfChangeType::RemoveNode, peer(2)),
     ];
-    let responses = bench.apply(stale.into());
+    let responses = fixture.apply(stale.into());
     assert!(matches!(responses[0], Some(Ok(CommandResponse::Admin(AdminResponse::Split(_))))));
     for response in &responses[1..] {
         let Some(Err(RegionError::EpochNotMatch { regions })) = response else {
@@ -276,7 +279,7 @@ fn the_epoch_is_checked_when_a_command_is_applied() {
         };
         assert_eq!((&regions[0].end_key[..], regions[0].epoch().version), (&b"m"[..], 2));
     }
-    assert_eq!(bench.get("a"), None);
+    assert_eq!(fixture.get("a"), None);
     assert_eq!(
         mark::hits("a command that met another epoch than it was proposed in"),
         1,
@@ -285,27 +288,27 @@ fn the_epoch_is_checked_when_a_command_is_applied() {
 }
 
 #[test]
-fn a_split_between_the_versions_of_a_key_is_moved_before_them() {
-    let mut bench = Bench::new();
+fn split_key_is_truncated_to_user_key() {
+    let mut fixture = Fixture::new();
     let boundary = codec::boundary::at(b"k");
     let key = [boundary.as_slice(), &[0xff; 3]].concat().into();
     let entry =
-        bench.admin(&Admin::Split { key, new_region: RegionId::new(2), new_peers: vec![21, 22] });
-    bench.apply_one(entry).unwrap();
-    let left = state::region_state(&*bench.kv, REGION).unwrap().unwrap();
+        fixture.admin(&Admin::Split { key, new_region: RegionId::new(2), new_peers: vec![21, 22] });
+    fixture.apply_one(entry).unwrap();
+    let left = state::region_state(&*fixture.kv, REGION).unwrap().unwrap();
     assert_eq!(state::region_of(&left).end_key, boundary);
 }
 
 #[test]
-fn a_split_is_rejected_alike_everywhere_if_it_makes_no_sense() {
+fn invalid_split_is_rejected_deterministically() {
     let rejected = |admin: Admin| {
-        let mut bench = Bench::new();
-        bench.region.end_key = "m".into();
-        bench.register();
-        let entry = bench.admin(&admin);
-        let error = bench.apply_one(entry).unwrap_err();
-        assert_eq!(bench.reports().iter().flat_map(|report| &report.effects).count(), 0);
-        let left = state::region_state(&*bench.kv, REGION).unwrap().unwrap();
+        let mut fixture = Fixture::new();
+        fixture.region.end_key = "m".into();
+        fixture.register();
+        let entry = fixture.admin(&admin);
+        let error = fixture.apply_one(entry).unwrap_err();
+        assert_eq!(fixture.reports().iter().flat_map(|report| &report.effects).count(), 0);
+        let left = state::region_state(&*fixture.kv, REGION).unwrap().unwrap();
         assert_eq!(state::region_of(&left).epoch().version, 1);
         error
     };
@@ -334,7 +337,7 @@ fn a_split_is_rejected_alike_everywhere_if_it_makes_no_sense() {
 }
 
 #[test]
-fn a_change_of_peers_is_rejected_alike_everywhere_if_it_makes_no_sense() {
+fn invalid_conf_change_is_rejected_deterministically() {
     use ConfChangeType::{AddNode, RemoveNode};
     let other = |id, store| Peer::new(PeerId::new(id), StoreId::new(store));
     for (change, changed) in [
@@ -345,31 +348,34 @@ fn a_change_of_peers_is_rejected_alike_everywhere_if_it_makes_no_sense() {
         (AddNode, other(0, 9)),
         (AddNode, other(9, 0)),
     ] {
-        let mut bench = Bench::new();
-        let entry = bench.change(change, changed);
-        let error = bench.apply_one(entry).unwrap_err();
+        let mut fixture = Fixture::new();
+        let entry = fixture.change(change, changed);
+        let error = fixture.apply_one(entry).unwrap_err();
         assert!(matches!(error, RegionError::Rejected(_)), "{change:?} {changed:?}: {error}");
     }
-    let mut bench = Bench::new();
-    bench.region.peers.truncate(1);
-    bench.register();
-    let entry = bench.change(RemoveNode, peer(1));
-    assert!(matches!(bench.apply_one(entry), Err(RegionError::Rejected(_))), "the last one stays");
+    let mut fixture = Fixture::new();
+    fixture.region.peers.truncate(1);
+    fixture.register();
+    let entry = fixture.change(RemoveNode, peer(1));
+    assert!(
+        matches!(fixture.apply_one(entry), Err(RegionError::Rejected(_))),
+        "the last peer cannot be removed"
+    );
 }
 
 #[test]
-fn a_cut_of_the_log_never_goes_back_and_never_beyond_what_is_applied() {
-    let mut bench = Bench::new();
-    let first = bench.write(&[("a", "1")]);
-    bench.apply(vec![first]);
+fn compact_log_stays_between_truncated_and_applied() {
+    let mut fixture = Fixture::new();
+    let first = fixture.write(&[("a", "1")]);
+    fixture.apply(vec![first]);
     for (index, effects) in [(4, 0), (5, 0), (99, 0), (6, 1), (6, 0)] {
-        let entry = bench.admin(&Admin::CompactLog { index, term: 6 });
-        bench.reports();
+        let entry = fixture.admin(&Admin::CompactLog { index, term: 6 });
+        fixture.reports();
         assert!(matches!(
-            bench.apply_one(entry),
+            fixture.apply_one(entry),
             Ok(CommandResponse::Admin(AdminResponse::CompactLog))
         ));
-        let reported = bench.reports().remove(0).effects;
+        let reported = fixture.reports().remove(0).effects;
         assert_eq!(reported.len(), effects, "to {index}: {reported:?}");
     }
 }
@@ -385,46 +391,46 @@ fn write_of(what: u8, key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
 }
 
 #[test]
-fn a_key_that_no_engine_takes_is_rejected_and_not_a_panic() {
-    let mut bench = Bench::new();
+fn oversized_key_is_rejected_without_panic() {
+    let mut fixture = Fixture::new();
     let long = "k".repeat(MAX_KEY_BYTES + 1);
     for data in [write_of(0x00, long.as_bytes(), Some(b"1")), write_of(0x11, long.as_bytes(), None)]
     {
-        let entry = bench.entry(EntryType::EntryNormal, data);
-        assert!(matches!(bench.apply_one(entry), Err(RegionError::Rejected(_))));
+        let entry = fixture.entry(EntryType::EntryNormal, data);
+        assert!(matches!(fixture.apply_one(entry), Err(RegionError::Rejected(_))));
     }
-    let entry = bench.write(&[(&"k".repeat(MAX_KEY_BYTES), "1")]);
-    assert!(bench.apply_one(entry).is_ok());
+    let entry = fixture.write(&[(&"k".repeat(MAX_KEY_BYTES), "1")]);
+    assert!(fixture.apply_one(entry).is_ok());
 }
 
 /// Returns the responses to entries, and the data afterwards.
 fn outcome(entries: &[(EntryType, Vec<u8>)]) -> (Vec<String>, String) {
-    let mut bench = Bench::new();
-    let entries = entries.iter().map(|(kind, data)| bench.entry(*kind, data.clone())).collect();
-    let responses = bench.apply(entries);
+    let mut fixture = Fixture::new();
+    let entries = entries.iter().map(|(kind, data)| fixture.entry(*kind, data.clone())).collect();
+    let responses = fixture.apply(entries);
     let shown = responses.iter().map(|response| format!("{response:?}")).collect();
-    let mut held = String::new();
-    let view = bench.kv.snapshot().unwrap();
+    let mut content = String::new();
+    let snapshot = fixture.kv.snapshot().unwrap();
     for cf in Cf::ALL {
-        let mut cursor = view.cursor(cf, engine::KeyRange::ALL).unwrap();
+        let mut cursor = snapshot.cursor(cf, engine::KeyRange::ALL).unwrap();
         let mut is_valid = cursor.seek_to_first().unwrap();
         while is_valid {
-            writeln!(held, "{cf} {:?} {:?}", cursor.key(), cursor.value()).unwrap();
+            writeln!(content, "{cf} {:?} {:?}", cursor.key(), cursor.value()).unwrap();
             is_valid = cursor.next().unwrap();
         }
     }
-    (shown, held)
+    (shown, content)
 }
 
 #[test]
-fn bytes_that_are_no_command_have_the_same_end_on_every_replica() {
-    let mut bench = Bench::new();
+fn fuzzed_entries_apply_deterministically() {
+    let mut fixture = Fixture::new();
     let whole = [
-        bench.write(&[("a", "1"), ("b", "2")]),
-        bench.read("a"),
-        bench.admin(&split_at("m")),
-        bench.admin(&Admin::CompactLog { index: 6, term: 6 }),
-        bench.change(ConfChangeType::AddNode, Peer { id: 3, store_id: 3 }),
+        fixture.write(&[("a", "1"), ("b", "2")]),
+        fixture.read("a"),
+        fixture.admin(&split_at("m")),
+        fixture.admin(&Admin::CompactLog { index: 6, term: 6 }),
+        fixture.change(ConfChangeType::AddNode, Peer { id: 3, store_id: 3 }),
     ];
     let mut rng = Rng::new(16);
     for _ in 0..500 {
@@ -446,19 +452,19 @@ fn bytes_that_are_no_command_have_the_same_end_on_every_replica() {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_rejected() {
-    let mut bench = Bench::new();
-    let without_changes = bench.write(&[]);
-    assert!(bench.apply_one(without_changes).is_ok());
+fn malformed_requests_are_rejected() {
+    let mut fixture = Fixture::new();
+    let without_changes = fixture.write(&[]);
+    assert!(fixture.apply_one(without_changes).is_ok());
     let whole = write_of(0x00, b"k", Some(b"v"));
-    let entry = bench.entry(EntryType::EntryNormal, whole.clone());
-    assert!(bench.apply_one(entry).is_ok());
+    let entry = fixture.entry(EntryType::EntryNormal, whole.clone());
+    assert!(fixture.apply_one(entry).is_ok());
     let mut cases = vec![
         ("an unknown command", vec![0x09]),
         ("the store's own records", write_of(0x04, b"k", Some(b"v"))),
         ("neither put nor delete", write_of(0x30, b"k", Some(b"v"))),
         ("a range without an end", write_of(0x20, b"k", None)),
-        ("a value behind a delete", write_of(0x10, b"k", Some(b"value"))),
+        ("a value after a delete", write_of(0x10, b"k", Some(b"value"))),
         ("a good change, and half of one", [whole.clone(), whole[2..4].to_vec()].concat()),
         ("an administration command without content", vec![0x02]),
         ("a read of half a key", vec![0x03, 1, 6, b'k']),
@@ -466,39 +472,39 @@ fn requests_that_make_no_sense_are_rejected() {
     ];
     cases.extend((1..whole.len()).filter(|end| *end != 2).map(|end| ("cut", whole[..end].into())));
     for (what, data) in cases {
-        let entry = bench.entry(EntryType::EntryNormal, data);
-        let response = bench.apply_one(entry);
+        let entry = fixture.entry(EntryType::EntryNormal, data);
+        let response = fixture.apply_one(entry);
         assert!(matches!(response, Err(RegionError::Rejected(_))), "{what}: {response:?}");
     }
-    assert_eq!(bench.get("k"), Some("v".into()), "nothing has changed");
+    assert_eq!(fixture.get("k"), Some("v".into()), "nothing has changed");
 }
 
 #[test]
 fn an_entry_that_removes_the_peer_leaves_a_tombstone_and_no_data() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let entries = vec![
-        bench.write(&[("a", "1")]),
-        bench.change(ConfChangeType::RemoveNode, peer(1)),
-        bench.write(&[("b", "2")]),
+        fixture.write(&[("a", "1")]),
+        fixture.change(ConfChangeType::RemoveNode, peer(1)),
+        fixture.write(&[("b", "2")]),
     ];
-    let responses = bench.apply(entries);
+    let responses = fixture.apply(entries);
     assert!(matches!(responses[1], Some(Ok(CommandResponse::Admin(AdminResponse::ChangePeer(_))))));
     assert!(
         matches!(responses[2], Some(Err(RegionError::StaleCommand))),
         "this store no longer applies it"
     );
-    let record = state::region_state(&*bench.kv, REGION).unwrap().unwrap();
+    let record = state::region_state(&*fixture.kv, REGION).unwrap().unwrap();
     let tombstone = state::region_of(&record);
     assert!(state::is_tombstone(&record));
     assert_eq!(tombstone.epoch().conf_ver, 2);
     assert_eq!(
         tombstone.peer_on_store(StoreId::new(1)),
         Some(&peer(1)),
-        "it says which one it was"
+        "the tombstone names the peer"
     );
-    assert_eq!((bench.get("a"), bench.get("b")), (None, None));
-    assert_eq!(state::apply_state(&*bench.kv, REGION).unwrap(), None);
-    let effects: Vec<_> = bench.reports().into_iter().flat_map(|report| report.effects).collect();
+    assert_eq!((fixture.get("a"), fixture.get("b")), (None, None));
+    assert_eq!(state::apply_state(&*fixture.kv, REGION).unwrap(), None);
+    let effects: Vec<_> = fixture.reports().into_iter().flat_map(|report| report.effects).collect();
     assert!(matches!(effects[..], [Effect::PeersChanged { .. }, Effect::Destroyed]));
-    assert_eq!(bench.kv.pending_batches(), 0, "the tombstone is synced, and all before it");
+    assert_eq!(fixture.kv.pending_batches(), 0, "the tombstone is synced, and all before it");
 }

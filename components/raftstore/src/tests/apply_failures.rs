@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine::{Faults, Observer};
 
-use super::apply::Bench;
+use super::apply::Fixture;
 use crate::error::RegionError;
 use crate::message::{CommandResult, Completion};
 
-/// Breaks an assertion during the first write.
+/// Panics during the first write.
 #[derive(Debug, Default)]
 struct Broken(AtomicBool);
 
@@ -29,10 +29,10 @@ impl Observer for Broken {
 fn after_a_failure_clients_wait_until_the_raft_thread_has_ended() {
     for panics in [false, true] {
         let faults = Faults::none();
-        let mut bench = Bench::with(Arc::clone(&faults));
-        let first = bench.write(&[("a", "1")]);
-        assert!(bench.apply_one(first).is_ok());
-        bench.reports();
+        let mut fixture = Fixture::with(Arc::clone(&faults));
+        let first = fixture.write(&[("a", "1")]);
+        assert!(fixture.apply_one(first).is_ok());
+        fixture.reports();
 
         let expected = if panics {
             faults.set_observer(Arc::<Broken>::default());
@@ -41,17 +41,17 @@ fn after_a_failure_clients_wait_until_the_raft_thread_has_ended() {
             faults.fail_write_after(0);
             "told to fail"
         };
-        let entries = vec![bench.write(&[("a", "2")]), bench.write(&[("b", "2")])];
-        let mut waiters = bench.begin(entries);
-        let why = bench.completions.try_take();
+        let entries = vec![fixture.write(&[("a", "2")]), fixture.write(&[("b", "2")])];
+        let mut waiters = fixture.begin(entries);
+        let why = fixture.completions.try_take();
         assert!(matches!(&why, Some(Completion::Failed(why)) if why.contains(expected)), "{why:?}");
-        let later = bench.write(&[("c", "3")]);
-        waiters.extend(bench.begin(vec![later]));
-        assert!(bench.completions.try_take().is_none(), "it says so once, and does nothing more");
+        let later = fixture.write(&[("c", "3")]);
+        waiters.extend(fixture.begin(vec![later]));
+        assert!(fixture.completions.try_take().is_none(), "the failure is reported only once");
         assert!(waiters.iter_mut().all(|waiter| waiter.try_take().is_none()));
 
         // The worker ends when the raft thread has dropped its queue.
-        drop(bench);
+        drop(fixture);
         for waiter in &mut waiters {
             let response = waiter.try_take();
             assert!(

@@ -23,7 +23,7 @@ fn write(key: &str) -> Command {
 }
 
 fn respond(waiter: &mut Waiter) -> Result<CommandResponse, RegionError> {
-    waiter.try_take().expect("it is answered").0
+    waiter.try_take().expect("a response").0
 }
 
 /// Returns the number of entries that the leader's log gets during an action.
@@ -36,7 +36,7 @@ fn entries(cluster: &mut Cluster, happens: impl FnOnce(&mut Cluster)) -> u64 {
 }
 
 #[test]
-fn writes_of_one_turn_share_an_entry_and_each_is_answered() {
+fn writes_of_one_iteration_share_an_entry() {
     let (mut cluster, header) = three(quiet());
     let mut waiters = Vec::new();
     let entries = entries(&mut cluster, |cluster| {
@@ -50,7 +50,7 @@ fn writes_of_one_turn_share_an_entry_and_each_is_answered() {
 }
 
 #[test]
-fn what_a_split_comes_between_is_not_put_together() {
+fn writes_are_not_batched_across_a_split() {
     let (mut cluster, header) = three(quiet());
     let split =
         Admin::Split { key: "m".into(), new_region: RegionId::new(2), new_peers: vec![21, 22, 23] };
@@ -67,7 +67,7 @@ fn what_a_split_comes_between_is_not_put_together() {
         assert!(matches!(error, RegionError::EpochNotMatch { .. }), "{error}");
     }
     assert_eq!(cluster.get("a").as_deref(), Some("a"));
-    assert_eq!(cluster.get("b"), None, "certainly not done");
+    assert_eq!(cluster.get("b"), None, "a rejected write must have no effect");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn writes_of_different_senders_do_not_share_a_header() {
 }
 
 #[test]
-fn a_command_that_reads_has_an_entry_and_an_answer_of_its_own() {
+fn log_read_is_not_batched() {
     let (mut cluster, header) = three(quiet());
     let mut waiters = Vec::new();
     let entries = entries(&mut cluster, |cluster| {
@@ -98,7 +98,7 @@ fn a_command_that_reads_has_an_entry_and_an_answer_of_its_own() {
 }
 
 #[test]
-fn an_entry_that_is_shared_is_not_larger_than_one_may_be() {
+fn batched_entry_respects_size_limit() {
     let (mut cluster, header) = three(Config { entry_size_max: ByteSize::kib(1), ..quiet() });
     let value = "v".repeat(400);
     let large = put("large", &"v".repeat(2000));
@@ -138,7 +138,7 @@ fn heartbeat(term: u64, header: &Header) -> RaftMessage {
 }
 
 #[test]
-fn writes_that_were_gathered_when_another_leader_spoke_are_rejected() {
+fn batch_is_rejected_after_term_change() {
     let (mut cluster, header) = three(quiet());
     let term = cluster.status(1, FIRST).expect("it is there").term;
     mark::reset();
@@ -148,7 +148,7 @@ fn writes_that_were_gathered_when_another_leader_spoke_are_rejected() {
     cluster.settle();
     for waiter in &mut waiters {
         let error = respond(waiter).unwrap_err();
-        assert!(!error.is_undetermined(), "certainly not done: {error}");
+        assert!(!error.is_undetermined(), "expected a definite rejection: {error}");
     }
     assert_eq!(mark::hits("a batch that was admitted in another term"), 1);
 }

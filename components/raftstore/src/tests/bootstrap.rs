@@ -11,14 +11,14 @@ use crate::ports::SchedulerClient as _;
 use crate::{bootstrap_store, state};
 
 /// Bootstraps or joins the cluster, and restarts after each failure. Returns the number of crashes.
-fn found(machine: &mut Machine, scheduler: &TestScheduler, loss: usize) -> u32 {
+fn bootstrap_with_retries(machine: &mut Machine, scheduler: &TestScheduler, loss: usize) -> u32 {
     for crashes in 0..10 {
         match bootstrap_store(&machine.engines(), scheduler, 7, "here") {
             Ok(_) => return crashes,
             Err(_) => machine.crash(loss),
         }
     }
-    panic!("it never works");
+    panic!("the bootstrap never succeeds");
 }
 
 fn regions(machine: &Machine) -> usize {
@@ -26,7 +26,7 @@ fn regions(machine: &Machine) -> usize {
 }
 
 #[test]
-fn founding_survives_a_crash_at_every_point() {
+fn bootstrap_survives_a_crash_at_every_point() {
     let mut crashes = 0;
     for syncs in [false, true] {
         for raft in [false, true] {
@@ -40,11 +40,11 @@ fn founding_survives_a_crash_at_every_point() {
                     } else {
                         disk.faults.fail_write_after(after);
                     }
-                    crashes += found(&mut machine, &scheduler, loss);
+                    crashes += bootstrap_with_retries(&mut machine, &scheduler, loss);
                     let region = scheduler.bootstrapped().expect("the cluster is bootstrapped");
                     assert_eq!(regions(&machine), 1, "raft {raft}, syncs {syncs}, after {after}");
-                    let held = state::region_state(&*machine.engines().kv, region.region_id());
-                    assert_eq!(state::region_of(&held.unwrap().unwrap()), region);
+                    let stored = state::region_state(&*machine.engines().kv, region.region_id());
+                    assert_eq!(state::region_of(&stored.unwrap().unwrap()), region);
                     assert_eq!(crate::bootstrap::prepared(&machine.engines()).unwrap(), None);
                 }
             }
@@ -54,7 +54,7 @@ fn founding_survives_a_crash_at_every_point() {
 }
 
 #[test]
-fn a_founded_store_leads_its_region_after_any_restart() {
+fn bootstrapped_store_leads_after_restart() {
     let mut cluster = Cluster::empty(quiet());
     let mut machine = Machine::new(0);
     let store = bootstrap_store(&machine.engines(), &cluster.scheduler, 7, "here").unwrap();
@@ -70,7 +70,7 @@ fn a_founded_store_leads_its_region_after_any_restart() {
 }
 
 #[test]
-fn of_two_stores_that_found_at_once_one_joins() {
+fn concurrent_bootstrap_has_one_winner() {
     let mut rng = Rng::new(19);
     for _ in 0..50 {
         let scheduler = TestScheduler::new();
@@ -81,9 +81,9 @@ fn of_two_stores_that_found_at_once_one_joins() {
         assert!(bootstrap_store(&machines[0].engines(), &scheduler, 7, "one").is_err());
         machines[0].crash(usize::try_from(rng.below(4)).unwrap());
         machines[1].kv.faults.fail_write_after(after);
-        found(&mut machines[1], &scheduler, 1);
+        bootstrap_with_retries(&mut machines[1], &scheduler, 1);
         machines[0].kv.faults.fail_write_after(rng.below(3));
-        found(&mut machines[0], &scheduler, 0);
+        bootstrap_with_retries(&mut machines[0], &scheduler, 0);
         assert_eq!((regions(&machines[0]), regions(&machines[1])), (0, 1));
         let ids = machines.map(|machine| state::store_ident(&*machine.engines().kv).unwrap());
         assert_ne!(ids[0], ids[1]);
@@ -91,11 +91,15 @@ fn of_two_stores_that_found_at_once_one_joins() {
 }
 
 #[test]
-fn a_lost_answer_of_the_scheduler_does_not_cost_the_first_region() {
+fn lost_bootstrap_response_keeps_first_region() {
     let mut machine = Machine::new(1);
     let scheduler = TestScheduler::new();
     scheduler.lose_next_response();
-    assert_eq!(found(&mut machine, &scheduler, 0), 1, "it asks again after a restart");
+    assert_eq!(
+        bootstrap_with_retries(&mut machine, &scheduler, 0),
+        1,
+        "the store retries after a restart"
+    );
     assert_eq!(regions(&machine), 1);
     let region = scheduler.bootstrapped().unwrap();
     assert!(scheduler.region(region.region_id()).unwrap().is_some());
@@ -112,7 +116,7 @@ fn a_disk_of_another_cluster_is_rejected_and_left_alone() {
 }
 
 #[test]
-fn a_scheduler_that_lost_its_data_founds_no_second_cluster_on_the_same_store() {
+fn store_with_data_does_not_bootstrap_wiped_scheduler() {
     let machine = Machine::new(1);
     bootstrap_store(&machine.engines(), &TestScheduler::new(), 7, "here").unwrap();
     let rejected = bootstrap_store(&machine.engines(), &TestScheduler::new(), 7, "here");
@@ -134,7 +138,7 @@ fn a_disk_that_lost_its_ident_is_rejected() {
 }
 
 #[test]
-fn a_scheduler_that_does_not_answer_is_an_error_and_changes_nothing() {
+fn unreachable_scheduler_fails_bootstrap_without_changes() {
     let machine = Machine::new(1);
     let scheduler = TestScheduler::new();
     scheduler.set_down(true);

@@ -17,11 +17,11 @@ fn write(key: &str) -> Command {
 }
 
 fn rejected(response: Option<Result<CommandResponse, RegionError>>) -> RegionError {
-    response.expect("it is rejected at once").expect_err("it is rejected")
+    response.expect("it is rejected immediately").expect_err("it is rejected")
 }
 
 #[test]
-fn every_part_of_a_header_is_checked_before_anything_is_proposed() {
+fn header_is_checked_before_proposing() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     let last = cluster.status(1, FIRST).unwrap().last_index;
@@ -33,7 +33,7 @@ fn every_part_of_a_header_is_checked_before_anything_is_proposed() {
         ("another peer", Header { peer: on(9, 1), ..good }, "region 1 is not on this store"),
         ("no such region", Header { region: RegionId::new(9), ..good }, "region 9 is not on this"),
         ("an old range", Header { epoch: epoch(1, 0), ..good }, "the region has changed"),
-        ("a range to come", Header { epoch: epoch(1, 2), ..good }, "the region has changed"),
+        ("a future range", Header { epoch: epoch(1, 2), ..good }, "the region has changed"),
         ("another term", Header { term: 1, ..good }, "busy: leadership has changed since"),
     ];
     mark::reset();
@@ -48,10 +48,10 @@ fn every_part_of_a_header_is_checked_before_anything_is_proposed() {
     let Some(Err(RegionError::NotLeader { region: 1, leader })) =
         cluster.ask(2, follower, write("a"))
     else {
-        panic!("a follower does not serve")
+        panic!("expected NotLeader from a follower")
     };
-    assert_eq!(leader, on(1, 1), "and says who does");
-    assert_eq!(cluster.status(1, FIRST).unwrap().last_index, last, "nothing took a place");
+    assert_eq!(leader, on(1, 1), "the error names the leader");
+    assert_eq!(cluster.status(1, FIRST).unwrap().last_index, last, "nothing was proposed");
     let any_leader = Header { peer: None, epoch: epoch(99, 1), ..good };
     assert!(
         cluster.ask(1, any_leader, write("a")).unwrap().is_ok(),
@@ -62,7 +62,7 @@ fn every_part_of_a_header_is_checked_before_anything_is_proposed() {
 }
 
 #[test]
-fn a_command_for_a_changed_region_is_told_what_has_become_of_it_and_its_neighbours() {
+fn epoch_not_match_lists_region_and_neighbours() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     let old = cluster.header(1, FIRST);
@@ -71,14 +71,14 @@ fn a_command_for_a_changed_region_is_told_what_has_become_of_it_and_its_neighbou
     cluster.wait_for_leader(RegionId::new(3));
     cluster.lead(RegionId::new(3), 1);
     let RegionError::EpochNotMatch { regions } = rejected(cluster.ask(1, old, write("a"))) else {
-        panic!("another rejection")
+        panic!("expected EpochNotMatch")
     };
     let ids: Vec<u64> = regions.iter().map(|region| region.id).collect();
     assert_eq!(ids, [1, 3], "the region and its neighbours: not the last region of the store");
     let middle = Header { region: RegionId::new(3), peer: None, ..old };
     let RegionError::EpochNotMatch { regions } = rejected(cluster.ask(1, middle, write("g")))
     else {
-        panic!("another rejection")
+        panic!("unexpected kind of rejection")
     };
     let ids: Vec<u64> = regions.iter().map(|region| region.id).collect();
     assert_eq!(ids, [3, 2, 1]);
@@ -102,7 +102,7 @@ fn a_write_that_a_split_overtakes_is_rejected_when_it_is_applied() {
     let error = second.try_take().unwrap().0.unwrap_err();
     assert!(matches!(error, RegionError::EpochNotMatch { .. }), "{error}");
     cluster.tick(5);
-    assert_eq!(cluster.get("x"), None, "certainly not done");
+    assert_eq!(cluster.get("x"), None, "a rejected write must have no effect");
 }
 
 #[test]
@@ -120,12 +120,12 @@ fn a_read_that_a_split_overtakes_is_rejected() {
     assert!(cluster.admin(1, FIRST, split).unwrap().is_ok());
     cluster.net.heal();
     cluster.tick(3);
-    let error = read.try_take().expect("it is answered").0.unwrap_err();
+    let error = read.try_take().expect("a response").0.unwrap_err();
     assert!(matches!(error, RegionError::EpochNotMatch { .. }), "{error}");
 }
 
 #[test]
-fn keys_outside_of_the_region_are_rejected_by_name() {
+fn key_not_in_region_names_the_key() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.split(FIRST, "m", 2);
@@ -147,7 +147,7 @@ fn keys_outside_of_the_region_are_rejected_by_name() {
 }
 
 #[test]
-fn commands_that_can_never_be_done_are_rejected() {
+fn invalid_commands_are_rejected() {
     let mut cluster =
         Cluster::new(3, &[1, 2, 3], Config { entry_size_max: ByteSize::kib(1), ..quiet() });
     cluster.lead(FIRST, 1);
@@ -171,12 +171,15 @@ fn commands_that_can_never_be_done_are_rejected() {
             "a transferee that is not a member",
             Command::Admin(Admin::TransferLeader { to: stranger }),
         ),
-        ("a store that has one", change(AddNode, Peer::new(PeerId::new(9), StoreId::new(2)))),
-        ("a peer that is elsewhere", change(AddNode, Peer::new(PeerId::new(2), StoreId::new(9)))),
+        ("a second peer on a store", change(AddNode, Peer::new(PeerId::new(9), StoreId::new(2)))),
+        (
+            "a peer id that is on another store",
+            change(AddNode, Peer::new(PeerId::new(2), StoreId::new(9))),
+        ),
         ("a peer to remove that does not exist", change(RemoveNode, stranger)),
-        ("a cut with a wrong term", cut(applied, 99)),
-        ("a cut in the future", cut(applied + 9, 6)),
-        ("a cut long ago", cut(first - 3, 5)),
+        ("a log compaction with a wrong term", cut(applied, 99)),
+        ("a compaction of unapplied entries", cut(applied + 9, 6)),
+        ("a compaction of compacted entries", cut(first - 3, 5)),
     ] {
         let header = cluster.header(1, FIRST);
         let error = rejected(cluster.ask(1, header, command));
@@ -195,7 +198,7 @@ fn commands_that_can_never_be_done_are_rejected() {
     alone.lead(FIRST, 1);
     let header = alone.header(1, FIRST);
     let error = rejected(alone.ask(1, header, change(RemoveNode, peer(1))));
-    assert!(matches!(error, RegionError::Rejected(_)), "the last one stays: {error}");
+    assert!(matches!(error, RegionError::Rejected(_)), "the last peer cannot be removed: {error}");
 }
 
 #[test]
@@ -214,7 +217,7 @@ fn a_change_of_the_region_needs_the_whole_epoch() {
         let error = rejected(cluster.ask(1, old, Command::Admin(admin)));
         assert!(matches!(error, RegionError::EpochNotMatch { .. }), "{error}");
     }
-    assert!(cluster.ask(1, old, write("a")).unwrap().is_ok(), "keys are where they were");
+    assert!(cluster.ask(1, old, write("a")).unwrap().is_ok(), "a write ignores conf_ver");
 }
 
 #[test]
@@ -236,7 +239,7 @@ fn a_full_inbox_rejects_commands_as_busy_and_drops_messages() {
 }
 
 #[test]
-fn too_much_that_is_not_committed_is_busy() {
+fn uncommitted_size_limit_returns_busy() {
     let config = Config {
         entry_size_max: ByteSize::kib(1),
         proposing_size_max: ByteSize::kib(1),
@@ -269,13 +272,13 @@ fn a_read_through_the_log_sees_all_earlier_writes() {
 }
 
 #[test]
-fn the_scheduler_is_told_of_a_region_when_it_is_led_when_it_changes_and_from_time_to_time() {
+fn region_heartbeat_is_sent_on_election_change_and_tick() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.scheduler.heartbeats();
     cluster.tick(10);
     let seen = cluster.scheduler.heartbeats();
-    let [heartbeat] = &seen[..] else { panic!("one in a second: {seen:?}") };
+    let [heartbeat] = &seen[..] else { panic!("expected one heartbeat per second: {seen:?}") };
     assert_eq!((heartbeat.leader, heartbeat.region.id), (peer(1), 1));
     assert_eq!(heartbeat.pending_peers, []);
     cluster.split(FIRST, "m", 2);

@@ -15,7 +15,7 @@ use util::log::{Capture, Level};
 use util::reply::{self, Reply};
 use util::units::Period;
 
-use super::machine::{Machine, TICK, World};
+use super::machine::{Environment, Machine, TICK};
 use super::net::{Net, to_store};
 use super::scheduler::TestScheduler;
 use crate::bootstrap;
@@ -58,7 +58,7 @@ pub(crate) fn peer(number: u64) -> Peer {
 
 /// The crash that a test has planned, and the unsynced writes that the store loses.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct CrashPlan {
     pub(crate) store: u64,
     pub(crate) loss: usize,
     pub(crate) happened: u32,
@@ -67,13 +67,13 @@ pub(crate) struct Plan {
 /// The stores of a test.
 pub(crate) struct Cluster {
     pub(crate) machines: BTreeMap<u64, Machine>,
-    pub(crate) world: World,
+    pub(crate) env: Environment,
     pub(crate) net: Net,
     pub(crate) scheduler: TestScheduler,
-    pub(crate) records: Capture,
-    pub(crate) plan: Option<Plan>,
+    pub(crate) logs: Capture,
+    pub(crate) crash_plan: Option<CrashPlan>,
     /// Whether the files of snapshots are corrupt in transit.
-    pub(crate) spoils_snapshots: bool,
+    pub(crate) corrupts_snapshots: bool,
     _dir: TempDir,
 }
 
@@ -103,11 +103,10 @@ impl Cluster {
     pub(crate) fn empty(config: Config) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let clock = ManualClock::new();
-        let (log, records) =
-            Capture::open(Level::Debug, 10_000, std::sync::Arc::new(clock.clone()));
+        let (log, logs) = Capture::open(Level::Debug, 10_000, std::sync::Arc::new(clock.clone()));
         let net = Net::default();
         let scheduler = TestScheduler::new();
-        let world = World {
+        let env = Environment {
             config,
             clock,
             net: net.clone(),
@@ -118,12 +117,12 @@ impl Cluster {
         };
         Cluster {
             machines: BTreeMap::new(),
-            world,
+            env,
             net,
             scheduler,
-            records,
-            plan: None,
-            spoils_snapshots: false,
+            logs,
+            crash_plan: None,
+            corrupts_snapshots: false,
             _dir: dir,
         }
     }
@@ -133,8 +132,8 @@ impl Cluster {
     }
 
     pub(crate) fn start(&mut self, store: u64) {
-        let world = self.world.clone();
-        self.at(store).start(&world).unwrap();
+        let env = self.env.clone();
+        self.at(store).start(&env).unwrap();
     }
 
     /// Crashes and restarts a store.
@@ -151,11 +150,11 @@ impl Cluster {
 
     /// Crashes and restarts the store of the plan, if one of its disks has failed.
     fn crash_if_planned(&mut self) {
-        let Some(mut plan) = self.plan else { return };
-        if self.at(plan.store).has_failed() {
-            plan.happened += 1;
-            self.plan = Some(plan);
-            self.restart(plan.store, plan.loss);
+        let Some(mut crash_plan) = self.crash_plan else { return };
+        if self.at(crash_plan.store).has_failed() {
+            crash_plan.happened += 1;
+            self.crash_plan = Some(crash_plan);
+            self.restart(crash_plan.store, crash_plan.loss);
         }
     }
 
@@ -165,7 +164,7 @@ impl Cluster {
             let mut moved = false;
             let ids: Vec<u64> = self.machines.keys().copied().collect();
             for id in ids {
-                let clock = self.world.clock.clone();
+                let clock = self.env.clock.clone();
                 moved |= self.at(id).step(&clock);
                 self.crash_if_planned();
             }
@@ -177,7 +176,7 @@ impl Cluster {
                 return;
             }
         }
-        panic!("it never comes to rest");
+        panic!("the stores never become idle");
     }
 
     /// Delivers a message to its store, and the files of a snapshot with it.
@@ -212,8 +211,8 @@ impl Cluster {
             return false;
         };
         let moved = snapshot::transfer(&sender.snapshots, &receiver.snapshots, key, data);
-        if moved.is_ok() && self.spoils_snapshots {
-            spoil(receiver.snapshots.dir());
+        if moved.is_ok() && self.corrupts_snapshots {
+            corrupt(receiver.snapshots.dir());
         }
         moved.is_ok()
     }
@@ -225,10 +224,10 @@ impl Cluster {
     /// Advances the clock by some ticks, and runs all stores after each.
     pub(crate) fn tick(&mut self, ticks: u32) {
         for _ in 0..ticks {
-            self.world.clock.advance(TICK);
+            self.env.clock.advance(TICK);
             let ids: Vec<u64> = self.machines.keys().copied().collect();
             for id in ids {
-                let clock = self.world.clock.clone();
+                let clock = self.env.clock.clone();
                 self.at(id).tick(&clock);
                 self.crash_if_planned();
             }
@@ -277,9 +276,9 @@ impl Cluster {
 
     /// Returns the header of a client that knows the region as this store does.
     pub(crate) fn header(&self, store: u64, region: RegionId) -> Header {
-        let view = self.process(store).expect("the store runs").router.delegate(region);
-        let (peer, epoch) = match view {
-            Some(view) => (Some(view.peer), view.region.epoch()),
+        let delegate = self.process(store).expect("the store runs").router.delegate(region);
+        let (peer, epoch) = match delegate {
+            Some(delegate) => (Some(delegate.peer), delegate.region.epoch()),
             None => (None, RegionEpoch::default()),
         };
         Header { region, peer, epoch, term: 0 }
@@ -320,16 +319,16 @@ impl Cluster {
     /// Returns the region that contains a key, and the store of its leader.
     pub(crate) fn holder(&self, key: &str) -> Option<(u64, RegionId)> {
         let regions = self.machines.values().filter_map(|machine| machine.process.as_ref());
-        let views = regions.flat_map(|process| process.router.delegates());
-        let holding = views.filter(|view| {
-            view.region.region_epoch.is_some() && view.region.contains(key.as_bytes())
+        let delegates = regions.flat_map(|process| process.router.delegates());
+        let holding = delegates.filter(|delegate| {
+            delegate.region.region_epoch.is_some() && delegate.region.contains(key.as_bytes())
         });
-        let newest = holding.max_by_key(|view| view.region.epoch().version)?;
+        let newest = holding.max_by_key(|delegate| delegate.region.epoch().version)?;
         let region = newest.region.region_id();
         Some((self.leader(region)?, region))
     }
 
-    /// Repeats a command until it succeeds. The command must be idempotent.
+    /// Retries a command until it succeeds. The command must be idempotent.
     pub(crate) fn must(&mut self, key: &str, command: &Command) -> CommandResponse {
         for _ in 0..300 {
             if let Some((store, region)) = self.holder(key) {
@@ -343,7 +342,7 @@ impl Cluster {
         panic!("{command:?} is never done\n{}", self.show());
     }
 
-    /// Puts a key, and repeats the command until it succeeds.
+    /// Puts a key, and retries the command until it succeeds.
     pub(crate) fn put(&mut self, key: &str, value: &str) {
         self.must(key, &put(key, value));
     }
@@ -351,11 +350,11 @@ impl Cluster {
     /// Returns the value of a key, as the leader of its region reads it.
     pub(crate) fn get(&mut self, key: &str) -> Option<String> {
         let read = self.must(key, &Command::Read);
-        let view = read.into_snapshot().expect("a read is answered by a snapshot");
-        get_from(&view, key)
+        let data = read.into_snapshot().expect("a read returns a snapshot");
+        get_from(&data, key)
     }
 
-    /// Changes the peers of a region, and repeats the command until the region has changed.
+    /// Changes the peers of a region, and retries the command until the region has changed.
     pub(crate) fn change(&mut self, region: RegionId, change: ConfChangeType, peer: Peer) {
         let adds = change != ConfChangeType::RemoveNode;
         for _ in 0..300 {
@@ -370,7 +369,7 @@ impl Cluster {
         panic!("peer {peer:?} is never changed\n{}", self.show());
     }
 
-    /// Splits a region at a key, and repeats the command until the region is split. The id of a new peer
+    /// Splits a region at a key, and retries the command until the region is split. The id of a new peer
     /// consists of the new region's id and the id of the store.
     pub(crate) fn split(&mut self, region: RegionId, key: &str, new_region: u64) {
         for _ in 0..300 {
@@ -391,7 +390,7 @@ impl Cluster {
 
     /// Waits until all members of a region have applied the same entries, and compares their data.
     pub(crate) fn converge(&mut self, region: RegionId) {
-        self.tick_until("all members hold the same", |cluster| {
+        self.tick_until("all members have the same data", |cluster| {
             let Some(leader) = cluster.leader(region) else { return false };
             let known = cluster.region(leader, region);
             let holding = known.peers.iter().map(|peer| cluster.applied(peer.store_id, region));
@@ -413,7 +412,7 @@ impl Cluster {
 }
 
 /// Changes a byte in the middle of every received file.
-pub(crate) fn spoil(dir: &std::path::Path) {
+pub(crate) fn corrupt(dir: &std::path::Path) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
@@ -446,14 +445,14 @@ pub(crate) fn log_read(key: &str) -> Command {
 }
 
 /// Returns the value of a key in a snapshot.
-pub(crate) fn get_from(view: &RegionSnapshot, key: &str) -> Option<String> {
-    assert!(view.region.contains(key.as_bytes()), "{key} is not in {:?}", view.region);
-    let value = view.snapshot.get(Cf::Default, key.as_bytes()).unwrap();
+pub(crate) fn get_from(data: &RegionSnapshot, key: &str) -> Option<String> {
+    assert!(data.region.contains(key.as_bytes()), "{key} is not in {:?}", data.region);
+    let value = data.snapshot.get(Cf::Default, key.as_bytes()).unwrap();
     value.map(|value| String::from_utf8(value.to_vec()).unwrap())
 }
 
 /// Returns the value of a key in the response to a read.
 pub(crate) fn found(done: Result<CommandResponse, RegionError>, key: &str) -> Option<String> {
-    let view = done.ok().and_then(CommandResponse::into_snapshot);
-    get_from(&view.expect("a read is answered by a snapshot"), key)
+    let data = done.ok().and_then(CommandResponse::into_snapshot);
+    get_from(&data.expect("a read returns a snapshot"), key)
 }

@@ -6,7 +6,7 @@ use prost::Message as _;
 use proto::eraftpb::ConfChangeType::{AddNode, RemoveNode};
 use proto::eraftpb::{Entry, Message, MessageType};
 
-use super::cluster::{Cluster, FIRST, Plan, peer, quiet, short_logs};
+use super::cluster::{Cluster, CrashPlan, FIRST, peer, quiet, short_logs};
 use super::snapshots::{catch_snapshot, left_behind};
 use crate::{keys, state};
 
@@ -22,16 +22,16 @@ fn leads(cluster: &Cluster, store: u64) -> bool {
 }
 
 #[test]
-fn there_is_one_majority_after_two_changes_of_the_peers_and_a_crash_of_who_applied_neither() {
+fn restart_with_two_unapplied_conf_changes_keeps_one_quorum() {
     let mut cluster = Cluster::new(4, &[1, 2, 3], quiet());
     cluster.lead(FIRST, 3);
     cluster.converge(FIRST);
-    cluster.at(2).holds_apply = true;
+    cluster.at(2).is_apply_paused = true;
     cluster.change(FIRST, AddNode, peer(4));
     cluster.tick_until("the new one has the data", |cluster| {
         cluster.applied(4, FIRST) == cluster.applied(3, FIRST)
     });
-    // By now, store 2 has heard that the first change is committed, but has got no further entry.
+    // By now, store 2 knows that the first change is committed, but has got no further entry.
     cluster.isolate(1);
     cluster.change(FIRST, RemoveNode, peer(1));
     cluster.restart(2, 0);
@@ -42,18 +42,23 @@ fn there_is_one_majority_after_two_changes_of_the_peers_and_a_crash_of_who_appli
     }
     cluster.tick(100);
     assert!(!leads(&cluster, 1) && !leads(&cluster, 2), "{}", cluster.show());
-    assert_eq!(cluster.region(2, FIRST).peers, [peer(1), peer(2), peer(3)], "as it was for them");
+    assert_eq!(
+        cluster.region(2, FIRST).peers,
+        [peer(1), peer(2), peer(3)],
+        "store 2 has applied neither change"
+    );
     cluster.put("a", "1");
     assert!(leads(&cluster, 3) || leads(&cluster, 4), "the other two are the majority");
 }
 
 /// Store 3 gets a snapshot, and in the same iteration the entries after it. Returns their commit index.
 fn snapshot_with_entries(cluster: &mut Cluster) -> u64 {
-    cluster.at(3).holds_region = true;
+    cluster.at(3).is_region_paused = true;
     cluster.net.heal();
     let snapshot = catch_snapshot(cluster, 3);
     let covered = snapshot.message.as_ref().unwrap().snapshot.as_ref().unwrap();
-    let (covered, term) = (covered.index(), covered.term());
+    let term = covered.term();
+    let covered = covered.index();
     cluster.put("i", "2");
     cluster.put("j", "2");
     let status = cluster.status(1, FIRST).unwrap();
@@ -76,12 +81,12 @@ fn snapshot_with_entries(cluster: &mut Cluster) -> u64 {
         ..Message::default()
     });
     cluster.process(3).unwrap().router.raft_message(Box::new(append));
-    cluster.at(3).holds_region = false;
+    cluster.at(3).is_region_paused = false;
     status.committed
 }
 
 #[test]
-fn entries_that_come_with_a_snapshot_are_written_beside_what_is_known_of_them() {
+fn entries_after_snapshot_are_persisted_with_commit_index() {
     let mut cluster = left_behind(short_logs());
     let committed = snapshot_with_entries(&mut cluster);
     cluster.settle();
@@ -90,14 +95,14 @@ fn entries_that_come_with_a_snapshot_are_written_beside_what_is_known_of_them() 
 }
 
 #[test]
-fn entries_that_come_with_a_snapshot_survive_a_crash_in_between() {
+fn entries_after_snapshot_survive_a_crash() {
     let mut cluster = left_behind(short_logs());
     snapshot_with_entries(&mut cluster);
-    cluster.plan = Some(Plan { store: 3, loss: 1, happened: 0 });
-    // The marker is on disk. This write would replace the log, and add the entries.
+    cluster.crash_plan = Some(CrashPlan { store: 3, loss: 1, happened: 0 });
+    // The applying state is on disk. This write would replace the log, and add the entries.
     cluster.at(3).raft_disk.faults.fail_write_after(0);
     cluster.settle();
-    assert_eq!(cluster.plan.unwrap().happened, 1, "it crashed, and came back");
+    assert_eq!(cluster.crash_plan.unwrap().happened, 1, "the store crashed and restarted");
     cluster.converge(FIRST);
     assert_eq!(cluster.get("j").as_deref(), Some("2"));
 }

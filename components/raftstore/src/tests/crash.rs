@@ -6,7 +6,7 @@
 //! and the scenario continues. At its end, all acknowledged writes must exist, all members must have the same
 //! data, and no peer may be stuck.
 
-use super::cluster::{Cluster, FIRST, Plan, peer, quiet, short_logs};
+use super::cluster::{Cluster, CrashPlan, FIRST, peer, quiet, short_logs};
 use super::machine::LOSSES;
 use super::merges::{self, SECOND};
 use proto::RegionId;
@@ -45,12 +45,12 @@ fn crash_everywhere(
             let mut happened = 0;
             for loss in 0..LOSSES {
                 let mut cluster = begin();
-                cluster.plan = Some(Plan { store, loss, happened: 0 });
+                cluster.crash_plan = Some(CrashPlan { store, loss, happened: 0 });
                 arm(&mut cluster, store, fault, after);
                 let label = format!("store {store}, {fault:?} {after}, loss {loss}");
                 let run = std::panic::AssertUnwindSafe(|| {
                     goes_on(&mut cluster);
-                    cluster.plan.unwrap_or_default().happened
+                    cluster.crash_plan.unwrap_or_default().happened
                 });
                 match std::panic::catch_unwind(run) {
                     Ok(count) => happened += count,
@@ -127,7 +127,7 @@ fn a_merge_survives_a_crash_at_every_point() {
         let crashes = crash_everywhere(store, begin, |cluster| {
             merges::merge(cluster);
             cluster.converge(FIRST);
-            assert!(cluster.is_buried(store, SECOND));
+            assert!(cluster.has_tombstone(store, SECOND));
             check_all(cluster, &["a", "x"]);
         });
         assert!(crashes > 40, "only {crashes} crashes");
@@ -136,11 +136,11 @@ fn a_merge_survives_a_crash_at_every_point() {
 
 #[test]
 fn a_snapshot_of_merged_regions_survives_a_crash_at_every_point() {
-    let begin = || merges::hibernated_through(None);
+    let begin = || merges::merged_while_store_3_was_down(None);
     let crashes = crash_everywhere(3, begin, |cluster| {
         cluster.net.heal();
         cluster.converge(FIRST);
-        assert!(cluster.is_buried(3, SECOND));
+        assert!(cluster.has_tombstone(3, SECOND));
         check_all(cluster, &["a", "x", "y"]);
     });
     assert!(crashes > 20, "only {crashes} crashes");
@@ -173,7 +173,7 @@ fn installing_a_snapshot_survives_a_crash_at_every_point() {
 }
 
 #[test]
-fn leaving_and_coming_back_survive_a_crash_at_every_point() {
+fn remove_and_re_add_survive_a_crash_at_every_point() {
     let begin = || {
         let mut cluster = Cluster::new(3, &[1, 2, 3], quiet());
         cluster.lead(FIRST, 1);
@@ -194,7 +194,7 @@ fn leaving_and_coming_back_survive_a_crash_at_every_point() {
 }
 
 #[test]
-fn being_told_of_the_own_removal_survives_a_crash_at_every_point() {
+fn stale_peer_removal_survives_a_crash_at_every_point() {
     let begin = || {
         let mut cluster = Cluster::new(3, &[1, 2, 3], quiet());
         cluster.lead(FIRST, 1);
@@ -219,9 +219,9 @@ fn being_told_of_the_own_removal_survives_a_crash_at_every_point() {
 }
 
 #[test]
-fn a_split_whose_right_part_was_called_before_survives_a_crash_at_every_point() {
+fn split_with_uninitialized_peer_survives_a_crash_at_every_point() {
     let begin = || {
-        let (mut cluster, _) = super::splits::called_before_its_split();
+        let (mut cluster, _) = super::splits::vote_request_before_split();
         cluster.put("a", "a");
         cluster.put("x", "x");
         cluster

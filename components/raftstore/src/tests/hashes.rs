@@ -10,7 +10,7 @@ use crate::message::{Admin, AdminResponse, CommandResponse, StateHash};
 /// Requests hashes of the region. Returns the index of the entry, and the hashes of the stores.
 fn hashes(cluster: &mut Cluster) -> (u64, Vec<Option<StateHash>>) {
     let leader = cluster.wait_for_leader(FIRST);
-    let response = cluster.admin(leader, FIRST, Admin::ComputeHash).expect("it is answered");
+    let response = cluster.admin(leader, FIRST, Admin::ComputeHash).expect("a response");
     let Ok(CommandResponse::Admin(AdminResponse::ComputeHash { index })) = response else {
         panic!("{response:?}")
     };
@@ -20,7 +20,7 @@ fn hashes(cluster: &mut Cluster) -> (u64, Vec<Option<StateHash>>) {
 }
 
 #[test]
-fn replicas_have_the_same_hash_at_the_same_entry_whatever_is_written_meanwhile() {
+fn hashes_match_despite_concurrent_writes() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -28,20 +28,20 @@ fn replicas_have_the_same_hash_at_the_same_entry_whatever_is_written_meanwhile()
     assert!(before.iter().all(|hash| hash.is_some_and(|hash| hash.index == first)), "{before:?}");
     assert!(before.windows(2).all(|pair| pair[0] == pair[1]), "{before:?}");
 
-    // Store 3 applies many entries immediately, and continues after the entry with the request.
-    cluster.at(3).holds_apply = true;
+    // Store 3 applies many entries in one batch, and continues after the entry with the request.
+    cluster.at(3).is_apply_paused = true;
     cluster.put("a", "2");
     let (second, _) = hashes(&mut cluster);
     cluster.put("a", "3");
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_apply_paused = false;
     cluster.tick(3);
     let hash = |store| cluster.process(store).unwrap().raft.peers[FIRST].hash;
-    assert_eq!(hash(3), hash(1), "as of that entry, and not as of now");
+    assert_eq!(hash(3), hash(1), "the hash must reflect the data at that entry");
     assert!(second > first && hash(1) != before[0]);
 }
 
 #[test]
-fn a_replica_that_has_lost_something_is_told_from_the_others() {
+fn hash_detects_a_diverged_replica() {
     let mut cluster = Cluster::new(3, &[1, 2, 3], quiet());
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -57,10 +57,10 @@ fn a_replica_that_has_lost_something_is_told_from_the_others() {
 fn a_store_computes_one_hash_at_a_time() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
-    cluster.at(2).holds_region = true;
+    cluster.at(2).is_region_paused = true;
     let (first, _) = hashes(&mut cluster);
     let (second, _) = hashes(&mut cluster);
-    cluster.at(2).holds_region = false;
+    cluster.at(2).is_region_paused = false;
     cluster.settle();
     let at = |store| cluster.process(store).unwrap().raft.peers[FIRST].hash.unwrap().index;
     assert_eq!((at(1), at(2)), (second, first));
@@ -68,15 +68,15 @@ fn a_store_computes_one_hash_at_a_time() {
 }
 
 #[test]
-fn damage_is_reported_and_stops_nobody() {
+fn corruption_is_reported_without_stopping_the_store() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     cluster.converge(FIRST);
-    cluster.at(2).holds_region = true;
+    cluster.at(2).is_region_paused = true;
     hashes(&mut cluster);
     cluster.at(2).kv.faults.set_reads_fail(true);
-    cluster.at(2).holds_region = false;
+    cluster.at(2).is_region_paused = false;
     cluster.settle();
     cluster.at(2).kv.faults.set_reads_fail(false);
     let hash = cluster.process(2).unwrap().raft.peers[FIRST].hash;

@@ -1,4 +1,4 @@
-//! Idle regions sleep, and wake when they are needed.
+//! Idle regions hibernate, and wake when they are needed.
 
 use proto::RegionId;
 use proto::eraftpb::{ConfChangeType, Message, MessageType};
@@ -21,7 +21,9 @@ fn awake(cluster: &Cluster, store: u64) -> usize {
 }
 
 fn wait_for_hibernation(cluster: &mut Cluster, stores: &[u64]) {
-    cluster.tick_until("sleep", |cluster| stores.iter().all(|store| awake(cluster, *store) == 0));
+    cluster.tick_until("hibernation", |cluster| {
+        stores.iter().all(|store| awake(cluster, *store) == 0)
+    });
 }
 
 /// Returns three stores with a region that has hibernated for a while. Store 1 leads it.
@@ -39,7 +41,7 @@ fn term(cluster: &Cluster, store: u64) -> u64 {
 }
 
 #[test]
-fn a_sleeping_region_sends_nothing_and_answers_without_a_tick() {
+fn hibernated_region_sends_nothing_and_serves_without_a_tick() {
     let mut cluster = hibernated(hibernating());
     let before = term(&cluster, 1);
     let header = cluster.header(1, FIRST);
@@ -56,7 +58,7 @@ fn a_sleeping_region_sends_nothing_and_answers_without_a_tick() {
 }
 
 #[test]
-fn a_sleeping_leader_never_answers_from_its_old_lease() {
+fn hibernated_leader_never_uses_its_old_lease() {
     let mut cluster = hibernated(hibernating());
     cluster.isolate(1);
     let header = cluster.header(1, FIRST);
@@ -65,7 +67,7 @@ fn a_sleeping_leader_never_answers_from_its_old_lease() {
 }
 
 #[test]
-fn a_follower_that_wakes_keeps_its_promise_to_the_leader() {
+fn woken_follower_respects_the_lease() {
     let mut cluster = hibernated(hibernating());
     let before = term(&cluster, 2);
     let request = Message {
@@ -90,7 +92,7 @@ fn a_follower_that_wakes_keeps_its_promise_to_the_leader() {
 }
 
 #[test]
-fn sleep_does_not_delay_an_election() {
+fn hibernation_does_not_delay_an_election() {
     let mut cluster = hibernated(hibernating());
     let before = term(&cluster, 2);
     mark::reset();
@@ -104,7 +106,7 @@ fn sleep_does_not_delay_an_election() {
 }
 
 #[test]
-fn a_sleeping_leader_that_is_cut_off_one_way_is_replaced() {
+fn hibernated_leader_is_replaced_in_one_way_partition() {
     for cuts in [[(1, 2), (1, 3)], [(2, 1), (3, 1)]] {
         let mut cluster = hibernated(hibernating());
         for (from, to) in cuts {
@@ -128,9 +130,9 @@ fn a_restart_that_no_store_notices_wakes_the_region() {
 }
 
 #[test]
-fn a_region_sleeps_without_an_absent_follower_and_wakes_at_its_return() {
+fn region_hibernates_without_down_follower_and_wakes_on_return() {
     let mut cluster = hibernated(hibernating());
-    // The follower still hears pings, so it hibernates through all of this.
+    // The follower still receives pings, so it hibernates through all of this.
     cluster.net.cut(3, 1);
     cluster.net.lose(|message| message.region_id != 0 && to_store(message) == 3);
     cluster.put("a", "2");
@@ -153,18 +155,18 @@ fn a_leader_stays_awake_for_a_follower_that_is_behind() {
 }
 
 #[test]
-fn a_peer_that_sleeps_through_its_removal_is_removed() {
+fn peer_removed_while_hibernated_is_destroyed() {
     let mut cluster =
         hibernated(Config { leader_missing_period: Period::secs(10), ..hibernating() });
     cluster.net.lose(|message| message.region_id != 0 && to_store(message) == 3);
     cluster.change(FIRST, ConfChangeType::RemoveNode, peer(3));
     cluster.net.heal();
-    cluster.tick_until("a tombstone", |cluster| cluster.is_buried(3, FIRST));
+    cluster.tick_until("a tombstone", |cluster| cluster.has_tombstone(3, FIRST));
     assert!(mark::hits("the patrol wakes a peer") > 0);
 }
 
 #[test]
-fn many_regions_wake_in_turn_and_one_with_a_request_first() {
+fn wake_ups_are_rate_limited_and_requests_go_first() {
     let mut cluster = hibernated(hibernating());
     let last = WAKE_MAX as u64 + 10;
     for id in (2..=last).rev() {

@@ -1,4 +1,4 @@
-//! What regions with few requests, or none, cost.
+//! The cost of idle and nearly idle regions.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ fn deferring() -> Cluster {
 }
 
 #[test]
-fn followers_learn_the_commit_of_a_write_later_and_that_of_a_split_at_once() {
+fn commit_is_deferred_for_writes_but_not_splits() {
     let mut cluster = deferring();
     for key in ["a", "b"] {
         cluster.net.sent();
@@ -46,7 +46,7 @@ fn a_peer_is_settled_only_if_it_has_applied_what_it_has_acknowledged() {
 }
 
 #[test]
-fn sleeping_leaders_report_in_turn_and_all_at_once_after_a_loss() {
+fn hibernated_leaders_stagger_reports_and_resend_after_loss() {
     let hibernate_after = Period::secs(1);
     let region_heartbeat_period = Period::millis(100);
     let mut cluster =
@@ -57,20 +57,20 @@ fn sleeping_leaders_report_in_turn_and_all_at_once_after_a_loss() {
     }
     cluster.tick(40);
     let router = cluster.process(1).unwrap().router.clone();
-    let mut heard = |ticks| {
+    let mut count_reports = |ticks| {
         cluster.scheduler.heartbeats();
         cluster.tick(ticks);
         let reports = cluster.scheduler.heartbeats();
         assert!(reports.iter().all(|report| report.is_asleep));
         reports.iter().map(|report| report.region.id).collect::<BTreeSet<_>>().len()
     };
-    assert_eq!([1, 3].map(&mut heard), [16, 40]);
+    assert_eq!([1, 3].map(&mut count_reports), [16, 40]);
     router.report_again();
-    assert_eq!([1, 1, 1].map(heard), [40, 40, 16]);
+    assert_eq!([1, 1, 1].map(count_reports), [40, 40, 16]);
 }
 
 #[test]
-fn a_log_is_compacted_although_its_region_fell_asleep_first() {
+fn log_of_hibernated_region_is_compacted() {
     let hibernate_after = Period::secs(1);
     let log_gc_period = Period::secs(10);
     let mut cluster =

@@ -32,9 +32,9 @@ fn begin_put(cluster: &mut Cluster, value: &str) -> Waiter {
 }
 
 #[test]
-fn a_leader_with_a_hanging_disk_commits_then_is_busy_then_gives_way() {
+fn leader_with_stalled_disk_commits_then_rejects_then_transfers() {
     let mut cluster = led_by_first(quiet());
-    cluster.at(1).holds_log = true;
+    cluster.at(1).is_log_stalled = true;
     let mut first = begin_put(&mut cluster, "2");
     let status = cluster.status(1, FIRST).unwrap();
     assert_eq!((status.committed, status.applied), (status.last_index, status.last_index - 1));
@@ -46,7 +46,7 @@ fn a_leader_with_a_hanging_disk_commits_then_is_busy_then_gives_way() {
     assert_eq!(mark::hits("a write is rejected because a disk stalls"), 1);
     assert_eq!(mark::hits("a slow store gives a leader away"), 1);
 
-    cluster.at(1).holds_log = false;
+    cluster.at(1).is_log_stalled = false;
     cluster.tick(101);
     assert!(first.try_take().unwrap().0.is_ok());
     cluster.lead(FIRST, 1);
@@ -60,12 +60,12 @@ fn leaders_stay_if_all_disks_are_slow() {
     let term = cluster.status(1, FIRST).unwrap().term;
     for round in 0..30 {
         for store in 1..=3 {
-            cluster.at(store).holds_log = store > 1 || round > 2;
+            cluster.at(store).is_log_stalled = store > 1 || round > 2;
         }
         drop(begin_put(&mut cluster, "2"));
         cluster.tick(2);
         for store in 1..=3 {
-            cluster.at(store).holds_log = false;
+            cluster.at(store).is_log_stalled = false;
         }
         cluster.settle();
     }
@@ -77,14 +77,14 @@ fn leaders_stay_if_all_disks_are_slow() {
 fn a_repeated_append_is_not_acknowledged_before_the_sync() {
     let mut cluster = led_by_first(quiet());
     cluster.isolate(3);
-    cluster.at(2).holds_log = true;
+    cluster.at(2).is_log_stalled = true;
     cluster.net.sent();
     let mut waiter = begin_put(&mut cluster, "2");
     let append = cluster.net.sent().into_iter().find(|message| to_store(message) == 2);
     cluster.deliver(append.unwrap());
     cluster.tick(3);
     assert!(waiter.try_take().is_none());
-    cluster.at(2).holds_log = false;
+    cluster.at(2).is_log_stalled = false;
     cluster.settle();
     assert!(waiter.try_take().unwrap().0.is_ok());
 }
@@ -93,10 +93,10 @@ fn a_repeated_append_is_not_acknowledged_before_the_sync() {
 fn a_campaign_outlasts_a_slow_sync() {
     let mut cluster = Cluster::new(1, &[1], quiet());
     let term = cluster.status(1, FIRST).unwrap().term;
-    cluster.at(1).holds_log = true;
+    cluster.at(1).is_log_stalled = true;
     cluster.tick(100);
     assert_eq!(cluster.leader(FIRST), None);
-    cluster.at(1).holds_log = false;
+    cluster.at(1).is_log_stalled = false;
     cluster.put("a", "1");
     assert_eq!(cluster.status(1, FIRST).unwrap().term, term + 1);
 }
@@ -104,11 +104,11 @@ fn a_campaign_outlasts_a_slow_sync() {
 #[test]
 fn an_install_waits_until_the_log_is_replaced() {
     let mut cluster = left_behind(short_logs());
-    cluster.at(3).holds_log = true;
+    cluster.at(3).is_log_stalled = true;
     cluster.net.heal();
     cluster.tick(8);
     assert_eq!(stage_of(&cluster, 3, FIRST), "installing");
-    cluster.at(3).holds_log = false;
+    cluster.at(3).is_log_stalled = false;
     cluster.restart(3, 0);
     cluster.converge(FIRST);
 }
@@ -118,10 +118,10 @@ fn a_split_keeps_a_vote_that_is_not_on_disk_yet() {
     let mut cluster = led_by_first(quiet());
     let right = RegionId::new(2);
     let own = Peer { id: 23, store_id: 3 };
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.split(FIRST, "m", 2);
     cluster.isolate(3);
-    cluster.at(3).holds_log = true;
+    cluster.at(3).is_log_stalled = true;
     cluster.at(3).make_uninitialized(right, own);
     let msg_type = MessageType::MsgRequestVote.into();
     cluster.deliver(RaftMessage {
@@ -133,9 +133,9 @@ fn a_split_keeps_a_vote_that_is_not_on_disk_yet() {
         ..RaftMessage::default()
     });
     cluster.settle();
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_apply_paused = false;
     cluster.settle();
-    cluster.at(3).holds_log = false;
+    cluster.at(3).is_log_stalled = false;
     cluster.settle();
     assert_eq!(stage_of(&cluster, 3, right), "active");
     let status = cluster.status(3, right).unwrap();
@@ -146,14 +146,14 @@ fn a_split_keeps_a_vote_that_is_not_on_disk_yet() {
 #[test]
 fn a_new_peer_does_not_find_the_log_of_a_removed_one() {
     let mut cluster = led_by_first(quiet());
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.change(FIRST, RemoveNode, peer(3));
-    cluster.at(3).holds_log = true;
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_log_stalled = true;
+    cluster.at(3).is_apply_paused = false;
     cluster.change(FIRST, AddNode, Peer { id: 33, store_id: 3 });
     cluster.tick(8);
     assert!(mark::hits("a new peer waits until the log of the old one is deleted") > 0);
-    cluster.at(3).holds_log = false;
+    cluster.at(3).is_log_stalled = false;
     cluster.converge(FIRST);
 }
 
@@ -165,7 +165,7 @@ fn a_dead_store_does_not_narrow_the_windows_of_others() {
         cluster.split(FIRST, key, region);
     }
     cluster.tick(1);
-    cluster.at(2).holds_log = true;
+    cluster.at(2).is_log_stalled = true;
     cluster.net.sent();
     for _ in 0..8 {
         drop(begin_put(&mut cluster, &"v".repeat(1000)));
@@ -176,7 +176,7 @@ fn a_dead_store_does_not_narrow_the_windows_of_others() {
 }
 
 #[test]
-fn messages_that_find_the_inbox_full_are_counted() {
+fn messages_dropped_by_full_inbox_are_counted() {
     let mut cluster = Cluster::new(1, &[1], Config { inbox_size: 16, ..quiet() });
     for _ in 0..20 {
         cluster.process(1).unwrap().router.raft_message(Box::default());
@@ -191,10 +191,10 @@ fn the_loop_continues_while_the_raft_thread_waits_for_the_disk() {
     cluster.at(1).process = None;
     let machine = &cluster.machines[&1];
     machine.raft_disk.faults.stall();
-    let setup = machine.setup(&cluster.world).unwrap();
+    let setup = machine.setup(&cluster.env).unwrap();
     let node = Node::start(setup, &Alarm::ignored(), &Registry::new("unread")).unwrap();
-    // The vote is written after the first turn, which cannot handle so many requests.
-    let is_answered = (0..2000).all(|_| {
+    // The vote is written after the first iteration, which cannot handle so many requests.
+    let has_response = (0..2000).all(|_| {
         let (sender, response) = crossbeam_channel::bounded(1);
         let reply = Reply::from_fn(move |status: PeerStatusResult| drop(sender.send(status)));
         node.router().peer_status(FIRST, reply);
@@ -202,5 +202,5 @@ fn the_loop_continues_while_the_raft_thread_waits_for_the_disk() {
     });
     machine.raft_disk.faults.resume();
     node.stop().unwrap();
-    assert!(is_answered);
+    assert!(has_response);
 }

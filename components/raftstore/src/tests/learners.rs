@@ -20,11 +20,11 @@ fn half_filled(voters: &[u64]) -> Cluster {
     let mut cluster = Cluster::new(4, voters, quiet());
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
-    cluster.at(4).holds_apply = true;
+    cluster.at(4).is_apply_paused = true;
     cluster.change(FIRST, AddLearnerNode, peer(4));
     cluster.tick(6);
-    cluster.at(4).holds_region = true;
-    cluster.at(4).holds_apply = false;
+    cluster.at(4).is_region_paused = true;
+    cluster.at(4).is_apply_paused = false;
     cluster.tick(30);
     let status = cluster.status(1, FIRST).unwrap();
     assert!(status.followers.iter().all(|it| it.match_index == status.last_index), "{status}");
@@ -33,7 +33,7 @@ fn half_filled(voters: &[u64]) -> Cluster {
 }
 
 fn fill(cluster: &mut Cluster, region: RegionId) {
-    cluster.at(4).holds_region = false;
+    cluster.at(4).is_region_paused = false;
     cluster.tick_until("the promotion", |cluster| {
         cluster.leader(region).is_some_and(|at| cluster.region(at, region).learners.is_empty())
     });
@@ -41,7 +41,7 @@ fn fill(cluster: &mut Cluster, region: RegionId) {
 }
 
 #[test]
-fn a_region_survives_the_loss_of_its_leader_and_of_a_half_filled_learner() {
+fn region_survives_loss_of_leader_and_catching_up_learner() {
     let mut cluster = half_filled(&[1, 2, 3]);
     cluster.at(4).crash(0);
     cluster.at(1).crash(0);
@@ -67,7 +67,7 @@ fn the_only_voter_stays_and_needs_no_learner() {
 }
 
 #[test]
-fn both_parts_of_a_split_have_the_learner_and_do_not_merge_before_its_promotion() {
+fn split_inherits_learner_which_blocks_merge() {
     let mut cluster = half_filled(&[1, 2, 3]);
     cluster.split(FIRST, "m", 2);
     let regions = [FIRST, RegionId::new(2)];
@@ -80,7 +80,7 @@ fn both_parts_of_a_split_have_the_learner_and_do_not_merge_before_its_promotion(
 }
 
 #[test]
-fn a_removed_voter_answers_the_last_voter_also_beside_a_learner() {
+fn removed_voter_responds_to_last_voter_despite_learner() {
     let before = half_filled(&[1, 2]).region(1, FIRST);
     let after = apply::changed(&before, &ConfChange::new(RemoveNode, 1), peer(1)).unwrap();
     let tombstone = state::tombstone_region(&after, peer(1), RegionEpoch::default());
@@ -94,10 +94,10 @@ fn a_removed_voter_answers_the_last_voter_also_beside_a_learner() {
 }
 
 #[test]
-fn a_learner_is_no_part_of_a_majority_but_its_data_can_be_recovered() {
+fn learner_is_not_in_quorum_but_is_recoverable() {
     let mut cluster = half_filled(&[1, 2]);
     cluster.isolate(4);
-    cluster.at(4).holds_region = false;
+    cluster.at(4).is_region_paused = false;
     cluster.settle();
     for store in 1..=4 {
         cluster.at(store).crash(0);

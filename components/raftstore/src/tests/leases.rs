@@ -16,7 +16,7 @@ use crate::error::RegionError;
 use crate::message::{Admin, Command, CommandResponse};
 use crate::router::{LocalRead, ReadDelegate};
 
-/// Whether a store can answer a read without its followers now.
+/// Whether a store can serve a read without its followers now.
 fn has_lease(cluster: &Cluster, store: u64) -> bool {
     let header = cluster.header(store, FIRST);
     matches!(cluster.process(store).unwrap().router.read(&header), LocalRead::Served(Ok(_)))
@@ -27,27 +27,27 @@ fn lease(cluster: &Cluster, store: u64) -> Option<util::clock::Instant> {
 }
 
 #[test]
-fn a_lease_serves_reads_and_ends_by_itself() {
+fn lease_serves_reads_and_expires() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     cluster.tick(2);
     let header = cluster.header(1, FIRST);
-    let LocalRead::Served(Ok(view)) = cluster.process(1).unwrap().router.read(&header) else {
-        panic!("there is a lease")
+    let LocalRead::Served(Ok(snapshot)) = cluster.process(1).unwrap().router.read(&header) else {
+        panic!("expected a local read under the lease")
     };
-    assert_eq!(get_from(&view, "a").as_deref(), Some("1"));
-    assert_eq!(view.term, cluster.status(1, FIRST).unwrap().term);
+    assert_eq!(get_from(&snapshot, "a").as_deref(), Some("1"));
+    assert_eq!(snapshot.term, cluster.status(1, FIRST).unwrap().term);
     assert!(!has_lease(&cluster, 2), "a follower has none");
-    // The clock advances while the process is stopped, as when a machine hibernates.
-    cluster.world.clock.advance_steady(cluster.world.config.lease());
+    // The clock advances while the process is stopped, as when a machine is suspended.
+    cluster.env.clock.advance_steady(cluster.env.config.lease());
     assert!(!has_lease(&cluster, 1));
     cluster.tick(3);
     assert!(has_lease(&cluster, 1));
 }
 
 #[test]
-fn a_leader_that_is_cut_off_has_no_lease_when_another_may_lead() {
+fn partitioned_leader_loses_lease_before_next_election() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.isolate(1);
@@ -59,19 +59,22 @@ fn a_leader_that_is_cut_off_has_no_lease_when_another_may_lead() {
             let status = cluster.status(**store, FIRST).unwrap();
             status.soft_state.role == raft::StateRole::Leader
         });
-        assert!(others.count() == 0 || !has_lease(&cluster, 1), "two may serve reads");
+        assert!(
+            others.count() == 0 || !has_lease(&cluster, 1),
+            "two leaders must not both serve reads"
+        );
     }
     assert!(leased > 2 && leased < 10, "a lease without renewal lasts {leased} ticks");
     assert!(cluster.leader(FIRST).is_some_and(|leader| leader != 1));
 }
 
 #[test]
-fn a_lease_is_no_longer_than_what_the_others_promise() {
+fn lease_is_bounded_by_followers_lease_duration() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
-    cluster.world.config.election_ticks = 5;
-    let short = cluster.world.config.lease();
+    cluster.env.config.election_ticks = 5;
+    let short = cluster.env.config.lease();
     for store in [2, 3] {
         cluster.restart(store, 1);
         cluster.tick(20);
@@ -79,20 +82,20 @@ fn a_lease_is_no_longer_than_what_the_others_promise() {
     assert_eq!(cluster.leader(FIRST), Some(1));
     cluster.put("a", "2");
     cluster.tick(2);
-    let until = lease(&cluster, 1).expect("there is one");
-    assert!(until <= cluster.world.clock.now() + short, "others may be elected sooner");
+    let until = lease(&cluster, 1).expect("the leader has a lease");
+    assert!(until <= cluster.env.clock.now() + short, "others may be elected sooner");
 }
 
 #[test]
-fn a_promise_outlives_a_change_of_settings() {
+fn vote_guard_survives_a_config_change() {
     let mut cluster = Cluster::three();
     let waits = |cluster: &Cluster| cluster.process(2).unwrap().raft.context.restart_wait_ticks;
-    let long = cluster.world.config.election_ticks;
-    cluster.world.config.election_ticks = 5;
+    let long = cluster.env.config.election_ticks;
+    cluster.env.config.election_ticks = 5;
     for _ in 0..2 {
         cluster.restart(2, 0);
         cluster.tick(1);
-        assert_eq!(waits(&cluster), long, "a leader may still count on it");
+        assert_eq!(waits(&cluster), long, "a leader may still rely on the vote guard");
     }
     cluster.tick(long);
     cluster.put("a", "1");
@@ -102,11 +105,11 @@ fn a_promise_outlives_a_change_of_settings() {
 }
 
 #[test]
-fn there_is_no_lease_before_an_entry_of_the_own_term_is_applied() {
+fn no_lease_before_applying_own_term() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
-    cluster.at(2).holds_apply = true;
+    cluster.at(2).is_apply_paused = true;
     drop(cluster.admin(1, FIRST, Admin::TransferLeader { to: peer(2) }));
     cluster.tick(5);
     let status = cluster.status(2, FIRST).unwrap();
@@ -117,15 +120,15 @@ fn there_is_no_lease_before_an_entry_of_the_own_term_is_applied() {
     let mut read = cluster.send(2, header, Command::Read);
     cluster.tick(3);
     assert!(read.try_take().is_none(), "it waits");
-    cluster.at(2).holds_apply = false;
+    cluster.at(2).is_apply_paused = false;
     cluster.tick(3);
-    let view = read.try_take().unwrap().0.unwrap().into_snapshot().unwrap();
-    assert_eq!(get_from(&view, "a").as_deref(), Some("1"));
+    let snapshot = read.try_take().unwrap().0.unwrap().into_snapshot().unwrap();
+    assert_eq!(get_from(&snapshot, "a").as_deref(), Some("1"));
     assert!(lease(&cluster, 2).is_some());
 }
 
 #[test]
-fn a_lease_ends_before_leadership_is_handed_over() {
+fn lease_ends_before_leader_transfer() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -145,7 +148,10 @@ fn a_lease_ends_before_leadership_is_handed_over() {
     let term = cluster.status(1, FIRST).unwrap().term;
     assert_eq!(cluster.leader(FIRST), Some(1), "the transfer was given up, in term {term}");
     let header = cluster.header(1, FIRST);
-    assert!(cluster.ask(1, header, Command::Read).unwrap().is_ok(), "reads with a proof go on");
+    assert!(
+        cluster.ask(1, header, Command::Read).unwrap().is_ok(),
+        "reads by read index still work"
+    );
 }
 
 #[test]
@@ -154,7 +160,7 @@ fn a_leader_has_no_lease_while_a_split_is_pending() {
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     cluster.tick(2);
-    cluster.at(1).holds_apply = true;
+    cluster.at(1).is_apply_paused = true;
     let new_region = RegionId::new(2);
     let new_peers = vec![21, 22, 23];
     let header = cluster.header(1, FIRST);
@@ -165,20 +171,20 @@ fn a_leader_has_no_lease_while_a_split_is_pending() {
         assert_eq!(lease(&cluster, 1), None, "the right part may have another leader");
         cluster.tick(1);
     }
-    cluster.at(1).holds_apply = false;
+    cluster.at(1).is_apply_paused = false;
     cluster.tick(5);
     assert!(waiter.try_take().unwrap().0.is_ok());
-    assert!(has_lease(&cluster, 1), "of the left part");
+    assert!(has_lease(&cluster, 1), "the left part has a lease again");
     assert_eq!(&cluster.region(1, FIRST).end_key[..], b"m");
 }
 
 #[test]
-fn old_rounds_renew_nothing() {
+fn late_heartbeat_responses_give_no_lease() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     cluster.tick(4);
-    // From now on, the responses to heartbeats are late, and arrive all immediately.
+    // From now on, the responses to heartbeats are late, and then all arrive together.
     cluster.net.sent();
     let late = |message: &proto::raft_serverpb::RaftMessage| {
         kind(message) == Some(MessageType::MsgHeartbeatResponse)
@@ -188,7 +194,7 @@ fn old_rounds_renew_nothing() {
     let kept: Vec<_> = cluster.net.sent().into_iter().filter(late).collect();
     assert!(!kept.is_empty());
     let until = lease(&cluster, 1).unwrap();
-    cluster.world.clock.advance_steady(TICK * 9);
+    cluster.env.clock.advance_steady(TICK * 9);
     cluster.net.heal();
     assert!(!has_lease(&cluster, 1));
     for response in kept {
@@ -196,12 +202,12 @@ fn old_rounds_renew_nothing() {
         cluster.deliver(response);
     }
     cluster.settle();
-    assert!(lease(&cluster, 1) > Some(until), "the round was proven after all");
-    assert!(!has_lease(&cluster, 1), "but it was sent long ago, and that is what counts");
+    assert!(lease(&cluster, 1) > Some(until), "the late responses confirm the round");
+    assert!(!has_lease(&cluster, 1), "a lease counts from the sending of its round");
 }
 
 #[test]
-fn a_reader_looks_twice() {
+fn local_read_rechecks_after_taking_snapshot() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -209,15 +215,15 @@ fn a_reader_looks_twice() {
     let router = cluster.process(1).unwrap().router.clone();
     let header = cluster.header(1, FIRST);
     let old = router.delegate(FIRST).unwrap();
-    // The view changes between the two checks, while the engine takes its snapshot.
-    let with_epoch = |view: &mut ReadDelegate, change: fn(&mut RegionEpoch)| {
-        change(Arc::make_mut(&mut view.region).region_epoch.as_mut().unwrap());
+    // The read delegate changes between the two checks, while the engine takes its snapshot.
+    let with_epoch = |delegate: &mut ReadDelegate, change: fn(&mut RegionEpoch)| {
+        change(Arc::make_mut(&mut delegate.region).region_epoch.as_mut().unwrap());
     };
     let changes: [&dyn Fn(&mut ReadDelegate); 4] = [
-        &|view| view.term += 1,
-        &|view| view.lease_until = None,
-        &|view| with_epoch(view, |epoch| epoch.version = 9),
-        &|view| with_epoch(view, |epoch| epoch.conf_ver = 9),
+        &|delegate| delegate.term += 1,
+        &|delegate| delegate.lease_until = None,
+        &|delegate| with_epoch(delegate, |epoch| epoch.version = 9),
+        &|delegate| with_epoch(delegate, |epoch| epoch.conf_ver = 9),
     ];
     for change in changes {
         mark::reset();
@@ -228,13 +234,13 @@ fn a_reader_looks_twice() {
         assert_eq!(mark::hits("lease ended during a read"), 1);
         router.publish(FIRST, old.clone());
     }
-    let clock = cluster.world.clock.clone();
+    let clock = cluster.env.clock.clone();
     let read = router.read_between(&header, || clock.advance_steady(TICK * 20));
     assert!(matches!(read, LocalRead::Ask), "time passed: {read:?}");
 }
 
 #[test]
-fn a_lease_of_a_region_is_no_lease_of_what_it_was() {
+fn local_read_with_stale_header_is_forwarded() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     let old = cluster.header(1, FIRST);
@@ -242,7 +248,7 @@ fn a_lease_of_a_region_is_no_lease_of_what_it_was() {
     cluster.tick(3);
     assert!(has_lease(&cluster, 1));
     let read = cluster.process(1).unwrap().router.read(&old);
-    assert!(matches!(read, LocalRead::Ask), "its peer finds the right words: {read:?}");
+    assert!(matches!(read, LocalRead::Ask), "the read must be forwarded to the peer: {read:?}");
     let error = cluster.ask(1, old, Command::Read).unwrap().unwrap_err();
     assert!(matches!(error, crate::RegionError::EpochNotMatch { .. }), "{error}");
     let other = crate::message::Header { peer: Some(peer(2)), ..cluster.header(1, FIRST) };
@@ -254,7 +260,7 @@ fn a_lease_of_a_region_is_no_lease_of_what_it_was() {
 }
 
 #[test]
-fn without_leases_every_read_asks() {
+fn without_leases_every_read_uses_read_index() {
     let mut cluster = Cluster::new(3, &[1, 2, 3], Config { lease_reads: false, ..quiet() });
     cluster.tick_until("a leader", |cluster| cluster.leader(FIRST).is_some());
     let leader = cluster.leader(FIRST).unwrap();
@@ -265,7 +271,7 @@ fn without_leases_every_read_asks() {
 }
 
 #[test]
-fn a_removed_peer_has_no_lease_even_for_whoever_holds_its_view() {
+fn removed_peer_has_no_lease_in_cached_delegate() {
     let mut cluster = Cluster::new(1, &[1], quiet());
     cluster.lead(FIRST, 1);
     let router = cluster.process(1).unwrap().router.clone();
@@ -276,7 +282,7 @@ fn a_removed_peer_has_no_lease_even_for_whoever_holds_its_view() {
 }
 
 #[test]
-fn leadership_is_not_handed_to_a_peer_that_does_not_answer() {
+fn no_transfer_to_unresponsive_peer() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.isolate(3);

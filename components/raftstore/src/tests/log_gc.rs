@@ -36,20 +36,20 @@ fn log_length(cluster: &Cluster, store: u64) -> u64 {
 }
 
 #[test]
-fn a_new_member_needs_one_snapshot_however_long_that_takes_under_writes() {
+fn slow_new_member_needs_only_one_snapshot() {
     // Either the install or the build of the snapshot is slow.
     for slow in [3, 1] {
         let mut cluster = Cluster::new(3, &[1, 2], short_logs());
         cluster.lead(FIRST, 1);
         write_for(&mut cluster, 10);
-        cluster.at(slow).holds_region = true;
+        cluster.at(slow).is_region_paused = true;
         cluster.change(FIRST, AddNode, peer(3));
         write_for(&mut cluster, 30);
         if slow == 1 {
             // The snapshot was built immediately, and only its report is late.
             assert!(log_length(&cluster, 1) > 20, "{}", cluster.show());
         }
-        cluster.at(slow).holds_region = false;
+        cluster.at(slow).is_region_paused = false;
         cluster.converge(FIRST);
         let sent = snapshots_to(&cluster, 3);
         assert_eq!(sent.len(), 1, "store {slow} is slow: {sent:?}");
@@ -59,24 +59,32 @@ fn a_new_member_needs_one_snapshot_however_long_that_takes_under_writes() {
 }
 
 #[test]
-fn a_dead_follower_that_waited_for_a_snapshot_does_not_keep_the_log_for_ever() {
+fn dead_snapshot_receiver_does_not_block_log_gc() {
     let config = Config { snapshot_period_max: Period::secs(3), ..short_logs() };
     let mut cluster = Cluster::new(3, &[1, 2], config);
     cluster.lead(FIRST, 1);
     write_for(&mut cluster, 10);
-    cluster.at(3).holds_region = true;
+    cluster.at(3).is_region_paused = true;
     cluster.change(FIRST, AddNode, peer(3));
     cluster.tick(4);
     assert_eq!(snapshots_to(&cluster, 3).len(), 1);
     cluster.isolate(3);
     write_for(&mut cluster, 20);
-    assert!(log_length(&cluster, 1) > 15, "it may come back: {}", cluster.show());
+    assert!(
+        log_length(&cluster, 1) > 15,
+        "the log is kept for the follower at first: {}",
+        cluster.show()
+    );
     write_for(&mut cluster, 20);
-    assert!(log_length(&cluster, 1) < 15, "it has had its time: {}", cluster.show());
+    assert!(
+        log_length(&cluster, 1) < 15,
+        "the log is compacted after the timeout: {}",
+        cluster.show()
+    );
 }
 
 #[test]
-fn a_dead_store_costs_a_bounded_amount_of_memory_however_many_regions_miss_it() {
+fn dead_store_costs_bounded_memory_across_regions() {
     let limit = ByteSize::kib(32);
     let config = Config { entry_cache_total: limit, in_flight_total: limit, ..quiet() };
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
@@ -118,7 +126,7 @@ fn entries_on_disk(cluster: &Cluster, store: u64) -> usize {
 }
 
 #[test]
-fn a_quiet_region_drops_what_all_peers_have_and_comes_to_rest() {
+fn idle_region_compacts_fully_replicated_log() {
     for (puts, bytes) in [(70, 1), (1, 70_000)] {
         let mut cluster = Cluster::new(3, &[1, 2, 3], with_default_limits());
         cluster.lead(FIRST, 1);
@@ -137,22 +145,22 @@ fn a_quiet_region_drops_what_all_peers_have_and_comes_to_rest() {
 }
 
 #[test]
-fn a_restart_forgets_neither_the_size_of_a_log_nor_its_deletion() {
+fn log_gc_resumes_after_restart() {
     let mut cluster = Cluster::new(1, &[1], with_default_limits());
     cluster.put("k", &"v".repeat(70_000));
     cluster.restart(1, 0);
-    cluster.at(1).holds_region = true;
+    cluster.at(1).is_region_paused = true;
     cluster.tick_until("a short log", |cluster| log_length(cluster, 1) == 1);
     assert!(entries_on_disk(&cluster, 1) > 2);
     cluster.at(1).engines().kv.sync().unwrap();
     cluster.restart(1, 0);
-    cluster.at(1).holds_region = false;
+    cluster.at(1).is_region_paused = false;
     cluster.tick(1);
     assert_eq!(entries_on_disk(&cluster, 1) as u64, log_length(&cluster, 1));
 }
 
 #[test]
-fn the_logs_for_an_absent_store_share_one_budget_and_the_longest_goes_first() {
+fn longest_log_is_compacted_first_at_total_limit() {
     let config = Config { log_gc_total: ByteSize::kib(400), ..with_default_limits() };
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     let second = RegionId::new(2);

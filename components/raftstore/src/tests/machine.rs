@@ -29,7 +29,7 @@ use crate::worker::scheduler::SchedulerWorker;
 
 /// The state that all stores of a test share.
 #[derive(Clone)]
-pub(crate) struct World {
+pub(crate) struct Environment {
     pub(crate) config: Config,
     pub(crate) clock: ManualClock,
     pub(crate) net: Net,
@@ -65,9 +65,9 @@ impl Disk {
 /// Checks that the raft thread never writes to the kv engine. While it waited for that disk, no region of the
 /// store would send heartbeats.
 #[derive(Debug, Default)]
-struct RaftTurn(AtomicBool);
+struct KvWriteCheck(AtomicBool);
 
-impl Observer for RaftTurn {
+impl Observer for KvWriteCheck {
     fn reads(&self) -> bool {
         false
     }
@@ -88,19 +88,19 @@ pub(crate) struct Machine {
     pub(crate) process: Option<Process>,
     /// The reason why the process has stopped by itself.
     pub(crate) stopped: Option<String>,
-    /// The apply worker, or the region worker, does nothing for now.
-    pub(crate) holds_apply: bool,
-    pub(crate) holds_region: bool,
-    /// No write of the log ends for now.
-    pub(crate) holds_log: bool,
-    raft_turn: Arc<RaftTurn>,
+    /// Whether the apply worker, or the region worker, is paused.
+    pub(crate) is_apply_paused: bool,
+    pub(crate) is_region_paused: bool,
+    /// Whether writes of the Raft log stall.
+    pub(crate) is_log_stalled: bool,
+    kv_write_check: Arc<KvWriteCheck>,
 }
 
 /// The parts of a running store.
 pub(crate) struct Process {
     pub(crate) router: Router,
     pub(crate) raft: RaftWorker,
-    held_write: Option<crate::LogWrite>,
+    stalled_write: Option<crate::LogWrite>,
     pub(crate) apply: Inline<ApplyWorker>,
     pub(crate) region: Inline<RegionWorker>,
     pub(crate) scheduler: Inline<SchedulerWorker>,
@@ -111,18 +111,18 @@ impl Machine {
     /// Creates a store with empty disks, without a process.
     pub(crate) fn new(id: u64) -> Self {
         let kv = Disk::new(Layout::Kv);
-        let raft_turn = Arc::<RaftTurn>::default();
-        kv.faults.set_observer(Arc::clone(&raft_turn) as _);
+        let kv_write_check = Arc::<KvWriteCheck>::default();
+        kv.faults.set_observer(Arc::clone(&kv_write_check) as _);
         Machine {
             id: StoreId::new(id),
             kv,
             raft_disk: Disk::new(Layout::Raft),
             process: None,
             stopped: None,
-            holds_apply: false,
-            holds_region: false,
-            holds_log: false,
-            raft_turn,
+            is_apply_paused: false,
+            is_region_paused: false,
+            is_log_stalled: false,
+            kv_write_check,
         }
     }
 
@@ -133,43 +133,50 @@ impl Machine {
     }
 
     /// Returns what a process needs.
-    pub(crate) fn setup(&self, world: &World) -> crate::Result<Setup> {
+    pub(crate) fn setup(&self, env: &Environment) -> crate::Result<Setup> {
         let limits = Limits {
-            space_bytes: world.config.snapshot_space_max.get(),
-            builds: world.config.snapshots_at_once,
-            sends: world.config.snapshots_at_once,
-            receives: world.config.snapshots_at_once,
-            age: world.config.snapshot_age_max.get(),
+            space_bytes: env.config.snapshot_space_max.get(),
+            builds: env.config.snapshots_at_once,
+            sends: env.config.snapshots_at_once,
+            receives: env.config.snapshots_at_once,
+            age: env.config.snapshot_age_max.get(),
         };
-        let dir = world.dir.join(format!("snap-{}", self.id));
-        let snapshots = Arc::new(SnapManager::open(dir, limits, world.log.clone())?);
+        let dir = env.dir.join(format!("snap-{}", self.id));
+        let snapshots = Arc::new(SnapManager::open(dir, limits, env.log.clone())?);
         Ok(Setup {
-            config: world.config.clone(),
+            config: env.config.clone(),
             engines: self.engines(),
             store: self.id,
-            transport: Arc::new(world.net.clone()),
-            scheduler: Arc::new(world.scheduler.clone()),
+            transport: Arc::new(env.net.clone()),
+            scheduler: Arc::new(env.scheduler.clone()),
             snapshots,
-            clock: Arc::new(world.clock.clone()),
+            clock: Arc::new(env.clock.clone()),
             rng: Rng::new(7).fork(&format!("store {}", self.id)),
-            log: world.log.clone(),
+            log: env.log.clone(),
         })
     }
 
     /// Starts the process on the present disks.
-    pub(crate) fn start(&mut self, world: &World) -> crate::Result<()> {
-        let setup = self.setup(world)?;
+    pub(crate) fn start(&mut self, env: &Environment) -> crate::Result<()> {
+        let setup = self.setup(env)?;
         let snapshots = Arc::clone(&setup.snapshots);
         let StoreParts { router, apply, region, scheduler, raft } = setup.into_parts(true);
         let (apply_tasks, apply) = Inline::new(256, apply);
-        let (region_tasks, region) = Inline::new(world.region_queue, region);
+        let (region_tasks, region) = Inline::new(env.region_queue, region);
         let (scheduler_tasks, scheduler) = Inline::new(256, scheduler);
         let workers =
             Workers { apply: apply_tasks, region: region_tasks, scheduler: scheduler_tasks };
         let raft = raft.build(workers)?;
         self.stopped = None;
-        self.process =
-            Some(Process { router, raft, held_write: None, apply, region, scheduler, snapshots });
+        self.process = Some(Process {
+            router,
+            raft,
+            stalled_write: None,
+            apply,
+            region,
+            scheduler,
+            snapshots,
+        });
         Ok(())
     }
 
@@ -206,13 +213,13 @@ impl Machine {
     pub(crate) fn step(&mut self, now: &ManualClock) -> bool {
         let Some(process) = &mut self.process else { return false };
         let mut moved = process.scheduler.run_all() > 0;
-        moved |= !self.holds_apply && process.apply.run_all() > 0;
-        moved |= !self.holds_region && process.region.run_all() > 0;
+        moved |= !self.is_apply_paused && process.apply.run_all() > 0;
+        moved |= !self.is_region_paused && process.region.run_all() > 0;
         if self.stopped.is_none() && process.raft.has_arrivals() {
             moved = true;
-            self.raft_turn.0.store(true, Ordering::Relaxed);
-            let result = process.raft.turn(now.now());
-            self.raft_turn.0.store(false, Ordering::Relaxed);
+            self.kv_write_check.0.store(true, Ordering::Relaxed);
+            let result = process.raft.run_once(now.now());
+            self.kv_write_check.0.store(false, Ordering::Relaxed);
             self.note(result);
         }
         let written = self.write_log();
@@ -225,9 +232,9 @@ impl Machine {
 
     fn write_log(&mut self) -> crate::Result<bool> {
         let (Some(process), None) = (&mut self.process, &self.stopped) else { return Ok(false) };
-        let held = process.held_write.take();
-        if self.holds_log {
-            process.held_write = held.or_else(|| process.raft.take_write());
+        let held = process.stalled_write.take();
+        if self.is_log_stalled {
+            process.stalled_write = held.or_else(|| process.raft.take_write());
             return Ok(false);
         }
         match held {

@@ -40,7 +40,7 @@ fn prepare(cluster: &mut Cluster) {
     cluster.admin(2, SECOND, request(cluster)).unwrap().unwrap();
 }
 
-/// Repeats the request until the regions are one.
+/// Retries the request until the regions are one.
 pub(super) fn merge(cluster: &mut Cluster) {
     cluster.tick_until("the regions are merged", |cluster| {
         if let Some(leader) = cluster.leader(SECOND) {
@@ -56,17 +56,17 @@ fn freeze(cluster: &mut Cluster) {
     prepare(cluster);
 }
 
-/// Merges the regions. Store 3 is ready, and hears nothing afterwards.
+/// Merges the regions. Store 3 is ready, and receives nothing afterwards.
 fn merge_without_store_3(cluster: &mut Cluster) {
     freeze(cluster);
     cluster.net.heal();
     cluster.net.lose(|message| to_store(message) == 3);
     cluster.tick(1);
-    assert!(cluster.is_buried(1, SECOND) && cluster.region(3, SECOND).is_frozen());
+    assert!(cluster.has_tombstone(1, SECOND) && cluster.region(3, SECOND).is_frozen());
 }
 
 /// Returns merged regions, of which store 3 can learn only by a snapshot.
-pub(super) fn hibernated_through(split_key: Option<&str>) -> Cluster {
+pub(super) fn merged_while_store_3_was_down(split_key: Option<&str>) -> Cluster {
     let mut cluster = pair(short_logs());
     merge_without_store_3(&mut cluster);
     if let Some(key) = split_key {
@@ -104,7 +104,7 @@ fn two_regions_become_one_without_a_tick() {
     for store in 1..=3 {
         cluster.restart(store, 0);
         assert_eq!(cluster.region(store, FIRST), merged);
-        assert!(cluster.is_buried(store, SECOND));
+        assert!(cluster.has_tombstone(store, SECOND));
         assert_eq!(cluster.data(store, &merged).len(), 2);
     }
 }
@@ -207,11 +207,11 @@ fn a_sealed_merge_is_never_rolled_back() {
     cluster.restart(2, 0);
     cluster.net.heal();
     assert_eq!(cluster.get("x").as_deref(), Some("x"));
-    assert!(cluster.is_buried(2, SECOND));
+    assert!(cluster.has_tombstone(2, SECOND));
 }
 
 #[test]
-fn a_source_keeps_its_data_until_its_target_has_taken_it() {
+fn source_keeps_data_until_target_applies_merge() {
     let mut cluster = pair(impatient());
     merge_without_store_3(&mut cluster);
     cluster.net.heal();
@@ -219,21 +219,21 @@ fn a_source_keeps_its_data_until_its_target_has_taken_it() {
     cluster.scheduler.forget(SECOND);
     cluster.tick(40);
     assert!(mark::hits("the source of a merge waits for its target") > 0);
-    assert!(!cluster.is_buried(3, SECOND));
+    assert!(!cluster.has_tombstone(3, SECOND));
     cluster.net.heal();
     cluster.converge(FIRST);
 }
 
 #[test]
-fn a_store_that_slept_through_a_merge_and_a_split_catches_up() {
+fn store_that_missed_merge_and_split_catches_up() {
     for (key, is_replaced) in [("g", false), ("m", false), ("t", true)] {
-        let mut cluster = hibernated_through(Some(key));
+        let mut cluster = merged_while_store_3_was_down(Some(key));
         cluster.net.heal();
         cluster.converge(FIRST);
         cluster.converge(RegionId::new(3));
         assert_eq!(mark::hits("a snapshot replaces the source of a merge") > 0, is_replaced);
         assert_eq!(mark::hits("a merge has left its source behind") > 0, !is_replaced);
-        assert!(cluster.is_buried(3, SECOND));
+        assert!(cluster.has_tombstone(3, SECOND));
         assert_eq!(cluster.get("x").as_deref(), Some("x"));
     }
 }
@@ -246,7 +246,7 @@ fn a_removed_peer_of_a_merged_region_asks_the_scheduler() {
     cluster.change(SECOND, RemoveNode, Peer { id: 23, store_id: 3 });
     merge(&mut cluster);
     cluster.scheduler.forget(SECOND);
-    cluster.tick_until("store 3 knows it", |cluster| cluster.is_buried(3, SECOND));
+    cluster.tick_until("store 3 knows it", |cluster| cluster.has_tombstone(3, SECOND));
     assert!(mark::hits("the scheduler reports that a region was merged") > 0);
     assert!(cluster.data(3, &Region::new(SECOND, "m", "")).is_empty());
 }

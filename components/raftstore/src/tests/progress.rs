@@ -48,9 +48,11 @@ fn set_almost_full(cluster: &Cluster, store: u64, is_almost_full: bool) {
 }
 
 #[test]
-fn a_probe_waits_for_the_log_and_the_apply_worker_and_wakes_no_region() {
-    let faults: [fn(&mut Machine, bool); 2] =
-        [|machine, is_on| machine.holds_log = is_on, |machine, is_on| machine.holds_apply = is_on];
+fn probe_waits_for_both_disks_and_wakes_no_region() {
+    let faults: [fn(&mut Machine, bool); 2] = [
+        |machine, is_on| machine.is_log_stalled = is_on,
+        |machine, is_on| machine.is_apply_paused = is_on,
+    ];
     for fault in faults {
         for store in [1, 2] {
             let mut cluster = hibernated();
@@ -88,7 +90,7 @@ fn a_follower_that_responds_to_heartbeats_but_appends_nothing_lags() {
 }
 
 #[test]
-fn a_follower_reports_that_it_does_not_hear_the_other_follower() {
+fn follower_reports_unreachable_follower() {
     let mut cluster = hibernated();
     cluster.net.cut(2, 3);
     cluster.tick(12);
@@ -97,7 +99,7 @@ fn a_follower_reports_that_it_does_not_hear_the_other_follower() {
 }
 
 #[test]
-fn an_almost_full_store_gives_a_hibernated_leader_to_a_store_with_space() {
+fn almost_full_store_transfers_hibernated_leader() {
     let mut cluster = hibernated();
     set_almost_full(&cluster, 2, true);
     cluster.tick(5);
@@ -116,7 +118,7 @@ fn a_leader_freezes_no_region_while_a_store_of_the_merge_is_slow() {
     cluster.split(FIRST, "m", 2);
     cluster.lead(FIRST, 1);
     cluster.lead(source, 1);
-    cluster.at(3).holds_log = true;
+    cluster.at(3).is_log_stalled = true;
     cluster.put("a", "1");
     cluster.tick(15);
     let target = Box::new(cluster.region(1, FIRST));

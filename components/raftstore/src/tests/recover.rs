@@ -46,10 +46,10 @@ fn replicate(cluster: &mut Cluster, stores: &[u64]) {
 }
 
 #[test]
-fn one_of_three_replicas_becomes_the_region_and_applies_its_whole_log() {
+fn sole_survivor_applies_its_whole_log() {
     let mut cluster = Cluster::new(5, &[1, 2, 3], quiet());
     cluster.lead(FIRST, 1);
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.put("a", "a");
     cluster.put("x", "x");
     // The log ends with a new member and a split, which store 3 has not applied.
@@ -69,7 +69,7 @@ fn one_of_three_replicas_becomes_the_region_and_applies_its_whole_log() {
     assert_eq!((&found[0].region.end_key, &found[1].region.start_key), (&"m".into(), &"m".into()));
     assert_eq!(recover(&left, true).unwrap(), Recovery { regions: 2, ..Recovery::default() });
 
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_apply_paused = false;
     cluster.start(3);
     replicate(&mut cluster, &[5]);
     check(&mut cluster, &["a", "x"]);
@@ -82,7 +82,7 @@ fn two_of_five() -> Cluster {
     for key in &KEYS[..2] {
         cluster.put(key, key);
     }
-    cluster.at(4).holds_apply = true;
+    cluster.at(4).is_apply_paused = true;
     cluster.split(FIRST, "m", SECOND.get());
     for key in &KEYS[2..] {
         cluster.put(key, key);
@@ -91,7 +91,7 @@ fn two_of_five() -> Cluster {
     for store in 1..=5 {
         cluster.at(store).crash(1);
     }
-    cluster.at(4).holds_apply = false;
+    cluster.at(4).is_apply_paused = false;
     cluster
 }
 
@@ -143,7 +143,8 @@ fn lost_stores_that_come_back_learn_that_they_were_removed() {
         cluster.start(lost);
     }
     cluster.tick_until("the old members are gone", |cluster| {
-        (1..=3).all(|lost| [FIRST, SECOND].iter().all(|region| cluster.is_buried(lost, *region)))
+        (1..=3)
+            .all(|lost| [FIRST, SECOND].iter().all(|region| cluster.has_tombstone(lost, *region)))
     });
     assert_eq!(cluster.get("a").as_deref(), Some("new"));
     check(&mut cluster, &["x", "b", "y"]);
@@ -189,7 +190,7 @@ fn an_outdated_region_ends_where_a_newer_one_begins() {
 
 /// The regions begin at "", "g", "m" and "t". The first and the third one are only on lost stores.
 #[test]
-fn the_keys_of_lost_regions_belong_to_the_regions_beside_them() {
+fn neighbours_take_over_ranges_of_lost_regions() {
     let mut cluster = Cluster::new(4, &[1, 2, 3], quiet());
     cluster.lead(FIRST, 1);
     for (region, key) in [(1, "g"), (2, "m"), (3, "t")] {
@@ -203,7 +204,7 @@ fn the_keys_of_lost_regions_belong_to_the_regions_beside_them() {
         let leader = cluster.wait_for_leader(region);
         let gone = cluster.region(leader, region).peer_on_store(StoreId::new(3)).copied().unwrap();
         cluster.change(region, RemoveNode, gone);
-        cluster.tick_until("it is gone", |cluster| cluster.is_buried(3, region));
+        cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(3, region));
     }
     for store in 1..=3 {
         cluster.at(store).crash(1);
@@ -255,7 +256,7 @@ fn outdated_and_one_part(region: RegionId) -> Cluster {
 }
 
 #[test]
-fn each_key_comes_from_the_newest_replica_that_covers_it_also_after_an_interruption() {
+fn newest_replica_wins_even_after_interruption() {
     for (region, newer) in [(1, "a"), (2, "n"), (3, "x")] {
         for failure in [None, Some((3, 0)), Some((3, 1)), Some((4, 0))] {
             let mut cluster = outdated_and_one_part(RegionId::new(region));
@@ -281,7 +282,7 @@ fn each_key_comes_from_the_newest_replica_that_covers_it_also_after_an_interrupt
 }
 
 #[test]
-fn a_damaged_snapshot_does_not_hold_up_a_recovery() {
+fn corrupt_snapshot_does_not_block_recovery() {
     let mut cluster = broken_at_rest(false);
     for store in 1..=3 {
         cluster.at(store).crash(1);
@@ -329,7 +330,7 @@ fn begin_merge(cluster: &mut Cluster) {
 fn survive(mut cluster: Cluster, stores: &[u64], failure: u64, keys: &[&str]) {
     for store in 1..=3 {
         cluster.at(store).crash(1);
-        cluster.at(store).holds_apply = false;
+        cluster.at(store).is_apply_paused = false;
     }
     cluster.net.heal();
     cluster.at(3).kv.faults.fail_write_after(failure);
@@ -350,10 +351,10 @@ fn survive(mut cluster: Cluster, stores: &[u64], failure: u64, keys: &[&str]) {
 /// Runs a merge in which store 3 stops applying entries once it has accepted the source.
 fn merge_without_applying(cluster: &mut Cluster) {
     begin_merge(cluster);
-    let clock = cluster.world.clock.clone();
+    let clock = cluster.env.clock.clone();
     for _ in 0..1000 {
         if cluster.region(3, FIRST).merge.is_some() && cluster.region(3, SECOND).is_frozen() {
-            cluster.at(3).holds_apply = true;
+            cluster.at(3).is_apply_paused = true;
             return cluster.tick_until("the merge", |it| it.region(1, FIRST).end_key.is_empty());
         }
         for store in 1..=3 {
@@ -384,11 +385,11 @@ fn a_merge_in_the_log_is_completed_with_the_writes_after_it() {
 }
 
 #[test]
-fn a_merge_that_is_not_committed_is_given_up() {
+fn uncommitted_merge_is_aborted() {
     for stores in [&[3][..], &[2, 3], &[1, 2, 3]] {
         for failure in 0..2 {
             let mut cluster = neighbours();
-            cluster.at(2).holds_apply = true;
+            cluster.at(2).is_apply_paused = true;
             begin_merge(&mut cluster);
             cluster.tick_until("the target accepts", |it| it.region(3, FIRST).merge.is_some());
             survive(cluster, stores, failure, &["a", "x"]);
@@ -397,7 +398,7 @@ fn a_merge_that_is_not_committed_is_given_up() {
 }
 
 #[test]
-fn a_replica_that_slept_through_its_removal_and_a_merge_is_no_overlap() {
+fn replica_that_missed_removal_and_merge_is_no_overlap() {
     for failure in 0..2 {
         let mut cluster = neighbours();
         cluster.isolate(3);

@@ -36,7 +36,7 @@ fn sent_to(cluster: &Cluster, store: u64) -> Vec<SnapKey> {
 }
 
 #[test]
-fn a_store_gets_all_its_regions_however_little_room_there_is_for_their_snapshots() {
+fn store_gets_all_regions_with_little_snapshot_space() {
     let mut cluster = Cluster::new(3, &[1, 2], with_room_for(4));
     cluster.lead(FIRST, 1);
     let value = "v".repeat(REGION_BYTES);
@@ -71,12 +71,12 @@ fn a_region_can_move_any_number_of_times() {
         cluster.change(FIRST, AddNode, newcomer);
         cluster.converge(FIRST);
         cluster.change(FIRST, RemoveNode, newcomer);
-        cluster.tick_until("it is gone", |cluster| cluster.is_buried(3, FIRST));
+        cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(3, FIRST));
     }
 }
 
 #[test]
-fn a_snapshot_for_which_its_receiver_has_no_room_is_kept_and_sent_again() {
+fn snapshot_rejected_for_space_is_resent_without_rebuild() {
     let mut cluster = Cluster::new(3, &[1, 2], Config { snapshots_at_once: 1, ..short_logs() });
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -106,30 +106,30 @@ fn a_snapshot_is_not_sent_again_while_its_receiver_reads_the_files() {
     let mut cluster = Cluster::new(3, &[1, 2], short_logs());
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
-    cluster.at(3).holds_region = true;
+    cluster.at(3).is_region_paused = true;
     cluster.change(FIRST, AddNode, peer(3));
     cluster.tick(30);
     assert_eq!(sent_to(&cluster, 3).len(), 1);
-    cluster.at(3).holds_region = false;
+    cluster.at(3).is_region_paused = false;
     cluster.converge(FIRST);
     assert_eq!(sent_to(&cluster, 3).len(), 0);
 }
 
 /// A store accepts a snapshot, and one of its files becomes unreadable before the install.
 #[test]
-fn a_snapshot_file_that_cannot_be_read_costs_one_peer_and_not_the_store() {
+fn unreadable_snapshot_file_fails_only_its_peer() {
     let mut cluster = Cluster::new(3, &[1, 2], short_logs());
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.change(FIRST, AddNode, peer(3));
     cluster.tick(3);
-    cluster.at(3).holds_region = true;
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_region_paused = true;
+    cluster.at(3).is_apply_paused = false;
     cluster.settle();
     assert!(matches!(stage_of_first(&cluster), Stage::Installing));
     make_unreadable(cluster.process(3).unwrap().snapshots.dir());
-    cluster.at(3).holds_region = false;
+    cluster.at(3).is_region_paused = false;
     cluster.settle();
     for _ in 0..2 {
         assert_eq!(cluster.machines[&3].stopped, None);

@@ -61,7 +61,7 @@ fn leader_is_replaced_after_a_transfer() {
     for (voters, after) in [(vec![1], vec![4]), (vec![1, 2, 3], vec![2, 3, 4])] {
         let mut cluster = replacing(&voters, 1, Stage::Filling);
         assert_eq!(finish(&mut cluster, FIRST), after);
-        cluster.tick_until("the removal", |cluster| cluster.is_buried(1, FIRST));
+        cluster.tick_until("the removal", |cluster| cluster.has_tombstone(1, FIRST));
         assert_eq!(cluster.get("a").as_deref(), Some("1"));
     }
 }

@@ -1,4 +1,4 @@
-//! Every command gets exactly one response, and the response is true.
+//! Every command gets exactly one response, and the response is correct.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -59,7 +59,7 @@ fn send_writes(cluster: &Cluster, responses: &Responses, store: u64, numbers: Ra
 }
 
 /// Store 1 is leader, and then loses its connections to the others.
-fn lonely_leader(config: Config) -> (Cluster, Responses) {
+fn isolated_leader(config: Config) -> (Cluster, Responses) {
     let mut cluster = Cluster::new(3, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
     cluster.isolate(1);
@@ -79,8 +79,8 @@ fn assert_stale(outcomes: &[Outcome]) {
 }
 
 #[test]
-fn a_command_that_another_leader_replaces_is_stale_and_not_done() {
-    let (mut cluster, responses) = lonely_leader(quiet());
+fn overwritten_proposal_gets_stale_command() {
+    let (mut cluster, responses) = isolated_leader(quiet());
     send_writes(&cluster, &responses, 1, 0..3);
     cluster.settle();
     wait_for_another(&mut cluster);
@@ -101,8 +101,8 @@ fn a_command_that_another_leader_replaces_is_stale_and_not_done() {
 }
 
 #[test]
-fn a_command_behind_the_log_of_the_next_leader_is_answered_without_waiting_for_its_place() {
-    let (mut cluster, responses) = lonely_leader(quiet());
+fn truncated_proposals_fail_without_waiting_for_their_index() {
+    let (mut cluster, responses) = isolated_leader(quiet());
     for number in 0..9 {
         send(&cluster, &responses, 1, number, write(number));
         cluster.settle(); // each has an entry of its own
@@ -117,7 +117,7 @@ fn a_command_behind_the_log_of_the_next_leader_is_answered_without_waiting_for_i
 }
 
 #[test]
-fn a_command_that_outlives_its_leader_is_done_once_and_told_so() {
+fn proposal_committed_by_next_leader_succeeds_once() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     let responses = Responses::default();
@@ -134,26 +134,26 @@ fn a_command_that_outlives_its_leader_is_done_once_and_told_so() {
     cluster.converge(FIRST);
     assert!(
         matches!(responses.all_once()[..], [Ok(CommandResponse::Written)]),
-        "it was this very entry"
+        "the original entry was committed"
     );
     assert_eq!(cluster.get("k0").as_deref(), Some("1"));
 }
 
 #[test]
-fn commands_of_a_peer_that_is_removed_are_answered() {
-    let (mut cluster, responses) = lonely_leader(quiet());
+fn removed_peer_responds_to_pending_commands() {
+    let (mut cluster, responses) = isolated_leader(quiet());
     send_writes(&cluster, &responses, 1, 0..3);
     send(&cluster, &responses, 1, 3, Command::Read);
     cluster.settle();
     wait_for_another(&mut cluster);
     cluster.change(FIRST, RemoveNode, peer(1));
     cluster.net.heal();
-    cluster.tick_until("it is gone", |cluster| cluster.is_buried(1, FIRST));
+    cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(1, FIRST));
     let outcomes = responses.all_once();
     assert_stale(&outcomes[..3]);
     assert!(
         matches!(outcomes[3], Err(RegionError::NotLeader { .. } | RegionError::NotFound { .. })),
-        "a read is certainly not done: {:?}",
+        "a read must get a definite rejection: {:?}",
         outcomes[3]
     );
     send(&cluster, &responses, 1, 9, write(9));
@@ -162,8 +162,8 @@ fn commands_of_a_peer_that_is_removed_are_answered() {
 }
 
 #[test]
-fn commands_that_a_snapshot_covers_are_answered_as_unknown() {
-    let (mut cluster, responses) = lonely_leader(short_logs());
+fn proposals_covered_by_snapshot_are_undetermined() {
+    let (mut cluster, responses) = isolated_leader(short_logs());
     send(&cluster, &responses, 1, 0, write(0));
     cluster.settle();
     wait_for_another(&mut cluster);
@@ -173,14 +173,14 @@ fn commands_that_a_snapshot_covers_are_answered_as_unknown() {
     cluster.tick(20);
     cluster.net.heal();
     cluster.converge(FIRST);
-    assert!(cluster.status(1, FIRST).unwrap().first_index > 8, "by a snapshot");
+    assert!(cluster.status(1, FIRST).unwrap().first_index > 8, "the store caught up by a snapshot");
     assert!(matches!(responses.all_once()[..], [Err(RegionError::StaleCommand)]));
 }
 
 #[test]
-fn a_store_that_stops_or_crashes_answers_everybody() {
+fn stopping_store_responds_to_all_commands() {
     for crashes in [false, true] {
-        let (mut cluster, responses) = lonely_leader(quiet());
+        let (mut cluster, responses) = isolated_leader(quiet());
         send_writes(&cluster, &responses, 1, 0..3);
         send(&cluster, &responses, 1, 3, Command::Read);
         cluster.settle();
@@ -194,7 +194,9 @@ fn a_store_that_stops_or_crashes_answers_everybody() {
         }
         assert_stale(&responses.all_once());
         router.command(header, write(5), responses.reply(5));
-        let [Err(error)] = &responses.all_once()[..] else { panic!("one rejection") };
+        let [Err(error)] = &responses.all_once()[..] else {
+            panic!("expected exactly one rejection")
+        };
         assert!(
             matches!(error, RegionError::Busy(_) | RegionError::NotFound { .. }),
             "the region is not here: {error}"
@@ -204,7 +206,7 @@ fn a_store_that_stops_or_crashes_answers_everybody() {
 
 #[test]
 fn a_read_that_waits_is_rejected_when_the_leader_changes() {
-    let (mut cluster, responses) = lonely_leader(quiet());
+    let (mut cluster, responses) = isolated_leader(quiet());
     send(&cluster, &responses, 1, 0, Command::Read);
     cluster.tick_until("it has noticed", |cluster| {
         cluster.status(1, FIRST).unwrap().soft_state.role != raft::StateRole::Leader
@@ -213,7 +215,7 @@ fn a_read_that_waits_is_rejected_when_the_leader_changes() {
 }
 
 #[test]
-fn a_disk_that_fails_stops_the_store_which_says_why() {
+fn disk_failure_stops_the_store_with_a_reason() {
     for (what, arm) in [("kv write", 0_u8), ("kv sync", 1), ("raft write", 2), ("raft sync", 3)] {
         let mut cluster = Cluster::three();
         cluster.lead(FIRST, 1);
@@ -255,7 +257,7 @@ fn a_disk_that_fails_stops_the_store_which_says_why() {
 }
 
 #[test]
-fn a_store_that_was_asked_to_stop_says_so() {
+fn stop_request_is_reported() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     let inbox = cluster.process(1).unwrap().router.inbox();
@@ -263,11 +265,14 @@ fn a_store_that_was_asked_to_stop_says_so() {
     cluster.settle();
     assert!(cluster.process(1).unwrap().raft.is_stopping());
     let header = Header { region: FIRST, ..cluster.header(1, FIRST) };
-    assert!(cluster.ask(1, header, Command::Read).is_some(), "what is there is served to the end");
+    assert!(
+        cluster.ask(1, header, Command::Read).is_some(),
+        "requests are served until the store has stopped"
+    );
 }
 
 #[test]
-fn a_peer_that_is_asked_says_how_it_is_and_one_that_is_not_there_nothing() {
+fn peer_status_is_returned_only_for_existing_peers() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("k", "1");
@@ -276,7 +281,7 @@ fn a_peer_that_is_asked_says_how_it_is_and_one_that_is_not_there_nothing() {
         let (reply, mut looked) = Reply::new();
         cluster.process(store).expect("it runs").router.peer_status(region, reply);
         cluster.settle();
-        let PeerStatusResult(look) = looked.try_take().expect("it is answered");
+        let PeerStatusResult(look) = looked.try_take().expect("a response");
         look
     };
     let leader = ask(&mut cluster, 1, FIRST).expect("it is there");

@@ -1,4 +1,4 @@
-//! GC1: the safe point reaches a store no later than the deletes that it allows.
+//! The safe point reaches a store no later than the deletes that it allows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ fn a_follower_keeps_the_highest_safe_point_of_all_logs() {
 }
 
 #[test]
-fn a_store_that_was_away_gets_the_safe_point_with_its_snapshot() {
+fn snapshot_carries_the_safe_point() {
     let mut cluster = left_behind(short_logs());
     collect(&mut cluster, "a", 20);
     assert_eq!(safe_points(&cluster, 3), [0, 0]);
@@ -59,7 +59,7 @@ fn a_store_that_was_away_gets_the_safe_point_with_its_snapshot() {
 fn a_recovery_takes_the_safe_point_from_the_entries_that_it_applies() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     collect(&mut cluster, "a", 20);
     cluster.at(3).crash(1);
     let left = BTreeMap::from([(StoreId::new(3), cluster.at(3).engines())]);

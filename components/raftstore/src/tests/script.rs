@@ -17,8 +17,8 @@
 //! | `... once` | sends such a command once, and shows the response |
 //! | `scheduler off` | lets the scheduler fail, until it is `on` |
 //! | `isolate 3`, `cut 1 2`, `lose snapshot to=3`, `heal` | controls the network; the names of messages are those of Raft |
-//! | `crash 3`, `start 3`, `spoil 3` | controls the process of a store; damages received snapshot files |
-//! | `hold apply 3`, `hold region 3`, `release 3` | stops a worker of a store |
+//! | `crash 3`, `start 3`, `corrupt 3` | controls the process of a store; corrupts received snapshot files |
+//! | `hold apply 3`, `hold region 3`, `release 3` | pauses or resumes a worker of a store |
 //! | `fail kv 3 after=1`, `fail raft 3 after=0` | lets a write to a disk fail |
 //! | `regions`, `disk 3`, `data 3`, `lease 1`, `sent vote/snapshot` | shows the state of the stores or the network |
 //! | `hits "a mark"` | shows how often the branch with this mark was reached |
@@ -33,7 +33,7 @@ use proto::metapb::{Peer, Region};
 use proto::{PeerId, RegionId, StoreId};
 use util::mark;
 
-use super::cluster::{Cluster, FIRST, get_from, log_read, put, quiet, short_logs, spoil};
+use super::cluster::{Cluster, FIRST, corrupt, get_from, log_read, put, quiet, short_logs};
 use super::net::{from_store, kind, to_store};
 use crate::error::RegionError;
 use crate::message::{Admin, Command as RaftCommand, CommandResponse, Header};
@@ -173,7 +173,7 @@ fn shown(response: Result<CommandResponse, RegionError>, key: &str) -> String {
     let value =
         |value: Option<String>| value.map_or("nothing".into(), |value| format!("{value:?}"));
     match response {
-        Ok(CommandResponse::Read(view)) => value(get_from(&view, key)),
+        Ok(CommandResponse::Read(snapshot)) => value(get_from(&snapshot, key)),
         Ok(CommandResponse::Written) => String::new(),
         Ok(CommandResponse::Admin(done)) => format!("{done:?}"),
         Err(error) => error.to_string(),
@@ -245,8 +245,8 @@ fn disturb(cluster: &mut Cluster, name: &str, args: &mut ArgumentConsumer<'_>) -
         let after = args.take_key("after").unwrap_or("0").parse()?;
         let machine = cluster.at(number(args)?);
         match (name, what.as_str()) {
-            ("hold", "apply") => machine.holds_apply = true,
-            ("hold", "region") => machine.holds_region = true,
+            ("hold", "apply") => machine.is_apply_paused = true,
+            ("hold", "region") => machine.is_region_paused = true,
             ("fail", "kv") => machine.kv.faults.fail_write_after(after),
             ("fail", "raft") => machine.raft_disk.faults.fail_write_after(after),
             _ => return Err(format!("{name} what?").into()),
@@ -264,12 +264,12 @@ fn disturb(cluster: &mut Cluster, name: &str, args: &mut ArgumentConsumer<'_>) -
         "start" => cluster.start(store),
         "release" => {
             let machine = cluster.at(store);
-            machine.holds_apply = false;
-            machine.holds_region = false;
+            machine.is_apply_paused = false;
+            machine.is_region_paused = false;
         }
-        "spoil" => {
-            let dir = cluster.world.dir.join(format!("snap-{store}"));
-            spoil(&dir);
+        "corrupt" => {
+            let dir = cluster.env.dir.join(format!("snap-{store}"));
+            corrupt(&dir);
         }
         _ => return Err(format!("no command {name}").into()),
     }
@@ -384,7 +384,7 @@ fn kind_name(message: &proto::raft_serverpb::RaftMessage) -> &'static str {
         Some(Kind::MsgRequestPreVoteResponse) => "pre-voted",
         Some(Kind::MsgSnapshot) => "snapshot",
         Some(Kind::MsgHeartbeat) => "heartbeat",
-        Some(Kind::MsgHeartbeatResponse) => "heard",
+        Some(Kind::MsgHeartbeatResponse) => "heartbeat-response",
         Some(Kind::MsgTimeoutNow) => "timeout-now",
         Some(
             Kind::MsgHup

@@ -12,8 +12,8 @@ use raft::Storage as _;
 use util::mark;
 use util::units::Period;
 
-use super::apply::Bench;
-use super::cluster::{Cluster, FIRST, peer, put, quiet, short_logs, spoil};
+use super::apply::Fixture;
+use super::cluster::{Cluster, FIRST, corrupt, peer, put, quiet, short_logs};
 use super::net::{kind, to_store};
 use crate::config::Config;
 use crate::error::RegionError;
@@ -48,7 +48,7 @@ pub(super) fn catch_snapshot(cluster: &mut Cluster, to: u64) -> RaftMessage {
     cluster.tick(4);
     let sent = cluster.net.sent();
     let found = sent.into_iter().find(|message| is_snapshot(message) && to_store(message) == to);
-    found.expect("a snapshot leaves")
+    found.expect("a snapshot is sent")
 }
 
 pub(super) fn stage_of(cluster: &Cluster, store: u64, region: RegionId) -> String {
@@ -67,28 +67,28 @@ pub(super) fn stage_of(cluster: &Cluster, store: u64, region: RegionId) -> Strin
 }
 
 #[test]
-fn a_snapshot_leaves_its_marker_unless_the_peer_has_just_been_removed() {
+fn applying_state_is_written_unless_peer_was_removed() {
     for removes in [false, true] {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
         if removes {
-            let entry = bench.change(RemoveNode, peer(1));
-            bench.apply_one(entry).unwrap();
+            let entry = fixture.change(RemoveNode, peer(1));
+            fixture.apply_one(entry).unwrap();
         }
         let region = Region::new(FIRST, "b", "").with_peers([peer(1)]);
         let applying = Box::new(ApplyingState { region: Some(region), ..ApplyingState::default() });
-        bench.give(vec![ApplyTask::Stop { region: FIRST, has_data: true, applying }]);
-        bench.worker.run_all();
-        let found = state::applying_state(&*bench.kv, FIRST).unwrap();
+        fixture.give(vec![ApplyTask::Stop { region: FIRST, has_data: true, applying }]);
+        fixture.worker.run_all();
+        let found = state::applying_state(&*fixture.kv, FIRST).unwrap();
         let cleared = found.map(|applying| (applying.clear_start, applying.clear_end));
         assert_eq!(cleared, (!removes).then(Default::default), "all that the region has covered");
-        assert_eq!(bench.kv.pending_batches(), 0, "the log may go now");
+        assert_eq!(fixture.kv.pending_batches(), 0, "the log may go now");
         let hits = mark::hits("a snapshot for a peer that has just been removed");
         assert_eq!(hits, u64::from(removes));
     }
 }
 
 #[test]
-fn a_follower_that_missed_too_much_gets_a_snapshot_and_goes_on_from_there() {
+fn lagging_follower_catches_up_by_snapshot() {
     let mut cluster = left_behind(short_logs());
     cluster.net.heal();
     cluster.converge(FIRST);
@@ -102,26 +102,26 @@ fn a_follower_that_missed_too_much_gets_a_snapshot_and_goes_on_from_there() {
 }
 
 #[test]
-fn a_snapshot_that_is_damaged_on_the_way_is_thrown_away_and_asked_for_again() {
+fn snapshot_corrupted_in_transit_is_resent() {
     let mut cluster = left_behind(short_logs());
     let before = cluster.status(3, FIRST).unwrap().last_index;
-    cluster.spoils_snapshots = true;
+    cluster.corrupts_snapshots = true;
     cluster.net.heal();
     cluster.tick(6);
-    assert_eq!(stage_of(&cluster, 3, FIRST), "active", "Raft has not heard of it");
-    assert!(cluster.records.count("received snapshot discarded") > 0);
+    assert_eq!(stage_of(&cluster, 3, FIRST), "active", "the snapshot never reached Raft");
+    assert!(cluster.logs.count("received snapshot discarded") > 0);
     assert_eq!(cluster.status(3, FIRST).unwrap().last_index, before);
-    cluster.spoils_snapshots = false;
+    cluster.corrupts_snapshots = false;
     cluster.converge(FIRST);
 }
 
 #[test]
-fn a_snapshot_that_nobody_has_time_to_check_is_looked_at_when_it_comes_again() {
+fn snapshot_dropped_by_full_queue_is_verified_on_resend() {
     let mut cluster =
         left_behind(Config { snapshot_gc_period: Period::millis(100), ..short_logs() });
-    cluster.world.region_queue = 1;
+    cluster.env.region_queue = 1;
     cluster.restart(3, 0);
-    cluster.at(3).holds_region = true;
+    cluster.at(3).is_region_paused = true;
     cluster.tick(1);
     cluster.net.heal();
     cluster.net.sent();
@@ -129,7 +129,7 @@ fn a_snapshot_that_nobody_has_time_to_check_is_looked_at_when_it_comes_again() {
     assert!(cluster.net.sent().iter().any(is_snapshot));
     assert!(!cluster.process(3).unwrap().raft.snapshots.has_files(FIRST), "nothing is kept for it");
     assert_eq!(stage_of(&cluster, 3, FIRST), "active");
-    cluster.at(3).holds_region = false;
+    cluster.at(3).is_region_paused = false;
     cluster.converge(FIRST);
 }
 
@@ -139,25 +139,25 @@ pub(super) fn broken_at_rest(restarts: bool) -> Cluster {
     let mut cluster =
         left_behind(Config { leader_missing_period: Period::secs(2), ..short_logs() });
     cluster.net.heal();
-    // The marker is the first write of the kv engine. The write after it fails.
+    // The applying state is the first write of the kv engine. The write after it fails.
     cluster.at(3).kv.faults.fail_write_after(1);
     cluster.tick(6);
     assert!(cluster.machines[&3].stopped.is_some(), "{}", cluster.show());
     let dir = cluster.process(3).unwrap().snapshots.dir().to_owned();
-    spoil(&dir);
+    corrupt(&dir);
     cluster.restart(3, 1);
     cluster.settle();
     assert_eq!(stage_of(&cluster, 3, FIRST), "broken");
     if restarts {
         cluster.restart(3, 0);
         cluster.settle();
-        assert_eq!(stage_of(&cluster, 3, FIRST), "broken", "no loop of crashes");
+        assert_eq!(stage_of(&cluster, 3, FIRST), "broken", "the store must not crash in a loop");
     }
     cluster
 }
 
 #[test]
-fn a_snapshot_that_is_damaged_at_rest_silences_its_peer_and_no_other() {
+fn snapshot_corrupted_at_rest_disables_only_its_peer() {
     for restarts in [false, true] {
         let mut cluster = broken_at_rest(restarts);
         assert!(cluster.machines[&3].stopped.is_none());
@@ -165,24 +165,24 @@ fn a_snapshot_that_is_damaged_at_rest_silences_its_peer_and_no_other() {
         cluster.put("z", "1");
         cluster.tick(3);
         let speaks = |message: &RaftMessage| message.from_peer == Some(peer(3));
-        assert!(!cluster.net.sent().iter().any(speaks), "it has nothing to stand on");
+        assert!(!cluster.net.sent().iter().any(speaks), "a peer without data must send nothing");
         cluster.tick(30);
         let reports = cluster.scheduler.heartbeats();
-        let down = &reports.last().expect("one in a second").down_peers;
+        let down = &reports.last().expect("one heartbeat per second").down_peers;
         let is_long = |seconds| (2..10).contains(&seconds);
         assert!(
             matches!(down[..], [stats] if stats.peer == Some(peer(3)) && is_long(stats.down_seconds)),
-            "its store is well, so its leader has to say it: {down:?}"
+            "the store is up, so the leader must report the peer as down: {down:?}"
         );
     }
 }
 
 #[test]
-fn a_peer_with_a_damaged_snapshot_is_replaced_for_good() {
+fn peer_with_corrupt_snapshot_is_replaced() {
     let mut cluster = broken_at_rest(true);
     cluster.change(FIRST, RemoveNode, peer(3));
     // No other peer contacts it any more, so it must ask the scheduler.
-    cluster.tick_until("it is gone", |cluster| cluster.is_buried(3, FIRST));
+    cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(3, FIRST));
     cluster.restart(3, 0);
     cluster.tick(2);
     assert_eq!(stage_of(&cluster, 3, FIRST), "no peer", "not even after a restart");
@@ -193,13 +193,13 @@ fn a_peer_with_a_damaged_snapshot_is_replaced_for_good() {
 }
 
 #[test]
-fn entries_behind_a_snapshot_wait_for_it_after_a_restart() {
+fn entries_after_snapshot_wait_for_install_after_restart() {
     let mut cluster = left_behind(short_logs());
     cluster.net.heal();
     cluster.at(3).kv.faults.fail_write_after(1);
     cluster.tick(6);
     assert!(cluster.machines[&3].stopped.is_some());
-    cluster.at(3).holds_region = true;
+    cluster.at(3).is_region_paused = true;
     cluster.restart(3, 1);
     assert_eq!(stage_of(&cluster, 3, FIRST), "installing");
     // The peer works normally meanwhile. Without store 2, nothing is committed without it.
@@ -210,7 +210,7 @@ fn entries_behind_a_snapshot_wait_for_it_after_a_restart() {
     cluster.tick(3);
     assert_eq!(stage_of(&cluster, 3, FIRST), "installing");
     assert_eq!(cluster.applied(3, FIRST), None, "the entry waits for the snapshot");
-    cluster.at(3).holds_region = false;
+    cluster.at(3).is_region_paused = false;
     cluster.settle();
     assert_eq!(stage_of(&cluster, 3, FIRST), "active");
     cluster.put("j", "2");
@@ -220,12 +220,12 @@ fn entries_behind_a_snapshot_wait_for_it_after_a_restart() {
 }
 
 #[test]
-fn a_peer_that_is_installing_a_snapshot_neither_inherits_nor_campaigns() {
+fn installing_peer_neither_accepts_transfer_nor_campaigns() {
     let mut cluster = left_behind(short_logs());
     cluster.net.heal();
     cluster.at(3).kv.faults.fail_write_after(1);
     cluster.tick(6);
-    cluster.at(3).holds_region = true;
+    cluster.at(3).is_region_paused = true;
     cluster.restart(3, 1);
     cluster.tick(3);
     assert_eq!(stage_of(&cluster, 3, FIRST), "installing");
@@ -244,11 +244,11 @@ fn a_second_snapshot_waits_until_the_first_is_installed() {
     let mut cluster =
         left_behind(Config { snapshot_period_max: Period::millis(500), ..short_logs() });
     cluster.net.heal();
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.tick(3);
     assert_eq!(stage_of(&cluster, 3, FIRST), "stopping");
-    cluster.at(3).holds_region = true;
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_region_paused = true;
+    cluster.at(3).is_apply_paused = false;
     cluster.settle();
     assert_eq!(stage_of(&cluster, 3, FIRST), "installing");
     let installing = cluster.status(3, FIRST).unwrap().first_index;
@@ -265,7 +265,7 @@ fn a_second_snapshot_waits_until_the_first_is_installed() {
     assert!(cluster.net.sent().iter().any(is_snapshot), "another one comes");
     assert_eq!(stage_of(&cluster, 3, FIRST), "installing");
     assert_eq!(cluster.status(3, FIRST).unwrap().first_index, installing, "it is not accepted");
-    cluster.at(3).holds_region = false;
+    cluster.at(3).is_region_paused = false;
     cluster.converge(FIRST);
     assert_eq!(cluster.get("p").as_deref(), Some("3"));
 }
@@ -287,7 +287,7 @@ fn a_snapshot_that_overlaps_another_region_waits_for_its_range() {
     }
     cluster.tick(20);
     assert!(cluster.status(1, second).unwrap().first_index > 8, "{}", cluster.show());
-    // Store 3 still has the whole range as region 1. It hears of region 2 only by a snapshot.
+    // Store 3 still has the whole range as region 1. It learns of region 2 only by a snapshot.
     cluster.net.heal();
     cluster.net.lose(|message| message.region_id == 1 && to_store(message) == 3);
     mark::reset();
@@ -325,7 +325,7 @@ fn a_snapshot_that_overlaps_another_region_waits_for_its_range() {
 
 /// The snapshot shows the whole range, but its receiver already has the right part as another region.
 #[test]
-fn a_snapshot_that_was_being_built_when_its_region_was_split_is_not_sent() {
+fn snapshot_built_before_split_is_not_sent() {
     let mut cluster = Cluster::new(3, &[1, 2], quiet());
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -362,14 +362,14 @@ fn snapshot_of(cluster: &mut Cluster, store: u64, region: RegionId) -> proto::er
 }
 
 #[test]
-fn a_snapshot_of_something_else_is_not_shown_to_raft() {
+fn mismatched_snapshot_never_reaches_raft() {
     let mut cluster = left_behind(short_logs());
-    cluster.at(3).holds_region = true;
+    cluster.at(3).is_region_paused = true;
     cluster.net.heal();
     let good = catch_snapshot(&mut cluster, 3);
     cluster.restart(3, 1);
     cluster.isolate(3);
-    let spoiled: [fn(&mut RaftSnapshotData); 4] = [
+    let corruptions: [fn(&mut RaftSnapshotData); 4] = [
         |data| data.region = None,
         |data| data.region.as_mut().unwrap().id = 7,
         |data| data.region.as_mut().unwrap().peers.retain(|peer| peer.id != 3),
@@ -379,11 +379,11 @@ fn a_snapshot_of_something_else_is_not_shown_to_raft() {
             region.end_key = "c".into();
         },
     ];
-    for spoil in spoiled {
+    for corrupt in corruptions {
         let mut envelope = good.clone();
         let carried = envelope.message.as_mut().unwrap().snapshot.as_mut().unwrap();
         let mut data = RaftSnapshotData::decode(carried.data.clone()).unwrap();
-        spoil(&mut data);
+        corrupt(&mut data);
         carried.data = data.encode_to_vec().into();
         cluster.process(3).unwrap().router.raft_message(Box::new(envelope));
         cluster.settle();
@@ -396,8 +396,11 @@ fn a_snapshot_of_something_else_is_not_shown_to_raft() {
     assert!(!cluster.process(3).unwrap().raft.snapshots.has_files(FIRST));
     cluster.process(3).unwrap().router.raft_message(Box::new(good));
     cluster.settle();
-    assert!(cluster.process(3).unwrap().raft.snapshots.has_files(FIRST), "this one is looked at");
-    cluster.at(3).holds_region = false;
+    assert!(
+        cluster.process(3).unwrap().raft.snapshots.has_files(FIRST),
+        "a valid snapshot is verified"
+    );
+    cluster.at(3).is_region_paused = false;
     cluster.net.heal();
     cluster.converge(FIRST);
 }
@@ -414,25 +417,25 @@ fn a_snapshot_whose_files_do_not_arrive_is_sent_again() {
     cluster.process(1).unwrap().router.snapshot_sent(FIRST, 3, key, false);
     cluster.net.heal();
     cluster.converge(FIRST);
-    assert_eq!(cluster.records.count("a snapshot did not arrive"), 1);
+    assert_eq!(cluster.logs.count("a snapshot did not arrive"), 1);
 }
 
 #[test]
-fn what_is_applied_while_a_snapshot_waits_is_through_before_it_is_installed() {
+fn pending_applies_finish_before_snapshot_install() {
     let mut cluster = left_behind(short_logs());
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.net.heal();
     cluster.tick(5);
     assert_eq!(stage_of(&cluster, 3, FIRST), "stopping");
     let applying_states = state::applying_states(&*cluster.machines[&3].kv.engine).unwrap();
     assert_eq!(applying_states.len(), 0, "nothing is decided yet");
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_apply_paused = false;
     cluster.converge(FIRST);
     assert_eq!(stage_of(&cluster, 3, FIRST), "active");
 }
 
 #[test]
-fn files_of_an_accepted_snapshot_are_not_collected_however_old() {
+fn gc_keeps_files_of_accepted_snapshot() {
     let config = Config {
         snapshot_gc_period: Period::millis(100),
         snapshot_age_max: Period::secs(1),
@@ -440,7 +443,7 @@ fn files_of_an_accepted_snapshot_are_not_collected_however_old() {
     };
     let mut cluster = left_behind(config);
     cluster.net.heal();
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.tick(3);
     assert_eq!(stage_of(&cluster, 3, FIRST), "stopping");
     cluster.tick(50);
@@ -449,12 +452,12 @@ fn files_of_an_accepted_snapshot_are_not_collected_however_old() {
         list.iter().any(|(id, stage)| id.side == Side::Received && *stage == FileStage::Installing),
         "{list:?}"
     );
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_apply_paused = false;
     cluster.converge(FIRST);
 }
 
 #[test]
-fn a_log_is_not_deleted_before_the_data_that_it_led_to_is_on_disk() {
+fn log_is_deleted_only_after_kv_sync() {
     let mut cluster = Cluster::new(1, &[1], short_logs());
     cluster.lead(FIRST, 1);
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -478,7 +481,7 @@ fn a_log_is_not_deleted_before_the_data_that_it_led_to_is_on_disk() {
 }
 
 #[test]
-fn a_leader_that_transport_fails_reports_the_snapshot_as_lost() {
+fn transport_failure_reports_snapshot_as_lost() {
     let mut cluster = left_behind(short_logs());
     cluster.net.set_down(true);
     cluster.tick(3);

@@ -18,10 +18,10 @@ use crate::state;
 use crate::task::RegionTask;
 
 #[test]
-fn calls_for_a_split_to_come_are_kept_and_answered() {
+fn vote_requests_are_kept_until_split_is_applied() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.isolate(2);
     mark::reset();
     cluster.net.heal();
@@ -30,8 +30,11 @@ fn calls_for_a_split_to_come_are_kept_and_answered() {
     cluster.at(2).crash(1);
     cluster.tick(30);
     assert!(mark::hits("a vote request for the right part of a pending split") > 0);
-    assert!(cluster.status(3, RegionId::new(2)).is_none(), "no peer is made beside the old region");
-    cluster.at(3).holds_apply = false;
+    assert!(
+        cluster.status(3, RegionId::new(2)).is_none(),
+        "no peer is created that overlaps the old region"
+    );
+    cluster.at(3).is_apply_paused = false;
     cluster.settle();
     let votes = cluster.net.sent();
     let is_response = |message: &&RaftMessage| {
@@ -42,17 +45,20 @@ fn calls_for_a_split_to_come_are_kept_and_answered() {
                 Some(MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse)
             )
     };
-    assert!(votes.iter().find(is_response).is_some(), "the calls are answered at once");
+    assert!(
+        votes.iter().find(is_response).is_some(),
+        "the kept vote requests get responses immediately"
+    );
     cluster.wait_for_leader(RegionId::new(2));
 }
 
 #[test]
-fn the_right_part_of_a_split_is_not_made_where_it_was_removed_already() {
+fn split_does_not_recreate_tombstoned_peer() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     cluster.put("x", "1");
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.split(FIRST, "m", 2);
     let second = RegionId::new(2);
     cluster.wait_for_leader(second);
@@ -67,7 +73,7 @@ fn the_right_part_of_a_split_is_not_made_where_it_was_removed_already() {
     );
     state::put_tombstone(&mut batch, &gone);
     cluster.machines[&3].kv.engine.write(&batch, engine::Durability::Synced).unwrap();
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_apply_paused = false;
     cluster.tick(20);
     assert!(cluster.status(3, second).is_none());
     assert_eq!(
@@ -80,7 +86,7 @@ fn the_right_part_of_a_split_is_not_made_where_it_was_removed_already() {
 
 /// Returns a region on stores 1 to 3, and a vote request for the right part of a pending split. Store 3 got
 /// the request while it had no regions yet, and has responded to it.
-pub(crate) fn called_before_its_split() -> (Cluster, RaftMessage) {
+pub(crate) fn vote_request_before_split() -> (Cluster, RaftMessage) {
     let mut cluster = Cluster::new(3, &[1, 2], quiet());
     cluster.lead(FIRST, 1);
     let mut call = message(1, Peer { id: 23, store_id: 3 }, 1);
@@ -103,17 +109,17 @@ pub(crate) fn called_before_its_split() -> (Cluster, RaftMessage) {
 }
 
 #[test]
-fn a_peer_that_was_called_before_its_split_keeps_its_vote_and_its_promise() {
-    keeps_vote_and_promise(false);
+fn peer_created_before_split_keeps_vote_and_vote_guard() {
+    keeps_vote_and_vote_guard(false);
 }
 
 #[test]
-fn a_peer_that_was_called_before_its_split_keeps_its_promise_over_a_restart() {
-    keeps_vote_and_promise(true);
+fn peer_created_before_split_keeps_vote_guard_after_restart() {
+    keeps_vote_and_vote_guard(true);
 }
 
-fn keeps_vote_and_promise(restarts: bool) {
-    let (mut cluster, mut heartbeat) = called_before_its_split();
+fn keeps_vote_and_vote_guard(restarts: bool) {
+    let (mut cluster, mut heartbeat) = vote_request_before_split();
     let second = RegionId::new(2);
     let inner = heartbeat.message.as_mut().unwrap();
     inner.msg_type = MessageType::MsgHeartbeat.into();
@@ -125,14 +131,14 @@ fn keeps_vote_and_promise(restarts: bool) {
         cluster.restart(3, 0);
         cluster.settle();
     }
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.split(FIRST, "m", 2);
     cluster.isolate(3);
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_apply_paused = false;
     cluster.settle();
     let status = cluster.status(3, second).unwrap();
     assert_eq!((status.term, status.vote, status.last_index), (6, Some(21), 5));
-    // The leader from which it has heard may have a lease, so it votes for no other peer for an election
+    // Its last leader may have a lease, so it votes for no other peer for an election
     // timeout.
     let ask = |term| {
         let mut ask = message(2, Peer { id: 23, store_id: 3 }, 1);
@@ -159,11 +165,11 @@ fn keeps_vote_and_promise(restarts: bool) {
 }
 
 #[test]
-fn a_split_meets_its_right_part_while_that_is_being_removed() {
-    let (mut cluster, call) = called_before_its_split();
+fn split_races_with_removal_of_right_peer() {
+    let (mut cluster, call) = vote_request_before_split();
     let second = RegionId::new(2);
     assert_eq!(cluster.status(3, second).unwrap().vote, Some(21));
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.split(FIRST, "m", 2);
     let mut tombstone = call;
     tombstone.is_tombstone = true;
@@ -172,17 +178,17 @@ fn a_split_meets_its_right_part_while_that_is_being_removed() {
     cluster.deliver(tombstone);
     cluster.settle();
     mark::reset();
-    cluster.at(3).holds_apply = false;
+    cluster.at(3).is_apply_paused = false;
     cluster.settle();
     assert_eq!(mark::hits("the right part of a split is being removed already"), 1);
-    assert!(cluster.is_buried(3, second) && cluster.status(3, second).is_none());
+    assert!(cluster.has_tombstone(3, second) && cluster.status(3, second).is_none());
     let admin = Admin::CompactLog { index: 0, term: 0 };
-    assert!(cluster.admin(1, FIRST, admin).unwrap().is_err(), "the store goes on");
+    assert!(cluster.admin(1, FIRST, admin).unwrap().is_err(), "the store keeps running");
     cluster.converge(FIRST);
 }
 
 #[test]
-fn the_right_part_of_a_split_may_have_all_that_was_written() {
+fn right_part_inherits_written_bytes() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("x", "1");
@@ -197,7 +203,7 @@ fn the_right_part_of_a_split_may_have_all_that_was_written() {
 }
 
 #[test]
-fn a_region_that_cannot_be_read_does_not_stop_the_store_at_the_check_of_its_size() {
+fn split_check_read_error_does_not_stop_the_store() {
     let mut stepped = Stepped::new(&Config::default());
     stepped.faults.set_reads_fail(true);
     stepped.run(RegionTask::CheckSize { region: Region::new(FIRST, "", ""), written: 1 << 30 });
@@ -206,7 +212,7 @@ fn a_region_that_cannot_be_read_does_not_stop_the_store_at_the_check_of_its_size
 }
 
 #[test]
-fn a_snapshot_does_not_wait_for_the_checks_of_sizes() {
+fn snapshot_does_not_wait_for_split_checks() {
     let (scans, waiting) = util::worker::queue(1, true);
     let mut stepped = Stepped::with(&Config::default(), |worker| worker.with_scans(scans));
     let check = || RegionTask::CheckSize { region: Region::new(FIRST, "", ""), written: 0 };

@@ -33,26 +33,26 @@ fn region(conf_ver: u64, peers: &[u64]) -> Region {
 }
 
 #[test]
-fn the_six_cases_of_messages_from_the_past() {
+fn six_cases_of_stale_messages() {
     // The members were 1, 2 and 3 at `conf_ver` 3. Each case has the region that the receiver knows, the
     // message, and the decision.
-    let living = |story: &str, message: &RaftMessage, known: &Region, own: u64, wants_vote| {
-        (story.to_owned(), check_message(message, known, peer(own), wants_vote))
+    let living = |case: &str, message: &RaftMessage, known: &Region, own: u64, wants_vote| {
+        (case.to_owned(), check_message(message, known, peer(own), wants_vote))
     };
-    let buried = |story: &str, message: &RaftMessage, known: &Region, wants_vote| {
-        (story.to_owned(), check_tombstone(message, known, wants_vote))
+    let buried = |case: &str, message: &RaftMessage, known: &Region, wants_vote| {
+        (case.to_owned(), check_tombstone(message, known, wants_vote))
     };
     let removed_2 = region(4, &[1, 3]);
     let removed_3 = region(4, &[1, 2, 3]);
     let removed_2_and_3 = region(6, &[1, 4, 3]);
     let others_came = region(6, &[1, 2, 3, 4, 5, 6]);
     let seen = [
-        living("a: 2 answers 1", &message(2, peer(1), 3), &removed_2, 1, false),
+        living("a: 2 responds to 1", &message(2, peer(1), 3), &removed_2, 1, false),
         living("b: 2 asks 1", &message(2, peer(1), 3), &removed_2, 1, true),
         living("b: 2 asks 3", &message(2, peer(3), 3), &removed_2, 3, true),
         buried("c: 2 asks 3, which is gone", &message(2, peer(3), 3), &removed_3, true),
         buried("d: 2 asks 3, both are gone", &message(2, peer(3), 3), &removed_2_and_3, true),
-        living("e: 2 asks 1, a member yet", &message(2, peer(1), 3), &others_came, 1, true),
+        living("e: 2 asks 1, still a member", &message(2, peer(1), 3), &others_came, 1, true),
         buried(
             "f: 2 asks 3, which saw it as a member",
             &message(2, peer(3), 3),
@@ -61,22 +61,22 @@ fn the_six_cases_of_messages_from_the_past() {
         ),
     ];
     let expected = [
-        ("a: 2 answers 1", Verdict::Fresh),
+        ("a: 2 responds to 1", Verdict::Fresh),
         ("b: 2 asks 1", Verdict::StaleSender),
         ("b: 2 asks 3", Verdict::StaleSender),
         ("c: 2 asks 3, which is gone", Verdict::Ignore),
         ("d: 2 asks 3, both are gone", Verdict::StaleSender),
-        ("e: 2 asks 1, a member yet", Verdict::Fresh),
+        ("e: 2 asks 1, still a member", Verdict::Fresh),
         ("f: 2 asks 3, which saw it as a member", Verdict::Ignore),
     ];
-    for ((story, verdict), (expected_story, expected)) in seen.iter().zip(expected) {
-        assert_eq!(story, expected_story);
-        assert_eq!(*verdict, expected, "{story}");
+    for ((case, verdict), (expected_case, expected)) in seen.iter().zip(expected) {
+        assert_eq!(case, expected_case);
+        assert_eq!(*verdict, expected, "{case}");
     }
 }
 
 #[test]
-fn numbers_tell_which_peer_of_a_store_is_the_later_one() {
+fn higher_peer_id_is_the_newer_peer() {
     let known = region(4, &[1, 2, 3]);
     let on_3 = |id| Peer { id, store_id: 3 };
     for (to, conf_ver, verdict) in [
@@ -123,22 +123,22 @@ fn a_peer_that_was_cut_off_learns_that_it_was_removed() {
     cluster.tick(20);
     cluster.net.heal();
     cluster.net.sent();
-    cluster.tick_until("store 3 knows it", |cluster| cluster.is_buried(3, FIRST));
+    cluster.tick_until("store 3 knows it", |cluster| cluster.has_tombstone(3, FIRST));
     let sent = cluster.net.sent();
     assert!(sent.iter().any(|message| message.is_tombstone && from_store(message) != 3));
     assert_eq!(cluster.process(3).unwrap().raft.peers(), 0);
     assert_eq!(cluster.data(3, &Region::new(FIRST, "", "")).len(), 0, "its data is gone");
     let (start, end) = keys::raft_range(FIRST);
-    let view = cluster.machines[&3].raft_disk.engine.snapshot().unwrap();
+    let snapshot = cluster.machines[&3].raft_disk.engine.snapshot().unwrap();
     let range = engine::KeyRange::new(&start, &end);
     assert!(
-        !view.cursor(engine::Cf::Local, range).unwrap().seek_to_first().unwrap(),
-        "its log too"
+        !snapshot.cursor(engine::Cf::Local, range).unwrap().seek_to_first().unwrap(),
+        "its log is deleted too"
     );
 }
 
 #[test]
-fn a_peer_of_which_nobody_is_left_that_it_knows_asks_the_scheduler() {
+fn peer_without_known_members_asks_the_scheduler() {
     let config = Config { leader_missing_period: util::units::Period::secs(5), ..quiet() };
     let mut cluster = Cluster::new(6, &[1, 2, 3], config);
     cluster.lead(FIRST, 1);
@@ -157,12 +157,12 @@ fn a_peer_of_which_nobody_is_left_that_it_knows_asks_the_scheduler() {
     }
     cluster.net.heal();
     mark::reset();
-    cluster.tick_until("store 2 knows it", |cluster| cluster.is_buried(2, FIRST));
+    cluster.tick_until("store 2 knows it", |cluster| cluster.has_tombstone(2, FIRST));
     assert_eq!(mark::hits("the scheduler reports that a peer was removed"), 1);
 }
 
 #[test]
-fn a_scheduler_that_has_not_heard_of_a_new_peer_does_not_remove_it() {
+fn stale_scheduler_does_not_remove_new_peer() {
     let config = Config { leader_missing_period: util::units::Period::secs(1), ..quiet() };
     let mut cluster = Cluster::new(2, &[1], config);
     cluster.scheduler.know(&region(6, &[1, 5]));
@@ -181,9 +181,9 @@ fn a_scheduler_that_has_not_heard_of_a_new_peer_does_not_remove_it() {
     cluster.settle();
     assert_eq!(cluster.status(2, FIRST).unwrap().vote, Some(1));
     cluster.tick(30);
-    assert_eq!(cluster.status(2, FIRST).unwrap().vote, Some(1), "it has given its word");
+    assert_eq!(cluster.status(2, FIRST).unwrap().vote, Some(1), "the vote is kept");
     cluster.scheduler.know(&region(8, &[1, 5]));
-    cluster.tick_until("it is gone", |cluster| cluster.is_buried(2, FIRST));
+    cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(2, FIRST));
 }
 
 /// A group of 1 and 2. Peer 1 was elected with its own removal in its log, has committed and applied it, and
@@ -191,8 +191,9 @@ fn a_scheduler_that_has_not_heard_of_a_new_peer_does_not_remove_it() {
 fn last_of_two() -> Cluster {
     let mut cluster = Cluster::new(2, &[1, 2], quiet());
     cluster.lead(FIRST, 2);
-    let is_silent = |message: &RaftMessage| kind(message) == Some(MessageType::MsgAppendResponse);
-    cluster.net.lose(is_silent);
+    let is_append_response =
+        |message: &RaftMessage| kind(message) == Some(MessageType::MsgAppendResponse);
+    cluster.net.lose(is_append_response);
     let remove = Admin::ChangePeer { change: RemoveNode, peer: peer(1) };
     assert!(cluster.admin(2, FIRST, remove).is_none(), "2 does not know that 1 has it");
     let removal = cluster.status(1, FIRST).unwrap().last_index;
@@ -204,13 +205,13 @@ fn last_of_two() -> Cluster {
         let asks_first = kind(message) == Some(MessageType::MsgRequestPreVote);
         (from_store(message) == 2 && asks_first) || (from_store(message) == 1 && commit >= removal)
     });
-    cluster.tick_until("1 is gone", |cluster| cluster.is_buried(1, FIRST));
+    cluster.tick_until("1 is gone", |cluster| cluster.has_tombstone(1, FIRST));
     assert_eq!(cluster.region(2, FIRST).peers.len(), 2);
     cluster
 }
 
 #[test]
-fn the_last_of_two_goes_on_with_the_consent_of_the_other_ones_tombstone() {
+fn last_of_two_peers_is_elected_with_help_of_tombstone() {
     for crashes in [false, true] {
         let mut cluster = last_of_two();
         mark::reset();
@@ -224,12 +225,12 @@ fn the_last_of_two_goes_on_with_the_consent_of_the_other_ones_tombstone() {
         });
         assert!(mark::hits("a removed peer responds to the last member") > 0);
         cluster.put("a", "1");
-        assert!(cluster.is_buried(1, FIRST));
+        assert!(cluster.has_tombstone(1, FIRST));
     }
 }
 
 #[test]
-fn a_tombstone_consents_to_nobody_but_the_last_of_two() {
+fn tombstone_responds_only_to_last_of_two_peers() {
     let pair = region(4, &[2, 3]);
     let cases = [
         ("2 is left, and does not know", message(2, peer(3), 3), &pair, Verdict::LastMember),
@@ -244,17 +245,17 @@ fn a_tombstone_consents_to_nobody_but_the_last_of_two() {
         ("two are left", message(2, peer(3), 3), &region(4, &[1, 2, 3]), Verdict::Ignore),
         ("an unknown sender", message(2, peer(3), 3), &region(4, &[3]), Verdict::Ignore),
     ];
-    for (story, message, tombstone, expected) in cases {
-        assert_eq!(check_tombstone(&message, tombstone, false), expected, "{story}");
+    for (case, message, tombstone, expected) in cases {
+        assert_eq!(check_tombstone(&message, tombstone, false), expected, "{case}");
     }
 }
 
 #[test]
-fn a_tombstone_is_for_ever() {
+fn tombstone_is_permanent() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.change(FIRST, RemoveNode, peer(3));
-    cluster.tick_until("it is gone", |cluster| cluster.is_buried(3, FIRST));
+    cluster.tick_until("it is gone", |cluster| cluster.has_tombstone(3, FIRST));
     let vote = |conf_ver| {
         let mut call = message(2, peer(3), conf_ver);
         call.message = Some(Message {
@@ -284,7 +285,7 @@ fn a_tombstone_is_for_ever() {
 }
 
 #[test]
-fn a_peer_whose_successor_is_called_makes_room_for_it() {
+fn message_for_newer_peer_destroys_the_old_one() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -292,7 +293,7 @@ fn a_peer_whose_successor_is_called_makes_room_for_it() {
     cluster.change(FIRST, RemoveNode, peer(3));
     let next = Peer { id: 33, store_id: 3 };
     cluster.change(FIRST, AddNode, next);
-    // It hears of both changes immediately, from peers that know only the newer peer.
+    // It learns of both changes together, from peers that know only the newer peer.
     cluster.net.heal();
     cluster.converge(FIRST);
     assert_eq!(cluster.status(3, FIRST).unwrap().id, 33);
@@ -300,12 +301,12 @@ fn a_peer_whose_successor_is_called_makes_room_for_it() {
 }
 
 #[test]
-fn a_peer_that_is_removed_in_two_ways_does_not_take_its_successor_along() {
+fn double_removal_does_not_destroy_newer_peer() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
     // The removal is committed, but store 3 applies no entries for now.
-    cluster.at(3).holds_apply = true;
+    cluster.at(3).is_apply_paused = true;
     cluster.change(FIRST, RemoveNode, peer(3));
     cluster.tick(3);
     // Another store reports the removal as well, so the peer is removed twice.
@@ -317,14 +318,14 @@ fn a_peer_that_is_removed_in_two_ways_does_not_take_its_successor_along() {
     // One report arrives, then a message for the newer peer, then the other report.
     cluster.at(3).process.as_mut().unwrap().apply.step();
     let mut reports = 0;
-    let clock = cluster.world.clock.clone();
-    while reports < 50 && !cluster.is_buried(3, FIRST) {
+    let clock = cluster.env.clock.clone();
+    while reports < 50 && !cluster.has_tombstone(3, FIRST) {
         cluster.at(3).process.as_mut().unwrap().apply.step();
         reports += 1;
     }
     let machine = cluster.at(3);
     let process = machine.process.as_mut().unwrap();
-    process.raft.turn(clock.now()).unwrap();
+    process.raft.run_once(clock.now()).unwrap();
     process.raft.write_log().unwrap();
     let mut call = message(1, Peer { id: 33, store_id: 3 }, 10);
     call.message = Some(Message {
@@ -337,10 +338,10 @@ fn a_peer_that_is_removed_in_two_ways_does_not_take_its_successor_along() {
         ..Message::default()
     });
     process.router.raft_message(Box::new(call));
-    process.raft.turn(clock.now()).unwrap();
+    process.raft.run_once(clock.now()).unwrap();
     process.raft.write_log().unwrap();
     process.apply.run_all();
-    process.raft.turn(clock.now()).unwrap();
+    process.raft.run_once(clock.now()).unwrap();
     process.raft.write_log().unwrap();
     let status = cluster.status(3, FIRST).expect("the successor is there");
     assert_eq!((status.id, status.vote), (33, Some(1)));
@@ -351,7 +352,7 @@ fn a_peer_that_is_removed_in_two_ways_does_not_take_its_successor_along() {
 }
 
 #[test]
-fn a_leader_that_applies_its_own_removal_tells_the_other_one_of_two() {
+fn removed_leader_of_two_announces_the_commit() {
     let mut cluster = Cluster::new(2, &[1, 2], quiet());
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -361,20 +362,20 @@ fn a_leader_that_applies_its_own_removal_tells_the_other_one_of_two() {
     assert!(cluster.admin(1, FIRST, change).is_none());
     cluster.net.heal();
     cluster.restart(1, 0);
-    let clock = cluster.world.clock.clone();
+    let clock = cluster.env.clock.clone();
     for store in [[1; 10], [2; 10], [2; 10], [2; 10]].concat() {
         clock.advance(super::machine::TICK);
         cluster.at(store).tick(&clock);
         cluster.settle();
     }
     // Peer 2 was leader, has committed its own removal with the help of 1, and no longer exists.
-    assert!(cluster.is_buried(2, FIRST), "{}", cluster.show());
+    assert!(cluster.has_tombstone(2, FIRST), "{}", cluster.show());
     assert_eq!(cluster.region(1, FIRST).peers, [peer(1)], "1 knows that it is alone");
     cluster.put("b", "1");
 }
 
 #[test]
-fn messages_that_make_no_sense_are_dropped() {
+fn malformed_messages_are_dropped() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -391,7 +392,7 @@ fn messages_that_make_no_sense_are_dropped() {
         good
     };
     mark::reset();
-    let spoiled: [fn(&mut RaftMessage); 11] = [
+    let corruptions: [fn(&mut RaftMessage); 11] = [
         |envelope| envelope.region_id = 0,
         |envelope| envelope.from_peer = None,
         |envelope| envelope.to_peer = None,
@@ -404,10 +405,10 @@ fn messages_that_make_no_sense_are_dropped() {
         |envelope| envelope.message.as_mut().unwrap().from = 3,
         |envelope| envelope.message.as_mut().unwrap().to = 3,
     ];
-    let count = spoiled.len() as u64;
-    for spoil in spoiled {
+    let count = corruptions.len() as u64;
+    for corrupt in corruptions {
         let mut envelope = good.clone();
-        spoil(&mut envelope);
+        corrupt(&mut envelope);
         // The message goes to the queue of store 2 twice: for the region, and for the store itself.
         cluster.process(2).unwrap().router.raft_message(Box::new(envelope.clone()));
         envelope.region_id = 77;
@@ -415,7 +416,11 @@ fn messages_that_make_no_sense_are_dropped() {
         cluster.settle();
     }
     let dropped = mark::hits("a malformed message between stores");
-    assert_eq!(dropped, 2 * count - 1, "all but the one that the id 77 has repaired");
+    assert_eq!(
+        dropped,
+        2 * count - 1,
+        "all are dropped, except the one that the id 77 makes valid"
+    );
     let mut nonsense = good.clone();
     nonsense.message.as_mut().unwrap().msg_type = 99;
     cluster.deliver(nonsense);

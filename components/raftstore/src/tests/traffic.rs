@@ -1,4 +1,4 @@
-//! The counters of the calls of each region.
+//! The counters of the requests of each region.
 
 use proto::RegionId;
 
@@ -17,7 +17,7 @@ fn hottest(cluster: &Cluster, store: u64, max: usize) -> (Vec<[u64; 4]>, usize) 
 }
 
 #[test]
-fn each_call_counts_once_for_its_region() {
+fn each_request_counts_once_for_its_region() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     cluster.put("a", "1");
@@ -37,7 +37,7 @@ fn each_call_counts_once_for_its_region() {
 }
 
 #[test]
-fn the_right_part_of_a_split_begins_at_zero_and_the_hottest_region_comes_first() {
+fn split_starts_at_zero_and_hottest_region_is_first() {
     let mut cluster = Cluster::three();
     cluster.lead(FIRST, 1);
     for _ in 0..9 {

@@ -2,7 +2,7 @@
 //!
 //! Candidates of the right part on faster stores request votes before this store has applied the split. If this
 //! store dropped the requests, the right part would wait for another election timeout. The store keeps them, and
-//! answers them after it has applied the split.
+//! responds to them after it has applied the split.
 
 use std::collections::BTreeMap;
 
@@ -63,6 +63,6 @@ mod tests {
         let kept = pending_votes.take(RegionId::new(regions));
         assert_eq!(kept.len(), REQUESTS_MAX);
         assert_eq!(kept[0].region_epoch.unwrap_or_default().conf_ver, 1, "the oldest request");
-        assert_eq!(pending_votes.take(RegionId::new(regions)), [], "each is answered once");
+        assert_eq!(pending_votes.take(RegionId::new(regions)), [], "each is taken once");
     }
 }

@@ -172,9 +172,9 @@ impl RegionWorker {
             Err(Error::Snapshot(error)) if error.is_unusable() => {
                 error!(self.log, "a snapshot cannot be installed";
                     "region" => region.get(), "error" => %error);
-                let damaged = ApplyingState { is_damaged: true, ..applying.clone() };
+                let corrupt = ApplyingState { is_corrupt: true, ..applying.clone() };
                 let mut batch = WriteBatch::new();
-                batch.put(Cf::Local, keys::applying_state(region), damaged.encode_to_vec());
+                batch.put(Cf::Local, keys::applying_state(region), corrupt.encode_to_vec());
                 self.engines.kv.write(&batch, Durability::Synced)?;
                 false
             }
@@ -290,13 +290,13 @@ fn load_applied_region(
     data: &dyn EngineSnapshot,
     id: RegionId,
 ) -> Result<Option<(Region, RaftApplyState)>> {
-    let damaged = |record| {
+    let corrupt = |record| {
         move |error: prost::DecodeError| Error::corrupt(record, id.get(), error.to_string())
     };
     let Some(bytes) = data.get(Cf::Local, &keys::region_state(id))? else { return Ok(None) };
-    let state = RegionLocalState::decode(bytes).map_err(damaged("region state"))?;
+    let state = RegionLocalState::decode(bytes).map_err(corrupt("region state"))?;
     let Some(bytes) = data.get(Cf::Local, &keys::apply_state(id))? else { return Ok(None) };
-    let applied = RaftApplyState::decode(bytes).map_err(damaged("apply state"))?;
+    let applied = RaftApplyState::decode(bytes).map_err(corrupt("apply state"))?;
     let region = state::region_of(&state);
     let is_alive = !state::is_tombstone(&state) && !region.is_uninitialized();
     Ok(is_alive.then_some((region, applied)))

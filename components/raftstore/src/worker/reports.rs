@@ -85,19 +85,19 @@ mod tests {
         }))
     }
 
-    fn heard(queue: &Queue<SchedulerTask>) -> Vec<(u64, u64)> {
+    fn reported(queue: &Queue<SchedulerTask>) -> Vec<(u64, u64)> {
         let tasks = std::iter::from_fn(|| queue.try_take());
-        let heard = tasks.map(|task| {
+        let reported = tasks.map(|task| {
             let SchedulerTask::Heartbeat(report) = task else {
                 panic!("not a heartbeat: {task:?}")
             };
             (report.region.id, report.term)
         });
-        heard.collect()
+        reported.collect()
     }
 
     #[test]
-    fn every_region_is_heard_though_there_is_never_room_for_all() {
+    fn full_queue_starves_no_region() {
         let (tasks, queue) = worker::queue(2, true);
         let mut reports = Reports::default();
         let mut all = Vec::new();
@@ -106,12 +106,12 @@ mod tests {
                 reports.add(heartbeat(region, term));
             }
             reports.offer(&tasks);
-            all.extend(heard(&queue));
+            all.extend(reported(&queue));
         }
         assert_eq!(
             all,
             [(1, 1), (2, 1), (3, 2), (1, 2), (2, 3), (1, 3)],
-            "in turn, and the newest"
+            "round robin, with the newest report"
         );
     }
 }

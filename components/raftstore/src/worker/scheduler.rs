@@ -36,7 +36,7 @@ impl SchedulerWorker {
     /// later.
     fn ok_or_log<T>(&self, call: &'static str, result: Result<T, SchedulerError>) -> Option<T> {
         result
-            .inspect_err(|error| warn!(self.log, "the scheduler did not answer"; "call" => call, "error" => %error))
+            .inspect_err(|error| warn!(self.log, "the scheduler did not respond"; "call" => call, "error" => %error))
             .ok()
     }
 }

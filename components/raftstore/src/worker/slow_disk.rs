@@ -1,6 +1,6 @@
 //! What a store does while one of its disks is slow.
 //!
-//! A slow follower delays no client. A slow leader commits through its followers, but it answers only after it has
+//! A slow follower delays no client. A slow leader commits through its followers, but it responds only after it has
 //! synced and applied an entry itself. And its heartbeats prevent an election. So it must give its leadership away.
 //!
 //! A tick is *stuck* if a log write, or a step of the apply worker, has been running since the tick before. The store
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_is_slow_if_its_steps_are_long_and_not_if_they_are_many() {
+    fn long_steps_make_a_store_slow_but_many_do_not() {
         for (ticks_of_a_step, slow_at) in [(1, None), (2, Some(25)), (1000, Some(10))] {
             let mut disk = SlowDisk::default();
             let found = (0..1000).find(|tick| {

@@ -150,7 +150,7 @@ impl SimulatedCluster {
                 let is_tick =
                     running.raft.idle().is_some() && std::mem::take(&mut running.owes_tick);
                 let iteration = move |raft: &mut RaftWorker| {
-                    if is_tick { raft.tick(clock) } else { raft.turn(clock) }
+                    if is_tick { raft.tick(clock) } else { raft.run_once(clock) }
                 };
                 let ended = running.raft.step(faults, iteration);
                 let progress = if ended.is_some() { Progress::Work } else { Progress::Halt };

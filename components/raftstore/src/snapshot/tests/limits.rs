@@ -38,7 +38,7 @@ fn a_snapshot_is_received_once_at_a_time() {
 }
 
 #[test]
-fn so_many_are_sent_and_received_and_built_at_a_time() {
+fn concurrent_sends_receives_and_builds_are_limited() {
     let pair = Pair::new();
     let manager = limited(&pair, Limits { sends: 2, receives: 2, builds: 1, ..ROOMY });
     let incoming: Vec<_> =
@@ -66,7 +66,7 @@ fn so_many_are_sent_and_received_and_built_at_a_time() {
 }
 
 #[test]
-fn a_reception_that_does_not_fit_waits_and_one_that_never_will_is_rejected() {
+fn receive_without_space_is_busy_or_rejected() {
     let pair = Pair::new();
     let size = pair.data.file_size;
     let manager = limited(&pair, Limits { space_bytes: 2 * size - 1, ..ROOMY });
@@ -111,7 +111,7 @@ fn a_build_stops_as_soon_as_its_space_is_used_up() {
     let engine = engine_with(&pairs);
     let first = FirstCf(engine.snapshot().unwrap());
     let rejected = build(&first, &engine, &region(b"", b""), KEY, &manager).unwrap_err();
-    assert!(rejected.is_busy(), "it does not come to the second column family: {rejected}");
+    assert!(rejected.is_busy(), "the build must stop before the second column family: {rejected}");
     assert_eq!((manager.bytes(), names(manager.dir())), (0, vec![]));
 
     let third = region(b"", &[20]);
@@ -120,7 +120,7 @@ fn a_build_stops_as_soon_as_its_space_is_used_up() {
 }
 
 #[test]
-fn what_nobody_needs_makes_way_for_what_is_written_and_the_oldest_first() {
+fn oldest_unused_snapshot_is_evicted_first() {
     let pair = Pair::new();
     let size = pair.data.file_size;
     let manager = limited(&pair, Limits { space_bytes: 3 * size, ..ROOMY });
@@ -142,7 +142,7 @@ fn what_nobody_needs_makes_way_for_what_is_written_and_the_oldest_first() {
 }
 
 #[test]
-fn snapshots_for_others_leave_half_of_the_room_to_those_that_arrive() {
+fn half_of_the_space_is_reserved_for_receiving() {
     let pair = Pair::new();
     let size = pair.data.file_size;
     let manager = limited(&pair, Limits { space_bytes: 4 * size, ..ROOMY });
@@ -160,7 +160,7 @@ fn snapshots_for_others_leave_half_of_the_room_to_those_that_arrive() {
         [1, 2].map(|index| Incoming::open(&manager, at(index), &pair.data).unwrap().unwrap());
     drop(first);
     let third = offer(3).unwrap();
-    assert!(!manager.exists(at(1), Side::Built), "it made way");
+    assert!(!manager.exists(at(1), Side::Built), "it was evicted");
     assert!(offer(4).unwrap_err().is_busy());
     drop((arriving, second, third));
 }
@@ -179,7 +179,7 @@ fn small_snapshots_are_counted_too() {
 }
 
 #[test]
-fn what_nobody_uses_goes_when_it_is_old() {
+fn gc_deletes_old_unused_snapshots() {
     let pair = Pair::new();
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     let clock = ManualClock::new();
@@ -200,11 +200,11 @@ fn what_nobody_uses_goes_when_it_is_old() {
     clock.advance(Duration::from_nanos(1));
     assert_eq!(manager.gc(clock.now()).unwrap(), 1);
     assert_eq!((manager.list(), manager.bytes(), names(manager.dir())), (vec![], 0, vec![]));
-    assert!(pair.sender.exists(KEY, Side::Built), "another directory is another matter");
+    assert!(pair.sender.exists(KEY, Side::Built), "other directories are not affected");
 }
 
 #[test]
-fn what_nobody_needs_any_more_goes_with_its_last_user() {
+fn retired_snapshot_is_deleted_with_its_last_guard() {
     let pair = Pair::new();
     let receiver = &pair.receiver;
     let side = Side::Received;
@@ -228,7 +228,7 @@ fn what_nobody_needs_any_more_goes_with_its_last_user() {
 }
 
 #[test]
-fn what_is_not_ours_is_left_alone_and_reported_once() {
+fn unknown_files_are_kept_and_logged_once() {
     let pair = Pair::new();
     let dir = pair.sender.dir();
     std::fs::write(dir.join("notes.txt"), b"mine").unwrap();
@@ -248,7 +248,7 @@ fn what_is_not_ours_is_left_alone_and_reported_once() {
 }
 
 #[test]
-fn the_directory_is_its_owners() {
+fn directory_must_be_private() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("new/snap");
     manager(&path);
@@ -264,7 +264,7 @@ fn the_directory_is_its_owners() {
 
 /// Several threads use the same snapshots. Each call returns a complete snapshot, or is rejected.
 #[test]
-fn threads_get_whole_snapshots_or_rejections() {
+fn concurrent_users_get_complete_snapshots_or_errors() {
     let pair = Pair::new();
     let tolerated = |outcome: Result<(), Error>| match outcome {
         Ok(()) | Err(Error::Busy { .. } | Error::Missing { .. }) => outcome.is_ok(),

@@ -12,10 +12,10 @@ use tempfile::TempDir;
 
 use super::{Limits, SnapKey, SnapManager, build};
 
+mod corruption;
 mod course;
-mod damage;
 mod limits;
-mod repeat;
+mod retry;
 mod round_trip;
 
 const KEY: SnapKey = SnapKey { region: 7, term: 6, index: 120 };

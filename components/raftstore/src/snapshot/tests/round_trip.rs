@@ -25,7 +25,7 @@ fn any_pairs() -> impl Strategy<Value = Pairs> {
 proptest! {
     /// The result does not depend on the data, the range or the sizes of the chunks.
     #[test]
-    fn a_region_arrives_as_it_was(
+    fn region_data_round_trips(
         all in any_pairs(),
         later in any_pairs(),
         start in any_key(),
@@ -88,7 +88,7 @@ fn an_empty_region_is_a_snapshot_without_files() {
 }
 
 #[test]
-fn what_is_built_or_received_already_is_not_done_again() {
+fn existing_snapshot_is_reused() {
     let pair = Pair::new();
     let other = engine_with(&Pairs::new());
     assert_eq!(build_all(&other, &pair.sender), pair.data, "the files of the first build");
@@ -115,7 +115,7 @@ fn snapshots_outlive_a_restart() {
 /// name.
 #[cfg(feature = "rocksdb")]
 #[test]
-fn the_real_engine_installs_twice_from_the_same_files() {
+fn rocksdb_installs_twice_from_the_same_files() {
     use engine::{Config, OpenMode, Recovery, Rocks};
     let dir = tempfile::tempdir().unwrap();
     let open = |name: &str| {

@@ -116,7 +116,7 @@ impl RaftWorker {
 
     /// Handles all waiting messages, and executes the effects. `now` must be a time before the iteration. After an
     /// error the store must stop, because it can no longer persist its state.
-    pub fn turn(&mut self, now: Instant) -> Result<()> {
+    pub fn run_once(&mut self, now: Instant) -> Result<()> {
         self.out.now = now;
         // There is no limit here: the number of reports is limited by the number of tasks, and a report makes
         // room for new tasks.
@@ -250,7 +250,7 @@ impl RaftWorker {
         }
     }
 
-    /// Whether a write was taken, and no turn has seen its end.
+    /// Whether a write was taken, and no iteration has seen its end.
     pub fn is_writing(&self) -> bool {
         self.out.unpersisted.running.is_some()
     }

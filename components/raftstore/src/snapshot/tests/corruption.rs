@@ -13,7 +13,7 @@ use crate::snapshot::{
 };
 
 /// Returns corrupt versions of a file: shortened, extended, and with changed bytes.
-fn damages(content: &[u8]) -> Vec<Vec<u8>> {
+fn corruptions(content: &[u8]) -> Vec<Vec<u8>> {
     let cuts = (0..content.len()).map(|length| content[..length].to_vec());
     let longer = [0, 0xff].map(|byte| [content, &[byte]].concat());
     let flips = (0..content.len()).map(|place| {
@@ -25,7 +25,7 @@ fn damages(content: &[u8]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn every_damage_to_a_received_file_is_found_before_it_is_ingested() {
+fn corrupt_received_file_is_detected_before_ingest() {
     let pair = Pair::new();
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     let dir = pair.receiver.dir().to_owned();
@@ -33,7 +33,7 @@ fn every_damage_to_a_received_file_is_found_before_it_is_ingested() {
     let target = Memory::new(Layout::Kv);
     let mut tried = 0;
     for (name, content) in whole.iter().filter(|(name, _)| name.contains(".sst")) {
-        for corrupt in damages(content) {
+        for corrupt in corruptions(content) {
             lay_out(&dir, &whole);
             let running = manager(&dir);
             std::fs::write(dir.join(name), corrupt).unwrap();
@@ -54,7 +54,7 @@ fn every_damage_to_a_received_file_is_found_before_it_is_ingested() {
 }
 
 #[test]
-fn a_start_discards_a_snapshot_whose_files_are_not_as_listed() {
+fn startup_discards_snapshot_that_mismatches_manifest() {
     let pair = Pair::new();
     let dir = pair.sender.dir().to_owned();
     let whole = files(&dir);
@@ -65,7 +65,7 @@ fn a_start_discards_a_snapshot_whose_files_are_not_as_listed() {
         cases.push(without);
     }
     let meta = "gen_7_6_120.meta";
-    for corrupt in damages(&whole[meta]) {
+    for corrupt in corruptions(&whole[meta]) {
         let mut with = whole.clone();
         with.insert(meta.to_owned(), corrupt);
         cases.push(with);
@@ -86,11 +86,11 @@ fn a_start_discards_a_snapshot_whose_files_are_not_as_listed() {
         assert_eq!(names(&dir), Vec::<String>::new());
     }
     let restarted = manager(&dir);
-    assert_eq!(build_all(&pair.engine, &restarted), pair.data, "and it can be built again");
+    assert_eq!(build_all(&pair.engine, &restarted), pair.data, "the snapshot can be rebuilt");
 }
 
 #[test]
-fn a_list_of_files_that_cannot_be_read_is_damaged_and_keeps_no_store_from_starting() {
+fn unreadable_manifest_does_not_block_startup() {
     let dir = tempfile::tempdir().unwrap();
     let directory = Directory::open(dir.path().to_owned()).unwrap();
     let name = FileName::new(SnapId { key: KEY, side: Side::Received }, Part::Meta);
@@ -101,10 +101,10 @@ fn a_list_of_files_that_cannot_be_read_is_damaged_and_keeps_no_store_from_starti
 }
 
 #[test]
-fn every_damage_on_the_way_is_found_and_leaves_nothing() {
+fn corruption_in_transit_leaves_no_files() {
     let pair = Pair::new();
     let stream = pair.stream();
-    for arriving in damages(&stream) {
+    for arriving in corruptions(&stream) {
         let mut incoming = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap().unwrap();
         let pushed = arriving.chunks(7).try_for_each(|chunk| incoming.push(chunk));
         let error = pushed.and_then(|()| incoming.finish()).unwrap_err();
@@ -116,24 +116,27 @@ fn every_damage_on_the_way_is_found_and_leaves_nothing() {
 }
 
 #[test]
-fn an_error_on_the_way_is_final() {
+fn receive_error_is_final() {
     let pair = Pair::new();
     let mut stream = pair.stream();
     stream.push(0);
     let mut incoming = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap().unwrap();
     assert!(incoming.push(&stream).unwrap_err().to_string().contains("more bytes"));
     assert!(incoming.push(b"").is_err());
-    assert!(incoming.finish().is_err(), "although every file is whole");
+    assert!(
+        incoming.finish().is_err(),
+        "an earlier error is final, even if all files are complete"
+    );
     assert_eq!(names(pair.receiver.dir()), Vec::<String>::new());
 }
 
 #[test]
-fn a_built_snapshot_that_was_damaged_is_built_again() {
+fn corrupt_built_snapshot_is_rebuilt() {
     let pair = Pair::new();
     let dir = pair.sender.dir();
     let whole = files(dir);
     let name = "gen_7_6_120_default.sst";
-    for corrupt in damages(&whole[name]) {
+    for corrupt in corruptions(&whole[name]) {
         std::fs::write(dir.join(name), corrupt).unwrap();
         let outgoing = Outgoing::open(&pair.sender, KEY, &pair.data, 16).unwrap();
         let outcome: Vec<_> = outgoing.collect();
@@ -149,7 +152,7 @@ fn a_built_snapshot_that_was_damaged_is_built_again() {
 }
 
 #[test]
-fn a_condemned_snapshot_goes_with_its_last_user_and_gets_no_new_one() {
+fn corrupt_snapshot_is_deleted_with_its_last_guard() {
     let pair = Pair::new();
     let name = pair.sender.dir().join("gen_7_6_120_write.sst");
     let other = Outgoing::open(&pair.sender, KEY, &pair.data, 16).unwrap();
@@ -165,7 +168,7 @@ fn a_condemned_snapshot_goes_with_its_last_user_and_gets_no_new_one() {
 }
 
 #[test]
-fn a_received_snapshot_is_checked_before_it_stands_for_another_reception() {
+fn received_snapshot_is_verified_before_reuse() {
     let pair = Pair::new();
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     let path = pair.receiver.dir().join("rev_7_6_120_write.sst");
@@ -173,14 +176,14 @@ fn a_received_snapshot_is_checked_before_it_stands_for_another_reception() {
     content[3] ^= 1;
     std::fs::write(&path, content).unwrap();
     let incoming = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap();
-    assert!(incoming.is_some(), "the corrupt one counts for nothing");
+    assert!(incoming.is_some(), "the corrupt snapshot is received again");
     drop(incoming);
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     verify(&pair.receiver, KEY, &pair.data).unwrap();
 }
 
 #[test]
-fn another_snapshot_of_the_same_name_is_not_mistaken_for_this_one() {
+fn different_snapshot_with_same_key_is_not_reused() {
     let first = Pair::new();
     let second = Pair::with(Pairs::new());
     transfer(&first.sender, &first.receiver, KEY, &first.data).unwrap();
@@ -204,7 +207,7 @@ fn another_snapshot_of_the_same_name_is_not_mistaken_for_this_one() {
     missing(verify(to, KEY, &first.data));
 }
 
-/// Returns a description, which a test then damages.
+/// Returns snapshot metadata, which a test then corrupts.
 fn announcement(files: &[(&str, u64, u32)]) -> RaftSnapshotData {
     let file = |&(cf, size, checksum): &(&str, u64, u32)| SnapshotCfFile {
         cf: cf.to_owned(),
@@ -233,11 +236,14 @@ fn rejected(manager: &SnapManager, data: &RaftSnapshotData) -> String {
 }
 
 #[test]
-fn descriptions_that_make_no_sense_are_rejected_with_a_reason() {
+fn invalid_metadata_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let manager = manager(dir.path());
     let good = announcement(&[("lock", 2, 9), ("default", 0, 0)]);
-    assert!(Manifest::announced(KEY, &good).is_ok(), "families in any order, or not at all");
+    assert!(
+        Manifest::announced(KEY, &good).is_ok(),
+        "column families may be in any order, or missing"
+    );
     let wrong = |change: &dyn Fn(&mut RaftSnapshotData)| {
         let mut data = good.clone();
         change(&mut data);
@@ -267,9 +273,9 @@ fn descriptions_that_make_no_sense_are_rejected_with_a_reason() {
 }
 
 proptest! {
-    /// Any announcement and any chunks lead to an error or a snapshot, and to no other file.
+    /// Arbitrary metadata and chunks cause an error or a snapshot, and create no other file.
     #[test]
-    fn nothing_from_the_wire_leads_out_of_the_directory_or_to_a_panic(
+    fn fuzzed_input_neither_panics_nor_escapes_directory(
         listed in prop::collection::vec(
             (
                 prop_oneof![Just("default".to_owned()), Just("write".to_owned()), any::<String>()],
@@ -297,7 +303,7 @@ proptest! {
 
     /// A list of files can be read back. Other bytes are rejected.
     #[test]
-    fn lists_of_files_read_back(sizes in prop::array::uniform4(1_u64..1000), junk in any::<Vec<u8>>()) {
+    fn manifest_round_trips(sizes in prop::array::uniform4(1_u64..1000), junk in any::<Vec<u8>>()) {
         let names = Cf::DATA.map(Cf::name);
         let listed: Vec<_> = names.into_iter().zip(sizes).map(|(cf, size)| (cf, size, 5)).collect();
         let manifest = Manifest::announced(KEY, &announcement(&listed)).unwrap();
@@ -308,7 +314,7 @@ proptest! {
 }
 
 #[test]
-fn damaged_bytes_in_the_engine_fail_the_build_and_leave_nothing() {
+fn engine_corruption_fails_build_and_leaves_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let manager = manager(dir.path());
     let faults = engine::Faults::none();

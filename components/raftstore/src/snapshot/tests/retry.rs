@@ -18,14 +18,14 @@ fn full() -> Pair {
 }
 
 #[test]
-fn a_reception_that_ends_anywhere_leaves_nothing_and_can_be_repeated() {
+fn interrupted_receive_leaves_no_files_and_can_be_retried() {
     let pair = full();
     let stream = pair.stream();
     for arrived in 0..=stream.len() {
         let mut incoming = Incoming::open(&pair.receiver, KEY, &pair.data).unwrap().unwrap();
         incoming.push(&stream[..arrived]).unwrap();
         assert_eq!(pair.receiver.stage(KEY, Side::Received), Some(Stage::Receiving));
-        assert_eq!(pair.receiver.bytes(), pair.data.file_size, "set aside from the start");
+        assert_eq!(pair.receiver.bytes(), pair.data.file_size, "space is reserved from the start");
         drop(incoming);
         assert_eq!((pair.receiver.list(), pair.receiver.bytes()), (vec![], 0));
         assert_eq!(names(pair.receiver.dir()), Vec::<String>::new());
@@ -34,7 +34,7 @@ fn a_reception_that_ends_anywhere_leaves_nothing_and_can_be_repeated() {
 }
 
 #[test]
-fn a_crash_while_files_get_their_names_leaves_all_or_nothing() {
+fn crash_during_rename_is_atomic() {
     let pair = full();
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     let dir = pair.receiver.dir().to_owned();
@@ -60,7 +60,7 @@ fn a_crash_while_files_get_their_names_leaves_all_or_nothing() {
 }
 
 #[test]
-fn a_crash_while_a_snapshot_is_deleted_leaves_no_snapshot_after_its_list_is_gone() {
+fn crash_during_delete_leaves_no_partial_snapshot() {
     let pair = full();
     let dir = pair.sender.dir().to_owned();
     let whole = files(&dir);
@@ -80,7 +80,7 @@ fn a_crash_while_a_snapshot_is_deleted_leaves_no_snapshot_after_its_list_is_gone
 }
 
 #[test]
-fn an_install_can_be_repeated_after_a_crash_at_any_family() {
+fn install_can_be_retried_after_crash_at_any_column_family() {
     let pair = full();
     transfer(&pair.sender, &pair.receiver, KEY, &pair.data).unwrap();
     let dir = pair.receiver.dir().to_owned();
@@ -90,7 +90,7 @@ fn an_install_can_be_repeated_after_a_crash_at_any_family() {
         let engine = Faulty::new(Layout::Kv, Arc::clone(&faults));
         faults.fail_write_after(taken as u64);
         ingest(&engine, &manager(&dir), KEY, &pair.data).unwrap_err();
-        assert_eq!(names(&dir).len(), whole.len() + 1, "the link that was not taken");
+        assert_eq!(names(&dir).len(), whole.len() + 1, "the link that was not ingested remains");
 
         let engine = engine.crash(0);
         assert_eq!(content(&engine).len(), taken);
@@ -126,7 +126,7 @@ fn an_install_can_be_repeated_in_the_same_run() {
 }
 
 #[test]
-fn a_write_over_what_a_failed_removal_left_begins_anew() {
+fn write_replaces_leftovers_of_failed_delete() {
     let pair = full();
     for name in ["rev_7_6_120_lock.sst.tmp", "rev_7_6_120.meta", "rev_7_6_120_write.sst.ingest"] {
         std::fs::write(pair.receiver.dir().join(name), b"litter").unwrap();

@@ -1,4 +1,4 @@
-//! Reading the state of the stores of a test.
+//! Functions that inspect the state of a test's stores.
 
 use std::collections::BTreeMap;
 
@@ -31,13 +31,13 @@ impl Cluster {
     pub(crate) fn leader(&self, region: RegionId) -> Option<u64> {
         let mut best = None;
         for (id, machine) in &self.machines {
-            let Some(view) = machine.process.as_ref().and_then(|p| p.router.delegate(region))
+            let Some(delegate) = machine.process.as_ref().and_then(|p| p.router.delegate(region))
             else {
                 continue;
             };
-            let leads = machine.stopped.is_none() && view.leader == Some(view.peer);
-            if leads && best.is_none_or(|(term, _)| term < view.term) {
-                best = Some((view.term, *id));
+            let leads = machine.stopped.is_none() && delegate.leader == Some(delegate.peer);
+            if leads && best.is_none_or(|(term, _)| term < delegate.term) {
+                best = Some((delegate.term, *id));
             }
         }
         best.map(|(_, id)| id)
@@ -46,7 +46,11 @@ impl Cluster {
     /// Returns a region as a store knows it.
     pub(crate) fn region(&self, store: u64, region: RegionId) -> Region {
         let process = self.process(store).expect("the store runs");
-        process.router.delegate(region).map(|view| (*view.region).clone()).unwrap_or_default()
+        process
+            .router
+            .delegate(region)
+            .map(|delegate| (*delegate.region).clone())
+            .unwrap_or_default()
     }
 
     /// Returns the applied index and the epoch of a region on a store, if the store has its data.
@@ -62,19 +66,19 @@ impl Cluster {
 
     /// Returns the data of a store in the range of a region.
     pub(crate) fn data(&self, store: u64, region: &Region) -> BTreeMap<(Cf, Bytes), Bytes> {
-        let view = self.machines[&store].kv.engine.snapshot().unwrap();
-        let mut held = BTreeMap::new();
+        let snapshot = self.machines[&store].kv.engine.snapshot().unwrap();
+        let mut content = BTreeMap::new();
         for cf in Cf::DATA {
             let range = KeyRange::new(&region.start_key, &region.end_key);
-            let mut cursor = view.cursor(cf, range).unwrap();
+            let mut cursor = snapshot.cursor(cf, range).unwrap();
             let mut is_valid = cursor.seek_to_first().unwrap();
             while is_valid {
                 let key = Bytes::copy_from_slice(cursor.key());
-                held.insert((cf, key), Bytes::copy_from_slice(cursor.value()));
+                content.insert((cf, key), Bytes::copy_from_slice(cursor.value()));
                 is_valid = cursor.next().unwrap();
             }
         }
-        held
+        content
     }
 
     /// Returns the Raft status of a region's peer on a store.
@@ -84,7 +88,7 @@ impl Cluster {
     }
 
     /// Whether a store has a tombstone for its peer of a region.
-    pub(crate) fn is_buried(&self, store: u64, region: RegionId) -> bool {
+    pub(crate) fn has_tombstone(&self, store: u64, region: RegionId) -> bool {
         let record = state::region_state(&*self.machines[&store].kv.engine, region).unwrap();
         record.is_some_and(|record| state::is_tombstone(&record))
     }
