@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejection_moves_next_index_to_the_hint_but_not_below_the_match_index() {
+    fn rejection_lowers_next_index_to_hint_above_match_index() {
         let mut probing = Progress::new(2, 9);
         probing.rejected(8, Position { index: 3, term: 1 });
         assert_eq!(probing.next_index, 4);

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_knows_when_nobody_waits() {
+    fn is_awaited_is_false_after_receiver_is_dropped() {
         let (reply, response) = Reply::<Outcome>::new();
         assert!(reply.is_awaited());
         drop(response);

@@ -32,7 +32,7 @@ fn commit_is_deferred_for_writes_but_not_splits() {
 }
 
 #[test]
-fn a_peer_is_settled_only_if_it_has_applied_what_it_has_acknowledged() {
+fn settled_peer_has_applied_all_acknowledged_entries() {
     let mut cluster = deferring();
     let router = cluster.process(2).unwrap().router.clone();
     let is_settled = || router.read_settled(&router.delegate(FIRST).unwrap()).is_some();

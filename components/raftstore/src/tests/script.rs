@@ -300,7 +300,7 @@ fn look(cluster: &Cluster, name: &str, args: &mut ArgumentConsumer<'_>) -> Outpu
             let header = cluster.header(store, region(args)?);
             let read = cluster.process(store).ok_or("it does not run")?.router.read(&header);
             let serves = matches!(read, LocalRead::Served(Ok(_)));
-            output.push_str(if serves { "serves reads alone" } else { "has to ask" });
+            output.push_str(if serves { "serves reads locally" } else { "needs a read index" });
         }
         _ => {
             let kinds = args.next_pos().ok_or("which kinds?")?.to_owned();
@@ -329,7 +329,7 @@ fn show_store(cluster: &Cluster, store: u64, output: &mut String) -> Result<(), 
     for peer in process.raft.peers.iter() {
         let id = peer.region_id();
         let stage = match &peer.stage {
-            Stage::Uninitialized => "knows nothing yet",
+            Stage::Uninitialized => "uninitialized",
             Stage::Active => "active",
             Stage::Stopping(_) => "about to install a snapshot",
             Stage::Installing => "installing a snapshot",

@@ -223,7 +223,7 @@ fn readers_wait_for_commit_ts_and_wake_on_cancel() {
 }
 
 #[test]
-fn a_repeated_request_finds_its_commit_behind_later_commits_and_locks() {
+fn one_phase_retry_finds_its_commit_below_newer_records() {
     let (builder, _) = store();
     let mutations = [Mutation::Insert("k".into(), "v".into())];
     let check = || {

@@ -10,7 +10,7 @@
 //! | command | what it does |
 //! |---|---|
 //! | `ann: begin 10` | starts a transaction; the buffered changes of the last one are lost, as if the client had failed |
-//! | `ann: put a=1 b=2`, `ann: delete a`, `ann: hold a` | buffers changes; the first key is the primary key |
+//! | `ann: put a=1 b=2`, `ann: delete a`, `ann: lock a` | buffers changes; the first key is the primary key |
 //! | `ann: get a b`, `ann: scan a limit=3` | reads at the start timestamp |
 //! | `ann: prewrite ttl=5`, `ann: prewrite b` | locks all buffered keys, or only these |
 //! | `ann: commit 12`, `ann: commit 12 b` | commits all keys, or only these |
@@ -120,7 +120,7 @@ impl Script {
                     client.buffer.push(Mutation::Put(text(key), text(value)));
                 }
             }
-            "delete" | "hold" => {
+            "delete" | "lock" => {
                 while let Some(key) = args.next_pos().map(text) {
                     let is_delete = verb == "delete";
                     let mutation =
