@@ -40,11 +40,11 @@ pub struct Config {
     /// shorter lease replaces a failed scheduler sooner.
     pub lease: Period,
     /// Length of the window of timestamps that the scheduler reserves on disk in advance. A longer window means fewer
-    /// writes. After a restart, timestamps continue behind the window.
+    /// writes. After a restart, timestamps continue after the window.
     pub tso_save_interval: Period,
-    /// Rebuild lost records from these files of `tinykv-ctl inventory`, one of each store, and exit.
+    /// Rebuild lost metadata from these files of `tinykv-ctl inventory`, one per store, and exit.
     pub rebuild: Vec<PathBuf>,
-    /// Ids of the stores that are gone for good, and have no inventory for the rebuild.
+    /// Ids of the stores that are permanently lost, and have no inventory for the rebuild.
     pub lost: Vec<String>,
     /// Use of the etcd behind `etcd-endpoints`.
     pub etcd: Etcd,
@@ -68,9 +68,9 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Etcd {
-    /// PEM file with the authority of the external etcd, which must not be the authority of the cluster.
+    /// PEM file with the CA certificate of the external etcd, which must not be the CA of the cluster.
     pub ca: PathBuf,
-    /// PEM file with the certificate that the scheduler shows to the external etcd.
+    /// PEM file with the certificate that the scheduler presents to the external etcd.
     pub certificate: PathBuf,
     /// PEM file with the private key of `etcd.certificate`.
     pub key: PathBuf,
@@ -94,7 +94,7 @@ pub struct Replication {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
-    /// Maximum number of calls in progress, over all clients. Further calls are rejected, and clients retry them.
+    /// Maximum number of requests in progress, over all clients. Further requests are rejected, and clients retry them.
     pub calls: u32,
     /// Maximum memory for requests in progress and for responses that clients have not received yet. Further requests
     /// are rejected, and clients retry them.
@@ -129,10 +129,10 @@ impl Default for Replication {
 
 impl Default for Config {
     fn default() -> Self {
-        // The scheduler stores little data: a few stores and a few keys.
+        // The scheduler stores little data: a few store records and a few etcd keys.
         let mut engine =
             engine::Config { block_cache: ByteSize::mib(16), ..engine::Config::default() };
-        // A short log is soon overwritten. Syncing an overwritten log is cheaper than syncing one that grows.
+        // A small WAL is recycled soon. Syncing a recycled file is cheaper than syncing one that grows.
         engine.raft.write_buffer = ByteSize::kib(256);
         engine.raft.log_size = ByteSize::mib(64);
         Config {
@@ -187,7 +187,7 @@ impl Config {
         self.data_dir.clone()
     }
 
-    /// Returns the address for calls. The settings must be valid.
+    /// Returns the gRPC address. The settings must be valid.
     pub fn client_addr(&self) -> SocketAddr {
         address(&self.client_urls).expect("the settings were validated")
     }
@@ -232,7 +232,7 @@ impl Config {
         require(
             to_etcd.is_on() || !self.etcd_endpoints.iter().any(is_https),
             "etcd-endpoints with https need etcd.ca, etcd.certificate and etcd.key, from an \
-             authority that only etcd uses; see docs/security.md",
+             certificate authority that only etcd uses; see docs/security.md",
         );
         require(self.lost.is_empty() || !self.rebuild.is_empty(), "lost needs rebuild");
         require(self.lease >= Period::secs(1), "lease must be at least 1s");
@@ -318,11 +318,11 @@ pub struct Flags {
     #[arg(long, value_name = "URLS", global = true)]
     etcd_endpoints: Option<String>,
 
-    /// Rebuild lost records from these files of `tinykv-ctl inventory`, one of each store, and exit.
+    /// Rebuild lost metadata from these files of `tinykv-ctl inventory`, one per store, and exit.
     #[arg(long, value_name = "FILES", global = true)]
     rebuild: Option<String>,
 
-    /// Ids of the stores that are gone for good, and have no inventory for the rebuild.
+    /// Ids of the stores that are permanently lost, and have no inventory for the rebuild.
     #[arg(long, value_name = "IDS", global = true)]
     lost: Option<String>,
 
@@ -371,13 +371,13 @@ mod tests {
     }
 
     #[test]
-    fn without_arguments_the_defaults_hold_and_work() {
+    fn defaults_apply_and_are_valid() {
         assert_eq!(config(&[]), Config::default());
         assert_eq!(Config::default().data_dir(), PathBuf::from("default.tinyscheduler"));
     }
 
     #[test]
-    fn the_originals_flags_are_understood_with_one_dash_and_two() {
+    fn go_tinykv_flags_work_with_one_or_two_dashes() {
         let config = config(&[
             "-name=a",
             "--data-dir=d",
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_rejected_by_name() {
+    fn invalid_settings_are_rejected_by_name() {
         let cases: [(&[&str], &str); 9] = [
             (&["--etcd-endpoints=https://a:2379"], "etcd-endpoints with https need etcd.ca"),
             (&["--set", "etcd.ca=ca.pem"], "etcd.certificate and key must name a file"),

@@ -1,8 +1,8 @@
 //! The console of the cluster, at an address of its own.
 //!
-//! It runs on a thread of its own, so no page delays a timestamp. It is a client of the scheduler like every other, and
-//! shows the cluster also while another scheduler leads. The data of the cluster is served by `tinykv-gateway`: the
-//! certificate of a scheduler does not permit to read it.
+//! It runs on a dedicated thread, so no page delays a timestamp. It is an ordinary client of the scheduler, and shows
+//! the cluster even while another scheduler leads. The data of the cluster is served by `tinykv-gateway`: the
+//! certificate of a scheduler does not permit reading it.
 
 use gateway::serve_console;
 use security::Security;
@@ -14,7 +14,7 @@ use util::worker::{Alarm, Thread};
 use crate::config::Config;
 use crate::error::NodeError;
 
-/// Opens the port, unless the settings disable it. A scheduler runs without its console if another program uses the
+/// Opens the port, unless the settings disable it. A scheduler runs without its console if another process uses the
 /// default port. The thread ends when the process is asked to stop.
 pub(crate) fn open(
     config: &Config,
@@ -28,7 +28,7 @@ pub(crate) fn open(
     let (listener, addr) = match runtime.block_on(listen(addr, "--http-addr")) {
         Ok(open) => open,
         Err(ListenError { .. }) if config.http_addr == Config::default().http_addr => {
-            warn!(logger, "running without the console, because another program uses its port";
+            warn!(logger, "running without the console, because another process uses its port";
                 "addr" => %addr);
             return Ok(None);
         }

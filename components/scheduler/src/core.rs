@@ -40,7 +40,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// Creates a core that knows nothing. It issues ids only after the caller has set `ids`.
+    /// Creates an empty core. It issues ids only after the caller has set `ids`.
     pub fn new(config: Config, rng: Rng, now: Instant) -> Self {
         let mut cluster = Cluster::new(now);
         cluster.stores.set_disconnected_after(config.max_store_disconnect_time.get());
@@ -101,7 +101,7 @@ impl Core {
         if reported.is_meta_changed {
             note_ids(&mut self.ids, &reported.region.meta);
         }
-        self.cluster.note_silent_learners(&reported.region, now);
+        self.cluster.note_unresponsive_learners(&reported.region, now);
         let view = ClusterView { cluster: &self.cluster, now };
         let command = self.controller.dispatch(view, &reported.region);
         Ok((reported, command))
@@ -120,7 +120,7 @@ impl Core {
         Ok(())
     }
 
-    /// Returns why a store cannot be emptied at present, or why a drained store must not be stopped yet.
+    /// Returns why a store cannot be emptied now, or why a drained store must not be stopped yet.
     pub fn obstacle(&self, store: &Store, now: Instant) -> Option<String> {
         if let Some(error) = self.cluster.obstacle(store, now) {
             return Some(error.to_string());
@@ -194,7 +194,7 @@ impl Core {
         }
         if !self.context(now).may_get_peer(to) {
             let text = format!(
-                "store {to} cannot get a peer now: it is unknown, silent, being emptied, busy or full"
+                "store {to} cannot get a peer now: it is unknown, disconnected, being emptied, busy or full"
             );
             return Err(Error::invalid(text));
         }
@@ -211,7 +211,7 @@ impl Core {
         added.map_err(|rejected| Error::invalid(rejected.to_string()))
     }
 
-    /// Starts an operator that merges a region into its left neighbour, whatever their sizes are.
+    /// Starts an operator that merges a region into its left neighbour, regardless of their sizes.
     pub fn merge(&mut self, id: u64, now: Instant) -> Result<Option<Command>> {
         let source = self.cluster.regions.get(id).ok_or(Error::RegionNotFound(Some(id)))?;
         let source = Arc::clone(source);

@@ -1,9 +1,9 @@
-//! A client of several etcd members. All calls go to one member until it fails, and then to the next.
+//! A client of several etcd members. All requests go to one member until it fails, and then to the next.
 //!
-//! A member that has stopped rejects connections immediately. If the calls were spread over all members, a part
-//! of them would fail until that member is back. But a new leader needs several successful calls in a row.
+//! A member that has stopped rejects connections immediately. If the requests were spread over all members, a part
+//! of them would fail until that member is back. But a new leader needs several successful requests in a row.
 //!
-//! A failed call is not repeated here. etcd may have executed it, and only the caller knows whether it can be
+//! A failed request is not retried here. etcd may have executed it, and only the caller knows whether it can be
 //! repeated.
 
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Endpoints {
     members: Vec<Channel>,
-    /// The member that is ready for the next call.
+    /// The member that is ready for the next request.
     chosen: usize,
     /// The member that all clones use until it fails.
     current: Arc<AtomicUsize>,
@@ -34,7 +34,7 @@ pub struct Endpoints {
 
 impl Endpoints {
     /// Creates connections to these URLs, which are encrypted if a URL begins with `https`. `timeout` limits each
-    /// call.
+    /// request.
     pub fn new(
         urls: &[String],
         connector: &Connector,
@@ -76,7 +76,7 @@ impl Service<http::Request<Body>> for Endpoints {
         Box::pin(async move {
             let outcome = called.await;
             if outcome.as_ref().map_or(true, is_unavailable) {
-                // If several calls fail at the same time, only one of them switches to the next member.
+                // If several requests fail at the same time, only one of them switches to the next member.
                 let _ =
                     current.compare_exchange(chosen, next, Ordering::Relaxed, Ordering::Relaxed);
             }

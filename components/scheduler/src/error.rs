@@ -53,8 +53,8 @@ pub enum Error {
     /// This scheduler is not the leader.
     #[error("not leader")]
     NotLeader,
-    /// The records cannot be written or read.
-    #[error("the scheduler's records cannot be written: {0}")]
+    /// The metadata cannot be written or read.
+    #[error("the scheduler's metadata cannot be written: {0}")]
     Metadata(String),
     /// The storage engine failed.
     #[error(transparent)]
@@ -94,7 +94,7 @@ pub enum NodeError {
     /// Other machines would reach a port without encryption.
     #[error("{0}")]
     Exposed(security::ExposureError),
-    /// The system rejected a thread or a signal handler.
+    /// The system cannot create a thread or a signal handler.
     #[error("the process cannot run: {0}")]
     System(#[from] io::Error),
     /// The external etcd cannot be used.
@@ -103,7 +103,7 @@ pub enum NodeError {
     /// A member of the external etcd serves the owners of the cluster's certificates.
     #[error(
         "the etcd at {0} serves everybody who has a certificate of this cluster, so a viewer could \
-         make itself an administrator; let etcd require certificates of an authority of its own, \
+         make itself an administrator; let etcd require certificates of a separate CA, \
          and set etcd.ca, etcd.certificate and etcd.key (see docs/security.md)"
     )]
     EtcdExposed(String),

@@ -3,18 +3,18 @@
 //! The scheduler saves the end of a batch before it issues ids from the batch, as it does for timestamps. The
 //! next leader continues at the saved end, and the remaining ids of the batch are not used.
 //!
-//! If the records were restored from an old copy, the saved end may be too low. So the scheduler also skips the ids that
-//! stores and regions report.
+//! If the metadata was restored from an old copy, the saved end may be too low. So the scheduler also skips the ids
+//! that stores and regions report.
 
 /// Number of ids that are reserved at a time.
 pub const BATCH: u64 = 1000;
 
-/// The largest number of ids that a report can skip. A wrong report must not use up all ids.
+/// Maximum number of ids that a report can skip. A wrong report must not use up all ids.
 const SKIPPED_MAX: u64 = 1 << 32;
 
 /// Issues ids from the reserved batch.
 ///
-/// I1: every id is greater than all earlier ids, and less than the saved end.
+/// **Unique ids:** every id is greater than all earlier ids, and less than the saved end.
 #[derive(Debug, Default)]
 pub struct Ids {
     next: u64,
@@ -23,7 +23,7 @@ pub struct Ids {
 
 impl Ids {
     /// Continues after `saved`, which is the end of the last batch on disk, or 0. The first id is issued after
-    /// a call of [`extended`](Ids::extended).
+    /// [`extended`](Ids::extended).
     pub fn after(saved: u64) -> Self {
         let next = saved.max(1); // 0 is not a valid id
         Ids { next, end: next }
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_that_are_in_use_are_skipped_also_after_the_loss_of_records() {
+    fn reported_ids_are_skipped_after_metadata_loss() {
         let mut ids = Ids::after(0);
         ids.extended(1 + BATCH);
         ids.seen(7);
@@ -95,7 +95,7 @@ mod tests {
         ids.extended(end);
         assert_eq!((ids.take(), end), (Some(in_use + 1), in_use + 1 + BATCH));
         ids.seen(u64::MAX);
-        assert_eq!(ids.take(), Some(in_use + 2), "this cannot be true");
+        assert_eq!(ids.take(), Some(in_use + 2), "an implausible id is ignored");
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub(crate) fn own_member(
         "" => format!("http://{addr}"),
         url => url.trim_end_matches('/').to_owned(),
     };
-    // Each scheduler of a cluster has another name.
+    // Each scheduler of a cluster has a different name.
     let mut id = Rng::new(cluster).fork(&config.name);
     Member {
         name: config.name.clone(),

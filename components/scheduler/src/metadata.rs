@@ -1,4 +1,4 @@
-//! The records of the scheduler, and where they are stored.
+//! The metadata of the scheduler: its records, and where they are stored.
 //!
 //! | name | value |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | `alloc_id` | 8 bytes: the end of the reserved batch of ids |
 //! | `gc/safe_point` | 8 bytes: the GC safe point |
 //! | `gc/requested` | 8 bytes: the highest safe point that a client has requested |
-//! | `gc/named_holds` | a `tinykvext.Hold` for each hold of the safe point, after its length |
+//! | `gc/named_holds` | a `tinykvext.Hold` for each service safe point, length-delimited |
 //! | `raft` | `metapb.Cluster`, written when the first store bootstraps the cluster |
 //! | `raft/s/<id>` | `metapb.Store`; the id has twenty digits |
 //! | `tokens/<name>` | `tinykvext.Token` |
@@ -16,7 +16,7 @@
 //! clients cannot access. Several schedulers store them in an external etcd below `/pd/<cluster id>/`, and only
 //! the leader writes.
 //!
-//! Regions are not records. They are written to the local disk without a sync, so that a restarted scheduler
+//! Regions are stored separately. They are written to the local disk without a sync, so that a restarted scheduler
 //! can find regions before all leaders have sent a heartbeat. A region that is lost in a crash returns with its
 //! next heartbeat.
 
@@ -31,7 +31,7 @@ use proto::tinykvext::Token;
 use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::error::{Error, Result};
 
-/// A record.
+/// A metadata record.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Record {
     /// The end of the window of timestamps.
@@ -42,7 +42,7 @@ pub enum Record {
     SafePoint(u64),
     /// The highest safe point that a client has requested.
     Requested(u64),
-    /// The timestamps that the safe point does not pass.
+    /// The service safe points.
     ServiceSafePoints(ServiceSafePoints),
     /// The cluster's id and its number of replicas.
     Cluster(Cluster),
@@ -83,7 +83,7 @@ impl Record {
             | Record::Ids(number)
             | Record::SafePoint(number)
             | Record::Requested(number) => Bytes::copy_from_slice(&number.to_be_bytes()),
-            Record::ServiceSafePoints(holds) => holds.to_bytes(),
+            Record::ServiceSafePoints(service_safe_points) => service_safe_points.to_bytes(),
             Record::Cluster(cluster) => cluster.encode_to_vec().into(),
             Record::Store(store) => store.encode_to_vec().into(),
             Record::Token(token) => token.encode_to_vec().into(),
@@ -91,7 +91,7 @@ impl Record {
     }
 }
 
-/// All records.
+/// The loaded metadata.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Loaded {
     /// The end of the last window of timestamps, or 0.
@@ -102,13 +102,13 @@ pub struct Loaded {
     pub safe_point: u64,
     /// The highest safe point that a client has requested.
     pub requested: u64,
-    /// The timestamps that the safe point does not pass.
-    pub holds: ServiceSafePoints,
+    /// The service safe points.
+    pub service_safe_points: ServiceSafePoints,
     /// The cluster, if it has been bootstrapped.
     pub cluster: Option<Cluster>,
     /// All stores.
     pub stores: Vec<Store>,
-    /// All tokens, including those that have ended.
+    /// All tokens, including expired ones.
     pub tokens: Vec<Token>,
 }
 
@@ -122,14 +122,16 @@ impl Loaded {
             IDS => self.ids = number()?,
             SAFE_POINT => self.safe_point = number()?,
             REQUESTED => self.requested = number()?,
-            SERVICE_SAFE_POINTS => self.holds = ServiceSafePoints::parse(value).ok_or_else(bad)?,
+            SERVICE_SAFE_POINTS => {
+                self.service_safe_points = ServiceSafePoints::parse(value).ok_or_else(bad)?;
+            }
             CLUSTER => self.cluster = Some(Cluster::decode(value).map_err(|_| bad())?),
             name if name.starts_with(STORES) => {
                 self.stores.push(Store::decode(value).map_err(|_| bad())?);
             }
             name if name.starts_with(TOKENS) => {
                 let token = Token::decode(value).map_err(|_| bad())?;
-                // Nobody could revoke a token under another name.
+                // A token that is stored under another name could not be revoked.
                 if name.strip_prefix(TOKENS) == Some(&token.name) {
                     self.tokens.push(token);
                 }
@@ -140,7 +142,7 @@ impl Loaded {
     }
 }
 
-/// A backend where records are stored.
+/// A backend for the metadata.
 pub trait MetadataStore: Send + Sync {
     /// Reads all records.
     fn load(&self) -> Result<Loaded>;
@@ -161,7 +163,7 @@ const CLUSTER_ID: &str = "cluster_id";
 /// The name of the record that says where the metadata is: in this directory, or in an external etcd.
 const BACKEND: &str = "place";
 
-/// Records in the scheduler's own engine.
+/// Metadata in the scheduler's own engine.
 #[derive(Clone)]
 pub struct EngineMetadataStore {
     engine: Arc<dyn Engine>,
@@ -271,12 +273,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_saved_survives_a_power_cut_and_is_read_by_name() {
+    fn saved_metadata_survives_power_loss() {
         let engine = Faulty::new(Layout::Raft, Arc::new(Faults::default()));
         let engine = Arc::new(engine);
-        let records = EngineMetadataStore::new(Arc::clone(&engine) as Arc<dyn Engine>);
-        assert_eq!(records.load().unwrap(), Loaded::default());
-        assert_eq!(records.owner().unwrap(), None);
+        let metadata = EngineMetadataStore::new(Arc::clone(&engine) as Arc<dyn Engine>);
+        assert_eq!(metadata.load().unwrap(), Loaded::default());
+        assert_eq!(metadata.owner().unwrap(), None);
         let stores: Vec<Store> = (0..10).map(|id| Store { id, ..Store::default() }).collect();
         let cluster = Cluster { id: 123, max_peer_count: 3 };
         let mut all: Vec<Record> = stores.iter().cloned().map(Record::Store).collect();
@@ -284,28 +286,36 @@ mod tests {
         all.extend([Record::SafePoint(u64::MAX), Record::Requested(8)]);
         let hold =
             proto::tinykvext::Hold { name: "b".to_owned(), timestamp: 7, ..Default::default() };
-        let holds = ServiceSafePoints::default().with(hold, 10, 1).unwrap();
-        all.push(Record::ServiceSafePoints(holds.clone()));
+        let service_safe_points = ServiceSafePoints::default().with(hold, 10, 1).unwrap();
+        all.push(Record::ServiceSafePoints(service_safe_points.clone()));
         let token = Token { name: "ada".to_owned(), ..Token::default() };
         all.push(Record::Token(token.clone()));
-        records.save(&all).unwrap();
-        records.set_owner(123, "here").unwrap();
-        records.save_regions(&[Arc::new(Region { id: 7, ..Region::default() })], []).unwrap();
-        let records = EngineMetadataStore::new(Arc::new(engine.crash(0)));
+        metadata.save(&all).unwrap();
+        metadata.set_owner(123, "here").unwrap();
+        metadata.save_regions(&[Arc::new(Region { id: 7, ..Region::default() })], []).unwrap();
+        let metadata = EngineMetadataStore::new(Arc::new(engine.crash(0)));
         let cluster = Some(cluster);
         let timestamp = 5;
         let ids = 6;
         let safe_point = u64::MAX;
         let tokens = vec![token];
-        let expected =
-            Loaded { timestamp, ids, safe_point, requested: 8, holds, cluster, stores, tokens };
-        assert_eq!(records.load().unwrap(), expected);
-        assert_eq!(records.owner().unwrap(), Some((123, "here".to_owned())));
-        assert!(records.load_regions().unwrap().is_empty(), "it was not synced");
+        let expected = Loaded {
+            timestamp,
+            ids,
+            safe_point,
+            requested: 8,
+            service_safe_points,
+            cluster,
+            stores,
+            tokens,
+        };
+        assert_eq!(metadata.load().unwrap(), expected);
+        assert_eq!(metadata.owner().unwrap(), Some((123, "here".to_owned())));
+        assert!(metadata.load_regions().unwrap().is_empty(), "it was not synced");
     }
 
     #[test]
-    fn records_have_the_names_of_go_tinykv_and_damage_is_an_error() {
+    fn keys_match_go_tinykv_and_corruption_is_an_error() {
         let store = Store { id: 123, ..Store::default() };
         assert_eq!(Record::Store(store).name(), "raft/s/00000000000000000123");
         let error = Loaded::default().add("timestamp", b"short").unwrap_err();

@@ -1,7 +1,7 @@
-//! The thread that writes the scheduler's records.
+//! The thread that writes the scheduler's metadata.
 //!
-//! This thread handles one change after the other: it computes the new record, writes it, and then changes the
-//! core. No other thread changes these parts of the core.
+//! This thread serializes all changes: it computes the new record, persists it, and then updates the core. No other
+//! thread changes these parts of the core.
 //!
 //! In each tick, the thread also reserves timestamps and ids in advance, so that no client waits for the disk.
 
@@ -21,7 +21,7 @@ use crate::metadata::{EngineMetadataStore, MetadataStore, Record};
 use crate::state::State;
 use crate::tso::Time;
 
-/// Number of ticks between two searches for empty stores and ended tokens: one second.
+/// Number of ticks between two searches for empty stores and expired tokens: one second.
 const TICKS_PER_CHECK: u64 = 20;
 
 /// The result of a task.
@@ -34,38 +34,39 @@ impl<T> Abandoned for Done<T> {
     }
 }
 
-/// A task for the recorder.
+/// A task for the metadata writer.
 pub enum Task {
     /// Bootstraps the cluster with its first store.
     Bootstrap(Store, Reply<Done<()>>),
     /// Registers a store.
     PutStore(Store, Reply<Done<()>>),
-    /// Changes what a store is used for.
+    /// Changes the lifecycle state of a store.
     ChangeStore(u64, StoreChange, Reply<Done<()>>),
-    /// Adds a token, or changes its end.
+    /// Adds a token, or changes its expiry time.
     PutToken(Token, Reply<Done<()>>),
     /// Changes the settings of the cluster.
     PutCluster(Cluster, Reply<Done<()>>),
-    /// Asks for a round up to this safe point, and returns the highest request that the holds have allowed.
+    /// Requests a GC round up to this safe point, and returns the highest request that service safe points have
+    /// allowed.
     RequestSafePoint(u64, Reply<Done<u64>>),
     /// Increases the GC safe point at the end of a round, and returns the resulting one.
     UpdateSafePoint(u64, Reply<Done<u64>>),
-    /// Keeps the safe point from passing a timestamp for this number of seconds, and returns the safe point.
+    /// Sets a service safe point with this TTL in seconds, and returns the GC safe point.
     HoldSafePoint(Hold, u64, Reply<Done<u64>>),
-    /// Ends the holds with this name.
+    /// Removes the service safe points with this name.
     ReleaseHold(String, Reply<Done<()>>),
     /// Reserves at least this number of ids.
     ReserveIds(u64, Reply<Done<()>>),
-    /// Loads the records, because this scheduler has become the leader.
+    /// Loads the metadata, because this scheduler has become the leader.
     BecomeLeader(Reply<Done<()>>),
     /// Deletes the state, because this scheduler is no longer the leader.
     BecomeFollower(Reply<Done<()>>),
 }
 
-/// Writes records, and then changes the core.
+/// Persists metadata, and then updates the core.
 pub struct MetadataWriter {
     state: Arc<State>,
-    records: Arc<dyn MetadataStore>,
+    metadata_store: Arc<dyn MetadataStore>,
     /// The storage for regions, if this process has one.
     region_storage: Option<EngineMetadataStore>,
     failure: Arc<Failure>,
@@ -76,11 +77,11 @@ pub struct MetadataWriter {
 }
 
 impl MetadataWriter {
-    /// Creates a recorder that is not the leader. A cluster that is bootstrapped here gets this number of
+    /// Creates a metadata writer that is not the leader. A cluster that is bootstrapped here gets this number of
     /// replicas.
     pub fn new(
         state: Arc<State>,
-        (records, region_storage): (Arc<dyn MetadataStore>, Option<EngineMetadataStore>),
+        (metadata_store, region_storage): (Arc<dyn MetadataStore>, Option<EngineMetadataStore>),
         failure: Arc<Failure>,
         replicas: u32,
         logger: Logger,
@@ -89,7 +90,7 @@ impl MetadataWriter {
         let ticks = 0;
         MetadataWriter {
             state,
-            records,
+            metadata_store,
             region_storage,
             failure,
             replicas,
@@ -99,9 +100,9 @@ impl MetadataWriter {
         }
     }
 
-    /// Loads the records of the last leader, and reserves timestamps and ids after those that it reserved.
+    /// Loads the metadata of the last leader, and reserves timestamps and ids after those that it reserved.
     pub fn become_leader(&mut self) -> Result<()> {
-        let loaded = self.records.load()?;
+        let loaded = self.metadata_store.load()?;
         let time = self.time();
         let mut ids = Ids::after(loaded.ids);
         let ids_end = ids.next_batch(1).expect("nothing is reserved yet");
@@ -117,7 +118,7 @@ impl MetadataWriter {
             core.ids = ids;
             core.cluster.meta = loaded.cluster;
             core.cluster.safe_point = loaded.safe_point;
-            core.cluster.holds = loaded.holds;
+            core.cluster.service_safe_points = loaded.service_safe_points;
             core.cluster.gc = Rounds::new(loaded.requested, loaded.safe_point, time.now);
             for store in loaded.stores {
                 core.put_store(store, time.now);
@@ -132,7 +133,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    /// Deletes the state, which belongs to the next leader.
+    /// Clears the in-memory state after the loss of the leadership.
     pub fn become_follower(&mut self) {
         self.is_leader = false;
         self.state.tso().close();
@@ -145,7 +146,7 @@ impl MetadataWriter {
     }
 
     fn save(&self, records: &[Record]) -> Result<()> {
-        self.records.save(records).inspect_err(|error| {
+        self.metadata_store.save(records).inspect_err(|error| {
             if let Error::Engine(error) = error
                 && error.is_poisoned()
             {
@@ -216,8 +217,8 @@ impl MetadataWriter {
         self.check_leader()?;
         self.state.core().cluster.meta()?;
         if cluster.id != self.state.cluster_id {
-            // The text must differ from that for a wrong cluster id in the header, because clients stop their
-            // process when they read that one.
+            // The text must differ from that for a wrong cluster id in the header, because clients exit when they see
+            // that.
             return Err(Error::invalid(format!("{} is another cluster", cluster.id)));
         }
         if cluster.max_peer_count == 0 {
@@ -228,7 +229,7 @@ impl MetadataWriter {
         Ok(())
     }
 
-    /// Returns the highest safe point up to `wanted` that the holds allow.
+    /// Returns the highest safe point up to `wanted` that the service safe points allow.
     fn allowed(&self, wanted: u64) -> Result<u64> {
         self.check_leader()?;
         self.state.core().cluster.meta()?;
@@ -236,7 +237,7 @@ impl MetadataWriter {
         if !self.state.tso().is_past(wanted, self.time()) {
             return Err(Error::invalid(format!("the safe point {wanted} is in the future")));
         }
-        Ok(self.state.core().cluster.holds.limit(wanted, self.time().wall_ms / 1000))
+        Ok(self.state.core().cluster.service_safe_points.limit(wanted, self.time().wall_ms / 1000))
     }
 
     fn request_safe_point(&self, wanted: u64) -> Result<u64> {
@@ -261,25 +262,28 @@ impl MetadataWriter {
 
     fn release_hold(&self, name: &str) -> Result<()> {
         self.check_leader()?;
-        let holds = self.state.core().cluster.holds.without(name);
-        self.save(&[Record::ServiceSafePoints(holds.clone())])?;
-        self.state.core().cluster.holds = holds;
+        let service_safe_points = self.state.core().cluster.service_safe_points.without(name);
+        self.save(&[Record::ServiceSafePoints(service_safe_points.clone())])?;
+        self.state.core().cluster.service_safe_points = service_safe_points;
         Ok(())
     }
 
     fn hold_safe_point(&self, hold: Hold, seconds: u64) -> Result<u64> {
         let timestamp = hold.timestamp;
         self.check_leader()?;
-        let (safe_point, holds) = {
+        let (safe_point, service_safe_points) = {
             let core = self.state.core();
             core.cluster.meta()?;
             let now = self.time().wall_ms / 1000;
-            (core.cluster.safe_point, core.cluster.holds.with(hold, seconds, now)?)
+            (core.cluster.safe_point, core.cluster.service_safe_points.with(hold, seconds, now)?)
         };
         if safe_point <= timestamp || seconds == 0 {
-            // This undoes a higher safe point whose write had an unknown outcome. No store has heard of that one.
-            self.save(&[Record::ServiceSafePoints(holds.clone()), Record::SafePoint(safe_point)])?;
-            self.state.core().cluster.holds = holds;
+            // This undoes a higher safe point whose write had an unknown outcome. No store has received that one.
+            self.save(&[
+                Record::ServiceSafePoints(service_safe_points.clone()),
+                Record::SafePoint(safe_point),
+            ])?;
+            self.state.core().cluster.service_safe_points = service_safe_points;
         }
         Ok(safe_point)
     }

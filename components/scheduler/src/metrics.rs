@@ -29,7 +29,7 @@ pub struct SchedulerMetrics {
     pub stores_full: Gauge,
     /// 1 while garbage collection is stuck.
     pub gc_stuck: Gauge,
-    /// Replicas that the region with the fewest lacks.
+    /// Largest number of replicas that any region lacks.
     pub replicas_missing: Gauge,
     /// Operators in progress.
     pub operators: Gauge,
@@ -55,7 +55,7 @@ impl SchedulerMetrics {
             gc_stuck: gauge("gc_stuck", "1 while garbage collection is stuck"),
             replicas_missing: gauge(
                 "replicas_missing",
-                "Replicas that the region with the fewest lacks",
+                "Largest number of replicas that any region lacks",
             ),
             operators: gauge("operators", "Operators in progress"),
         }

@@ -43,26 +43,26 @@ use crate::state::State;
 use crate::tick_worker::{NoTask, TickWorker};
 use crate::tso::Tso;
 
-/// Maximum number of calls in progress on one connection.
-const CALLS_PER_CONNECTION: u32 = 4096;
+/// Maximum number of requests in progress on one connection.
+const STREAMS_PER_CONNECTION: u32 = 4096;
 
-/// How many bytes a client may send on a stream before the scheduler has read them. They count against no limit. The
-/// scheduler leaves them there while the client does not read its responses, so the limit on streams also bounds them.
+/// HTTP/2 flow-control window of a stream. Unread bytes count against no limit. The scheduler stops reading while the
+/// client does not read its responses, so the limit on streams also bounds them.
 const STREAM_WINDOW: u32 = 32 << 10;
 
-/// How many bytes a client may send on a connection before the scheduler has read them. At least half of it must have
-/// room for a small frame of each call: the transport counts 256 bytes for it, and ends a connection with more of them.
+/// HTTP/2 flow-control window of a connection. Half of it must have room for one small frame per stream: the transport
+/// charges 256 bytes for such a frame, and closes a connection that exceeds this budget.
 const CONNECTION_WINDOW: u32 = 2 << 20;
-const _: () = assert!(CONNECTION_WINDOW / 2 >= 256 * CALLS_PER_CONNECTION);
+const _: () = assert!(CONNECTION_WINDOW / 2 >= 256 * STREAMS_PER_CONNECTION);
 
-/// Maximum size of the headers of a call.
+/// Maximum size of the headers of a request.
 const HEADERS_BYTES_MAX: u32 = 8 << 10;
 
-/// Interval and timeout of keepalive pings on a silent connection.
+/// Interval and timeout of keepalive pings on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long calls in progress may take after the process was asked to stop. Streams do not end by themselves.
+/// How long requests in progress may take after the process was asked to stop. Streams do not end by themselves.
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of waiting tasks. Further requests are rejected as busy.
@@ -72,7 +72,7 @@ const WRITER_QUEUE: usize = 4096;
 const WRITER_TICK: Duration = Duration::from_millis(50);
 const CORE_TICK: Duration = Duration::from_millis(10);
 
-/// Timeout of the scheduler's own calls to an external etcd.
+/// Timeout of the scheduler's own requests to an external etcd.
 const ETCD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a scheduler until the process is asked to stop.
@@ -130,7 +130,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     Ok(())
 }
 
-/// What a scheduler needs from its surroundings.
+/// The dependencies of a scheduler.
 pub struct Environment {
     /// The storage engine.
     pub engine: Arc<dyn Engine>,
@@ -146,13 +146,13 @@ pub struct Environment {
 
 /// A scheduler that has started.
 pub struct Running {
-    /// The address for calls.
+    /// The gRPC address.
     pub addr: SocketAddr,
     /// The address of the status pages, unless they are disabled.
     pub status_addr: Option<SocketAddr>,
     /// The state that all parts share.
     pub state: Arc<State>,
-    /// The queue of the recorder.
+    /// The queue of the metadata writer.
     pub writer: Tasks<metadata_writer::Task>,
     parts: Parts,
 }
@@ -173,7 +173,7 @@ struct Parts {
 /// The backend of the metadata: the scheduler's own engine, or an external etcd.
 struct Metadata {
     cluster_id: u64,
-    records: Arc<dyn MetadataStore>,
+    store: Arc<dyn MetadataStore>,
     region_storage: Option<EngineMetadataStore>,
     external: Option<ExternalEtcd>,
     /// The certificates for the external etcd.
@@ -182,9 +182,9 @@ struct Metadata {
 
 /// An external etcd, and two clients for it.
 struct ExternalEtcd {
-    /// The client for the scheduler's own calls, which have a timeout.
+    /// The client for the scheduler's own requests, which have a timeout.
     etcd: EtcdClient<GrpcEtcd>,
-    /// The client for forwarded calls, whose timeouts are those of their clients.
+    /// The client for forwarded requests, whose timeouts are those of their clients.
     clients: Forwarder,
     guard: Arc<AtomicI64>,
 }
@@ -202,10 +202,10 @@ impl Metadata {
         if endpoints.is_empty() {
             let cluster_id =
                 check_owner(&region_storage, chosen.max(1), EMBEDDED, config.cluster_id == 0)?;
-            let records = Arc::new(region_storage.clone());
+            let store = Arc::new(region_storage.clone());
             return Ok(Metadata {
                 cluster_id,
-                records,
+                store,
                 region_storage: Some(region_storage),
                 external: None,
                 to_etcd: Security::default(),
@@ -221,7 +221,7 @@ impl Metadata {
         let ours = GrpcEtcd::new(ours, tokio::runtime::Handle::current());
         let (etcd, cluster_id) =
             EtcdClient::open(ours.clone(), chosen.max(1), &environment.logger).await?;
-        // While plain connections are accepted, every program has all roles anyway.
+        // While plain connections are accepted, every client has all roles anyway.
         if security.is_on() && !config.security.accept_plain {
             access::check(endpoints, &to_etcd, security).await?;
         }
@@ -234,21 +234,15 @@ impl Metadata {
         if !config.etcd.history.get().is_zero() {
             tokio::spawn(ours.compact(config.etcd.history.get(), environment.logger.clone()));
         }
-        let records = EtcdMetadataStore::new(etcd.clone());
-        let guard = records.guard();
+        let store = EtcdMetadataStore::new(etcd.clone());
+        let guard = store.guard();
         let external = Some(ExternalEtcd { etcd, clients, guard });
-        Ok(Metadata {
-            cluster_id,
-            records: Arc::new(records),
-            region_storage: None,
-            external,
-            to_etcd,
-        })
+        Ok(Metadata { cluster_id, store: Arc::new(store), region_storage: None, external, to_etcd })
     }
 }
 
-/// Writes the first records of the cluster. Returns `false` if the cluster has records or a leader.
-pub(crate) async fn create_records(
+/// Writes the initial metadata. Returns `false` if the cluster already has metadata or a leader.
+pub(crate) async fn create_metadata(
     config: &Config,
     environment: &Environment,
     records: &[Record],
@@ -257,12 +251,12 @@ pub(crate) async fn create_records(
     let mut rng = Rng::new(environment.clock.seed());
     let metadata = Metadata::find(config, environment, &security, &mut rng).await?;
     if let Some(external) = metadata.external {
-        let created = external.etcd.create_records(records).await;
+        let created = external.etcd.create_metadata(records).await;
         return created.map_err(|error| NodeError::Etcd(error.to_string()));
     }
-    let is_new = metadata.records.load()?.cluster.is_none();
+    let is_new = metadata.store.load()?.cluster.is_none();
     if is_new {
-        metadata.records.save(records)?;
+        metadata.store.save(records)?;
     }
     Ok(is_new)
 }
@@ -274,7 +268,7 @@ fn open_security(config: &Config, environment: &Environment) -> Result<Security,
     for address in std::iter::once(config.client_addr()).chain(pages) {
         config.security.check_exposure(address).map_err(NodeError::Exposed)?;
         if !config.security.is_on() && !address.ip().is_loopback() {
-            warn!(logger, "every program that reaches this port has full access"; "addr" => %address);
+            warn!(logger, "every process that reaches this port has full access"; "addr" => %address);
         }
     }
     let clock = Arc::clone(&environment.clock);
@@ -311,7 +305,7 @@ impl Running {
         let alarm = Alarm::new(move |panicked| failure.report(&panicked.to_string()));
         let mut writer = MetadataWriter::new(
             Arc::clone(&state),
-            (metadata.records, metadata.region_storage),
+            (metadata.store, metadata.region_storage),
             Arc::clone(&environment.failure),
             config.replication.max_replicas,
             environment.logger.clone(),
@@ -450,7 +444,7 @@ fn new_state(
 /// Returns the transport without services.
 pub fn transport() -> Server {
     Server::builder()
-        .max_concurrent_streams(CALLS_PER_CONNECTION)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)

@@ -1,11 +1,11 @@
-//! Rebuilds lost records from the inventories of the stopped stores.
+//! Rebuilds lost metadata from the inventories of the stopped stores.
 //!
 //! | record | source |
 //! |---|---|
 //! | stores, number of replicas | the newest copy that a store has; lost stores become tombstones |
 //! | timestamps, ids | far beyond the known ones and the clock, because the stores have not seen all of them |
 //! | safe point | the highest one under which a store has deleted versions |
-//! | holds | one at the safe point, in place of the unknown ones |
+//! | service safe points | one at the safe point, instead of the unknown ones |
 //!
 //! Regions return with their heartbeats, and the stores finish splits and merges by themselves.
 //!
@@ -31,20 +31,20 @@ use crate::cluster::service_safe_points::ServiceSafePoints;
 use crate::config::{Config, without_scheme};
 use crate::error::{Error, NodeError, Result};
 use crate::metadata::Record;
-use crate::node::{Environment, create_records};
+use crate::node::{Environment, create_metadata};
 use crate::tso::{LOGICAL_BITS, ms};
 
-/// How far timestamps and ids leap.
-const TIME_LEAP: Duration = Duration::from_hours(1);
-const ID_LEAP: u64 = 1_000_000_000;
+/// How far timestamps and ids jump ahead.
+const TIME_JUMP: Duration = Duration::from_hours(1);
+const ID_JUMP: u64 = 1_000_000_000;
 
-/// How long the safe point stays, so that the next daily backup can be incremental.
-const HOLD_TIME: Duration = Duration::from_hours(25);
+/// TTL of the new service safe point, long enough for the next daily backup to be incremental.
+const SERVICE_SAFE_POINT_TTL: Duration = Duration::from_hours(25);
 
 /// After this time without a connection, an old scheduler counts as stopped.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Writes new records from the files that the settings name.
+/// Writes new metadata from the files that the settings name.
 pub async fn run(config: &Config, environment: &Environment) -> std::result::Result<(), NodeError> {
     let files = config.rebuild.iter().map(|file| read(file));
     let inventories = files.collect::<Result<Vec<_>>>()?;
@@ -59,13 +59,13 @@ pub async fn run(config: &Config, environment: &Environment) -> std::result::Res
             format!("the stores belong to cluster {cluster_id}; check the setting cluster-id");
         return Err(Error::invalid(text).into());
     }
-    if !create_records(&Config { cluster_id, ..config.clone() }, environment, &records).await? {
-        let text = "the cluster has records or a leading scheduler; start without --rebuild, \
+    if !create_metadata(&Config { cluster_id, ..config.clone() }, environment, &records).await? {
+        let text = "the cluster has metadata or a leading scheduler; start without --rebuild, \
                     or stop all schedulers and move their data away";
         return Err(Error::invalid(text).into());
     }
     let lead_ms = first_ms(&inventories, wall) - ms(wall);
-    info!(environment.logger, "records rebuilt; start the schedulers, and then the stores";
+    info!(environment.logger, "metadata rebuilt; start the schedulers, and then the stores";
         "cluster" => cluster_id, "minutes_ahead_of_clock" => lead_ms / 60_000);
     Ok(())
 }
@@ -80,7 +80,7 @@ fn read(file: &Path) -> Result<Inventory> {
     })
 }
 
-/// Two schedulers with different records would issue timestamps in no order.
+/// Two schedulers with different metadata would issue unordered timestamps.
 async fn check_schedulers_are_stopped(inventories: &[Inventory]) -> Result<()> {
     let copies = inventories.iter().filter_map(|it| it.records.as_ref());
     let addresses: BTreeSet<&String> = copies.flat_map(|copy| &copy.schedulers).collect();
@@ -129,11 +129,11 @@ pub(crate) fn plan(
     let others = [
         Record::Timestamp(first_ms(inventories, wall)),
         // The clock covers the ids of an earlier rebuild that no replica has applied.
-        Record::Ids(last_id.max(ms(wall)).saturating_add(ID_LEAP)),
+        Record::Ids(last_id.max(ms(wall)).saturating_add(ID_JUMP)),
         Record::SafePoint(safe_point),
         Record::ServiceSafePoints(ServiceSafePoints::default().with(
             hold,
-            HOLD_TIME.as_secs(),
+            SERVICE_SAFE_POINT_TTL.as_secs(),
             wall.as_secs(),
         )?),
         Record::Cluster(cluster),
@@ -146,7 +146,7 @@ fn first_ms(inventories: &[Inventory], wall: Duration) -> u64 {
     let known = inventories.iter().flat_map(|it| {
         [it.last_commit, it.safe_point, it.records.as_ref().map_or(0, |copy| copy.timestamp)]
     });
-    (known.fold(0, u64::max) >> LOGICAL_BITS).max(ms(wall)) + ms(TIME_LEAP)
+    (known.fold(0, u64::max) >> LOGICAL_BITS).max(ms(wall)) + ms(TIME_JUMP)
 }
 
 /// Returns the records of the stores, if each store is either present, or removed or lost.
@@ -172,7 +172,7 @@ fn stores(
         let problem = match (store.state() == StoreState::Tombstone, present.contains(id)) {
             (true, true) => "was removed from the cluster; leave its inventory out",
             (false, false) => {
-                "is missing; add its inventory, or name it with --lost if it is gone for good"
+                "is missing; add its inventory, or name it with --lost if it is permanently lost"
             }
             (true, false) | (false, true) => continue,
         };

@@ -2,8 +2,8 @@
 //!
 //! | part | thread | access |
 //! |---|---|---|
-//! | calls and streams | gRPC | read the core, take timestamps and ids, handle heartbeats |
-//! | [`writer`](crate::writer) | its own | writes records, and then changes the core |
+//! | requests and streams | gRPC | read the core, take timestamps and ids, handle heartbeats |
+//! | [`metadata_writer`](crate::metadata_writer) | its own | persists metadata, and then updates the core |
 //! | [`tick_worker`](crate::tick_worker) | its own | ticks the core, sends commands |
 //!
 //! A thread never waits for the disk or the network while it holds a lock.
@@ -46,7 +46,7 @@ pub struct State {
     pub membership: Membership,
     /// The metrics.
     pub metrics: SchedulerMetrics,
-    /// The certificates, and the tokens that clients may show.
+    /// The certificates, and the tokens that clients may present.
     pub security: Security,
     core: Mutex<Core>,
     tso: Mutex<Tso>,
@@ -110,7 +110,7 @@ impl State {
         self.gc_config.lock()
     }
 
-    /// Lets clients show these tokens in place of a certificate.
+    /// Lets clients present these tokens instead of a certificate.
     pub fn accept_tokens(&self, tokens: &[Token]) {
         self.security.learn_tokens(tokens.iter().map(|token| security::Token {
             hash: &token.hash,

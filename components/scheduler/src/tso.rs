@@ -29,10 +29,10 @@
 //!
 //! # Invariants
 //!
-//! - T1: every timestamp is before the end of the saved window.
-//! - T2: every timestamp is greater than all earlier ones.
-//! - T3: the end of the window never moves back.
-//! - T4: large requests move timestamps at most `AHEAD_MS_MAX` ahead of the clock.
+//! - **Within the window:** every timestamp is before the end of the saved window.
+//! - **Monotonic timestamps:** every timestamp is greater than all earlier ones.
+//! - **Monotonic window:** the end of the window never moves back.
+//! - **Bounded drift:** large requests move timestamps at most `AHEAD_MS_MAX` ahead of the clock.
 //!
 //! # What is left out
 //!
@@ -53,7 +53,7 @@ pub const LOGICAL_MAX: u64 = 1 << LOGICAL_BITS;
 /// How far a burst of large requests may move timestamps ahead of the clock, in milliseconds.
 const AHEAD_MS_MAX: u64 = 50;
 
-/// Requests up to this size are served in every burst. It would take 256,000 of them in a second to move
+/// Requests up to this size are served in every burst. It would take 256,000 of them per second to move
 /// timestamps ahead of the clock.
 const SMALL_REQUEST_MAX: u64 = 1024;
 
@@ -127,7 +127,7 @@ impl Tso {
         Tso { ahead_ms: ms(ahead).max(2), window: None }
     }
 
-    /// Starts the time of a new leader, and returns the end of its first window. The caller saves this end and
+    /// Starts the term of a new leader, and returns the end of its first window. The caller saves this end and
     /// passes it to [`opened`](Tso::opened). `saved` is the end of the last window on disk, or 0.
     pub fn first_window(&mut self, saved: u64, time: Time) -> u64 {
         self.window = None;
@@ -138,7 +138,7 @@ impl Tso {
     /// window.
     pub fn opened(&mut self, saved: u64, end: u64, time: Time) {
         let start = saved.max(time.wall_ms).min(end);
-        assert!(start <= end, "T1: a window cannot end before it starts");
+        assert!(start <= end, "a window must not end before it starts");
         self.window = Some(Window { physical: start, logical: 0, end, anchor: (time.now, start) });
     }
 
@@ -154,7 +154,11 @@ impl Tso {
     /// Extends the window, after its new end was saved.
     pub fn extended(&mut self, end: u64) {
         if let Some(window) = &mut self.window {
-            assert!(end >= window.end, "T3: the window's end moves from {} to {end}", window.end);
+            assert!(
+                end >= window.end,
+                "the window's end must not move back from {} to {end}",
+                window.end
+            );
             window.end = end;
         }
     }
@@ -226,8 +230,11 @@ impl Window {
             self.logical = 0;
         }
         self.logical += count;
-        assert!(self.physical < self.end, "T1: {} is not before {}", self.physical, self.end);
-        assert!((self.physical, self.logical) > before, "T2: timestamps go back to {before:?}");
+        assert!(self.physical < self.end, "{} must be before {}", self.physical, self.end);
+        assert!(
+            (self.physical, self.logical) > before,
+            "timestamps must be greater than {before:?}"
+        );
         let signed = |part: u64| i64::try_from(part).expect("46 bits fit");
         Ok(Timestamp { physical: signed(self.physical), logical: signed(self.logical - 1) })
     }
@@ -271,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn with_the_wall_clock_behind_time_goes_on_at_the_pace_of_the_steady_one() {
+    fn timestamps_follow_the_monotonic_clock_if_the_wall_clock_is_behind() {
         let mut tso = open(20_000, at(0, 10_000));
         assert_eq!(parts(tso.take(1, at(0, 10_000))), (20_000, 0));
         assert_eq!(parts(tso.take(1, at(700, 10_700))), (20_700, 0));
@@ -295,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_borrows_milliseconds_from_the_future_but_not_from_beyond_the_window() {
+    fn burst_runs_ahead_of_the_clock_within_the_window() {
         let mut tso = open(0, at(0, 1_000));
         let mut given = Vec::new();
         while let Ok(timestamp) = tso.take(1 << 18, at(0, 1_000)) {
@@ -327,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn at_the_end_of_time_there_are_no_more() {
+    fn physical_part_does_not_overflow() {
         let mut tso = open(0, at(0, u64::MAX));
         assert_eq!(tso.take(1, at(0, u64::MAX)), Err(TsoError::Exhausted));
         assert_eq!(tso.next_window(at(0, u64::MAX)), None);

@@ -1,6 +1,6 @@
 //! Tells each store which transactions wait for locks at the other stores, so that it can find deadlocks.
 //!
-//! Stores repeat their reports ten times a second, so a new leader needs nothing from the old one.
+//! Stores repeat their reports every 100 ms, so a new leader needs nothing from the old one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use std::time::Duration;
 use proto::tinykvext::WaitFor;
 use util::clock::Instant;
 
-/// How long a report counts. The waits of a store that has failed must not cause victims.
+/// How long a report is valid. The stale waits of a failed store must not abort transactions.
 const REPORT_LIFE_TIME: Duration = Duration::from_millis(500);
 
-/// Maximum number of waits that are kept of a report. A store has fewer waiters.
+/// Maximum number of waits that are kept per report. A store has fewer waiters.
 const WAITS_MAX: usize = 1024;
 
 /// The latest report of each store.

@@ -20,8 +20,8 @@
 //! ```
 //!
 //! The epoch cannot order two leaders with the same epoch, because a heartbeat contains no term. The last
-//! heartbeat counts until the other leader sends one. A deposed leader stops within an election timeout, and a
-//! client that goes to the wrong leader sends one more request.
+//! heartbeat wins. A deposed leader steps down within an election timeout, and a client that goes to the wrong
+//! leader retries.
 
 use std::sync::Arc;
 

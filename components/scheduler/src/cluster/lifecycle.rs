@@ -12,11 +12,11 @@
 //! Each change is checked first. It is rejected if it could cost a region its majority, also together with the
 //! changes that other administrators have made:
 //!
-//! - L1: all drained stores may stop at the same time, and every region keeps its majority.
-//! - L2: a store is emptied only if enough other stores can take its replicas.
-//! - L3: a store is forgotten only if each of its regions has shown that it works without the store.
+//! - **Safe drain:** all drained stores may stop at the same time, and every region keeps its majority.
+//! - **Safe removal:** a store is emptied only if enough other stores can take its replicas.
+//! - **Safe forget:** a store is forgotten only if each of its regions has shown that it works without the store.
 //!
-//! The functions return the new record of the store. The recorder handles one change after the other, writes the
+//! The functions return the new record of the store. The metadata writer serializes the changes, persists each
 //! record, and then passes it to [`Stores::put`](super::stores::Stores::put). So the changes survive a restart of
 //! the scheduler. A check may fail after such a restart, until the leaders of all regions have sent heartbeats.
 
@@ -30,7 +30,7 @@ use super::stores::Store;
 use crate::error::{Error, Result};
 
 impl Cluster {
-    /// Checks a change, and returns the new record of the store. A repeated change returns the present record.
+    /// Checks a change, and returns the new record of the store. A repeated change returns the current record.
     pub fn changed_store(
         &self,
         id: u64,
@@ -76,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// Returns why a store cannot be emptied at present, or why a drained store must not be stopped.
+    /// Returns why a store cannot be emptied now, or why a drained store must not be stopped.
     pub fn obstacle(&self, store: &Store, now: Instant) -> Option<Error> {
         if store.is_offline() {
             self.check_removal(store, now).err()
@@ -87,12 +87,12 @@ impl Cluster {
         }
     }
 
-    /// L2: checks that the replicas of a store can move to other stores.
+    /// Checks that the replicas of a store can move to other stores.
     fn check_removal(&self, store: &Store, now: Instant) -> Result<()> {
         let id = store.id();
         if store.is_disconnected(now) {
             return Err(reject(format!(
-                "store {id} is down and cannot be emptied; start it, or forget it if its machine is gone for good"
+                "store {id} is down and cannot be emptied; start it, or forget it if its machine is permanently lost"
             )));
         }
         self.check_regions_are_known()?;
@@ -125,7 +125,7 @@ impl Cluster {
         })
     }
 
-    /// L1: checks that every region keeps its majority if this store and all drained stores stop.
+    /// Checks that every region keeps its majority if this store and all drained stores stop.
     fn check_stop(&self, store: &Store, now: Instant) -> Result<()> {
         self.check_regions_are_known()?;
         for region in self.regions.on_store(store.id()) {
@@ -143,15 +143,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// L3: checks that a store is down, and that every region works without it.
+    /// Checks that a store is down, and that every region works without it.
     fn check_loss(&self, store: &Store, now: Instant) -> Result<()> {
         let id = store.id();
-        let silence = store.down_time(now);
+        let down_time = store.down_time(now);
         if !store.is_disconnected(now) {
-            let seconds = silence.as_secs();
+            let seconds = down_time.as_secs();
             let least = store.disconnected_after.as_secs();
             return Err(reject(format!(
-                "store {id} is not down: it has been silent for {seconds} s, and {least} s are necessary; remove a \
+                "store {id} is not down: it has sent no heartbeat for {seconds} s, and {least} s are necessary; remove a \
                  running store instead"
             )));
         }
@@ -174,8 +174,8 @@ impl Cluster {
             // if the leader has sent it when the store was already down.
             let is_recent = region.reported.is_some_and(|reported| {
                 let age = now.since(reported);
-                (region.is_asleep || age <= store.disconnected_after)
-                    && age + store.disconnected_after < silence
+                (region.is_hibernated || age <= store.disconnected_after)
+                    && age + store.disconnected_after < down_time
             });
             if !is_recent || region.leader_store() == Some(id) {
                 return Err(reject(format!(

@@ -1,7 +1,7 @@
-//! Which peers of a region the region can rely on, and what that permits.
+//! Quorum checks for membership changes.
 //!
-//! A peer is *reliable* if its store sends heartbeats and is not drained, the peer answers the leader, and it does not
-//! need a snapshot. A drained store may stop at any time.
+//! A peer is *reliable* if its store sends heartbeats and is not drained, the peer responds to the leader, and it does
+//! not need a snapshot. A drained store may stop at any time.
 //!
 //! A learner counts as a voter that is not reliable, because the leader may promote it at any time.
 
@@ -48,7 +48,7 @@ impl Cluster {
 
     /// Returns whether the peer on `store` may be replaced.
     ///
-    /// The replacement of an unreliable peer takes nothing from a region that works without it.
+    /// Replacing an unreliable peer is always allowed if the region has a quorum without it.
     pub fn may_replace_peer(&self, region: &RegionInfo, store: u64, now: Instant) -> bool {
         let reliable = self.reliable_stores(region, now);
         let works_without_it = !reliable.contains(&store)

@@ -25,7 +25,7 @@ use service_safe_points::ServiceSafePoints;
 use stores::{Store, Stores};
 use tokens::Tokens;
 
-/// The part of all regions, and of the regions of each store, that must have sent heartbeats before the
+/// Percentage of all regions, and of the regions of each store, that must have sent heartbeats before the
 /// scheduler creates operators.
 const PREPARED_PERCENT: u64 = 80;
 
@@ -43,11 +43,11 @@ pub struct Cluster {
     pub regions: Regions,
     /// The GC safe point. No transaction reads versions below it.
     pub safe_point: u64,
-    /// The timestamps that the safe point does not pass.
-    pub holds: ServiceSafePoints,
+    /// The service safe points, which the GC safe point does not pass.
+    pub service_safe_points: ServiceSafePoints,
     /// The rounds that advance the safe point.
     pub gc: Rounds,
-    /// The tokens of people and programs without certificates.
+    /// The access tokens of clients without certificates.
     pub tokens: Tokens,
     /// The heartbeats since the start.
     pub prepared: Prepared,
@@ -61,7 +61,7 @@ impl Cluster {
             stores: Stores::default(),
             regions: Regions::default(),
             safe_point: 0,
-            holds: ServiceSafePoints::default(),
+            service_safe_points: ServiceSafePoints::default(),
             gc: Rounds::default(),
             tokens: Tokens::default(),
             prepared: Prepared::new(now),
@@ -104,7 +104,7 @@ impl Cluster {
         let is_collected = self.regions.covers_all_keys()
             && enough(prepared.regions, self.regions.len() as u64)
             && self.stores.iter().filter(|store| store.is_up()).all(|store| {
-                // Peers move meanwhile, so a count from the first heartbeats might never be enough.
+                // Peers move in the meantime, so the threshold is computed from the current number of regions.
                 let all = self.regions.load(store.id()).regions;
                 enough(all - self.regions.leaderless_on(store.id()), all)
             });

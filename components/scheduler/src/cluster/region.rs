@@ -19,7 +19,7 @@ pub struct RegionInfo {
     pub leader: Option<Peer>,
     /// Peers that lag by more than an election timeout, or need a snapshot.
     pub pending: Vec<Peer>,
-    /// Peers that do not answer the leader, although their stores may send heartbeats.
+    /// Peers that do not respond to the leader, although their stores may send heartbeats.
     pub down: Vec<PeerStats>,
     /// The approximate size in mebibytes, at least 1.
     pub size_mib: u64,
@@ -27,8 +27,8 @@ pub struct RegionInfo {
     pub size: u64,
     /// The size of the left part of a split, in bytes. Zero until the leader has measured the region.
     pub split_size: u64,
-    /// The region sleeps, so its next heartbeat may take minutes.
-    pub is_asleep: bool,
+    /// The region is hibernated, so its next heartbeat may take minutes.
+    pub is_hibernated: bool,
     /// The time of the first heartbeat, of the last split, or of the last attempt to merge the region into another.
     pub stable_since: Option<Instant>,
     /// The number of merges that the region has rolled back since its range last changed.
@@ -57,7 +57,7 @@ impl RegionInfo {
             size_mib: (heartbeat.approximate_size / MIB).max(1),
             size: heartbeat.approximate_size,
             split_size: heartbeat.split_size,
-            is_asleep: heartbeat.is_asleep,
+            is_hibernated: heartbeat.is_asleep,
             stable_since: None,
             failed_merges: 0,
             reported: None,
@@ -103,13 +103,13 @@ impl RegionInfo {
         self.meta.is_learner(peer) || self.pending.iter().any(|pending| pending.id == peer)
     }
 
-    /// Returns how long a peer has not answered the leader. `None` if it answers.
+    /// Returns how long a peer has not responded to the leader. `None` if it responds.
     pub fn peer_down_time(&self, peer: u64) -> Option<Duration> {
         let of = |stats: &&PeerStats| stats.peer.is_some_and(|down| down.id == peer);
         self.down.iter().find(of).map(|stats| Duration::from_secs(stats.down_seconds))
     }
 
-    /// Returns whether a peer answers the leader and does not lag.
+    /// Returns whether a peer responds to the leader and does not lag.
     pub fn is_peer_healthy(&self, peer: u64) -> bool {
         !self.is_pending(peer) && self.peer_down_time(peer).is_none()
     }

@@ -8,12 +8,11 @@
 //!
 //! # Invariants
 //!
-//! - M1: no two known regions overlap. A new region removes those that it overlaps.
-//! - M2: the indexes by key, by id and by store contain the same regions.
-//! - M3: the counters match the regions. `leaderless` counts the regions without a known leader,
-//!   `connected_ends` the regions whose end is the start of the next region, and `replicas` the regions by
-//!   their number of peers. They answer questions about all regions without a scan, which would take too long
-//!   for a million regions.
+//! - **No overlap:** known regions never overlap. A new region evicts those that it overlaps.
+//! - **Consistent indexes:** the indexes by key, by id and by store contain the same regions.
+//! - **Consistent counters:** `leaderless` counts the regions without a known leader, `connected_ends` the regions
+//!   whose end is the start of the next region, and `replicas` the regions by their number of peers. The counters
+//!   avoid full scans, which would take too long for a million regions.
 //!
 //! [`heartbeat`](super::heartbeat) decides whether a region may replace the known ones.
 
@@ -27,7 +26,7 @@ use util::Rng;
 
 use super::region::RegionInfo;
 
-/// Number of regions among which a scheduler chooses. More would hold up the heartbeats.
+/// Maximum number of regions that a scheduler samples. More would delay the heartbeats.
 const SAMPLE_MAX: usize = 64;
 
 /// All known regions.
@@ -75,7 +74,7 @@ pub enum PeerRole {
     Leader,
     /// A follower.
     Follower,
-    /// A peer that lags far behind, whatever its role.
+    /// A peer that lags far behind, regardless of its role.
     Pending,
 }
 
@@ -100,13 +99,12 @@ impl Regions {
         self.covers_all_keys() && self.leaderless == 0
     }
 
-    /// Returns the number of peers of the region that has the fewest.
+    /// Returns the smallest number of peers of any region.
     pub fn fewest_replicas(&self) -> Option<usize> {
         self.replicas.keys().next().copied()
     }
 
-    /// Counts the ends that this region connects: its own end with the next region, and the end of the previous
-    /// region with this one.
+    /// Counts the adjacent neighbours of this region: 0, 1 or 2.
     fn count_connected_ends(&self, region: &RegionInfo) -> usize {
         let start = &region.meta.start_key;
         let end = &region.meta.end_key;
@@ -180,7 +178,7 @@ impl Regions {
         self.connected_ends += self.count_connected_ends(&region);
         self.ids.insert(region.id(), Arc::clone(&region));
         let replaced = self.starts.insert(region.meta.start_key.clone(), region);
-        assert!(replaced.is_none(), "M1: two regions start at the same key");
+        assert!(replaced.is_none(), "two regions must not start at the same key");
         evicted
     }
 
@@ -190,7 +188,7 @@ impl Regions {
         let at_its_key = self.starts.remove(&region.meta.start_key);
         assert!(
             at_its_key.is_some_and(|other| other.id() == id),
-            "M2: region {id} is not at its key"
+            "region {id} must be indexed by its key"
         );
         self.connected_ends -= self.count_connected_ends(&region);
         self.remove_peers(&region);
@@ -220,7 +218,7 @@ impl Regions {
         let id = region.id();
         self.leaderless -= usize::from(region.leader.is_none());
         let replicas = region.meta.voters().count();
-        let count = self.replicas.get_mut(&replicas).expect("M3: every region is counted");
+        let count = self.replicas.get_mut(&replicas).expect("every region is counted");
         *count -= 1;
         if *count == 0 {
             self.replicas.remove(&replicas);
@@ -265,8 +263,7 @@ impl Regions {
         ids.map(|id| self.ids[id].as_ref())
     }
 
-    /// Returns regions in which the peer on `store` has this role: all of them from a random one on, or a part
-    /// if there are very many.
+    /// Returns a sample of the regions in which the peer on `store` has this role, starting at a random one.
     pub fn sample<'a>(
         &'a self,
         store: u64,
@@ -292,7 +289,7 @@ fn up_to(key: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
     (Bound::Unbounded, Bound::Included(key))
 }
 
-/// A set of regions that returns random members.
+/// A set of region ids that supports random sampling.
 #[derive(Debug, Default)]
 struct RegionSet {
     ids: Vec<u64>,
@@ -322,7 +319,7 @@ impl RegionSet {
         true
     }
 
-    /// Returns at most [`SAMPLE_MAX`] members, from a random one on.
+    /// Returns at most [`SAMPLE_MAX`] members, starting at a random one.
     fn sample<'a>(&'a self, rng: &mut Rng) -> impl Iterator<Item = u64> + use<'a> {
         let count = self.ids.len();
         let first = if count == 0 { 0 } else { rng.below(count as u64) };

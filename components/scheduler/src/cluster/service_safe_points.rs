@@ -1,15 +1,16 @@
-//! Holds of the safe point: timestamps at which backups, exports and long transactions read.
+//! Service safe points: timestamps at which backups, exports and long transactions read. The GC safe point stays at
+//! or below them. The protocol and `tinykv-ctl` call a service safe point a [`Hold`].
 //!
 //! ```text
-//!   hold 100 until 12:00, hold 120 until 18:00
+//!   service safe points: 100 until 12:00, 120 until 18:00
 //!
 //!   raise the safe point to 150 at 11:00  ->  100
 //!                               at 13:00  ->  120
 //!                               at 19:00  ->  150
 //! ```
 //!
-//! Each hold ends by itself, so that a backup that never comes back does not fill the disks with old versions.
-//! A hold has an owner and a name. A client changes only its own holds.
+//! Each service safe point has a TTL, so that a crashed backup does not fill the disks with old versions. It also has
+//! an owner and a name. A client changes only its own ones.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -18,27 +19,27 @@ use tinykv_client::txn::LEASE_PREFIX;
 
 use crate::error::{Error, Result};
 
-/// Maximum number of holds.
+/// Maximum number of service safe points.
 const SERVICE_SAFE_POINTS_MAX: usize = 1000;
 
-/// The longest time of a hold: a week, in seconds.
+/// Maximum TTL: a week, in seconds.
 const SECONDS_MAX: u64 = 7 * 24 * 3600;
 
-/// Maximum number of holds of one owner, so that one client cannot take the places of all others.
+/// Maximum number per owner, so that one client cannot exhaust the total limit.
 const OWNED_MAX: usize = 250;
 
-/// The number of places within both limits that transactions leave to backups.
+/// Number of slots within both limits that transactions cannot use, so that backups can.
 const RESERVED: usize = 50;
 
 /// Maximum length of a name, in bytes.
 const NAME_MAX: usize = 100;
 
-/// The holds, in the order of their timestamps. All times are in seconds since 1970.
+/// The service safe points, ordered by timestamp. All times are in seconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceSafePoints(Vec<Hold>);
 
 impl ServiceSafePoints {
-    /// Returns the holds with this one in place of its owner's hold of the same name. The new hold ends after `seconds`.
+    /// Returns a copy in which `hold` replaces the entry with the same owner and name, and expires after `seconds`.
     pub fn with(&self, hold: Hold, seconds: u64, now: u64) -> Result<Self> {
         if seconds > SECONDS_MAX {
             return Err(Error::invalid("the safe point can be held for a week at most"));
@@ -49,51 +50,51 @@ impl ServiceSafePoints {
             )));
         }
         let is_other = |known: &&Hold| known.owner != hold.owner || known.name != hold.name;
-        let mut holds: Vec<Hold> = self.valid(now).filter(is_other).cloned().collect();
+        let mut points: Vec<Hold> = self.valid(now).filter(is_other).cloned().collect();
         if seconds > 0 {
-            let owned = holds.iter().filter(|known| known.owner == hold.owner).count();
+            let owned = points.iter().filter(|known| known.owner == hold.owner).count();
             let reserved = if hold.name.starts_with(LEASE_PREFIX) { RESERVED } else { 0 };
-            if holds.len() + reserved >= SERVICE_SAFE_POINTS_MAX || owned + reserved >= OWNED_MAX {
+            if points.len() + reserved >= SERVICE_SAFE_POINTS_MAX || owned + reserved >= OWNED_MAX {
                 return Err(Error::invalid("there are too many holds; see `tinykv-ctl hold list`"));
             }
-            holds.push(Hold { ends: now.saturating_add(seconds), ..hold });
-            holds.sort_by_key(|hold| hold.timestamp);
+            points.push(Hold { ends: now.saturating_add(seconds), ..hold });
+            points.sort_by_key(|hold| hold.timestamp);
         }
-        Ok(ServiceSafePoints(holds))
+        Ok(ServiceSafePoints(points))
     }
 
-    /// Returns the holds without those that have this name.
+    /// Returns a copy without the entries that have this name.
     #[must_use]
     pub fn without(&self, name: &str) -> Self {
         ServiceSafePoints(self.0.iter().filter(|hold| hold.name != name).cloned().collect())
     }
 
-    /// Returns the holds that have not ended.
+    /// Returns the entries that have not expired.
     pub fn valid(&self, now: u64) -> impl Iterator<Item = &Hold> {
         self.0.iter().filter(move |hold| is_valid(hold.ends, now))
     }
 
-    /// Returns the highest safe point up to `wanted` that no hold prevents.
+    /// Returns the highest GC safe point up to `wanted` that passes no service safe point.
     pub fn limit(&self, wanted: u64, now: u64) -> u64 {
         self.valid(now).map(|hold| hold.timestamp).fold(wanted, u64::min)
     }
 
-    /// Encodes the holds, each after its length.
+    /// Encodes the entries as length-delimited messages.
     pub fn to_bytes(&self) -> Bytes {
         self.0.iter().flat_map(Hold::encode_length_delimited_to_vec).collect()
     }
 
-    /// Decodes the holds. Returns `None` if one is malformed.
+    /// Decodes the entries. Returns `None` if one is malformed.
     pub fn parse(mut bytes: &[u8]) -> Option<Self> {
-        let mut holds = Vec::new();
+        let mut points = Vec::new();
         while !bytes.is_empty() {
-            holds.push(Hold::decode_length_delimited(&mut bytes).ok()?);
+            points.push(Hold::decode_length_delimited(&mut bytes).ok()?);
         }
-        Some(ServiceSafePoints(holds))
+        Some(ServiceSafePoints(points))
     }
 }
 
-/// Returns whether a hold counts at `now`. One that ends too late was made when the clock was wrong.
+/// Returns whether an expiry time is valid at `now`. One beyond the maximum TTL was set while the clock was wrong.
 fn is_valid(end: u64, now: u64) -> bool {
     end > now && end - now <= SECONDS_MAX
 }
@@ -108,56 +109,56 @@ mod tests {
 
     #[test]
     fn transactions_leave_room_for_backups() {
-        let mut holds = ServiceSafePoints::default();
+        let mut points = ServiceSafePoints::default();
         for number in 0..OWNED_MAX {
             let lease = Hold { name: format!("{LEASE_PREFIX}{number}"), ..at(5) };
-            holds = holds.with(lease, 10, 0).unwrap_or(holds);
+            points = points.with(lease, 10, 0).unwrap_or(points);
         }
-        assert!(holds.with(at(5), 10, 0).is_ok());
+        assert!(points.with(at(5), 10, 0).is_ok());
     }
 
     #[test]
-    fn a_client_neither_ends_nor_crowds_out_the_holds_of_others() {
+    fn owners_are_isolated_from_each_other() {
         let foreign = |timestamp| Hold { owner: "eve".to_owned(), ..at(timestamp) };
-        let mut holds = ServiceSafePoints::default().with(at(100), 10, 0).unwrap();
+        let mut points = ServiceSafePoints::default().with(at(100), 10, 0).unwrap();
         for seconds in [0, 1] {
-            assert_eq!(holds.with(foreign(100), seconds, 0).unwrap().limit(150, 5), 100);
+            assert_eq!(points.with(foreign(100), seconds, 0).unwrap().limit(150, 5), 100);
         }
-        assert_eq!(holds.without("100").limit(150, 5), 150, "an administrator ends it");
+        assert_eq!(points.without("100").limit(150, 5), 150, "an administrator ends it");
         for timestamp in 0..OWNED_MAX as u64 {
-            holds = holds.with(foreign(timestamp), 10, 0).unwrap();
+            points = points.with(foreign(timestamp), 10, 0).unwrap();
         }
-        assert!(holds.with(foreign(5000), 10, 0).is_err());
-        assert!(holds.with(at(5000), 10, 0).is_ok());
+        assert!(points.with(foreign(5000), 10, 0).is_err());
+        assert!(points.with(at(5000), 10, 0).is_ok());
     }
 
     #[test]
-    fn the_oldest_hold_limits_the_safe_point_until_it_ends() {
-        let holds = ServiceSafePoints::default()
+    fn oldest_service_safe_point_limits_gc_until_it_expires() {
+        let points = ServiceSafePoints::default()
             .with(at(100), 10, 0)
             .unwrap()
             .with(at(120), 20, 0)
             .unwrap();
-        let limits = |holds: &ServiceSafePoints| [9, 10, 20].map(|now| holds.limit(150, now));
-        assert_eq!(limits(&holds), [100, 120, 150]);
-        assert_eq!(holds.limit(90, 0), 90);
+        let limits = |points: &ServiceSafePoints| [9, 10, 20].map(|now| points.limit(150, now));
+        assert_eq!(limits(&points), [100, 120, 150]);
+        assert_eq!(points.limit(90, 0), 90);
         let wrong = ServiceSafePoints::default().with(at(100), 10, 2 * SECONDS_MAX).unwrap();
         assert_eq!(wrong.limit(150, 0), 150, "the clock was two weeks ahead");
-        assert_eq!(limits(&holds.with(at(100), 0, 5).unwrap()), [120, 120, 150], "ended early");
-        assert_eq!(limits(&holds.with(at(100), 30, 5).unwrap()), [100, 100, 100], "prolonged");
+        assert_eq!(limits(&points.with(at(100), 0, 5).unwrap()), [120, 120, 150], "ended early");
+        assert_eq!(limits(&points.with(at(100), 30, 5).unwrap()), [100, 100, 100], "prolonged");
     }
 
     #[test]
-    fn holds_are_limited_and_survive_their_encoding() {
-        let mut holds = ServiceSafePoints::default();
+    fn count_is_limited_and_encoding_round_trips() {
+        let mut points = ServiceSafePoints::default();
         for timestamp in 0..SERVICE_SAFE_POINTS_MAX as u64 {
-            holds = holds.with(at(timestamp), 10, 0).unwrap();
+            points = points.with(at(timestamp), 10, 0).unwrap();
         }
-        assert_eq!(ServiceSafePoints::parse(&holds.to_bytes()), Some(holds.clone()));
-        assert_eq!(ServiceSafePoints::parse(&holds.to_bytes()[..3]), None);
-        assert!(holds.with(at(5000), 10, 9).is_err(), "there are too many");
-        assert!(holds.with(at(7), 10, 9).is_ok(), "it is there already");
-        assert_eq!(holds.with(at(5000), 10, 10).unwrap().0.len(), 1, "the others have ended");
+        assert_eq!(ServiceSafePoints::parse(&points.to_bytes()), Some(points.clone()));
+        assert_eq!(ServiceSafePoints::parse(&points.to_bytes()[..3]), None);
+        assert!(points.with(at(5000), 10, 9).is_err(), "there are too many");
+        assert!(points.with(at(7), 10, 9).is_ok(), "it is there already");
+        assert_eq!(points.with(at(5000), 10, 10).unwrap().0.len(), 1, "the others have ended");
         assert!(ServiceSafePoints::default().with(at(7), SECONDS_MAX + 1, 0).is_err());
     }
 }

@@ -10,7 +10,7 @@ use super::Cluster;
 /// How many replicas and stores are missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    /// Number of replicas of the region with the fewest.
+    /// The smallest number of replicas of any region.
     pub replicas: usize,
     /// Number of replicas that each region needs.
     pub needed: usize,
@@ -19,7 +19,7 @@ pub struct Shortage {
 }
 
 impl Cluster {
-    /// Returns the shortage, or `None` if there are enough stores. The call is cheap enough for every tick.
+    /// Returns the shortage, or `None` if there are enough stores. This is cheap enough for every tick.
     pub fn shortage(&self, now: Instant) -> Option<Shortage> {
         let replicas = self.regions.fewest_replicas()?;
         let needed = self.replicas();

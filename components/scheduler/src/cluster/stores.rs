@@ -15,11 +15,11 @@ use crate::error::{Error, Result};
 /// This is the default of `schedule.max-store-disconnect-time`.
 pub const DISCONNECTED_AFTER: Duration = Duration::from_secs(20);
 
-/// A disk with so much free space has room for more regions, whatever its size.
+/// A disk with this much free space has room for more regions, regardless of its capacity.
 const SPACE_MIN: u64 = 1 << 30;
 
-/// For this time after one of its learners was silent, a store is the last choice for a repair.
-const SUSPICION: Duration = Duration::from_mins(10);
+/// How long a store is the last choice for a repair after one of its learners was unresponsive.
+const LEARNER_FAILURE_BACKOFF: Duration = Duration::from_mins(10);
 
 /// A store.
 #[derive(Clone, Debug)]
@@ -41,8 +41,8 @@ pub struct Store {
     pub load: Load,
     /// The time without a heartbeat after which the store is disconnected.
     pub disconnected_after: Duration,
-    /// The time at which a leader last reported a learner on this store as silent.
-    pub learner_silent_at: Option<Instant>,
+    /// The time at which a leader last reported a learner on this store as unresponsive.
+    pub learner_unresponsive_at: Option<Instant>,
 }
 
 impl Store {
@@ -56,7 +56,7 @@ impl Store {
             is_blocked: false,
             load: Load::default(),
             disconnected_after: DISCONNECTED_AFTER,
-            learner_silent_at: None,
+            learner_unresponsive_at: None,
         }
     }
 
@@ -90,7 +90,7 @@ impl Store {
         self.stats.as_ref().is_some_and(|stats| stats.is_busy)
     }
 
-    /// Returns whether the store gives its leaders away, because a disk is slow.
+    /// Returns whether the store evicts its leaders, because a disk is slow.
     pub fn is_slow(&self) -> bool {
         self.stats.as_ref().is_some_and(|stats| stats.is_slow)
     }
@@ -101,10 +101,10 @@ impl Store {
         self.stats.as_ref().is_none_or(|stats| stats.available >= least(stats))
     }
 
-    /// Returns whether a leader has recently failed to fill a learner here. A store that reaches the scheduler may
-    /// still be cut off from other stores.
-    pub fn is_suspect(&self, now: Instant) -> bool {
-        self.learner_silent_at.is_some_and(|at| now.since(at) < SUSPICION)
+    /// Returns whether a learner on this store has recently failed to catch up. A store that reaches the scheduler may
+    /// still be partitioned from other stores.
+    pub fn has_recent_learner_failure(&self, now: Instant) -> bool {
+        self.learner_unresponsive_at.is_some_and(|at| now.since(at) < LEARNER_FAILURE_BACKOFF)
     }
 
     /// Returns the time since the last heartbeat.
@@ -117,8 +117,8 @@ impl Store {
         self.down_time(now) > self.disconnected_after
     }
 
-    /// Returns whether there was a heartbeat in the last seconds. After a start of the scheduler that is not
-    /// known of any store, and a store that failed long ago must not get a peer.
+    /// Returns whether the store has sent a heartbeat recently. After a scheduler restart this is false until the first
+    /// heartbeat, because a store that failed long ago must not get a peer.
     pub fn has_recent_heartbeat(&self, now: Instant) -> bool {
         self.last_heartbeat.is_some() && !self.is_disconnected(now)
     }
@@ -139,10 +139,10 @@ impl Default for Stores {
 
 impl Stores {
     /// Sets the time without a heartbeat after which a store is disconnected.
-    pub fn set_disconnected_after(&mut self, silence: Duration) {
-        self.disconnected_after = silence;
+    pub fn set_disconnected_after(&mut self, down_time: Duration) {
+        self.disconnected_after = down_time;
         for store in self.by_id.values_mut() {
-            store.disconnected_after = silence;
+            store.disconnected_after = down_time;
         }
     }
 
@@ -176,7 +176,7 @@ impl Stores {
         let disconnected_after = self.disconnected_after;
         match self.by_id.get_mut(&meta.id) {
             Some(store) => {
-                // Its last report may be older than a peer that it has just got.
+                // Its last heartbeat may predate a peer that it has just received.
                 if meta.state() == StoreState::Offline && store.is_up() {
                     store.stats = None;
                 }
@@ -195,7 +195,7 @@ impl Stores {
         }
     }
 
-    /// Makes the balance-leader scheduler ignore a store, until a call of [`unblock`](Stores::unblock).
+    /// Makes the balance-leader scheduler ignore a store, until [`unblock`](Stores::unblock).
     pub fn block(&mut self, id: u64) -> Result<()> {
         let store = self.by_id.get_mut(&id).ok_or(Error::StoreNotFound(id))?;
         if store.is_blocked {
@@ -240,7 +240,7 @@ impl Stores {
         // A store may use the address of a removed store.
         let others = self.iter().filter(|store| store.id() != wanted.id && !store.is_tombstone());
         for other in others {
-            // After a full stop the records still have the old format.
+            // After a restart of the whole cluster, the recorded formats are stale.
             if other.last_heartbeat.is_some() {
                 check_format(wanted, &other.meta)?;
             }
@@ -284,7 +284,7 @@ impl Stores {
     }
 
     /// Checks that the stores of a cluster with several machines can reach each other. They could otherwise form a
-    /// region whose members never hear from each other.
+    /// region whose peers cannot communicate.
     fn check_is_reachable(&self, address: &str) -> Result<()> {
         let is_local = is_loopback(address);
         let mut others = self.iter().filter(|store| !store.is_tombstone());
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_registers_only_if_all_others_understand_it() {
+    fn registration_requires_a_compatible_format() {
         let store = |id, format| metapb::Store {
             id,
             address: format!("store-{id}"),

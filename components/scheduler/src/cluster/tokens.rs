@@ -1,4 +1,4 @@
-//! The tokens of people and programs without certificates.
+//! The access tokens of clients without certificates.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use security::token::role;
 
 use crate::error::{Error, Result};
 
-/// Maximum number of names. A name remains after its token has ended, and can be used again.
+/// Maximum number of names. A name remains after its token has expired, and can be used again.
 const NAMES_MAX: usize = 10_000;
 
 /// Maximum length of a name.
@@ -26,12 +26,12 @@ impl Tokens {
         self.0.insert(token.name.clone(), token);
     }
 
-    /// Returns the tokens that have not ended at `now`, in seconds since 1970.
+    /// Returns the tokens that have not expired at `now`, in seconds since 1970.
     pub fn valid(&self, now: u64) -> Vec<Token> {
         self.0.values().filter(|token| token.ends > now).cloned().collect()
     }
 
-    /// Checks a new token, or the new end of a known one.
+    /// Checks a new token, or the new expiry time of a known one.
     pub fn check(&self, token: &Token, now: u64) -> Result<()> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._@-".contains(&byte);
         if !(1..=NAME_MAX).contains(&token.name.len()) || !token.name.bytes().all(is_plain) {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_that_make_no_sense_are_rejected() {
+    fn invalid_tokens_are_rejected() {
         let long = "a".repeat(NAME_MAX + 1);
         for name in ["", "a/b", "a b", "\u{e4}", &long] {
             assert!(Tokens::default().check(&token(name, 1, 20), 10).is_err(), "{name:?}");

@@ -1,8 +1,8 @@
 //! Only schedulers may use the external etcd.
 //!
-//! etcd does not know the roles of the cluster: whoever it serves can write the record of an administrator's token. So
-//! etcd has an authority of its own. A scheduler cannot read the settings of etcd, but it can try what an attacker would
-//! try.
+//! etcd does not know the roles of the cluster: any client that it accepts can write an administrator's token. So etcd
+//! needs a separate certificate authority. A scheduler cannot read the settings of etcd, so it tries to connect with a
+//! certificate of the cluster, as an attacker would.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::error::NodeError;
 /// How long a member may take to respond to the check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often the scheduler looks at the end of its certificate for etcd.
+/// How often the scheduler checks the expiry of its certificate for etcd.
 const EXPIRY_INTERVAL: Duration = Duration::from_hours(1);
 
 /// Checks that no member lets the owner of a certificate of the cluster read a record. A member that is down passes,
@@ -37,7 +37,7 @@ pub async fn check(urls: &[String], etcd: &Security, cluster: &Security) -> Resu
     attempts.join_all().await.into_iter().collect()
 }
 
-/// Makes the log warn before the certificate for etcd ends. A new connection would do that, but the connections to etcd
+/// Logs a warning before the certificate for etcd expires. A new connection would do that, but the connections to etcd
 /// may last for months.
 pub async fn warn_of_expiry(etcd: Security) {
     while etcd.expiry().is_some() {

@@ -26,15 +26,15 @@ use crate::state::State;
 /// failed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Takes part in elections as long as the process runs.
+/// Campaigns for the leadership as long as the process runs.
 pub struct Candidate<E> {
     /// The client of etcd.
     pub client: EtcdClient<E>,
     /// The state, which contains the membership.
     pub state: Arc<State>,
-    /// The queue of the recorder, which starts and ends the work of a leader.
+    /// The queue of the metadata writer, which starts and ends the work of a leader.
     pub writer: Tasks<Task>,
-    /// The create revision of the leader key. The records can be written while it is set.
+    /// The create revision of the leader key. The metadata can be written while it is set.
     pub guard: Arc<AtomicI64>,
     /// The time to live of the lease.
     pub ttl: Duration,
@@ -195,7 +195,7 @@ impl<E: Etcd> Candidate<E> {
         if self.guard.swap(0, Ordering::SeqCst) != 0 {
             info!(self.logger, "stepping down");
         }
-        // If the recorder does not take the task, the process is stopping.
+        // If the metadata writer rejects the task, the process is stopping.
         let _ = ask(&self.writer, Task::BecomeFollower).await;
     }
 }

@@ -25,12 +25,12 @@ pub struct GrpcEtcd {
 }
 
 impl GrpcEtcd {
-    /// Creates a client. All calls run on this runtime, also those that block a thread outside of it.
+    /// Creates a client. All requests run on this runtime, also those that block a thread outside of it.
     pub fn new(endpoints: Endpoints, runtime: Handle) -> Self {
         GrpcEtcd { endpoints, runtime }
     }
 
-    /// Compacts the revisions that are older than `history`, again and again. Every scheduler does so, because no
+    /// Periodically compacts the revisions that are older than `history`. Every scheduler does so, because no
     /// scheduler can become the leader while etcd is full.
     pub async fn compact(self, history: Duration, logger: Logger) {
         loop {

@@ -1,7 +1,7 @@
-//! The scheduler's records in an external etcd.
+//! The scheduler's metadata in an external etcd.
 //!
-//! A write that has timed out may still reach etcd, after a later one, and would set a record back. So the writes are
-//! numbered, and etcd accepts only a higher number than the last one.
+//! A write that has timed out may still reach etcd after a later one, and would revert a record. So each write has a
+//! sequence number, and etcd accepts only a higher number than the last one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -23,7 +23,7 @@ const PUTS_MAX: usize = 100;
 
 impl<E: Etcd> EtcdClient<E> {
     /// Writes records in their order. Returns `false` if the cluster is bootstrapped, or a scheduler leads.
-    pub(crate) async fn create_records(&self, records: &[Record]) -> RpcResult<bool> {
+    pub(crate) async fn create_metadata(&self, records: &[Record]) -> RpcResult<bool> {
         let root = &self.root;
         let absent = [self.term_key(), format!("{root}{CLUSTER}")];
         for part in records.chunks(PUTS_MAX) {
@@ -38,7 +38,7 @@ impl<E: Etcd> EtcdClient<E> {
     }
 }
 
-/// Records in an external etcd. Only the leader can access them.
+/// Metadata in an external etcd. Only the leader can access it.
 pub struct EtcdMetadataStore<E> {
     client: EtcdClient<E>,
     /// The create revision of the leader key, or 0 if this scheduler is not the leader.
@@ -47,7 +47,7 @@ pub struct EtcdMetadataStore<E> {
 }
 
 impl<E: Etcd> EtcdMetadataStore<E> {
-    /// Creates a handle for the records of the client's cluster.
+    /// Creates a handle for the metadata of the client's cluster.
     pub fn new(client: EtcdClient<E>) -> Self {
         EtcdMetadataStore { client, guard: Arc::default(), sequence: AtomicU64::new(0) }
     }

@@ -1,4 +1,4 @@
-//! Several schedulers share an external etcd. It stores their records, and a lease decides which scheduler is
+//! Several schedulers share an external etcd. It stores their metadata, and a lease decides which scheduler is
 //! the leader.
 //!
 //! ```text
@@ -6,7 +6,7 @@
 //! /pd/<id>/leader                    the leader; attached to the leader's lease
 //! /pd/<id>/term                      exists while a leader may still be active; attached to the same lease
 //! /pd/<id>/members/<name>            a running scheduler; attached to its lease
-//! /pd/<id>/timestamp, alloc_id, raft, raft/s/..., gc/safe_point      the records
+//! /pd/<id>/timestamp, alloc_id, raft, raft/s/..., gc/safe_point      the metadata
 //! ```
 //!
 //! # Why two schedulers never issue timestamps at the same time
@@ -24,9 +24,8 @@
 //!
 //! # Structure
 //!
-//! All calls go through the trait [`Etcd`]. The process implements it with gRPC ([`grpc`]). The tests implement
-//! it with a simulation that loses calls and responses, lets leases expire, and serves several schedulers at
-//! once.
+//! All requests go through the trait [`Etcd`]. The process implements it with gRPC ([`grpc`]). The tests implement
+//! it with a simulation that loses requests and responses, expires leases, and serves several schedulers concurrently.
 
 pub mod access;
 pub mod candidate;
@@ -87,7 +86,7 @@ pub trait Etcd: Clone + Send + Sync + 'static {
     /// Waits for this time.
     fn pause(&self, time: Duration) -> impl Future<Output = ()> + Send;
 
-    /// Blocks the current thread until a call is complete.
+    /// Blocks the current thread until the future is complete.
     fn wait<T>(&self, call: impl Future<Output = T>) -> T;
 }
 
@@ -166,7 +165,7 @@ impl<E: Etcd> EtcdClient<E> {
                 Ok(response) => break response,
                 Err(error) if tries == 60 => return Err(NodeError::Etcd(error.to_string())),
                 Err(error) => {
-                    warn!(logger, "etcd does not answer yet"; "error" => %error);
+                    warn!(logger, "etcd does not respond yet"; "error" => %error);
                     tries += 1;
                     etcd.pause(RETRY_INTERVAL).await;
                 }

@@ -1,4 +1,4 @@
-//! The task that carries out the rounds. It reaches the stores as a client of its own cluster.
+//! The task that runs the GC rounds. It reaches the stores as a client of its own cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +30,10 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The key of etcd's API at which TinySQL reads the safe point, as a decimal number.
 const TINYSQL_KEY: &str = "/tidb/store/gcworker/saved_safe_point";
 
-/// All failures are shown and retried alike.
+/// All failures are logged and retried in the same way.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Carries out rounds while this scheduler is the leader.
+/// Runs rounds while this scheduler is the leader.
 pub(crate) struct Driver {
     pub(crate) state: Arc<State>,
     pub(crate) writer: Tasks<Task>,
@@ -74,7 +74,7 @@ impl Driver {
         let cluster = &mut self.state.core().cluster;
         cluster.meta?;
         let target = cluster.gc.poll(&config, time.now, physical)?;
-        let target = cluster.holds.limit(target, time.wall_ms / 1000);
+        let target = cluster.service_safe_points.limit(target, time.wall_ms / 1000);
         Some(if target > cluster.safe_point { target } else { 0 })
     }
 
@@ -96,7 +96,7 @@ impl Driver {
         lock_free
     }
 
-    /// Returns the start of the next page, if the next step is a needless scan.
+    /// Returns the start of the next page, if the next step would scan a lock-free region.
     fn skip(&self, round: &Round, lock_free: &LockFree) -> Option<Bytes> {
         let Step::ScanLocks { start, .. } = round.step() else { return None };
         let mut key = Vec::new();
@@ -140,7 +140,7 @@ impl Driver {
         let key = TINYSQL_KEY.into();
         let value = safe_point.to_string().into();
         let put = self.etcd.put(Request::new(PutRequest { key, value, ..PutRequest::default() }));
-        // Stores reject old reads anyway, so a key space that is full or slow must not stop the collection.
+        // Stores reject old reads anyway, so a key space that is full or slow must not stop GC.
         if !matches!(tokio::time::timeout(RETRY, put).await, Ok(Ok(_))) {
             warn!(self.logger, "cannot write the safe point for TinySQL"; "key" => TINYSQL_KEY);
         }
@@ -148,7 +148,7 @@ impl Driver {
     }
 }
 
-/// Carries out one step. Returns the result of the round after the last one.
+/// Executes one step. Returns the result of the round after the last one.
 async fn step(admin: &Admin, round: &mut Round) -> tinykv_client::Result<Option<u64>> {
     match round.step() {
         Step::ScanLocks { start, max_version } => {

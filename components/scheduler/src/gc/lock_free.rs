@@ -1,9 +1,9 @@
-//! The regions that a round need not scan. A scan is a read at the leader, which would wake every sleeping region.
+//! The regions that a round need not scan. A scan is a read at the leader, which would wake every hibernated region.
 //!
 //! After the round has begun, each store lists its replicas that have applied their whole log and have no lock. A lock
 //! that was committed earlier is in the logs of a majority. So if a majority is listed, one of these replicas has
-//! applied the lock, and also its end. For the same reason, that replica would show another epoch after a split or a
-//! membership change. The argument needs no leader, and the scheduler's record of the region may be old.
+//! applied the lock, and also its removal. For the same reason, that replica would show another epoch after a split or
+//! a membership change. The argument needs no leader, and the scheduler's record of the region may be old.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use proto::tinykvext::LockFreeReplica;
 pub struct LockFree(pub BTreeMap<u64, Vec<LockFreeReplica>>);
 
 impl LockFree {
-    /// Returns the first user key behind a region, if the round may continue there.
+    /// Returns the first user key after a region, if the round may continue there.
     pub fn skip(&self, region: &Region) -> Option<Bytes> {
         let is_majority = region.has_majority(|peer| self.lists(region, peer));
         is_majority.then(|| codec::boundary::first_key(&region.end_key).into())
@@ -51,6 +51,6 @@ mod tests {
         assert_eq!(skip(list(2, 5)), Some("m".into()));
         assert_eq!(skip(Vec::new()), None, "the other two may have a lock");
         assert_eq!(skip(list(2, 6)), None, "a lock may be in the other part of a split");
-        assert_eq!(skip(list(1, 5)), None, "store 1 has answered at the address of store 2");
+        assert_eq!(skip(list(1, 5)), None, "store 1 has responded at the address of store 2");
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!   now - gc.life-time --+
-//!                        +--> target --> round --> holds --> safe point --> stores, TinySQL
+//!                        +--> target --> round --> service safe points --> safe point --> stores, TinySQL
 //!   UpdateGCSafePoint ---+
 //! ```
 //!
-//! What a client publishes is only a request. The safe point itself comes from a [`Round`], so it passes neither a hold
-//! nor a living lock. A round has no durable state: the next leader starts its own.
+//! A client's safe point is only a request. The effective safe point comes from a [`Round`], so it passes neither a
+//! service safe point nor a live lock. A round has no durable state: the next leader starts its own.
 
 pub(crate) mod driver;
 mod lock_free;
@@ -28,10 +28,10 @@ use self::stall::Stalls;
 use crate::cluster::Cluster;
 use crate::tso::{LOGICAL_BITS, Time, ms};
 
-/// Timestamps have leapt if they advance by this much more than the monotonic clock.
-const LEAP: Duration = Duration::from_secs(10);
+/// Timestamps have jumped if they advance by this much more than the monotonic clock.
+const JUMP_MIN: Duration = Duration::from_secs(10);
 
-/// How long the figures of a store count. Afterwards other stores lead its regions.
+/// How long the statistics of a store are valid. After that, other stores lead its regions.
 const STATS_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The settings of the garbage collection.
@@ -40,7 +40,7 @@ const STATS_AGE_MAX: Duration = Duration::from_secs(5);
 pub struct Config {
     /// Whether the scheduler advances the safe point by itself. `tinykv-ctl gc` works in both cases.
     pub enabled: bool,
-    /// How long old versions are kept. Reads at an older timestamp fail, unless they hold the safe point.
+    /// How long old versions are kept. Reads at an older timestamp fail, unless a service safe point protects it.
     pub life_time: Period,
     /// How often the scheduler advances the safe point.
     pub period: Period,
@@ -63,7 +63,7 @@ pub struct Rounds {
     /// When this scheduler became the leader, and when the last periodic round began.
     since: Instant,
     last: Instant,
-    /// The physical part of the timestamps at the last poll, and the time of their last leap.
+    /// The physical part of the timestamps at the last poll, and the time of their last jump.
     polled: Option<(Instant, u64)>,
     leap: Option<Instant>,
     progress: Progress,
@@ -73,7 +73,7 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Returns the state of a new leader. It serves the request that its predecessor has left.
+    /// Returns the state of a new leader. It serves the request that the previous leader has left pending.
     pub fn new(requested: u64, safe_point: u64, now: Instant) -> Self {
         let is_asked = requested > safe_point;
         Rounds { requested, is_asked, since: now, last: now, ..Rounds::default() }
@@ -88,9 +88,9 @@ impl Rounds {
 
     /// Returns the target of a round, if one begins now. `physical` is the time of the timestamps.
     pub fn poll(&mut self, config: &Config, now: Instant, physical: u64) -> Option<u64> {
-        // After a leap, all transactions look old, and all holds look expired.
+        // After a jump, all transactions look old, and all service safe points look expired.
         if let Some((then, before)) = self.polled.replace((now, physical))
-            && physical.saturating_sub(before) > ms(now.since(then) + LEAP)
+            && physical.saturating_sub(before) > ms(now.since(then) + JUMP_MIN)
         {
             self.leap = Some(now);
         }
@@ -117,13 +117,13 @@ impl Rounds {
         }
     }
 
-    /// Keeps the figures of a store.
+    /// Records the statistics of a store.
     pub fn report(&mut self, stats: GcStats, now: Instant) {
         self.stalls.report(self.stats(stats.store_id, now), &stats, now);
         self.stores.insert(stats.store_id, (now, stats));
     }
 
-    /// Returns the recent figures of a store. They are zero while a new leader waits for the first ones.
+    /// Returns the recent statistics of a store. They are zero while a new leader waits for the first ones.
     fn stats(&self, store_id: u64, now: Instant) -> Option<GcStats> {
         let awaited = (self.since, GcStats { store_id, ..GcStats::default() });
         let (at, stats) = self.stores.get(&store_id).copied().unwrap_or(awaited);
@@ -132,15 +132,17 @@ impl Rounds {
 }
 
 impl Cluster {
-    /// Returns the safe point of the course's calls, which includes a request that no round has served yet.
+    /// Returns the safe point for the course's RPCs, which includes a request that no round has served yet.
     pub fn requested_safe_point(&self) -> u64 {
         self.gc.requested.max(self.safe_point)
     }
 
     /// Returns the state of the garbage collection. `physical` is the time of the timestamps.
     pub fn gc_status(&self, config: &Config, time: Time, physical: u64) -> GcStatusResponse {
-        let Cluster { gc, safe_point, holds, .. } = self;
-        let hold = holds.valid(time.wall_ms / 1000).find(|hold| hold.timestamp <= *safe_point);
+        let Cluster { gc, safe_point, service_safe_points, .. } = self;
+        let hold = service_safe_points
+            .valid(time.wall_ms / 1000)
+            .find(|hold| hold.timestamp <= *safe_point);
         let held_by = match (hold, gc.progress.living) {
             (Some(hold), _) => format!("the hold {} of {}", hold.name, hold.owner),
             _ if !gc.error.is_empty() => "an error; run `tinykv-ctl gc` to see it".to_owned(),
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_follow_the_period_and_pause_for_one_life_time_after_a_leap() {
+    fn rounds_are_periodic_and_pause_after_a_clock_jump() {
         let mut rounds = Rounds::default();
         let year = 365 * 86_400;
         let targets = [59, 60, 119, 120].map(|now| poll(&mut rounds, now, 1000));
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_start_a_round_while_the_collection_is_off() {
+    fn disabled_gc_runs_only_on_request() {
         let off = Config { enabled: false, ..Config::default() };
         let late = Instant::from_start(Duration::from_hours(1));
         let mut rounds = Rounds::new(7, 5, Instant::default());

@@ -1,8 +1,8 @@
 //! One round: resolves the old locks of all regions, and finds the next safe point.
 //!
-//! The commit record of a primary key decides about the other locks of its transaction. A store may delete this record
-//! once the safe point has reached it. A lock that is still there would then be rolled back, although its transaction is
-//! committed.
+//! The commit record of a primary key determines the outcome of the other locks of its transaction. A store may delete
+//! this record once the safe point has reached it. A lock that is still there would then be rolled back, although its
+//! transaction is committed.
 //!
 //! ```text
 //!   target 50     a: lock 10, committed at 12    commit the lock
@@ -17,14 +17,14 @@
 use bytes::Bytes;
 use proto::kvrpcpb::LockInfo;
 
-/// What a round needs next. All keys are user keys.
+/// The next step of a round. All keys are user keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// List locks in one region, and call [`Round::scanned`].
     ScanLocks {
         /// The first key.
         start: Bytes,
-        /// The newest start timestamp that is wanted.
+        /// The maximum start timestamp of the locks.
         max_version: u64,
     },
     /// Check the status of a transaction, and call [`Round::checked`].
@@ -45,11 +45,11 @@ pub enum Step {
         /// The commit timestamp, or zero for a rollback.
         commit_ts: u64,
     },
-    /// The round is over. Raise the safe point to this timestamp, as far as the holds allow.
+    /// The round is over. Raise the safe point to this timestamp, as far as the service safe points allow.
     Publish(u64),
 }
 
-/// What a round has found so far.
+/// The progress of a round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The number of pages that are free of old locks. Most regions have one page.
@@ -60,7 +60,7 @@ pub struct Progress {
     pub living: Option<u64>,
 }
 
-/// A round. It goes from key to key, so splits and merges do not matter.
+/// A round. It iterates by key, so splits and merges do not matter.
 #[derive(Clone, Debug)]
 pub struct Round {
     target: u64,
@@ -138,7 +138,7 @@ impl Round {
         self.commit_ts = None;
     }
 
-    /// Returns what the round has found so far.
+    /// Returns the progress.
     pub fn progress(&self) -> Progress {
         self.progress
     }
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_stays_below_a_living_lock() {
+    fn round_stays_below_a_live_lock() {
         let mut round = Round::new(50, 60);
         round.scanned(vec![lock("a", 45), lock("b", 40)], Bytes::new());
         round.checked(3000, 0);

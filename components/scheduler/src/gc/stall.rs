@@ -1,6 +1,6 @@
 //! Notices that garbage collection is stuck: it has work, and makes no progress.
 //!
-//! A service safe point is no fault, because its owner wants the old versions.
+//! A service safe point is not a stall, because its owner needs the old versions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::Config;
 use crate::cluster::Cluster;
 use crate::cluster::stores::Store;
 
-/// Garbage collection is stuck after so many times `gc.period` without progress, and at least after [`STALL_MIN`].
+/// GC is stuck after this multiple of `gc.period` without progress, but not before [`STALL_MIN`].
 const STALL_PERIODS: u32 = 5;
 const STALL_MIN: Duration = Duration::from_secs(10);
 
 /// The last progress of the rounds and of each store.
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
-    /// The start of the first round since the last one that had nothing in its way.
+    /// The start of the first round after the last successful one.
     waiting_since: Option<Instant>,
     stores: BTreeMap<u64, Instant>,
 }

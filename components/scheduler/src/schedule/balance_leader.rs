@@ -1,8 +1,8 @@
-//! The balance-leader scheduler: equal stores lead equally many regions.
+//! The balance-leader scheduler: evens out the number of leaders per store.
 //!
 //! A leader serves the reads and writes of its region, so the scheduler compares the numbers of leaders and
 //! not the sizes of the regions. It transfers a leader from the store with the most leaders to a store with at
-//! least two leaders less. (`schedule.leader-tolerance` can allow a larger difference.)
+//! least two leaders fewer. (`schedule.leader-tolerance` can allow a larger difference.)
 //!
 //! Two such stores may have no region in common. Then a store between them first transfers one of its leaders:
 //!
@@ -13,10 +13,10 @@
 //! transfer 1 to 2    2  2  2
 //! ```
 //!
-//! # Why the transfers end
+//! # Termination
 //!
 //! A leader always moves to a store with fewer leaders, so a transfer never increases an imbalance. Either it
-//! decreases the imbalance, or it shortens the way from the store with the most leaders to a store with few.
+//! decreases the imbalance, or it shortens the path from the store with the most leaders to a store with few.
 //! Transfers in progress count as complete, so the scheduler does not correct the same imbalance twice.
 
 use std::cmp::Reverse;
@@ -36,7 +36,8 @@ impl Context<'_> {
         self.balance_leader_within(usize::MAX)
     }
 
-    /// The same, but after this number of regions it tries only the store with the fewest leaders.
+    /// Like [`balance_leader`](Self::balance_leader), but after `regions_left` regions it tries only the store with the
+    /// fewest leaders.
     pub fn balance_leader_within(&mut self, mut regions_left: usize) -> Option<Operator> {
         let regions = &self.view.cluster.regions;
         let operators = self.operators;
@@ -102,8 +103,7 @@ impl Context<'_> {
     }
 }
 
-/// Returns the stores of the followers that can lead at once. Other followers may lag behind: they do not
-/// take part in the transfer.
+/// Returns the stores of the followers that are up to date. Other followers may lag without blocking a transfer.
 pub(super) fn healthy_followers(region: &RegionInfo) -> Vec<u64> {
     let mut stores = region.follower_stores();
     stores

@@ -1,8 +1,8 @@
-//! The balance-region scheduler: equal stores hold equally much data.
+//! The balance-region scheduler: evens out the amount of data per store.
 //!
-//! The scheduler moves a peer from the fullest store to the emptiest one, if the two differ by at least twice the
-//! region. A smaller difference would only change sides. `fullness.rs` compares the stores, and `placement.rs` says
-//! which of them may take the peer.
+//! The scheduler moves a peer from the fullest store to the emptiest one, if the two differ by at least twice the size
+//! of the region. With a smaller difference, the move would only reverse the imbalance. `fullness.rs` compares the
+//! stores, and `placement.rs` decides which of them may take the peer.
 //!
 //! Of the peers on the full store, the scheduler prefers
 //!

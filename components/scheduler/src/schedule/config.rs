@@ -9,16 +9,16 @@ use crate::cluster::stores::DISCONNECTED_AFTER;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Config {
-    /// Maximum number of leader transfers at a time that balance stores. `0` disables the balancing of leaders.
+    /// Maximum number of concurrent leader transfers that balance stores. `0` disables the balancing of leaders.
     pub leader_schedule_limit: u64,
     /// Largest difference between the numbers of leaders of two stores that is not balanced. At least `1`, because a
     /// smaller difference cannot always be reached.
     pub leader_tolerance: u64,
-    /// Maximum number of peers that are moved at a time to balance stores. `0` disables the balancing of regions.
+    /// Maximum number of concurrent peer moves that balance stores. `0` disables the balancing of regions.
     pub region_schedule_limit: u64,
-    /// Maximum number of regions that are repaired at a time. `0` disables repair.
+    /// Maximum number of concurrent region repairs. `0` disables repair.
     pub replica_schedule_limit: u64,
-    /// Maximum number of merges of small regions at a time. `0` disables automatic merges.
+    /// Maximum number of concurrent merges of small regions. `0` disables automatic merges.
     pub merge_schedule_limit: u64,
     /// Time for which a region is not merged after a split, after a failed merge, and after a start of the scheduler.
     pub split_merge_interval: Period,

@@ -2,18 +2,17 @@
 //!
 //! # Invariants
 //!
-//! - O1: a region has at most one operator. An operator with a higher priority replaces the current one. One
-//!   with the same priority is rejected, unless the current operator [only waits for its new
-//!   peer](Operator::allows_next_peer).
-//! - O2: an operator starts at the region's present epoch, and ends when another membership change has
-//!   happened.
-//! - O3: a peer is removed only if a majority of the remaining peers is reliable. Otherwise the operator waits,
-//!   until its timeout.
-//! - O4: a peer is added only if the region keeps its majority without the vote of the new peer, also if all
-//!   drained stores stop. Otherwise the operator waits. The exception is the replacement of an unreliable peer,
+//! - **One operator per region:** an operator with a higher priority replaces the current one. One with the same
+//!   priority is rejected, unless the current operator [only waits for its new peer](Operator::allows_next_peer).
+//! - **Current epoch:** an operator starts at the region's current epoch, and is canceled by any other membership
+//!   change.
+//! - **Safe removal:** a peer is removed only if a majority of the remaining peers is reliable. Otherwise the operator
+//!   waits, until its timeout.
+//! - **Safe addition:** a peer is added only if the region keeps its majority without the vote of the new peer, even if
+//!   all drained stores stop. Otherwise the operator waits. The exception is the replacement of an unreliable peer,
 //!   which the region does not need.
-//! - O5: a peer is added only on a store that stays. The operator ends if an administrator removes or drains the store,
-//!   and also if the store is forgotten, or the [learner](super::learners) fails.
+//! - **Valid target:** a peer is added only on a store that stays. The operator is canceled if an administrator
+//!   removes, drains or forgets the store, or if the [learner](super::learners) fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -189,8 +188,8 @@ impl Controller {
     pub fn dispatch(&mut self, view: ClusterView<'_>, region: &RegionInfo) -> Option<Command> {
         let operator = &mut self.running.get_mut(&region.id())?.operator;
         operator.check(region);
-        // O2: another membership change has happened, so the operator no longer fits the region. The steps of a
-        // merge change `conf_ver`, too.
+        // Another membership change has happened, so the operator no longer fits the region. The steps of a merge
+        // change `conf_ver`, too.
         let changes = operator.changes_since_start(region);
         if !operator.is_done()
             && !region.meta.is_frozen()
@@ -234,7 +233,7 @@ impl Controller {
         let replaced = running.operator.replaced_store();
         // An earlier replacement has removed the same peer.
         let is_gone = replaced.is_some_and(|store| region.peer_on(store).is_none());
-        // O5
+        // The target store must still be valid.
         if let Step::AddPeer { store, .. } = step
             && (region.peer_on(store).is_none() && (view.is_leaving(store) || is_gone)
                 || view.is_removed(store)
@@ -257,7 +256,7 @@ impl Controller {
 
     fn end(&mut self, region: u64, status: OperatorStatus, now: Instant) -> bool {
         let Some(Running { operator, .. }) = self.running.remove(&region) else { return false };
-        let count = self.counts.get_mut(&operator.kind).expect("O1: every operator is counted");
+        let count = self.counts.get_mut(&operator.kind).expect("every operator is counted");
         *count -= 1;
         if *count == 0 {
             self.counts.remove(&operator.kind);
@@ -307,14 +306,14 @@ fn command(
         Step::TransferLeader { to, .. } => transfer(to)?,
         // The learner exists. The leader promotes it when it has caught up.
         Step::AddPeer { store, .. } if region.peer_on(store).is_some() => return None,
-        // O4
+        // The region must keep its majority without the new peer.
         Step::AddPeer { .. } if !may_add() => return None,
         Step::AddPeer { store, peer } => {
             change(ConfChangeType::AddLearnerNode, Peer { id: peer, store_id: store })
         }
         // The leader completes a replacement by itself.
         Step::RemovePeer { .. } if region.meta.next_replacement_change().is_some() => return None,
-        // O3: a surplus peer is better than a region without a majority.
+        // A surplus peer is better than a region without a majority.
         Step::RemovePeer { store } if !view.keeps_majority_without(region, store) => return None,
         // The peer became the leader after the operator was created. A leader cannot complete its own removal.
         Step::RemovePeer { store } if leader.store_id == store => {

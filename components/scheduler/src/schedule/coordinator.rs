@@ -22,14 +22,14 @@ use util::Rng;
 /// Number of regions that the patrol checks at a time. A million regions take about a quarter of an hour.
 const PATROL_REGIONS: usize = 128;
 
-/// Maximum number of leader transfers at a time for drained stores.
+/// Maximum number of concurrent leader transfers for drained stores.
 const DRAIN_TRANSFERS_MAX: u64 = 16;
 
-/// Number of regions in which the balance-leader scheduler searches, except after its longest pause. While many new
-/// stores fill, most searches fail, and complete ones would hold up the heartbeats.
+/// Number of regions that the balance-leader scheduler searches, except after its longest pause. While many new
+/// stores fill, most searches fail, and exhaustive ones would delay the heartbeats.
 const SHORT_SEARCH_REGIONS: usize = 128;
 
-/// The next pause of a balancer without an operator, in percent of the last one.
+/// Backoff factor of a balancer that has found no operator, in percent.
 const PAUSE_GROWTH_PERCENT: u32 = 130;
 
 /// Returns whether operators of this kind only transfer the leadership.
@@ -122,7 +122,7 @@ pub struct Coordinator {
     hot_due: Instant,
 }
 
-/// What the coordinator needs in a tick.
+/// The inputs of a tick.
 #[derive(Debug)]
 pub struct TickContext<'a> {
     /// The known cluster.
@@ -212,7 +212,7 @@ impl Coordinator {
             }
             self.patrol_from = region.meta.end_key.clone();
             let current = tick.controller.get(region.id());
-            // O4 holds a move back while a peer is lost, so the move must not hold the repair back.
+            // A move waits for a quorum while a peer is lost, so it must not block the repair.
             let is_stuck = |operator: &Operator| {
                 operator.priority == Priority::Normal
                     && !region.meta.is_changing_peers()
@@ -236,7 +236,8 @@ impl TickContext<'_> {
         Context { view, operators, config: self.config, ids: self.ids, rng: self.rng }
     }
 
-    /// Keeps the peers that have returned. The patrol would come too late, and pauses while many repairs run.
+    /// Cancels the repairs of peers that are up again. The patrol would come too late, and pauses while many repairs
+    /// run.
     fn cancel_obsolete_repairs(&mut self, now: Instant, commands: &mut Vec<Command>) {
         let cluster = self.cluster;
         let context = self.context(now);

@@ -1,4 +1,4 @@
-//! Decides which stores may take part in an operator.
+//! Store filters: decide which stores may be the source or the target of an operator.
 //!
 //! | | removed | leaving | drained | down for long | disconnected | no heartbeat since the start | busy | blocked |
 //! |---|---|---|---|---|---|---|---|---|

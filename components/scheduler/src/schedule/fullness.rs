@@ -8,20 +8,20 @@ use std::cmp::Reverse;
 use super::Context;
 use crate::cluster::stores::Store;
 
-/// What a region weighs beside its data. Empty regions cost memory too, and often fill soon.
+/// Fixed weight of a region in addition to its data. Empty regions cost memory too, and often fill soon.
 const REGION_MIB: u64 = 16;
 
-/// A store with less free space gets peers only from stores that have no more, or for a repair that has no choice.
+/// A store with less free space gets peers only from stores that have even less, or as the only choice for a repair.
 const AMPLE_PERCENT: u64 = 20;
 
 /// A store with less free space gives peers to stores with more than twice as much, however few peers it has. With a
 /// smaller difference they would come back. An almost full store gives them to every store that accepts them.
 const SHORT_PERCENT: u64 = 10;
 
-/// Two stores are balanced if each is within one part in this many of their mean. Sizes change all the time.
+/// Two stores are balanced if each is within `1 / TOLERANCE_PARTS` of their mean. Sizes change all the time.
 const TOLERANCE_PARTS: u64 = 200;
 
-/// A store, once all operators have finished.
+/// The expected usage of a store after all operators have finished.
 #[derive(Clone, Copy)]
 pub(super) struct Fullness<'a> {
     pub(super) store: &'a Store,

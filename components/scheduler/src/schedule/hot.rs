@@ -1,6 +1,6 @@
 //! Spreads the leaders of hot regions, which the stores name in their heartbeats.
 //!
-//! A leader moves only if its new store then has clearly fewer calls than its old store has now. So a region with one
+//! A leader moves only if its new store then has a clearly lower QPS than its old store has now. So a region with one
 //! hot key stays where it is, and the other hot regions leave its store:
 //!
 //! ```text
@@ -22,7 +22,7 @@ use crate::cluster::region::RegionInfo;
 pub(super) const PAUSE: Duration = Duration::from_secs(30);
 
 impl ClusterView<'_> {
-    /// Returns the calls a second of a region, or zero if it is not hot. After a transfer, the old store knows them.
+    /// Returns the QPS of a region, or zero if it is not hot. After a transfer, the old store knows them.
     pub(super) fn heat(self, region: &RegionInfo) -> u64 {
         let stores = region.stores().filter_map(|id| self.cluster.stores.get(id));
         let stores = stores.filter(|store| store.has_recent_heartbeat(self.now));
@@ -30,7 +30,7 @@ impl ClusterView<'_> {
         hot.filter(|it| it.region_id == region.id()).map(|it| it.calls).max().unwrap_or(0)
     }
 
-    /// Returns whether the leadership of a region would give `to` more calls than the leader's store has now.
+    /// Returns whether the leadership of a region would give `to` a higher QPS than the leader's store has now.
     pub(super) fn would_overheat(self, region: &RegionInfo, to: u64) -> bool {
         let heat = self.heat(region);
         let from = region.leader_store().unwrap_or_default();

@@ -14,18 +14,19 @@ fn learners(region: &RegionInfo) -> impl Iterator<Item = &Peer> {
 }
 
 impl Cluster {
-    /// Remembers the stores of silent learners. Otherwise each new attempt of a repair would choose the same store.
-    pub(crate) fn note_silent_learners(&mut self, region: &RegionInfo, now: Instant) {
+    /// Remembers the stores of unresponsive learners. Otherwise each new attempt of a repair would choose the same
+    /// store.
+    pub(crate) fn note_unresponsive_learners(&mut self, region: &RegionInfo, now: Instant) {
         for peer in learners(region).filter(|peer| region.peer_down_time(peer.id).is_some()) {
             if let Some(store) = self.stores.get_mut(peer.store_id) {
-                store.learner_silent_at = Some(now);
+                store.learner_unresponsive_at = Some(now);
             }
         }
     }
 }
 
 impl ClusterView<'_> {
-    /// Returns the store of a learner that is silent, or whose store is down, full or leaving.
+    /// Returns the store of a learner that is unresponsive, or whose store is down, full or leaving.
     pub(super) fn failed_learner(self, region: &RegionInfo) -> Option<u64> {
         let has_failed = |peer: &&Peer| {
             let store = self.cluster.stores.get(peer.store_id);
@@ -36,8 +37,8 @@ impl ClusterView<'_> {
         learners(region).find(has_failed).map(|peer| peer.store_id)
     }
 
-    /// Returns the store of a learner that has failed or is surplus. A voter must never go in its place.
-    pub(super) fn needless_learner(self, region: &RegionInfo) -> Option<u64> {
+    /// Returns the store of a learner that has failed or is surplus. A voter must never be removed instead.
+    pub(super) fn removable_learner(self, region: &RegionInfo) -> Option<u64> {
         let has_surplus =
             region.meta.replacement.is_some() || region.meta.peers.len() > self.cluster.replicas();
         let surplus = learners(region).last().filter(|_| has_surplus);

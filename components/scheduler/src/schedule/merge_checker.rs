@@ -8,8 +8,8 @@
 //!   region 7 [m, z) on 1 2 4   --> add on 3, remove from 4, merge -->
 //! ```
 //!
-//! Merges and splits do not undo each other: a merged region has at most half the size that a split leaves, and a region
-//! is not merged for `split-merge-interval` after a split.
+//! Merges and splits do not undo each other: a merged region has at most half the size that a split leaves, and a
+//! region is not merged for `split-merge-interval` after a split.
 //!
 //! A merge needs all its stores, and the source serves nothing until the merge ends. So none starts while one of the
 //! stores is slow, and after each rollback the region waits twice as long.
@@ -47,8 +47,8 @@ fn backoff(region: &RegionInfo) -> Duration {
     doublings.map_or(Duration::ZERO, |count| BACKOFF_MIN * (1 << count.min(BACKOFF_DOUBLINGS_MAX)))
 }
 
-/// Returns the known [`RegionInfo::stable_since`] of a reported region, or `None` if its pause begins now. A region
-/// that has grown may merge again at once.
+/// Returns the known [`RegionInfo::stable_since`] of a reported region, or `None` if its pause begins now. The target
+/// of a merge may merge again immediately.
 pub fn stable_since(cluster: &Cluster, region: &RegionInfo) -> Option<Instant> {
     let known = cluster.regions.get(region.id())?;
     let has_grown = !ends_within(&region.meta.end_key, &known.meta.end_key);

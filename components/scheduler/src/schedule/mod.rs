@@ -40,7 +40,7 @@ use config::Config;
 use controller::Controller;
 use filter::StoreRole;
 
-/// What a scheduler needs to create operators.
+/// The inputs of a scheduler.
 pub struct Context<'a> {
     /// The cluster and the time.
     pub view: ClusterView<'a>,

@@ -43,7 +43,7 @@ pub const REGION_OPERATOR_TIMEOUT: Duration = Duration::from_mins(10);
 pub enum Step {
     /// Transfers the leadership.
     TransferLeader {
-        /// The store of the present leader.
+        /// The store of the current leader.
         from: u64,
         /// The store of the next leader.
         to: u64,
@@ -226,13 +226,13 @@ pub struct Operator {
     pub priority: Priority,
     steps: Vec<Step>,
     current: usize,
-    /// The [changes that the leader had still to make](due_changes) at `epoch`.
+    /// The [membership changes that were still due](due_changes) at `epoch`.
     due_changes: u64,
     started: Option<Instant>,
 }
 
 impl Operator {
-    /// Creates an operator for the region in its present state.
+    /// Creates an operator for the region in its current state.
     pub fn new(desc: &'static str, region: &RegionInfo, kind: Kind, steps: Vec<Step>) -> Self {
         let priority = if kind.intersects(Kind::ADMIN) { Priority::High } else { Priority::Normal };
         let due_changes = due_changes(region);

@@ -22,7 +22,7 @@ use super::{ClusterView, Context};
 use crate::cluster::region::RegionInfo;
 use crate::cluster::stores::Store;
 
-/// The numbers of other replicas that fail together with a replica.
+/// The numbers of other replicas in the same zone and on the same host as a replica.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Closeness {
     in_zone: u32,
@@ -113,7 +113,11 @@ impl Context<'_> {
         let free =
             stores.filter(|it| self.allows(StoreRole::PeerTarget, it.store) && fits(it.store));
         let cost = |it: &Fullness<'_>| {
-            (it.store.is_suspect(self.view.now), placement.closeness(it.store), it.rank())
+            (
+                it.store.has_recent_learner_failure(self.view.now),
+                placement.closeness(it.store),
+                it.rank(),
+            )
         };
         Some(free.min_by_key(cost)?.store.id())
     }
@@ -125,7 +129,8 @@ impl Context<'_> {
             if placement.present == Closeness::default() {
                 return None;
             }
-            // A suspect store is tried, too. The attempt costs only a learner, and its zone may have no other store.
+            // A store with a recent learner failure is tried, too. The attempt costs only a learner, and its zone may
+            // have no other store.
             self.best_target(&placement, |store| {
                 placement.closeness(store) < placement.present && placement.allows(store)
             })

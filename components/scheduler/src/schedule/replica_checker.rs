@@ -4,7 +4,7 @@
 //!
 //! | problem | repair |
 //! |---|---|
-//! | the leader completes a replacement, or fills one that is still necessary | none |
+//! | the leader completes a replacement, or its learner is catching up and still necessary | none |
 //! | a [learner](super::learners) has failed, or is surplus | remove the learner |
 //! | a peer or its store has been down for long | replace the peer, or remove it if there are too many |
 //! | a store leaves the cluster | the same |
@@ -31,8 +31,8 @@ use crate::cluster::stores::Store;
 enum Problem {
     /// The store was removed, or it has been down for long.
     Lost,
-    /// The peer has been silent for long, on a store that sends heartbeats.
-    Silent,
+    /// The peer has been unresponsive for long, on a store that sends heartbeats.
+    Unresponsive,
     /// The store is being emptied.
     Offline,
 }
@@ -49,7 +49,7 @@ impl Context<'_> {
         if self.awaits_replacement(region) {
             return None;
         }
-        if let Some(store) = self.view.needless_learner(region) {
+        if let Some(store) = self.view.removable_learner(region) {
             let operator = self.view.remove_peer("remove-learner", region, store, Kind::REPLICA);
             return operator.map(Operator::with_high_priority);
         }
@@ -83,7 +83,8 @@ impl Context<'_> {
                 let latest = self.operators.status(region.id(), self.view.now);
                 latest.is_none_or(|(_, status)| status != OperatorStatus::Timeout)
                     && self.view.failed_learner(region).is_none()
-                    && outgoing.is_some_and(|peer| !self.is_sound(region, peer.store_id))
+                    && outgoing
+                        .is_some_and(|peer| !self.is_healthy_and_staying(region, peer.store_id))
             }
         }
     }
@@ -94,11 +95,13 @@ impl Context<'_> {
         operator.kind.contains(Kind::REPLICA)
             && operator.priority == Priority::High
             && region.meta.next_replacement_change().is_none()
-            && operator.replaced_store().is_some_and(|store| self.is_sound(region, store))
+            && operator
+                .replaced_store()
+                .is_some_and(|store| self.is_healthy_and_staying(region, store))
     }
 
     /// Returns whether the peer on a store works, has its data, and may stay.
-    fn is_sound(&self, region: &RegionInfo, store: u64) -> bool {
+    fn is_healthy_and_staying(&self, region: &RegionInfo, store: u64) -> bool {
         let is_store_sound = |store: &Store| {
             store.has_recent_heartbeat(self.view.now) && self.problem(region, store).is_none()
         };
@@ -108,14 +111,14 @@ impl Context<'_> {
 
     fn problem(&self, region: &RegionInfo, store: &Store) -> Option<Problem> {
         let most = self.config.max_store_down_time.get();
-        // A store can send heartbeats while one of its peers is damaged and does not answer.
+        // A store can send heartbeats while one of its peers is corrupt and does not respond.
         let peer = region.peer_on(store.id());
         let is_peer_down =
             peer.and_then(|peer| region.peer_down_time(peer.id)).is_some_and(|t| t > most);
         if store.is_tombstone() || store.down_time(self.view.now) > most {
             Some(Problem::Lost)
         } else if is_peer_down {
-            Some(Problem::Silent)
+            Some(Problem::Unresponsive)
         } else if !store.is_up() {
             Some(Problem::Offline)
         } else {
@@ -131,12 +134,12 @@ impl Context<'_> {
     fn replace(&mut self, region: &RegionInfo, from: u64, problem: Problem) -> Option<Operator> {
         if region.meta.peers.len() > self.view.cluster.replicas() {
             let desc = match problem {
-                Problem::Lost | Problem::Silent => "remove-extra-down-replica",
+                Problem::Lost | Problem::Unresponsive => "remove-extra-down-replica",
                 Problem::Offline => "remove-extra-offline-replica",
             };
             return self.view.remove_peer(desc, region, from, Kind::REPLICA);
         }
-        // An operator that has to wait would take the place of a repair that is possible.
+        // An operator that has to wait would occupy the slot of a repair that can proceed.
         if !self.view.may_replace_peer(region, from) {
             return None;
         }
@@ -148,7 +151,7 @@ impl Context<'_> {
         };
         let peer = self.ids.take()?;
         let desc = match problem {
-            Problem::Lost | Problem::Silent => "replace-down-replica",
+            Problem::Lost | Problem::Unresponsive => "replace-down-replica",
             Problem::Offline => "replace-offline-replica",
         };
         self.view.move_peer(desc, region, from, (to, peer), Kind::REPLICA)

@@ -1,4 +1,4 @@
-//! The calls of `tinykvext.SchedulerExt`, with which administrators manage the stores, the tokens and the holds.
+//! The RPCs of `tinykvext.SchedulerExt`, with which administrators manage stores, tokens and service safe points.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::metadata_writer::Task;
 use crate::state::State;
 use crate::tso::Time;
 
-/// Handles the calls.
+/// Handles the RPCs.
 #[derive(Clone)]
 pub struct Extension {
     state: Arc<State>,
@@ -32,7 +32,7 @@ pub struct Extension {
 }
 
 impl Extension {
-    /// Creates a service. It sends changes of the records to `writer`.
+    /// Creates a service. It sends metadata changes to `writer`.
     pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
         Extension { state, writer }
     }
@@ -180,8 +180,9 @@ impl SchedulerExt for Extension {
     async fn list_holds(&self, request: Request<ListHoldsRequest>) -> RpcResult<ListHoldsResponse> {
         respond::check(&self.state, request.into_inner().header.as_ref())?;
         let now = self.state.clock.wall().as_secs();
-        let holds =
-            self.state.run_as_leader(|core| Ok(core.cluster.holds.valid(now).cloned().collect()));
+        let holds = self.state.run_as_leader(|core| {
+            Ok(core.cluster.service_safe_points.valid(now).cloned().collect())
+        });
         let holds = holds.map_err(|error| respond::status(&error))?;
         Ok(Response::new(ListHoldsResponse { header: self.state.header(), holds }))
     }
@@ -198,7 +199,8 @@ impl SchedulerExt for Extension {
     }
 }
 
-/// Returns the name in the certificate of a request, or else the name of its token. Only a permitted one counts.
+/// Returns the name in the certificate of a request, or else the name of its token. The identity must have the
+/// permission.
 pub(super) fn caller<T>(
     security: &Security,
     request: &Request<T>,
@@ -212,11 +214,11 @@ pub(super) fn caller<T>(
 }
 
 fn status(store: &Store, now: Instant) -> StoreStatus {
-    let silence = store.down_time(now).as_secs();
+    let down_time = store.down_time(now).as_secs();
     StoreStatus {
         store: Some(store.meta.clone()),
         stats: store.stats.clone(),
-        silent_seconds: if store.is_disconnected(now) { silence } else { 0 },
+        silent_seconds: if store.is_disconnected(now) { down_time } else { 0 },
         regions: store.load.regions,
         leaders: store.load.leaders,
         obstacle: String::new(),

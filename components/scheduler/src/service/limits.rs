@@ -1,11 +1,11 @@
-//! Limits on calls and streams, over all connections, and what a connection may take of them.
+//! Global and per-connection limits on unary requests and streams.
 //!
-//! A *call* has one request, which stays in memory until the response is complete. The limits therefore count
-//! the calls, the bytes of their requests, and those of their responses until the clients have them. A *stream* lasts
-//! as long as its client wants, and the scheduler handles one message after the other. Streams have a limit of their
-//! own, so that idle streams do not block unary requests.
+//! A unary request stays in memory until its response is complete. The limits therefore count the requests, their
+//! bytes, and the bytes of their responses until the clients have received them. A stream lasts as long as its client
+//! wants, and the scheduler handles its messages sequentially. Streams have a separate limit, so that idle streams do
+//! not block unary requests.
 //!
-//! Beyond a limit, the scheduler rejects a call immediately, with a status that tells the client to try again.
+//! Beyond a limit, the scheduler rejects a request immediately, with a status that tells the client to try again.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::config;
 
 const POLICY: CallPolicy = CallPolicy { too_much, stalled, no_slot: Some(too_many_calls) };
 
-/// The calls that are streams.
+/// The streaming RPCs.
 const STREAMS: [&str; 5] = [
     "/pdpb.PD/Tso",
     "/pdpb.PD/QueryRegion",
@@ -25,10 +25,10 @@ const STREAMS: [&str; 5] = [
     "/grpc.health.v1.Health/Watch",
 ];
 
-/// The calls and streams in progress, and their limits.
+/// The requests and streams in progress, and their limits.
 #[derive(Clone, Debug)]
 pub struct CallLimits {
-    /// The limits on what connections use.
+    /// The limits on the resources of connections.
     pub limiter: Arc<Limiter>,
 }
 
@@ -41,7 +41,7 @@ impl CallLimits {
         }
     }
 
-    /// Returns a service that applies the limits to its calls.
+    /// Returns a service that applies the limits to its requests.
     pub fn wrap<S>(&self, service: S) -> Bounded<S> {
         let limiter = Arc::clone(&self.limiter);
         Bounded::new(service, move |path, share| {

@@ -37,11 +37,11 @@ pub async fn ask<T, A: Abandoned>(tasks: &Tasks<T>, task: impl FnOnce(Reply<A>) 
     Some(response.await)
 }
 
-/// Sends a task to the recorder and waits for the result.
+/// Sends a task to the metadata writer and waits for the result.
 pub(crate) async fn record<T>(
     writer: &Tasks<Task>,
     task: impl FnOnce(Reply<Done<T>>) -> Task,
 ) -> Result<T> {
-    let busy = || Error::Metadata("too many records wait to be written".to_owned());
+    let busy = || Error::Metadata("too many writes are queued".to_owned());
     ask(writer, task).await.map_or_else(|| Err(busy()), |Done(done)| done)
 }

@@ -1,6 +1,6 @@
-//! The calls of `pdpb.PD`, the name under which TiKV's clients know the scheduler.
+//! The RPCs of `pdpb.PD`, the name under which TiKV's clients know the scheduler.
 //!
-//! Most calls are those of [`Service`]. A *service safe point* is a [hold](crate::cluster::holds).
+//! Most RPCs are delegated to [`Service`]. See also [service safe points](crate::cluster::service_safe_points).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ const STORE_VERSION: &str = "5.0.0";
 /// Maximum number of regions that one request names. The Go client's batches have at most this size.
 const REGIONS_MAX: usize = 10_000;
 
-/// Handles the calls.
+/// Handles the RPCs.
 #[derive(Clone)]
 pub struct PdService {
     scheduler: Service,
@@ -54,7 +54,7 @@ pub struct PdService {
 }
 
 impl PdService {
-    /// Creates a service. It sends changes of the records to `writer`.
+    /// Creates a service. It sends metadata changes to `writer`.
     pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
         PdService { scheduler: Service::new(Arc::clone(&state), writer.clone()), state, writer }
     }
@@ -64,7 +64,8 @@ impl PdService {
         PdServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Returns the safe point in effect. A requested one would make clients reject reads that a hold still protects.
+    /// Returns the safe point in effect. A requested one would make clients reject reads that a service safe point
+    /// still protects.
     fn safe_point(&self) -> Result<u64, Status> {
         let found = self.state.run_as_leader(|core| Ok(core.cluster.safe_point));
         found.map_err(|error| respond::status(&error))
@@ -81,7 +82,7 @@ impl PdService {
                     self.state.send(command);
                     scattered += 1;
                 }
-                // Clients repeat a failed call for minutes. That helps only a region whose split is not reported yet.
+                // Clients retry a failed request for minutes. That helps only a region whose split is not reported yet.
                 Err(Error::RegionNotFound(_)) if ids.len() > 1 => {}
                 Err(Error::Invalid(_)) => {}
                 Err(error) => return Err(respond::status(&error)),
@@ -104,7 +105,7 @@ fn set_versions<'a>(stores: impl IntoIterator<Item = &'a mut Store>) {
     }
 }
 
-/// Answers one request of a stream.
+/// Handles one request of a stream.
 fn query(state: &State, request: &QueryRegionRequest) -> Result<QueryRegionResponse, Status> {
     let QueryRegionRequest { header, ids, keys, prev_keys } = request;
     respond::check(state, header.as_ref())?;

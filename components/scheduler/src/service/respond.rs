@@ -1,6 +1,6 @@
 //! Converts errors to gRPC statuses and to the errors of `schedulerpb`. Only this file creates them.
 //!
-//! TinySQL's client does not read the header of a response, so a failed call must return a gRPC status. Stores
+//! TinySQL's client does not read the header of a response, so a failed request must return a gRPC status. Stores
 //! look for four errors in the header; these are returned there, as in Go TinyKV. A client that reads
 //! `mismatch cluster id` in any error stops its process. So only a request for another cluster gets this text.
 
@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::state::State;
 use crate::tso::TsoError;
 
-/// The result of a call.
+/// The result of a request.
 pub type RpcResult<T> = Result<tonic::Response<T>, Status>;
 
 /// Checks that the request is for this cluster, and that this scheduler is the leader.
@@ -64,9 +64,9 @@ pub fn invalid(text: &str) -> Status {
     Status::invalid_argument(text)
 }
 
-/// Returns the status for a call beyond the limit. The call was not executed.
+/// Returns the status for a request beyond the limit. The request was not executed.
 pub fn too_many_calls() -> Status {
-    Status::resource_exhausted("too many calls are in progress; try again")
+    Status::resource_exhausted("too many requests are in progress; try again")
 }
 
 /// Returns the status for a stream beyond the limit.
@@ -74,12 +74,12 @@ pub fn too_many_streams() -> Status {
     Status::resource_exhausted("too many streams are open; try again")
 }
 
-/// Returns the status for a request beyond the limit of bytes. The call was not executed.
+/// Returns the status for a request beyond the limit of bytes. The request was not executed.
 pub fn too_much() -> Status {
     Status::resource_exhausted("too many bytes of requests are in progress; try again")
 }
 
-/// Returns the status for a request that has stopped arriving. The call was not executed.
+/// Returns the status for a request that has stopped arriving. The request was not executed.
 pub fn stalled() -> Status {
     Status::deadline_exceeded("the request has stopped arriving; send it again")
 }

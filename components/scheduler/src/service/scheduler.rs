@@ -1,4 +1,4 @@
-//! The calls of `schedulerpb.Scheduler`. Each function handles one call.
+//! The handlers of `schedulerpb.Scheduler`, one per RPC.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ const SCAN_MAX: usize = 10_000;
 /// Maximum number of peers in a request for a split, which limits the number of ids.
 const PEERS_MAX: usize = 64;
 
-/// Handles the calls.
+/// Handles the RPCs.
 #[derive(Clone)]
 pub struct Service {
     state: Arc<State>,
@@ -44,7 +44,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// Creates a service. It sends changes of the records to `writer`.
+    /// Creates a service. It sends metadata changes to `writer`.
     pub fn new(state: Arc<State>, writer: Tasks<Task>) -> Self {
         Service { state, writer }
     }
@@ -73,13 +73,13 @@ impl Service {
         super::record(&self.writer, task).await
     }
 
-    /// Takes this number of ids. If too few are reserved, the recorder first reserves more.
+    /// Takes this number of ids. If too few are reserved, the metadata writer first reserves more.
     async fn ids(
         &self,
         take: impl Fn() -> Result<Option<Vec<u64>>>,
         count: u64,
     ) -> Result<Vec<u64>> {
-        // Other calls can take the ids first, but not again and again.
+        // Concurrent requests can take the reserved ids first, so retry a few times.
         for _ in 0..10 {
             if let Some(ids) = take()? {
                 return Ok(ids);
@@ -98,7 +98,7 @@ impl Service {
         }
     }
 
-    /// Handles a call that looks for a region.
+    /// Handles a request that looks for a region.
     fn find_region(
         &self,
         find: impl FnOnce(&crate::core::Core) -> GetRegionResponse,
@@ -140,8 +140,7 @@ impl Scheduler for Service {
     type TsoStream = ResponseStream<TsoResponse>;
     type RegionHeartbeatStream = ResponseStream<RegionHeartbeatResponse>;
 
-    /// Answers requests with any cluster id, because clients learn the cluster id and the leader from this
-    /// call.
+    /// Accepts any cluster id, because clients learn the cluster id and the leader from this RPC.
     async fn get_members(&self, _: Request<GetMembersRequest>) -> RpcResult<GetMembersResponse> {
         let membership = &self.state.membership;
         let leader = membership.leader();
@@ -384,8 +383,9 @@ impl Scheduler for Service {
         let now = self.state.clock.now();
         let found = self.state.run_as_leader(|core| {
             core.cluster.meta()?;
-            let plan = core.controller.status(request.region_id, now);
-            Ok(plan.map(|(plan, status)| (plan.desc, plan.kind.to_string(), status)))
+            let operator = core.controller.status(request.region_id, now);
+            Ok(operator
+                .map(|(operator, status)| (operator.desc, operator.kind.to_string(), status)))
         });
         let (header, found) = self.header(found)?;
         let is_rejected = header.as_ref().is_some_and(|header| header.error.is_some());

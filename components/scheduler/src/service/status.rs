@@ -79,7 +79,7 @@ impl StatusSource for SchedulerStatus {
         status.to_string()
     }
 
-    /// Returns an error if no scheduler is the leader, because all calls fail then.
+    /// Returns an error if no scheduler is the leader, because all requests fail then.
     fn readiness(&self) -> Result<(), NotReady> {
         self.state.membership.leader().map(drop).ok_or(NotReady("no scheduler leads"))
     }

@@ -25,10 +25,10 @@ use crate::schedule::controller::Command;
 const SIZE_MIB: u64 = 96;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// When a leader calls a silent peer down.
-const SILENT_AFTER: Duration = Duration::from_mins(2);
+/// How long a peer is unresponsive before its leader reports it as down.
+const DOWN_AFTER: Duration = Duration::from_mins(2);
 
-pub(super) struct World {
+pub(super) struct Simulation {
     pub(super) core: Core,
     pub(super) now: Instant,
     second: u64,
@@ -37,13 +37,13 @@ pub(super) struct World {
     /// The second at which a pending peer will have caught up, by peer.
     lags: BTreeMap<u64, u64>,
     pub(super) alive: BTreeSet<u64>,
-    /// Number of ticks of the core in a second.
+    /// Number of ticks of the core per second.
     ticks: u32,
     /// Number of commands that the scheduler has sent.
     commands: u64,
 }
 
-impl World {
+impl Simulation {
     /// Creates a cluster in which all regions are on the first three stores, and the first store leads them.
     pub(super) fn new(seed: u64, stores: u64, regions: u64) -> Self {
         let config = Config { max_store_down_time: Period::secs(300), ..Config::default() };
@@ -80,7 +80,7 @@ impl World {
         let regions = (0..regions).map(region).collect();
         let alive = (1..=stores).collect();
         let lags = BTreeMap::new();
-        World { core, now, second: 0, rng, regions, lags, alive, ticks: 1, commands: 0 }
+        Simulation { core, now, second: 0, rng, regions, lags, alive, ticks: 1, commands: 0 }
     }
 
     fn is_peer_healthy(&self, region: &RegionInfo, peer: &Peer) -> bool {
@@ -146,7 +146,7 @@ impl World {
         self.regions.insert(id, region);
     }
 
-    /// Elects a new leader if the store of the present one is down and the region has a majority.
+    /// Elects a new leader if the store of the current one is down and the region has a majority.
     fn elect(&mut self, id: u64) {
         let region = &self.regions[&id];
         let peers = region.meta.peers.clone();
@@ -195,11 +195,11 @@ impl World {
         self.report_election(ids[1]);
     }
 
-    /// Describes a peer whose store has been silent for as long as a leader waits until it reports that.
+    /// Returns the report of a down peer, if its store has been unresponsive for long enough.
     fn down(&self, peer: Peer) -> Option<PeerStats> {
-        let silence = self.core.cluster.stores.get(peer.store_id)?.down_time(self.now);
-        let is_long = silence >= SILENT_AFTER;
-        is_long.then_some(PeerStats { peer: Some(peer), down_seconds: silence.as_secs() })
+        let down_time = self.core.cluster.stores.get(peer.store_id)?.down_time(self.now);
+        let is_long = down_time >= DOWN_AFTER;
+        is_long.then_some(PeerStats { peer: Some(peer), down_seconds: down_time.as_secs() })
     }
 
     fn report(&mut self, id: u64) {
@@ -208,11 +208,11 @@ impl World {
         if !self.has_majority(&region.meta) || !self.has_caught_up(&region.leader.unwrap()) {
             return;
         }
-        // The leader has removed the entries that a silent peer needs, and after a while calls it down.
+        // The leader has compacted the entries that an unresponsive peer needs, and later reports it as down.
         region.pending =
             peers.iter().filter(|peer| !self.is_peer_healthy(&region, peer)).copied().collect();
-        let silent = peers.into_iter().filter(|peer| !self.alive.contains(&peer.store_id));
-        region.down = silent.filter_map(|peer| self.down(peer)).collect();
+        let unresponsive = peers.into_iter().filter(|peer| !self.alive.contains(&peer.store_id));
+        region.down = unresponsive.filter_map(|peer| self.down(peer)).collect();
         let (_, command) = self.core.region_heartbeat(region, self.now).unwrap();
         if let Some(command) = command {
             self.execute(&command);
@@ -277,7 +277,7 @@ impl World {
         self.regions.values().filter(|region| region.leader_store() == Some(store)).count()
     }
 
-    pub(super) fn assert_whole(&self, stores: &[u64]) {
+    pub(super) fn assert_healthy(&self, stores: &[u64]) {
         for region in self.regions.values() {
             assert_eq!(region.meta.peers.len(), 3, "{region:?}");
             assert!(
@@ -313,72 +313,72 @@ impl World {
 #[test]
 fn the_scheduler_repairs_and_balances_a_cluster_after_failures() {
     for seed in 1..=3 {
-        let mut world = World::new(seed, 6, 60);
+        let mut sim = Simulation::new(seed, 6, 60);
         let stores: Vec<u64> = (1..=6).collect();
-        world.pass(1800);
-        world.assert_whole(&stores);
-        world.assert_quiet();
+        sim.pass(1800);
+        sim.assert_healthy(&stores);
+        sim.assert_quiet();
         // The scheduler waits for a store that is down for a short time, and replaces its peers after a long
         // time.
-        for silence in [30, 400, 90, 1000] {
-            let store = 1 + world.rng.below(6);
-            world.alive.remove(&store);
-            world.pass(silence);
-            world.alive.insert(store);
-            world.pass(600);
+        for down_time in [30, 400, 90, 1000] {
+            let store = 1 + sim.rng.below(6);
+            sim.alive.remove(&store);
+            sim.pass(down_time);
+            sim.alive.insert(store);
+            sim.pass(600);
         }
-        world.pass(1800);
-        world.assert_whole(&stores);
+        sim.pass(1800);
+        sim.assert_healthy(&stores);
         // One store leaves the cluster, and then another one fails.
-        let leaving = world.core.cluster.changed_store(2, StoreChange::Remove, world.now).unwrap();
-        world.core.cluster.stores.put(leaving, world.now);
-        world.pass(1800);
-        assert!(world.core.cluster.stores.get(2).unwrap().is_tombstone(), "it is empty");
-        world.assert_whole(&[1, 3, 4, 5, 6]);
-        world.alive.remove(&4);
-        world.pass(3600);
-        world.assert_whole(&[1, 3, 5, 6]);
-        world.assert_quiet();
+        let leaving = sim.core.cluster.changed_store(2, StoreChange::Remove, sim.now).unwrap();
+        sim.core.cluster.stores.put(leaving, sim.now);
+        sim.pass(1800);
+        assert!(sim.core.cluster.stores.get(2).unwrap().is_tombstone(), "it is empty");
+        sim.assert_healthy(&[1, 3, 4, 5, 6]);
+        sim.alive.remove(&4);
+        sim.pass(3600);
+        sim.assert_healthy(&[1, 3, 5, 6]);
+        sim.assert_quiet();
     }
 }
 
 #[test]
 fn leaders_are_spread_as_fast_as_regions_split() {
     for seed in 1..=10 {
-        let mut world = World::new(seed, 3, 1);
-        world.ticks = 20;
-        world.pass(10);
+        let mut sim = Simulation::new(seed, 3, 1);
+        sim.ticks = 20;
+        sim.pass(10);
         for _ in 0..40 {
-            world.split();
-            world.pass(2);
-            let (_, leaders) = world.differences(&[1, 2, 3]);
+            sim.split();
+            sim.pass(2);
+            let (_, leaders) = sim.differences(&[1, 2, 3]);
             assert!(leaders <= 4, "under load, the stores differ by {leaders} leaders");
         }
-        world.pass(30);
-        world.assert_whole(&[1, 2, 3]);
-        world.assert_quiet();
+        sim.pass(30);
+        sim.assert_healthy(&[1, 2, 3]);
+        sim.assert_quiet();
     }
 }
 
 #[test]
 fn a_few_regions_on_many_stores_are_spread() {
     for regions in 1..=12 {
-        let mut world = World::new(regions, 5, regions);
-        world.pass(900);
-        world.assert_whole(&[1, 2, 3, 4, 5]);
-        world.assert_quiet();
+        let mut sim = Simulation::new(regions, 5, regions);
+        sim.pass(900);
+        sim.assert_healthy(&[1, 2, 3, 4, 5]);
+        sim.assert_quiet();
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let story = |seed: u64| {
-        let mut world = World::new(seed, 6, 60);
-        world.pass(300);
-        world.alive.remove(&1);
-        world.pass(300);
-        format!("{:?}", world.regions)
+    let trace = |seed: u64| {
+        let mut sim = Simulation::new(seed, 6, 60);
+        sim.pass(300);
+        sim.alive.remove(&1);
+        sim.pass(300);
+        format!("{:?}", sim.regions)
     };
-    assert_eq!(story(7), story(7));
-    assert_ne!(story(7), story(8));
+    assert_eq!(trace(7), trace(7));
+    assert_ne!(trace(7), trace(8));
 }

@@ -26,14 +26,14 @@ pub(super) const START: Duration = Duration::from_hours(24);
 /// The size of a region in mebibytes.
 pub(super) const SIZE: u64 = 10;
 
-pub(super) struct World {
+pub(super) struct Fixture {
     pub(super) core: Core,
     pub(super) now: Instant,
     config: Config,
     next_peer: u64,
 }
 
-impl World {
+impl Fixture {
     pub(super) fn new(replicas: u32) -> Self {
         Self::with(replicas, Config::default())
     }
@@ -43,7 +43,7 @@ impl World {
         let mut core = Core::new(config.clone(), Rng::new(7), now);
         core.cluster.meta = Some(metapb::Cluster { id: 1, max_peer_count: replicas });
         core.ids.extended(100_000);
-        World { core, now, config, next_peer: 1_000_000 }
+        Fixture { core, now, config, next_peer: 1_000_000 }
     }
 
     pub(super) fn set_replicas(&mut self, replicas: u32) {
@@ -53,15 +53,15 @@ impl World {
     pub(super) fn pass(&mut self, time: Duration) {
         self.now = self.now + time;
         // All stores send heartbeats, except those that the test has switched off.
-        let silent = |store: u64| self.silent(store);
+        let is_down = |store: u64| self.is_down(store);
         let ids: Vec<u64> = self.core.cluster.stores.iter().map(Store::id).collect();
-        let reporting: Vec<u64> = ids.into_iter().filter(|id| !silent(*id)).collect();
+        let reporting: Vec<u64> = ids.into_iter().filter(|id| !is_down(*id)).collect();
         for id in reporting {
             self.core.cluster.stores.get_mut(id).unwrap().last_heartbeat = Some(self.now);
         }
     }
 
-    fn silent(&self, store: u64) -> bool {
+    fn is_down(&self, store: u64) -> bool {
         let store = self.core.cluster.stores.get(store).unwrap();
         store.is_disconnected(self.now) && store.last_heartbeat.is_none()
     }
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// Sets the number of regions on a store. Each has ten mebibytes.
-    pub(super) fn holds(&mut self, id: u64, regions: u64) {
+    pub(super) fn set_regions(&mut self, id: u64, regions: u64) {
         let now = self.now;
         let store = self.store(id);
         store.load.regions = regions;
@@ -104,13 +104,14 @@ impl World {
         self.store(id).last_heartbeat = Some(now);
     }
 
-    /// Makes a store down since the start of time.
+    /// Marks a store as down since the start of the clock.
     pub(super) fn down(&mut self, id: u64) {
-        self.silence(id, START);
+        self.set_down_for(id, START);
     }
 
-    pub(super) fn silence(&mut self, id: u64, silence: Duration) {
-        let since = Instant::from_start(self.now.since(Instant::default()).saturating_sub(silence));
+    pub(super) fn set_down_for(&mut self, id: u64, down_time: Duration) {
+        let since =
+            Instant::from_start(self.now.since(Instant::default()).saturating_sub(down_time));
         let store = self.store(id);
         store.last_heartbeat = None;
         store.known_since = since;
@@ -194,7 +195,7 @@ impl World {
     }
 }
 
-/// Returns the region after its leader has executed the command. A new peer votes at once here.
+/// Returns the region after its leader has executed the command. A new peer is a voter immediately here.
 pub(super) fn done(region: &RegionInfo, message: &RegionHeartbeatResponse) -> RegionInfo {
     let mut region = region.clone();
     let mut epoch = region.epoch();

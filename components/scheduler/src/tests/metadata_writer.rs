@@ -1,4 +1,4 @@
-//! The recorder, on a disk that loses unsynced writes and with a clock that jumps.
+//! The metadata writer, on a disk that loses unsynced writes and with a clock that jumps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use crate::state::State;
 use crate::tick_worker::TickWorker;
 use crate::tso::{LOGICAL_BITS, Tso, compose};
 
-/// A recorder without a thread.
+/// A metadata writer without a thread.
 struct Fixture {
     engine: Arc<Faulty>,
     clock: ManualClock,
@@ -50,9 +50,9 @@ impl Fixture {
             Arc::new(State::new(1, shared, membership, (core, tso), metrics, Security::default()));
         let memory = EngineMetadataStore::new(Arc::clone(&engine) as Arc<dyn Engine>);
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
-        let records = (Arc::new(memory.clone()) as Arc<_>, Some(memory));
+        let backends = (Arc::new(memory.clone()) as Arc<_>, Some(memory));
         let logger = Logger::root(Discard, o!());
-        let mut writer = MetadataWriter::new(Arc::clone(&state), records, failure, 3, logger);
+        let mut writer = MetadataWriter::new(Arc::clone(&state), backends, failure, 3, logger);
         writer.become_leader().unwrap();
         state.membership.become_leader(Lease::Unlimited);
         Fixture { engine, clock, state, writer }
@@ -71,7 +71,7 @@ impl Fixture {
     fn ask<T>(&mut self, task: impl FnOnce(Reply<Done<T>>) -> Task) -> Result<T, Error> {
         let (reply, mut response) = Reply::new();
         self.writer.run(task(reply));
-        response.try_take().expect("the recorder answers at once").0
+        response.try_take().expect("the writer responds immediately").0
     }
 }
 
@@ -100,7 +100,7 @@ fn no_timestamp_repeats_after_crashes_and_clock_jumps() {
             newest = given;
         }
         fixture.writer.tick();
-        let id = fixture.state.core().ids.take().expect("the recorder looks ahead");
+        let id = fixture.state.core().ids.take().expect("the writer reserves ids in advance");
         assert!(id > newest_id, "{id} after {newest_id}");
         newest_id = id;
     }
@@ -128,7 +128,7 @@ fn report(fixture: &Fixture) {
 
 /// Two administrators drain two stores at the same time. The second one is rejected, also after a restart.
 #[test]
-fn changes_of_stores_survive_a_crash_and_count_for_the_next_administrator() {
+fn store_changes_are_serialized_and_durable() {
     let mut fixture = Fixture::new();
     let store = |id: u64| Store { id, address: format!("s{id}"), ..Store::default() };
     let heartbeats = |fixture: &Fixture| {
@@ -167,7 +167,7 @@ fn changes_of_stores_survive_a_crash_and_count_for_the_next_administrator() {
 }
 
 #[test]
-fn records_are_written_first_and_only_by_the_leader() {
+fn only_the_leader_persists_metadata() {
     let mut fixture = Fixture::new();
     let store = |id: u64| Store { id, address: format!("s{id}"), ..Store::default() };
     assert!(matches!(
@@ -180,7 +180,7 @@ fn records_are_written_first_and_only_by_the_leader() {
     fixture.ask(|reply| Task::PutStore(leaving, reply)).unwrap();
     report(&fixture);
     fixture.clock.advance(Duration::from_mins(1));
-    // The recorder looks for empty stores every twentieth tick.
+    // The metadata writer looks for empty stores every twentieth tick.
     (0..20).for_each(|_| fixture.writer.tick());
     let mut fixture = fixture.crash();
     assert_eq!(fixture.state.core().cluster.meta.unwrap().max_peer_count, 3);
@@ -191,7 +191,7 @@ fn records_are_written_first_and_only_by_the_leader() {
     fixture.ask(Task::BecomeFollower).unwrap();
     let rejected = fixture.ask(|reply| Task::UpdateSafePoint(9, reply));
     assert!(matches!(rejected, Err(Error::NotLeader)), "{rejected:?}");
-    assert!(fixture.state.core().cluster.meta.is_none(), "what it knew is the next leader's");
+    assert!(fixture.state.core().cluster.meta.is_none(), "a follower has no state");
     fixture.ask(Task::BecomeLeader).unwrap();
     assert_eq!(fixture.state.core().cluster.safe_point, 7);
 }
@@ -199,7 +199,7 @@ fn records_are_written_first_and_only_by_the_leader() {
 /// A store may fail between its registration and the start of its regions. As a member of a small region it would
 /// then take away the majority.
 #[test]
-fn a_registration_is_no_heartbeat() {
+fn registration_does_not_count_as_a_heartbeat() {
     let mut fixture = Fixture::new();
     let store = |id: u64| Store { id, address: format!("s{id}"), ..Store::default() };
     fixture.ask(|reply| Task::Bootstrap(store(1), reply)).unwrap();
@@ -277,7 +277,7 @@ fn a_request_moves_no_safe_point_and_waits_for_the_next_leader() {
 }
 
 #[test]
-fn the_safe_point_does_not_pass_a_hold() {
+fn gc_safe_point_does_not_pass_a_service_safe_point() {
     let mut fixture = Fixture::new();
     let store = Store { id: 1, address: "s".to_owned(), ..Store::default() };
     fixture.ask(|reply| Task::Bootstrap(store, reply)).unwrap();
@@ -290,7 +290,7 @@ fn the_safe_point_does_not_pass_a_hold() {
     };
     assert_eq!((raise(&mut fixture, 10), hold(&mut fixture, 20, 60)), (10, 10));
     assert_eq!(raise(&mut fixture, 30), 20);
-    // The next leader knows the hold.
+    // The next leader knows the service safe point.
     fixture.ask(Task::BecomeFollower).unwrap();
     fixture.ask(Task::BecomeLeader).unwrap();
     assert_eq!(raise(&mut fixture, 30), 20);
@@ -300,7 +300,7 @@ fn the_safe_point_does_not_pass_a_hold() {
     assert_eq!(raise(&mut fixture, 30), 30);
     hold(&mut fixture, 40, 60);
     fixture.clock.advance(Duration::from_mins(1));
-    assert_eq!(raise(&mut fixture, 50), 50, "the hold has ended");
+    assert_eq!(raise(&mut fixture, 50), 50, "the service safe point has expired");
 }
 
 #[test]

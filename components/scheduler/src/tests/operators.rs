@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::metapb::{Peer, Region, RegionEpoch};
 use proto::schedulerpb::OperatorStatus;
 
-use super::fixture::{World, done, is_add_on, is_remove_from, is_transfer_to};
+use super::fixture::{Fixture, done, is_add_on, is_remove_from, is_transfer_to};
 use crate::cluster::region::RegionInfo;
 use crate::schedule::operator::{Kind, Operator, Priority, Step};
 
@@ -39,7 +39,7 @@ fn a_step_is_complete_when_the_region_shows_it() {
 
 #[test]
 fn an_operator_skips_complete_steps_and_has_a_timeout() {
-    let world = World::new(3);
+    let fixture = Fixture::new(3);
     let second = Duration::from_secs(1);
     let everything = Kind::ADMIN.union(Kind::LEADER).union(Kind::REGION);
     let operator =
@@ -49,26 +49,26 @@ fn an_operator_skips_complete_steps_and_has_a_timeout() {
         &[Step::AddPeer { store: 1, peer: 1 }, TO_1, Step::RemovePeer { store: 3 }],
     );
     assert_eq!(finished.priority, Priority::High);
-    finished.start(world.now);
+    finished.start(fixture.now);
     assert_eq!(finished.check(&pair()), None);
-    assert!(finished.is_done() && !finished.is_timed_out(world.now + Duration::from_hours(1)));
+    assert!(finished.is_done() && !finished.is_timed_out(fixture.now + Duration::from_hours(1)));
 
     let last = Step::RemovePeer { store: 2 };
     let mut moving = operator(everything, &[Step::AddPeer { store: 1, peer: 1 }, TO_1, last]);
-    assert!(!moving.is_timed_out(world.now + Duration::from_hours(1)), "it has not started");
-    moving.start(world.now);
+    assert!(!moving.is_timed_out(fixture.now + Duration::from_hours(1)), "it has not started");
+    moving.start(fixture.now);
     assert_eq!(moving.check(&pair()), Some(last));
-    assert!(!moving.is_timed_out(world.now + Duration::from_secs(11)));
-    assert!(moving.is_timed_out(world.now + Duration::from_mins(10) + second));
+    assert!(!moving.is_timed_out(fixture.now + Duration::from_secs(11)));
+    assert!(moving.is_timed_out(fixture.now + Duration::from_mins(10) + second));
 
     let mut leading = operator(Kind::LEADER, &[TO_2]);
-    leading.start(world.now);
-    assert!(!leading.is_timed_out(world.now + 10 * second));
-    assert!(leading.is_timed_out(world.now + 11 * second));
+    leading.start(fixture.now);
+    assert!(!leading.is_timed_out(fixture.now + 10 * second));
+    assert!(leading.is_timed_out(fixture.now + 11 * second));
 }
 
 #[test]
-fn a_kind_is_written_and_read_as_words() {
+fn kind_round_trips_through_text() {
     assert_eq!(Kind::LEADER.union(Kind::REPLICA).to_string(), "leader,replica");
     assert_eq!(Kind::default().to_string(), "unknown");
     let all = Kind::BALANCE.union(Kind::REGION).union(Kind::LEADER);
@@ -80,12 +80,12 @@ fn a_kind_is_written_and_read_as_words() {
 
 #[test]
 fn the_first_known_store_gets_the_leader() {
-    let mut world = World::new(3);
+    let mut fixture = Fixture::new(3);
     for store in 1..=8 {
-        world.holds(store, 1);
+        fixture.set_regions(store, 1);
     }
-    let region = world.region(1, &[1]);
-    let first = |stores: &[u64]| world.view().first_healthy(stores.iter().copied(), &region);
+    let region = fixture.region(1, &[1]);
+    let first = |stores: &[u64]| fixture.view().first_healthy(stores.iter().copied(), &region);
     assert_eq!(first(&[8, 7, 3, 4, 7, 3, 1, 5, 6]), Some(8));
     assert_eq!(first(&[3, 4, 7, 3, 1, 5, 6]), Some(3));
     assert_eq!(first(&[99, 4]), Some(4), "99 is not known");
@@ -93,179 +93,181 @@ fn the_first_known_store_gets_the_leader() {
 }
 
 /// Two regions without an epoch. Store 1 leads them, and store 2 follows.
-fn two() -> World {
-    let mut world = World::new(2);
-    world.leads(1, 2);
-    world.leads(2, 0);
+fn two() -> Fixture {
+    let mut fixture = Fixture::new(2);
+    fixture.leads(1, 2);
+    fixture.leads(2, 0);
     for id in [1, 2] {
-        let mut region = world.region(id, &[1, 2]);
+        let mut region = fixture.region(id, &[1, 2]);
         region.meta.region_epoch = None;
-        world.put(region);
+        fixture.put(region);
     }
-    world
+    fixture
 }
 
 #[test]
 fn the_status_of_an_operator_is_kept() {
-    let mut world = two();
+    let mut fixture = two();
     for id in [1, 2] {
         let steps = vec![Step::RemovePeer { store: 2 }, Step::AddPeer { store: 2, peer: 4 }];
-        let operator = Operator::new("test", &world.known(id), Kind::REGION, steps);
-        assert!(world.add(operator));
+        let operator = Operator::new("test", &fixture.known(id), Kind::REGION, steps);
+        assert!(fixture.add(operator));
     }
-    let status = |world: &World, id: u64| world.core.controller.status(id, world.now).unwrap().1;
-    assert_eq!([1, 2].map(|id| status(&world, id)), [OperatorStatus::Running; 2]);
+    let status =
+        |fixture: &Fixture, id: u64| fixture.core.controller.status(id, fixture.now).unwrap().1;
+    assert_eq!([1, 2].map(|id| status(&fixture, id)), [OperatorStatus::Running; 2]);
 
     // The second region completes a step, the first does not.
-    let mut without = world.known(2);
+    let mut without = fixture.known(2);
     without.meta.peers.truncate(1);
-    world.dispatch(&without);
-    world.pass(Duration::from_mins(10) + Duration::from_secs(1));
-    let known = world.known(1);
-    world.dispatch(&known);
-    assert_eq!(status(&world, 1), OperatorStatus::Timeout);
+    fixture.dispatch(&without);
+    fixture.pass(Duration::from_mins(10) + Duration::from_secs(1));
+    let known = fixture.known(1);
+    fixture.dispatch(&known);
+    assert_eq!(status(&fixture, 1), OperatorStatus::Timeout);
     let mut again = without;
     again.meta.peers.push(Peer { id: 4, store_id: 2 });
-    world.dispatch(&again);
-    assert_eq!(status(&world, 2), OperatorStatus::Success);
-    world.pass(Duration::from_mins(11));
-    assert!(world.core.controller.status(2, world.now).is_none(), "the result is deleted");
+    fixture.dispatch(&again);
+    assert_eq!(status(&fixture, 2), OperatorStatus::Success);
+    fixture.pass(Duration::from_mins(11));
+    assert!(fixture.core.controller.status(2, fixture.now).is_none(), "the result is deleted");
 }
 
 #[test]
 fn an_operator_is_canceled_after_another_membership_change() {
-    let mut world = two();
-    let operator = |world: &World| {
+    let mut fixture = two();
+    let operator = |fixture: &Fixture| {
         let steps = vec![TO_2, Step::RemovePeer { store: 1 }];
-        Operator::new("test", &world.known(1), Kind::REGION, steps)
+        Operator::new("test", &fixture.known(1), Kind::REGION, steps)
     };
-    assert!(world.add(operator(&world)));
-    let reported = |world: &mut World, stores: &[u64], conf_ver: u64| {
-        let mut region = world.region(1, stores);
+    assert!(fixture.add(operator(&fixture)));
+    let reported = |fixture: &mut Fixture, stores: &[u64], conf_ver: u64| {
+        let mut region = fixture.region(1, stores);
         region.meta.region_epoch = Some(RegionEpoch { conf_ver, version: 0 });
         region
     };
-    let led_by_2 = reported(&mut world, &[2, 1, 2], 0);
-    let command = world.dispatch(&led_by_2).unwrap();
+    let led_by_2 = reported(&mut fixture, &[2, 1, 2], 0);
+    let command = fixture.dispatch(&led_by_2).unwrap();
     assert!(is_remove_from(&command, 1), "{command:?}");
-    let changes = |world: &World, region: &RegionInfo| {
-        world.core.controller.get(1).map(|operator| operator.conf_changes(region))
+    let changes = |fixture: &Fixture, region: &RegionInfo| {
+        fixture.core.controller.get(1).map(|operator| operator.conf_changes(region))
     };
-    assert_eq!(changes(&world, &led_by_2), Some(0));
-    let removed = reported(&mut world, &[2, 2], 0);
-    assert!(world.dispatch(&removed).is_none(), "the operator is complete");
+    assert_eq!(changes(&fixture, &led_by_2), Some(0));
+    let removed = reported(&mut fixture, &[2, 2], 0);
+    assert!(fixture.dispatch(&removed).is_none(), "the operator is complete");
 
-    world.put(led_by_2);
-    assert!(world.add(operator(&world)));
-    let by_others = reported(&mut world, &[1, 1, 2], 1);
-    assert!(world.dispatch(&by_others).is_none());
-    assert!(world.core.controller.get(1).is_none());
-    let (_, status) = world.core.controller.status(1, world.now).unwrap();
+    fixture.put(led_by_2);
+    assert!(fixture.add(operator(&fixture)));
+    let by_others = reported(&mut fixture, &[1, 1, 2], 1);
+    assert!(fixture.dispatch(&by_others).is_none());
+    assert!(fixture.core.controller.get(1).is_none());
+    let (_, status) = fixture.core.controller.status(1, fixture.now).unwrap();
     assert_eq!(status, OperatorStatus::Cancel);
 }
 
 #[test]
 fn operators_are_counted_by_kind_and_urgent_ones_replace_others() {
-    let mut world = World::new(2);
-    world.put_new(1, &[1]);
-    world.put_new(2, &[2]);
-    let operator = |world: &World, id: u64, kind: Kind| {
-        Operator::new("test", &world.known(id), kind, vec![Step::AddPeer { store: 9, peer: 9 }])
+    let mut fixture = Fixture::new(2);
+    fixture.put_new(1, &[1]);
+    fixture.put_new(2, &[2]);
+    let operator = |fixture: &Fixture, id: u64, kind: Kind| {
+        Operator::new("test", &fixture.known(id), kind, vec![Step::AddPeer { store: 9, peer: 9 }])
     };
     let counts =
-        |world: &World| [Kind::LEADER, Kind::REGION].map(|k| world.core.controller.count(k));
-    assert_eq!(counts(&world), [0, 0]);
-    assert!(world.add(operator(&world, 1, Kind::LEADER)));
-    assert!(world.add(operator(&world, 2, Kind::LEADER)));
-    assert_eq!(counts(&world), [2, 0]);
-    assert!(!world.add(operator(&world, 1, Kind::REGION)), "one operator per region");
-    assert!(world.core.controller.cancel(1, world.now));
-    assert!(!world.core.controller.cancel(1, world.now));
-    assert_eq!(counts(&world), [1, 0]);
-    assert!(world.add(operator(&world, 1, Kind::REGION)));
-    assert_eq!(counts(&world), [1, 1]);
-    assert!(world.add(operator(&world, 2, Kind::REGION).with_high_priority()));
-    assert_eq!(counts(&world), [0, 2]);
+        |fixture: &Fixture| [Kind::LEADER, Kind::REGION].map(|k| fixture.core.controller.count(k));
+    assert_eq!(counts(&fixture), [0, 0]);
+    assert!(fixture.add(operator(&fixture, 1, Kind::LEADER)));
+    assert!(fixture.add(operator(&fixture, 2, Kind::LEADER)));
+    assert_eq!(counts(&fixture), [2, 0]);
+    assert!(!fixture.add(operator(&fixture, 1, Kind::REGION)), "one operator per region");
+    assert!(fixture.core.controller.cancel(1, fixture.now));
+    assert!(!fixture.core.controller.cancel(1, fixture.now));
+    assert_eq!(counts(&fixture), [1, 0]);
+    assert!(fixture.add(operator(&fixture, 1, Kind::REGION)));
+    assert_eq!(counts(&fixture), [1, 1]);
+    assert!(fixture.add(operator(&fixture, 2, Kind::REGION).with_high_priority()));
+    assert_eq!(counts(&fixture), [0, 2]);
 
-    let stranger = world.region(3, &[1]);
-    assert!(!world.add(Operator::new("test", &stranger, Kind::LEADER, vec![TO_2])));
-    let mut newer = world.known(1);
+    let stranger = fixture.region(3, &[1]);
+    assert!(!fixture.add(Operator::new("test", &stranger, Kind::LEADER, vec![TO_2])));
+    let mut newer = fixture.known(1);
     newer.meta.region_epoch = Some(RegionEpoch { conf_ver: 1, version: 2 });
-    assert!(!world.add(Operator::new("test", &newer, Kind::ADMIN, vec![TO_2])), "another epoch");
-    assert!(world.add(operator(&world, 1, Kind::ADMIN)));
+    assert!(!fixture.add(Operator::new("test", &newer, Kind::ADMIN, vec![TO_2])), "another epoch");
+    assert!(fixture.add(operator(&fixture, 1, Kind::ADMIN)));
 }
 
 #[test]
 fn no_peer_is_removed_while_that_would_cost_the_majority() {
-    let mut world = World::new(3);
+    let mut fixture = Fixture::new(3);
     for store in 1..=4 {
-        world.holds(store, 1);
+        fixture.set_regions(store, 1);
     }
-    world.put_new(1, &[1, 2, 3, 4]);
-    let known = world.known(1);
-    let operator = world.view().remove_peer("test", &known, 4, Kind::REPLICA).unwrap();
-    world.silence(2, Duration::from_mins(1));
-    world.silence(3, Duration::from_mins(1));
-    assert!(world.add(operator));
-    assert!(world.dispatch(&known).is_none(), "1 alone would be left of 1, 2 and 3");
-    world.up(3);
-    let command = world.dispatch(&known).unwrap();
+    fixture.put_new(1, &[1, 2, 3, 4]);
+    let known = fixture.known(1);
+    let operator = fixture.view().remove_peer("test", &known, 4, Kind::REPLICA).unwrap();
+    fixture.set_down_for(2, Duration::from_mins(1));
+    fixture.set_down_for(3, Duration::from_mins(1));
+    assert!(fixture.add(operator));
+    assert!(fixture.dispatch(&known).is_none(), "1 alone would be left of 1, 2 and 3");
+    fixture.up(3);
+    let command = fixture.dispatch(&known).unwrap();
     assert!(is_remove_from(&command, 4), "{command:?}");
 }
 
 #[test]
-fn a_peer_that_was_elected_meanwhile_hands_over_before_it_is_removed() {
-    let mut world = World::new(3);
+fn newly_elected_peer_transfers_leadership_before_removal() {
+    let mut fixture = Fixture::new(3);
     for store in 1..=4 {
-        world.holds(store, 1);
+        fixture.set_regions(store, 1);
     }
-    world.put_new(1, &[1, 2, 3, 4]);
-    let mut region = world.known(1);
-    let operator = world.view().remove_peer("test", &region, 4, Kind::REPLICA).unwrap();
-    assert!(world.add(operator));
+    fixture.put_new(1, &[1, 2, 3, 4]);
+    let mut region = fixture.known(1);
+    let operator = fixture.view().remove_peer("test", &region, 4, Kind::REPLICA).unwrap();
+    assert!(fixture.add(operator));
     region.leader = region.peer_on(4).copied();
-    let command = world.dispatch(&region).unwrap();
+    let command = fixture.dispatch(&region).unwrap();
     assert!(is_transfer_to(&command, 1), "{command:?}");
     let handed_over = done(&region, &command.message);
-    let command = world.dispatch(&handed_over).unwrap();
+    let command = fixture.dispatch(&handed_over).unwrap();
     assert!(is_remove_from(&command, 4), "{command:?}");
 }
 
 #[test]
 fn a_command_is_repeated_until_the_next_heartbeat() {
-    let mut world = World::new(3);
+    let mut fixture = Fixture::new(3);
     for store in 1..=4 {
-        world.holds(store, 1);
+        fixture.set_regions(store, 1);
     }
-    world.put_new(1, &[1, 2, 3]);
-    let known = world.known(1);
-    let operator = world.view().move_peer("test", &known, 1, (4, 77), Kind::BALANCE).unwrap();
-    assert!(world.add(operator));
-    let repeat = |world: &mut World| {
-        let view = crate::schedule::ClusterView { cluster: &world.core.cluster, now: world.now };
-        world.core.controller.resend(view)
+    fixture.put_new(1, &[1, 2, 3]);
+    let known = fixture.known(1);
+    let operator = fixture.view().move_peer("test", &known, 1, (4, 77), Kind::BALANCE).unwrap();
+    assert!(fixture.add(operator));
+    let repeat = |fixture: &mut Fixture| {
+        let view =
+            crate::schedule::ClusterView { cluster: &fixture.core.cluster, now: fixture.now };
+        fixture.core.controller.resend(view)
     };
-    assert!(repeat(&mut world).is_empty());
-    world.pass(Duration::from_secs(2));
-    let transfer = repeat(&mut world).remove(0);
+    assert!(repeat(&mut fixture).is_empty());
+    fixture.pass(Duration::from_secs(2));
+    let transfer = repeat(&mut fixture).remove(0);
     assert!(is_transfer_to(&transfer, 2), "{transfer:?}");
-    let command = world.dispatch(&done(&known, &transfer.message)).unwrap();
+    let command = fixture.dispatch(&done(&known, &transfer.message)).unwrap();
     assert!(is_add_on(&command, 4), "{command:?}");
-    world.pass(Duration::from_secs(5));
-    let commands = repeat(&mut world);
+    fixture.pass(Duration::from_secs(5));
+    let commands = repeat(&mut fixture);
     assert!(commands.len() == 1 && is_add_on(&commands[0], 4), "{commands:?}");
 }
 
 #[test]
 fn a_repair_replaces_a_move_that_waits_for_a_lost_peer() {
-    let mut world = World::new(3);
+    let mut fixture = Fixture::new(3);
     for store in 1..=4 {
-        world.holds(store, 1);
+        fixture.set_regions(store, 1);
     }
-    world.put_new(1, &[1, 2, 3]);
-    world.down(3);
-    let operator = world.view().move_peer("test", &world.known(1), 2, (4, 77), Kind::BALANCE);
-    assert!(world.add(operator.unwrap()));
-    assert!(world.tick().iter().any(|command| is_add_on(command, 4)));
-    assert_eq!(world.core.controller.get(1).unwrap().replaced_store(), Some(3));
+    fixture.put_new(1, &[1, 2, 3]);
+    fixture.down(3);
+    let operator = fixture.view().move_peer("test", &fixture.known(1), 2, (4, 77), Kind::BALANCE);
+    assert!(fixture.add(operator.unwrap()));
+    assert!(fixture.tick().iter().any(|command| is_add_on(command, 4)));
+    assert_eq!(fixture.core.controller.get(1).unwrap().replaced_store(), Some(3));
 }

@@ -283,8 +283,8 @@ mod heartbeats {
                 }
             }
         };
-        for turn in 0..28 {
-            let merges = if turn < 14 { turn >= 7 } else { (turn - 13) % 3 == 0 };
+        for round in 0..28 {
+            let merges = if round < 14 { round >= 7 } else { (round - 13) % 3 == 0 };
             regions = if merges { merged(&regions) } else { split(&regions) };
             report_all(&regions);
         }
@@ -312,82 +312,82 @@ mod balance_region {
     use proto::metapb::StoreState;
 
     use crate::schedule::operator::Kind;
-    use crate::tests::fixture::{World, assert_moves};
+    use crate::tests::fixture::{Fixture, assert_moves};
 
     const BALANCE: Kind = Kind::BALANCE;
 
     #[test]
     fn replicas1() {
-        let mut world = World::new(1);
+        let mut fixture = Fixture::new(1);
         for (store, regions) in [(1, 6), (2, 8), (3, 8), (4, 16)] {
-            world.holds(store, regions);
+            fixture.set_regions(store, regions);
         }
-        world.put_new(1, &[4]);
-        assert!(assert_moves(world.balance_region(), BALANCE, 4, 1), "with the leader");
-        world.state(1, StoreState::Offline);
-        world.holds(2, 6);
-        assert!(assert_moves(world.balance_region(), BALANCE, 4, 2));
-        world.set_replicas(3);
-        assert!(world.balance_region().is_none(), "it has too few peers to be moved");
-        world.set_replicas(1);
-        assert!(world.balance_region().is_some());
+        fixture.put_new(1, &[4]);
+        assert!(assert_moves(fixture.balance_region(), BALANCE, 4, 1), "with the leader");
+        fixture.state(1, StoreState::Offline);
+        fixture.set_regions(2, 6);
+        assert!(assert_moves(fixture.balance_region(), BALANCE, 4, 2));
+        fixture.set_replicas(3);
+        assert!(fixture.balance_region().is_none(), "it has too few peers to be moved");
+        fixture.set_replicas(1);
+        assert!(fixture.balance_region().is_some());
     }
 
     #[test]
     fn replicas3() {
-        let mut world = World::new(3);
+        let mut fixture = Fixture::new(3);
         for (store, regions) in [(1, 16), (2, 15), (3, 14)] {
-            world.holds(store, regions);
+            fixture.set_regions(store, regions);
         }
-        world.put_new(1, &[1, 2, 3]);
-        assert!(world.balance_region().is_none(), "there is no other store");
-        world.holds(4, 2);
-        assert_moves(world.balance_region(), BALANCE, 1, 4);
-        world.holds(5, 1);
-        assert_moves(world.balance_region(), BALANCE, 1, 5);
-        world.holds(6, 0);
-        assert_moves(world.balance_region(), BALANCE, 1, 6);
-        world.down(6);
-        assert_moves(world.balance_region(), BALANCE, 1, 5);
+        fixture.put_new(1, &[1, 2, 3]);
+        assert!(fixture.balance_region().is_none(), "there is no other store");
+        fixture.set_regions(4, 2);
+        assert_moves(fixture.balance_region(), BALANCE, 1, 4);
+        fixture.set_regions(5, 1);
+        assert_moves(fixture.balance_region(), BALANCE, 1, 5);
+        fixture.set_regions(6, 0);
+        assert_moves(fixture.balance_region(), BALANCE, 1, 6);
+        fixture.down(6);
+        assert_moves(fixture.balance_region(), BALANCE, 1, 5);
         for store in [4, 5, 6] {
-            world.down(store);
+            fixture.down(store);
         }
-        world.holds(7, 20);
-        assert!(world.balance_region().is_none());
+        fixture.set_regions(7, 20);
+        assert!(fixture.balance_region().is_none());
     }
 
     #[test]
     fn replicas5() {
-        let mut world = World::new(5);
+        let mut fixture = Fixture::new(5);
         for (store, regions) in [(1, 4), (2, 5), (3, 6), (4, 7), (5, 28)] {
-            world.holds(store, regions);
+            fixture.set_regions(store, regions);
         }
-        world.put_new(1, &[1, 2, 3, 4, 5]);
-        world.holds(6, 1);
-        assert_moves(world.balance_region(), BALANCE, 5, 6);
-        world.holds(7, 5);
-        assert_moves(world.balance_region(), BALANCE, 5, 6);
-        world.put_new(1, &[2, 3, 4, 5, 6]);
-        assert_moves(world.balance_region(), BALANCE, 5, 1);
+        fixture.put_new(1, &[1, 2, 3, 4, 5]);
+        fixture.set_regions(6, 1);
+        assert_moves(fixture.balance_region(), BALANCE, 5, 6);
+        fixture.set_regions(7, 5);
+        assert_moves(fixture.balance_region(), BALANCE, 5, 6);
+        fixture.put_new(1, &[2, 3, 4, 5, 6]);
+        assert_moves(fixture.balance_region(), BALANCE, 5, 1);
         for (store, regions) in [(11, 29), (12, 8), (13, 7)] {
-            world.holds(store, regions);
+            fixture.set_regions(store, regions);
         }
-        world.put_new(1, &[2, 3, 11, 12, 13]);
-        assert_moves(world.balance_region(), BALANCE, 11, 6);
+        fixture.put_new(1, &[2, 3, 11, 12, 13]);
+        assert_moves(fixture.balance_region(), BALANCE, 11, 6);
     }
 
     #[test]
     fn replace_pending_region() {
-        let mut world = World::new(3);
+        let mut fixture = Fixture::new(3);
         for (store, regions) in [(1, 16), (2, 7), (3, 15), (4, 10)] {
-            world.holds(store, regions);
+            fixture.set_regions(store, regions);
         }
-        world.put_new(1, &[1, 2, 3]);
-        world.put_new(2, &[1, 2, 3]);
-        let mut lagging = world.region(3, &[2, 1, 3]);
+        fixture.put_new(1, &[1, 2, 3]);
+        fixture.put_new(2, &[1, 2, 3]);
+        let mut lagging = fixture.region(3, &[2, 1, 3]);
         lagging.pending = vec![*lagging.peer_on(1).unwrap()];
-        world.put(lagging);
-        assert_eq!(world.balance_region().unwrap().region, 3);
-        assert_moves(world.balance_region(), BALANCE, 1, 4);
+        fixture.put(lagging);
+        assert_eq!(fixture.balance_region().unwrap().region, 3);
+        assert_moves(fixture.balance_region(), BALANCE, 1, 4);
     }
 }

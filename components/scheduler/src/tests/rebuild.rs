@@ -1,4 +1,4 @@
-//! New records from the inventories of the stores.
+//! Rebuilding the metadata from the inventories of the stores.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ fn rebuilt(inventories: &[Inventory], lost: &[u64]) -> Result<Loaded, String> {
 }
 
 #[test]
-fn timestamps_and_ids_leap_beyond_the_clock_and_all_that_any_store_knows() {
+fn timestamps_and_ids_jump_past_all_known_values() {
     let mut all = [1, 2, 3].map(inventory);
     let starts = |all: &[Inventory]| rebuilt(all, &[]).map(|it| (it.timestamp, it.ids)).unwrap();
     assert_eq!(starts(&all), (3_601_000, 1_000_001_000));
@@ -50,8 +50,11 @@ fn timestamps_and_ids_leap_beyond_the_clock_and_all_that_any_store_knows() {
     all[0].last_commit = 3000 << LOGICAL_BITS;
     assert_eq!(starts(&all).0, 3_603_000);
     all[1].safe_point = 9;
-    let Loaded { safe_point, holds, .. } = rebuilt(&all, &[]).unwrap();
-    assert_eq!((safe_point, holds.limit(99, 86_400), holds.limit(99, 100_000)), (9, 9, 99));
+    let Loaded { safe_point, service_safe_points, .. } = rebuilt(&all, &[]).unwrap();
+    assert_eq!(
+        (safe_point, service_safe_points.limit(99, 86_400), service_safe_points.limit(99, 100_000)),
+        (9, 9, 99)
+    );
 }
 
 #[test]

@@ -98,8 +98,8 @@ fn the_tree_finds_by_key_and_knows_neighbours() {
 fn a_split_and_merged_tree_covers_all_keys() {
     let mut known = Regions::default();
     let mut regions = vec![region(0, "", "")];
-    for turn in 0..28 {
-        let merges = if turn < 14 { turn >= 7 } else { (turn - 13) % 3 == 0 };
+    for round in 0..28 {
+        let merges = if round < 14 { round >= 7 } else { (round - 13) % 3 == 0 };
         regions = if merges { merged(&regions) } else { split(&regions) };
         for region in &regions {
             known.put(Arc::new(region.clone()));

@@ -1,15 +1,15 @@
-//! What administrators ask for: scattering a region, and moving a peer.
+//! Operators that administrators request: scattering a region, and moving a peer.
 
-use super::fixture::{World, done, is_add_on};
+use super::fixture::{Fixture, done, is_add_on};
 use crate::error::Error;
 use crate::schedule::controller::Command;
 
 /// Carries out the commands for region 1, and returns its stores.
-fn carry_out(world: &mut World, mut next: Option<Command>) -> Vec<u64> {
-    let mut region = world.known(1);
+fn execute_all(fixture: &mut Fixture, mut next: Option<Command>) -> Vec<u64> {
+    let mut region = fixture.known(1);
     while let Some(command) = next {
         region = done(&region, &command.message);
-        next = world.dispatch(&region);
+        next = fixture.dispatch(&region);
     }
     let mut stores: Vec<u64> = region.stores().collect();
     stores.sort_unstable();
@@ -17,30 +17,30 @@ fn carry_out(world: &mut World, mut next: Option<Command>) -> Vec<u64> {
 }
 
 #[test]
-fn a_region_is_scattered_to_where_less_is() {
-    let mut world = World::new(3);
+fn scatter_prefers_stores_with_fewer_regions() {
+    let mut fixture = Fixture::new(3);
     for (store, regions) in [(1, 20), (2, 20), (3, 20), (4, 1), (5, 1), (6, 30)] {
-        world.holds(store, regions);
+        fixture.set_regions(store, regions);
     }
-    world.put_new(1, &[1, 2, 3]);
-    let command = world.core.scatter(1, None, world.now).unwrap().unwrap();
+    fixture.put_new(1, &[1, 2, 3]);
+    let command = fixture.core.scatter(1, None, fixture.now).unwrap().unwrap();
     assert!(is_add_on(&command, 4), "{command:?}");
-    assert_eq!(carry_out(&mut world, Some(command)), [3, 4, 5]);
-    let unknown = world.core.scatter(9, None, world.now);
+    assert_eq!(execute_all(&mut fixture, Some(command)), [3, 4, 5]);
+    let unknown = fixture.core.scatter(9, None, fixture.now);
     assert!(matches!(unknown, Err(Error::RegionNotFound(Some(9)))), "{unknown:?}");
-    let short = world.region(2, &[1, 2]);
-    world.put(short);
-    assert!(world.core.scatter(2, None, world.now).is_err(), "it is being repaired");
+    let short = fixture.region(2, &[1, 2]);
+    fixture.put(short);
+    assert!(fixture.core.scatter(2, None, fixture.now).is_err(), "it is being repaired");
 }
 
 #[test]
 fn an_administrator_moves_a_peer() {
-    let mut world = World::new(3);
+    let mut fixture = Fixture::new(3);
     for store in 1..=5 {
-        world.holds(store, 10);
+        fixture.set_regions(store, 10);
     }
-    world.down(5);
-    world.put_new(1, &[1, 2, 3]);
+    fixture.down(5);
+    fixture.put_new(1, &[1, 2, 3]);
     let rejections = [
         (9, (1, 4), "region not found: 9"),
         (1, (4, 5), "region 1 has no peer on store 4"),
@@ -48,10 +48,10 @@ fn an_administrator_moves_a_peer() {
         (1, (1, 5), "store 5 cannot get a peer now"),
     ];
     for (region, stores, reason) in rejections {
-        let rejected = world.core.move_peer(region, stores, world.now).unwrap_err().to_string();
+        let rejected = fixture.core.move_peer(region, stores, fixture.now).unwrap_err().to_string();
         assert!(rejected.contains(reason), "{rejected}");
     }
-    let next = world.core.move_peer(1, (1, 4), world.now).unwrap();
-    assert!(world.core.move_peer(1, (2, 4), world.now).is_err(), "it has an operator");
-    assert_eq!(carry_out(&mut world, next), [2, 3, 4], "the leader has moved, too");
+    let next = fixture.core.move_peer(1, (1, 4), fixture.now).unwrap();
+    assert!(fixture.core.move_peer(1, (2, 4), fixture.now).is_err(), "it has an operator");
+    assert_eq!(execute_all(&mut fixture, next), [2, 3, 4], "the leader has moved, too");
 }

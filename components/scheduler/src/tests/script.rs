@@ -1,7 +1,7 @@
 //! Golden scripts: the scheduler's commands in typical situations.
 //!
 //! A script in `testscripts/` consists of blocks of commands. Each block is followed by `---` and the expected
-//! output. The first line of a script says what it shows. `UPDATE_GOLDENFILES=1` writes the present output, so
+//! output. The first line of a script says what it shows. `UPDATE_GOLDENFILES=1` writes the current output, so
 //! that a reviewer can read the difference. Epochs are written as `version.conf_ver`.
 //!
 //! | command | effect |
@@ -19,7 +19,7 @@
 //! | `remove 2`, `forget 2`, `drain 2`, `resume 2` | an administrator changes a store; prints why it is rejected |
 //! | `obstacle 2` | prints why a store cannot be emptied, or why a drained store must not stop |
 //! | `scatter 1` | an administrator scatters a region |
-//! | `restart` | the scheduler restarts with its records and the regions on its disk |
+//! | `restart` | the scheduler restarts with its metadata and the regions on its disk |
 //! | `restart blank` | the same without regions, as with an external etcd |
 //! | `operator 1`, `leaders`, `list` | prints a region's operator, the number of leaders by store, or the regions |
 
@@ -87,8 +87,8 @@ fn heartbeats() {
 }
 
 #[test]
-fn life() {
-    assert!(run_scripts("life") > 0);
+fn lifecycle() {
+    assert!(run_scripts("lifecycle") > 0);
 }
 
 #[test]
@@ -198,7 +198,7 @@ impl Cluster {
     fn send(&mut self, commands: impl IntoIterator<Item = Command>) -> String {
         let mut output = String::new();
         for command in commands {
-            writeln!(output, "{}", describe(&command)).expect("a string takes anything");
+            writeln!(output, "{}", describe(&command)).expect("writing to a string cannot fail");
             self.commands.insert(command.message.region_id, command);
         }
         output

@@ -53,7 +53,7 @@ async fn both_backends(etcd: &Etcd) -> [Fixture; 2] {
     [Fixture::new().await, Fixture::with(external, Arc::new(SystemClock)).await]
 }
 
-/// Every TinySQL server makes this call. If it fails for 99 seconds, all reads fail.
+/// Every TinySQL server sends this request. If it fails for 99 seconds, all reads fail.
 #[tokio::test]
 async fn missing_key_reads_empty_and_member_urls_are_reachable() {
     let fixture = Fixture::new().await;

@@ -1,4 +1,4 @@
-//! An encrypted scheduler, and the authorities that its etcd trusts.
+//! A scheduler with TLS, and the certificate authorities that its etcd trusts.
 
 use std::fs;
 use std::path::Path;
@@ -18,8 +18,8 @@ use util::worker::Worker;
 
 use crate::fixture::config;
 
-/// Makes an authority, and returns the settings of one of its servers.
-fn authority(home: &Path, name: &str) -> security::Config {
+/// Creates a CA, and returns the settings of one of its servers.
+fn certificate_authority(home: &Path, name: &str) -> security::Config {
     let directory = home.join(name);
     let now = SystemClock.wall();
     let made =
@@ -54,7 +54,7 @@ async fn start_and_stop(config: &Config) -> Result<(), NodeError> {
 async fn a_scheduler_starts_only_if_etcd_rejects_the_certificates_of_the_cluster() {
     let home = tempfile::tempdir().unwrap();
     let [own, trusted, foreign] =
-        ["etcd", "trusted", "foreign"].map(|name| authority(home.path(), name));
+        ["etcd", "trusted", "foreign"].map(|name| certificate_authority(home.path(), name));
     let both = home.path().join("both.pem");
     fs::write(&both, [&own.ca, &trusted.ca].map(|ca| fs::read(ca).unwrap()).concat()).unwrap();
     let (etcd, encrypted) = Etcd::start_encrypted(&both, &own.certificate, &own.key).await;

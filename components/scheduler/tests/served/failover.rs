@@ -55,7 +55,7 @@ async fn timestamp(all: &[&Fixture]) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn time_and_ids_go_on_when_leaders_go_and_followers_reject() {
+async fn timestamps_and_ids_increase_across_failovers() {
     let etcd = Etcd::start_members(3).await;
     let mut all = Vec::new();
     for name in ["a", "b", "c"] {
@@ -97,7 +97,7 @@ async fn time_and_ids_go_on_when_leaders_go_and_followers_reject() {
             assert_eq!((rejected.code(), rejected.message()), (Code::Unavailable, "not leader"));
         }
         // The scheduler does not revoke its lease, so the lease has to expire.
-        leading.vanish();
+        leading.crash_without_shutdown();
         let left: Vec<&Fixture> = all.iter().map(|(_, fixture)| fixture).collect();
         let begun = std::sync::atomic::AtomicU32::new(0);
         let ask = || {
@@ -109,7 +109,7 @@ async fn time_and_ids_go_on_when_leaders_go_and_followers_reject() {
         gaps.push((given >> 18) - (newest >> 18));
         newest = given;
     }
-    // The last leader has the records of the first one.
+    // The last leader has the metadata of the first one.
     let (_, last) = &mut all[0];
     let request = proto::schedulerpb::GetStoreRequest { header: last.header(), store_id: 1 };
     let known = last.client.get_store(request).await.unwrap().into_inner();
@@ -119,7 +119,7 @@ async fn time_and_ids_go_on_when_leaders_go_and_followers_reject() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() {
+async fn leader_steps_down_when_its_key_is_deleted() {
     let etcd = Etcd::start().await;
     let urls = [etcd.url.clone()];
     let one = start(&urls, "one").await;
@@ -138,7 +138,7 @@ async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() 
         };
         let rejected = one.kv().delete_range(delete.clone()).await.unwrap_err();
         assert_eq!(rejected.code(), Code::PermissionDenied, "only etcd itself permits it");
-        // Its lease would be a second way to the leadership.
+        // Revoking the lease would be a second way to depose the leader.
         let read = RangeRequest { key: key.clone(), ..RangeRequest::default() };
         let id = direct.range(read).await.unwrap().into_inner().kvs[0].lease;
         let mut leases = LeaseClient::new(one.channel.clone());
@@ -160,7 +160,7 @@ async fn a_leader_whose_key_is_taken_away_steps_down_and_time_never_goes_back() 
 
 /// One of the two members of the etcd cluster has stopped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_etcd_fails_the_first_call_and_no_other() {
+async fn dead_etcd_member_fails_only_the_first_request() {
     // A scheduler with its own key space serves as the etcd member.
     let live = Fixture::with(config(), Arc::new(SystemClock)).await;
     let dead = format!("http://127.0.0.1:{}", free_port());

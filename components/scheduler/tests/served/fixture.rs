@@ -118,7 +118,7 @@ impl Fixture {
     }
 
     /// Ends the scheduler without an orderly stop.
-    pub(crate) fn vanish(self) {
+    pub(crate) fn crash_without_shutdown(self) {
         let Fixture { serving, stop, .. } = self;
         serving.abort();
         // Dropping it would stop the scheduler in an orderly way.
@@ -171,7 +171,7 @@ impl Fixture {
         for _ in 0..count {
             let request = TsoRequest { header: self.header(), count: each };
             sender.send(request).await.expect("it listens");
-            let response = responses.message().await?.expect("one answer per request");
+            let response = responses.message().await?.expect("one response per request");
             assert_eq!(response.count, each);
             given.push(scheduler::tso::compose(response.timestamp.unwrap()));
         }
@@ -250,5 +250,5 @@ where
         last = Some(response);
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
-    panic!("it never came to fit: {last:?}");
+    panic!("the condition was never met: {last:?}");
 }

@@ -1,4 +1,4 @@
-//! Sends damaged requests to all calls, and checks that the scheduler responds and continues.
+//! Sends corrupt requests to all RPCs, and checks that the scheduler responds and continues.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -64,7 +64,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Valid requests, with the paths of their calls.
+/// Valid requests, with the paths of their RPCs.
 fn seeds(fixture: &Fixture) -> Vec<(&'static str, Vec<u8>)> {
     let header = fixture.header();
     let key = Bytes::from_static(b"/tidb/key");
@@ -111,7 +111,7 @@ fn seeds(fixture: &Fixture) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[tokio::test]
-async fn any_bytes_for_any_call_are_answered() {
+async fn fuzzed_requests_get_responses() {
     let mut fixture = Fixture::new().await;
     fixture.bootstrap(1).await;
     let seeds = seeds(&fixture);

@@ -36,18 +36,18 @@ fn puts(fixture: &Fixture, count: usize, value: &str) -> Responses {
 /// Returns the message of the next response, which must be a rejection.
 async fn rejected(responses: &mut Responses) -> String {
     let next = tokio::time::timeout(Duration::from_secs(20), responses.join_next()).await;
-    let response = next.expect("in time").expect("there is one").expect("no call panics");
-    let status = response.expect_err("the disk stands still, so nothing else is answered");
+    let response = next.expect("in time").expect("there is one").expect("no request panics");
+    let status = response.expect_err("the disk hangs, so only rejections return");
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
     status.message().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_beyond_the_limit_is_rejected_and_timestamps_continue() {
+async fn request_over_the_limit_is_rejected_and_timestamps_continue() {
     let mut fixture = limited(Limits { calls: 2, ..Limits::default() }).await;
     fixture.faults.stall();
     let mut responses = puts(&fixture, 3, "v");
-    assert_eq!(rejected(&mut responses).await, "too many calls are in progress; try again");
+    assert_eq!(rejected(&mut responses).await, "too many requests are in progress; try again");
     assert_eq!(fixture.timestamps(3, 1).await.unwrap().len(), 3);
     fixture.faults.resume();
     let left = responses.join_all().await;
@@ -110,12 +110,12 @@ async fn rest(mut stream: TcpStream) -> usize {
 async fn connections_of_crashed_clients_are_closed() {
     let fixture = Fixture::new().await;
     let address = fixture.url.trim_start_matches("http://");
-    let silent = TcpStream::connect(address).await.unwrap();
+    let idle = TcpStream::connect(address).await.unwrap();
     let mut vanished = TcpStream::connect(address).await.unwrap();
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     let opening = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..]].concat();
     vanished.write_all(&opening).await.unwrap();
-    let both = async { tokio::join!(rest(silent), rest(vanished)) };
+    let both = async { tokio::join!(rest(idle), rest(vanished)) };
     let ended = tokio::time::timeout(Duration::from_secs(25), both).await;
     let (_, asked) = ended.expect("both are closed");
     // At least the acknowledgement of the settings, and a ping.

@@ -1,4 +1,4 @@
-//! The calls of `pdpb.PD`, where they differ from those of the course.
+//! The RPCs of `pdpb.PD`, where they differ from those of the course.
 
 use proto::pdpb::pd_client::PdClient;
 use proto::pdpb::{
@@ -58,7 +58,7 @@ async fn a_query_has_an_id_for_every_key_and_each_region_once() {
 }
 
 #[tokio::test]
-async fn scattering_fails_only_where_a_repetition_helps() {
+async fn scatter_fails_only_if_a_retry_helps() {
     let fixture = with_regions().await;
     let cases = [(vec![7, 8, 9, 99], Ok(50)), (vec![9], Ok(0)), (vec![99], Err(Code::NotFound))];
     for (regions_id, expected) in cases {
@@ -86,7 +86,7 @@ async fn stores_have_a_version_only_for_the_clients_of_tikv() {
 }
 
 #[tokio::test]
-async fn a_service_safe_point_limits_requests_and_no_request_is_in_effect_without_a_round() {
+async fn requested_safe_point_respects_services_and_needs_a_round() {
     let mut fixture = Fixture::new().await;
     fixture.bootstrap(1).await;
     let mut pd = pd(&fixture);

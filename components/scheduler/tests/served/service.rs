@@ -1,4 +1,4 @@
-//! The calls of `schedulerpb.Scheduler`, and the status port.
+//! The RPCs of `schedulerpb.Scheduler`, and the status port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -251,12 +251,12 @@ async fn a_removed_store_cannot_register_again() {
     let stats = Some(StoreStats { store_id: 2, ..StoreStats::default() });
     fixture.client.store_heartbeat(StoreHeartbeatRequest { header, stats }).await.unwrap();
     let client = fixture.client.clone();
-    let answered = || {
+    let get_state = || {
         let mut client = client.clone();
         async move { client.get_store(get(2)).await.unwrap().into_inner().store.unwrap().state() }
     };
     tokio::time::timeout(Duration::from_secs(30), async {
-        eventually(answered, |state| *state == StoreState::Tombstone).await;
+        eventually(get_state, |state| *state == StoreState::Tombstone).await;
     })
     .await
     .unwrap();
@@ -289,16 +289,16 @@ async fn the_safe_point_never_goes_back() {
     let header = fixture.header();
     for safe_point in [0, 1, 2, 3, 233, 23333, 233_333_333_333, u64::MAX] {
         let request = UpdateGcSafePointRequest { header, safe_point };
-        let held = fixture.client.update_gc_safe_point(request).await.unwrap().into_inner();
-        assert_eq!(held.new_safe_point, safe_point);
+        let response = fixture.client.update_gc_safe_point(request).await.unwrap().into_inner();
+        assert_eq!(response.new_safe_point, safe_point);
     }
     let request = UpdateGcSafePointRequest { header, safe_point: 1 };
-    let held = fixture.client.update_gc_safe_point(request).await.unwrap().into_inner();
-    assert_eq!(held.new_safe_point, u64::MAX);
+    let response = fixture.client.update_gc_safe_point(request).await.unwrap().into_inner();
+    assert_eq!(response.new_safe_point, u64::MAX);
     let mut fixture = fixture.crash(&config, Arc::new(clock)).await;
     let request = GetGcSafePointRequest { header };
-    let held = fixture.client.get_gc_safe_point(request).await.unwrap().into_inner();
-    assert_eq!(held.safe_point, u64::MAX);
+    let response = fixture.client.get_gc_safe_point(request).await.unwrap().into_inner();
+    assert_eq!(response.safe_point, u64::MAX);
 }
 
 #[tokio::test]
@@ -339,7 +339,7 @@ async fn a_restarted_scheduler_knows_the_regions_before_their_heartbeats() {
     let mut fixture = Fixture::new().await;
     ten(&mut fixture).await;
     // Regions are written without a sync. A later synced write makes them durable, so the test causes such writes
-    // for several ticks of the recorder.
+    // for several ticks of the metadata writer.
     let header = fixture.header();
     for safe_point in 1..50 {
         let request = UpdateGcSafePointRequest { header, safe_point };
@@ -353,7 +353,7 @@ async fn a_restarted_scheduler_knows_the_regions_before_their_heartbeats() {
 }
 
 #[tokio::test]
-async fn a_disk_that_fails_ends_the_scheduler_and_gives_nothing_that_is_not_saved() {
+async fn disk_failure_stops_the_scheduler_within_the_saved_window() {
     let clock = ManualClock::new();
     let mut fixture = Fixture::with(config(), Arc::new(clock.clone())).await;
     fixture.bootstrap(1).await;
@@ -380,7 +380,7 @@ async fn invalid_requests_are_rejected_and_others_continue() {
     assert!(rejected.message().starts_with("mismatch cluster id"), "{rejected:?}");
     let rejected = fixture.client.alloc_id(AllocIdRequest { header: None }).await.unwrap_err();
     assert_eq!(rejected.code(), Code::InvalidArgument);
-    assert!(!rejected.message().contains("mismatch"), "a client would end itself: {rejected:?}");
+    assert!(!rejected.message().contains("mismatch"), "a client would exit: {rejected:?}");
 
     let rejections = [
         fixture.client.put_store(PutStoreRequest { header, store: None }).await.err(),
@@ -406,7 +406,7 @@ async fn invalid_requests_are_rejected_and_others_continue() {
             .err(),
     ];
     for rejected in rejections {
-        let rejected = rejected.expect("it makes no sense");
+        let rejected = rejected.expect("the request is invalid");
         assert!(!rejected.message().contains("mismatch cluster id"), "{rejected:?}");
     }
     let request = GetOperatorRequest { header, region_id: 1 };
@@ -446,8 +446,8 @@ async fn the_number_of_replicas_can_be_changed() {
     fixture.client.put_cluster_config(request).await.unwrap();
     let fixture = &mut fixture.crash(&config(), Arc::new(SystemClock)).await;
     let request = GetClusterConfigRequest { header };
-    let held = fixture.client.get_cluster_config(request).await.unwrap().into_inner();
-    assert_eq!(held.cluster, Some(cluster));
+    let response = fixture.client.get_cluster_config(request).await.unwrap().into_inner();
+    assert_eq!(response.cluster, Some(cluster));
 }
 
 #[tokio::test]

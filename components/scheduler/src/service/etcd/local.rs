@@ -91,7 +91,8 @@ impl Local {
         }
     }
 
-    /// Runs a write on a blocking thread. The thread keeps the lock, because the write continues if its client leaves.
+    /// Runs a write on a blocking thread. The thread keeps the lock, because the write continues if its client
+    /// disconnects.
     async fn write<T: Send + 'static>(
         &self,
         writing: OwnedMutexGuard<()>,

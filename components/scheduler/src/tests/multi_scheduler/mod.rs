@@ -1,8 +1,8 @@
 //! Several schedulers over one etcd. The leader can change at any moment, and one seed determines everything.
 //!
-//! The schedulers use the real recorder and the real [election](crate::external_etcd::candidate). The requests
+//! The schedulers use the real metadata writer and the real [election](crate::external_etcd::candidate). The requests
 //! of clients go through the same functions as those of the gRPC service. [`etcd`] is a model of etcd,
-//! and `served::failover` runs the same code on a real one. [`world`] delays and loses calls, and [`clients`]
+//! and `served::failover` runs the same code on a real one. [`simulation`] delays and loses requests, and [`clients`]
 //! checks the responses.
 //!
 //! The simulation can suspend a scheduler wherever it reads the clock or waits for etcd, while the others
@@ -10,17 +10,17 @@
 
 mod clients;
 mod etcd;
-mod world;
+mod simulation;
 
 use std::time::Duration;
 
-use world::World;
+use simulation::Simulation;
 
 /// Number of seeds in every test run.
 const SEEDS: u64 = 300;
 
 /// Seeds that have failed before.
-const KEPT: [u64; 0] = [];
+const REGRESSION_SEEDS: [u64; 0] = [];
 
 /// Number of events with faults.
 const EVENTS: u64 = 10_000;
@@ -30,26 +30,26 @@ const EVENTS: u64 = 10_000;
 const RECOVERY: Duration = Duration::from_secs(10);
 
 fn run(seed: u64) -> (u64, u64) {
-    let world = World::new(seed);
+    let simulation = Simulation::new(seed);
     for _ in 0..EVENTS {
-        world.step();
+        simulation.step();
     }
-    world.heal();
-    world.until_all_is_served(RECOVERY);
-    world.end()
+    simulation.heal();
+    simulation.until_all_is_served(RECOVERY);
+    simulation.end()
 }
 
 #[test]
-fn timestamps_ids_and_records_survive_leader_changes() {
+fn timestamps_ids_and_metadata_survive_leader_changes() {
     let mut given = 0;
     let mut changes = 0;
-    for seed in (1..=SEEDS).chain(KEPT) {
+    for seed in (1..=SEEDS).chain(REGRESSION_SEEDS) {
         let (more, others) = run(seed);
         given = given + more;
         changes = changes + others;
     }
     let is_enough = given > 50 * SEEDS && changes > 3 * SEEDS;
-    assert!(is_enough, "that proves too little: {given} answers, {changes} changes");
+    assert!(is_enough, "insufficient coverage: {given} responses, {changes} changes");
 }
 
 #[test]

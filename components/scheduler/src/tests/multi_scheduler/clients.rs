@@ -29,7 +29,7 @@ const FAR: u64 = (1000 * 3600 * 24 * 10) << LOGICAL_BITS;
 /// Changes that a scheduler has confirmed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Confirmed {
-    is_founded: bool,
+    is_bootstrapped: bool,
     safe_point: u64,
     stores: BTreeSet<u64>,
 }
@@ -49,22 +49,22 @@ pub(super) struct Clients {
 }
 
 /// A request, and what was known when it was sent.
-pub(super) struct Call {
-    what: What,
+pub(super) struct Request {
+    kind: RequestKind,
     newest: u64,
     before: Confirmed,
     confirmed: Arc<Mutex<Confirmed>>,
 }
 
 #[derive(Clone, Copy)]
-enum What {
+enum RequestKind {
     Timestamps(u32),
     Id,
-    Look,
-    Found,
+    ReadMetadata,
+    Bootstrap,
     Register(u64),
-    Raise(u64),
-    RaiseFar(u64),
+    RaiseSafePoint(u64),
+    RaiseSafePointToFuture(u64),
 }
 
 /// A response.
@@ -74,7 +74,7 @@ pub(super) enum Received {
     Known(Confirmed),
 }
 
-fn held(confirmed: &Mutex<Confirmed>) -> MutexGuard<'_, Confirmed> {
+fn locked(confirmed: &Mutex<Confirmed>) -> MutexGuard<'_, Confirmed> {
     confirmed.lock()
 }
 
@@ -93,61 +93,63 @@ impl Clients {
     }
 
     /// Returns a random request.
-    pub(super) fn next_call(&mut self) -> Call {
+    pub(super) fn next_request(&mut self) -> Request {
         let newest = self.timestamps.last_key_value().map_or(0, |(last, _)| *last);
-        let what = match self.rng.below(20) {
+        let kind = match self.rng.below(20) {
             0..9 => {
                 let counts = [1, 10, 1000, 1 << 18];
-                What::Timestamps(*self.rng.pick(&counts).expect("there are some"))
+                RequestKind::Timestamps(*self.rng.pick(&counts).expect("there are some"))
             }
-            9..12 => What::Id,
-            12..15 => What::Look,
-            15 => What::Found,
-            16 | 17 => What::Register(2 + self.rng.below(50)),
+            9..12 => RequestKind::Id,
+            12..15 => RequestKind::ReadMetadata,
+            15 => RequestKind::Bootstrap,
+            16 | 17 => RequestKind::Register(2 + self.rng.below(50)),
             _ => match self.rng.below(4) {
-                0 => What::RaiseFar(u64::MAX),
-                1 if newest > 0 => What::RaiseFar(newest + FAR),
-                _ => What::Raise(newest.saturating_sub(self.rng.below(1 << 30))),
+                0 => RequestKind::RaiseSafePointToFuture(u64::MAX),
+                1 if newest > 0 => RequestKind::RaiseSafePointToFuture(newest + FAR),
+                _ => RequestKind::RaiseSafePoint(newest.saturating_sub(self.rng.below(1 << 30))),
             },
         };
-        let before = held(&self.confirmed).clone();
-        Call { what, newest, before, confirmed: Arc::clone(&self.confirmed) }
+        let before = locked(&self.confirmed).clone();
+        Request { kind, newest, before, confirmed: Arc::clone(&self.confirmed) }
     }
 
     /// Checks a response.
-    pub(super) fn check(&mut self, who: usize, call: Call, response: Option<Received>) {
+    pub(super) fn check(&mut self, who: usize, request: Request, response: Option<Received>) {
         match response {
             None => {}
             Some(Received::Timestamps(last)) => {
-                let What::Timestamps(count) = call.what else { unreachable!("that was asked for") };
+                let RequestKind::Timestamps(count) = request.kind else {
+                    unreachable!("that was asked for")
+                };
                 let first = last + 1 - u64::from(count);
-                assert!(first > call.newest, "T2: {first} was given after {}", call.newest);
+                assert!(first > request.newest, "{first} must be greater than {}", request.newest);
                 let next = self.timestamps.range(first..).next().map(|(_, first)| *first);
-                assert!(next.is_none_or(|next| next > last), "{first} to {last} came twice");
+                assert!(next.is_none_or(|next| next > last), "{first} to {last} were issued twice");
                 self.timestamps.insert(last, first);
                 self.given += 1;
                 self.changes += u64::from(std::mem::replace(&mut self.giver, who) != who);
                 self.served.insert("timestamps");
             }
             Some(Received::Id(id)) => {
-                assert!(self.ids.insert(id), "I1: {id} came twice");
+                assert!(self.ids.insert(id), "id {id} was issued twice");
                 self.served.insert("ids");
             }
             Some(Received::Known(known)) => {
-                let before = call.before;
-                assert!(known.is_founded || !before.is_founded, "the cluster is forgotten");
+                let before = request.before;
+                assert!(known.is_bootstrapped || !before.is_bootstrapped, "the bootstrap was lost");
                 let is = known.safe_point;
                 let was = before.safe_point;
                 assert!(is >= was, "the safe point fell from {was} to {is}");
                 assert!(known.stores.is_superset(&before.stores), "{before:?}, and then {known:?}");
-                if known.is_founded {
-                    self.served.insert("records");
+                if known.is_bootstrapped {
+                    self.served.insert("metadata");
                 }
             }
         }
     }
 
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn reset_served(&mut self) {
         self.served.clear();
     }
 
@@ -157,56 +159,56 @@ impl Clients {
     }
 }
 
-impl Call {
+impl Request {
     /// Executes the request as the gRPC service does. A change is confirmed later, if at all.
     pub(super) fn ask(&self, state: &State, tasks: &Tasks<Task>) -> Option<Received> {
         state.check_leader().ok()?;
         let confirmed = Arc::clone(&self.confirmed);
         let store = |id: u64| Store { id, address: format!("s{id}"), ..Store::default() };
-        let task = match self.what {
-            What::Timestamps(count) => {
+        let task = match self.kind {
+            RequestKind::Timestamps(count) => {
                 let given = state.take_timestamps(count).ok()?;
                 return Some(Received::Timestamps(compose(given)));
             }
-            What::Id => {
+            RequestKind::Id => {
                 let id = state.core().ids.take()?;
                 return state.check_leader().ok().map(|()| Received::Id(id));
             }
-            What::Look => {
+            RequestKind::ReadMetadata => {
                 let known = state.run_as_leader(|core| {
                     let cluster = &core.cluster;
                     let stores = cluster.stores.iter().map(crate::cluster::stores::Store::id);
                     Ok(Confirmed {
-                        is_founded: cluster.meta.is_some(),
+                        is_bootstrapped: cluster.meta.is_some(),
                         safe_point: cluster.safe_point,
                         stores: stores.collect(),
                     })
                 });
                 return known.ok().map(Received::Known);
             }
-            What::Found => {
+            RequestKind::Bootstrap => {
                 let done = move |Done(done): Done<()>| {
-                    held(&confirmed).is_founded |=
+                    locked(&confirmed).is_bootstrapped |=
                         matches!(done, Ok(()) | Err(Error::AlreadyBootstrapped));
                 };
                 Task::Bootstrap(store(1), Reply::from_fn(done))
             }
-            What::Register(id) => {
+            RequestKind::Register(id) => {
                 let done = move |Done(done): Done<()>| {
                     if done.is_ok() {
-                        held(&confirmed).stores.insert(id);
+                        locked(&confirmed).stores.insert(id);
                     }
                 };
                 Task::PutStore(store(id), Reply::from_fn(done))
             }
-            What::Raise(wanted) => {
+            RequestKind::RaiseSafePoint(wanted) => {
                 let done = move |Done(done): Done<u64>| {
-                    let mut confirmed = held(&confirmed);
+                    let mut confirmed = locked(&confirmed);
                     confirmed.safe_point = confirmed.safe_point.max(done.unwrap_or(0));
                 };
                 Task::UpdateSafePoint(wanted, Reply::from_fn(done))
             }
-            What::RaiseFar(wanted) => {
+            RequestKind::RaiseSafePointToFuture(wanted) => {
                 let done = move |Done(done): Done<u64>| {
                     assert!(done.is_err(), "the safe point {wanted} is in the future");
                 };

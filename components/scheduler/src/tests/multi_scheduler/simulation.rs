@@ -36,28 +36,28 @@ use crate::tso::Tso;
 /// Number of schedulers.
 const SCHEDULERS: usize = 3;
 
-/// Timeout of a call.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Timeout of a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The id of the cluster.
 const CLUSTER: u64 = 7;
 
 /// The simulation, shared by all participants.
 #[derive(Clone)]
-pub(super) struct World(Arc<Mutex<Inner>>);
+pub(super) struct Simulation(Arc<Mutex<Inner>>);
 
-// A clock must say so. A panic ends the test, so nobody sees the state afterwards.
-impl std::panic::RefUnwindSafe for World {}
+// `Clock` requires this. A panic ends the test, so the state is never observed afterwards.
+impl std::panic::RefUnwindSafe for Simulation {}
 
 struct Inner {
     rng: Rng,
     now: Duration,
     etcd: EtcdModel,
-    calls: Vec<Call>,
+    in_flight: Vec<InFlight>,
     processes: Vec<Process>,
     clients: Clients,
     is_healed: bool,
-    /// The nesting depth of [`World::meanwhile`].
+    /// The nesting depth of [`Simulation::meanwhile`].
     depth: u32,
     /// The time to live of requested leases.
     ttl: Duration,
@@ -80,14 +80,14 @@ type Candidacy = Pin<Box<dyn Future<Output = ()> + Send>>;
 struct Running {
     state: Arc<State>,
     tasks: Tasks<Task>,
-    /// `None` while the recorder is active.
+    /// `None` while the metadata writer is active.
     writer: Option<Inline<MetadataWriter>>,
     candidacy: Option<Candidacy>,
     _stop: Stop,
 }
 
 /// A request on its way to etcd, or a response on its way back.
-struct Call {
+struct InFlight {
     from: usize,
     leg: Leg,
 }
@@ -96,19 +96,19 @@ struct Call {
 type Arrive = Box<dyn FnOnce(&mut EtcdModel, Instant) -> Deliver + Send>;
 
 enum Leg {
-    There(Arrive),
-    Back(Deliver),
+    ToEtcd(Arrive),
+    FromEtcd(Deliver),
 }
 
 type Deliver = Box<dyn FnOnce() + Send>;
 
 /// The clock of a machine. The simulation can suspend a scheduler that reads it.
 #[derive(Clone)]
-struct OwnClock(World, usize);
+struct ProcessClock(Simulation, usize);
 
-impl Clock for OwnClock {
+impl Clock for ProcessClock {
     fn now(&self) -> Instant {
-        self.0.stop_perhaps(self.1);
+        self.0.maybe_suspend(self.1);
         Instant::from_start(self.0.lock().now)
     }
 
@@ -121,11 +121,11 @@ impl Clock for OwnClock {
     }
 }
 
-/// The etcd, as one scheduler reaches it.
+/// The connection of one scheduler to etcd.
 #[derive(Clone)]
-struct Reached(World, usize);
+struct EtcdConnection(Simulation, usize);
 
-impl Reached {
+impl EtcdConnection {
     async fn call<T: Send + 'static>(
         &self,
         execute: impl FnOnce(&mut EtcdModel, Instant) -> RpcResult<T> + Send + 'static,
@@ -137,22 +137,22 @@ impl Reached {
         };
         let asked = {
             let mut inner = self.0.lock();
-            inner.calls.push(Call { from: self.1, leg: Leg::There(Box::new(there)) });
+            inner.in_flight.push(InFlight { from: self.1, leg: Leg::ToEtcd(Box::new(there)) });
             inner.now
         };
         let mut receiver = pin!(receiver);
         let late = || Err(Status::deadline_exceeded("no response in time"));
         std::future::poll_fn(|context| match receiver.as_mut().poll(context) {
             Poll::Ready(Ok(response)) => Poll::Ready(response),
-            Poll::Ready(Err(_)) => Poll::Ready(Err(Status::unavailable("the call was lost"))),
-            Poll::Pending if self.0.lock().now > asked + PATIENCE => Poll::Ready(late()),
+            Poll::Ready(Err(_)) => Poll::Ready(Err(Status::unavailable("the request was lost"))),
+            Poll::Pending if self.0.lock().now > asked + REQUEST_TIMEOUT => Poll::Ready(late()),
             Poll::Pending => Poll::Pending,
         })
         .await
     }
 }
 
-impl Etcd for Reached {
+impl Etcd for EtcdConnection {
     async fn txn(&self, request: TxnRequest) -> RpcResult<TxnResponse> {
         self.call(move |etcd, _| etcd.txn(request)).await
     }
@@ -194,17 +194,17 @@ impl Etcd for Reached {
     }
 }
 
-impl World {
+impl Simulation {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         // The shortest allowed value, the default, and two that etcd rounds.
         let ttl = *rng.pick(&[1000, 3000, 2900, 1999].map(Duration::from_millis)).unwrap();
         let clients = Clients::new(rng.fork("clients"));
-        World(Arc::new(Mutex::new(Inner {
+        Simulation(Arc::new(Mutex::new(Inner {
             rng,
             now: Duration::from_secs(1),
             etcd: EtcdModel::default(),
-            calls: Vec::new(),
+            in_flight: Vec::new(),
             processes: (0..SCHEDULERS).map(|_| Process::default()).collect(),
             clients,
             is_healed: false,
@@ -236,7 +236,7 @@ impl World {
     }
 
     /// Suspends a scheduler that reads its clock, with a small probability.
-    fn stop_perhaps(&self, who: usize) {
+    fn maybe_suspend(&self, who: usize) {
         let steps = {
             let mut inner = self.lock();
             if inner.is_healed || inner.depth > 3 || !inner.rng.chance(1, 200) {
@@ -283,27 +283,27 @@ impl World {
     /// Delivers or loses a request or a response.
     fn carry(&self) {
         let mut inner = self.lock();
-        let count = inner.calls.len() as u64;
+        let count = inner.in_flight.len() as u64;
         if count == 0 {
             return;
         }
         let place = usize::try_from(inner.rng.below(count)).unwrap();
-        let from = inner.calls[place].from;
+        let from = inner.in_flight[place].from;
         if inner.processes[from].is_cut_off {
             return;
         }
-        let Call { leg, .. } = inner.calls.swap_remove(place);
+        let InFlight { leg, .. } = inner.in_flight.swap_remove(place);
         if !inner.is_healed && inner.rng.chance(1, 40) {
             return;
         }
         match leg {
-            Leg::There(execute) => {
+            Leg::ToEtcd(execute) => {
                 let inner = &mut *inner;
                 let now = Instant::from_start(inner.now);
                 let deliver = execute(&mut inner.etcd, now);
-                inner.calls.push(Call { from, leg: Leg::Back(deliver) });
+                inner.in_flight.push(InFlight { from, leg: Leg::FromEtcd(deliver) });
             }
-            Leg::Back(deliver) => deliver(),
+            Leg::FromEtcd(deliver) => deliver(),
         }
     }
 
@@ -329,7 +329,7 @@ impl World {
         self.give(who, |running| running.candidacy = Some(candidacy));
     }
 
-    /// Runs the recorder of a scheduler.
+    /// Runs the metadata writer of a scheduler.
     fn keep(&self, who: usize) {
         let Some(mut writer) = self.take(who, |running| running.writer.take()) else { return };
         if !writer.step() {
@@ -343,10 +343,10 @@ impl World {
         let parts =
             |running: &mut Running| Some((Arc::clone(&running.state), running.tasks.clone()));
         let Some((state, tasks)) = self.take(who, parts) else { return };
-        let call = self.lock().clients.next_call();
+        let request = self.lock().clients.next_request();
         // The scheduler reads its clock, which needs the lock of the simulation.
-        let response = call.ask(&state, &tasks);
-        self.lock().clients.check(who, call, response);
+        let response = request.ask(&state, &tasks);
+        self.lock().clients.check(who, request, response);
     }
 
     /// Causes or ends a fault.
@@ -380,8 +380,8 @@ impl World {
     }
 
     fn start(&self, who: usize) {
-        let etcd = Reached(self.clone(), who);
-        let clock: Arc<dyn Clock> = Arc::new(OwnClock(self.clone(), who));
+        let etcd = EtcdConnection(self.clone(), who);
+        let clock: Arc<dyn Clock> = Arc::new(ProcessClock(self.clone(), who));
         let (rng, ttl, now) = {
             let mut inner = self.lock();
             (Rng::new(inner.rng.next_u64()), inner.ttl, Instant::from_start(inner.now))
@@ -396,10 +396,10 @@ impl World {
         let logger = Logger::root(Discard, o!());
         let failure = Arc::new(Failure::new(stop.trigger()));
         let client = EtcdClient::new(etcd, CLUSTER);
-        let records = EtcdMetadataStore::new(client.clone());
-        let guard = records.guard();
-        let records = (Arc::new(records) as Arc<_>, None);
-        let writer = MetadataWriter::new(Arc::clone(&state), records, failure, 3, logger.clone());
+        let metadata = EtcdMetadataStore::new(client.clone());
+        let guard = metadata.guard();
+        let metadata = (Arc::new(metadata) as Arc<_>, None);
+        let writer = MetadataWriter::new(Arc::clone(&state), metadata, failure, 3, logger.clone());
         let (tasks, writer) = Inline::new(64, writer);
         let own = Arc::clone(&state);
         let recording = tasks.clone();
@@ -420,7 +420,7 @@ impl World {
             return;
         }
         let ended = self.lock().processes[who].running.take();
-        // Calls in progress continue. The scheduler is dropped without the lock of the simulation.
+        // Requests in progress continue. The scheduler is dropped without the lock of the simulation.
         drop(ended);
     }
 
@@ -438,7 +438,7 @@ impl World {
     pub(super) fn until_all_is_served(&self, most: Duration) {
         let end = {
             let mut inner = self.lock();
-            inner.clients.begin_anew();
+            inner.clients.reset_served();
             inner.now + most
         };
         while !self.lock().clients.has_all() {
