@@ -1,8 +1,8 @@
-//! The program `tinykv-bench`.
+//! The binary `tinykv-bench`.
 
 use std::process::ExitCode;
 
-// As in the servers, because the tool shares the processor with the systems that it measures.
+// The same allocator as in the servers, because the tool shares the CPU with the systems that it measures.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -1,4 +1,4 @@
-//! The program `tinykv-ctl`.
+//! The binary `tinykv-ctl`.
 
 use std::process::ExitCode;
 

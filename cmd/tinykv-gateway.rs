@@ -1,4 +1,4 @@
-//! The program `tinykv-gateway`.
+//! The binary `tinykv-gateway`.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! The program `tinykv-playground`.
+//! The binary `tinykv-playground`.
 
 use std::process::ExitCode;
 

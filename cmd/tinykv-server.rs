@@ -1,4 +1,4 @@
-//! The program `tinykv-server`.
+//! The binary `tinykv-server`.
 
 use std::process::ExitCode;
 

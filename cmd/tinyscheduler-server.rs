@@ -1,4 +1,4 @@
-//! The program `tinyscheduler-server`.
+//! The binary `tinyscheduler-server`.
 
 use std::process::ExitCode;
 

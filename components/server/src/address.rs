@@ -46,8 +46,8 @@ fn local_ip(schedulers: &str, listens_on: IpAddr) -> Option<IpAddr> {
     })
 }
 
-/// Returns the local end of a connection to `target`, if the store also serves on it. The connection is one of UDP, for
-/// which the system only looks up the route and sends nothing.
+/// Returns the local address of a route to `target`, if the store also serves on it. Connecting a UDP socket only looks
+/// up the route and sends nothing.
 fn local_end(target: SocketAddr, listens_on: IpAddr) -> Option<IpAddr> {
     if target.is_ipv6() && listens_on.is_ipv4() {
         return None;

@@ -32,8 +32,8 @@ pub struct Config {
     pub status_addr: String,
     /// Address of the scheduler. Several addresses are separated by commas.
     pub scheduler: String,
-    /// Where the store is, as in `zone=a,host=h1`. The scheduler keeps the replicas of a region in different zones, or
-    /// else on different hosts.
+    /// Location of the store, as in `zone=a,host=h1`. The scheduler keeps the replicas of a region in different zones,
+    /// or else on different hosts.
     pub labels: String,
     /// Whether the store belongs to a cluster and replicates its data. `false` means a single node without a scheduler
     /// and without regions.
@@ -41,7 +41,7 @@ pub struct Config {
     /// Only with `raft = false`: whether each write is synced to disk before the response. `false` makes writes faster,
     /// but a power failure can lose the last ones. A crash of the process loses none.
     pub sync: bool,
-    /// Whether the gRPC reflection service is enabled, with which tools list the available calls.
+    /// Whether the gRPC reflection service is enabled, with which tools list the available RPCs.
     pub reflection: bool,
     /// Size of a file that keeps space free on the disk. If the disk is full when the store starts, the store deletes
     /// the file and can run. New data is rejected while less than four times this size is free, and less than a quarter
@@ -49,18 +49,18 @@ pub struct Config {
     pub reserve: ByteSize,
     /// How often the engines free the disk space of deleted keys. On an almost full disk they do so every second.
     pub reclaim_period: Period,
-    /// Memory from which the sizes of caches and buffers follow. `0` means that of the machine, or the limit of the
-    /// cgroup if that is lower. Set it if the store shares the machine.
+    /// Memory from which the sizes of caches and buffers are derived. `0` means the memory of the machine, or the limit
+    /// of the cgroup if that is lower. Set it if the store shares the machine.
     pub memory: ByteSize,
     /// Time without progress of the Raft log or the apply thread after which the store fails `/livez` and exits. Choose
     /// more than the longest write stall of the engine. `0s` disables the watchdog.
     pub watchdog_timeout: Period,
-    /// Whether the store is cut off from the scheduler and from all other stores, as by a failed network. This is for
-    /// drills: clients still reach the store.
+    /// Simulates a network partition from the scheduler and from all other stores, for failure drills. Clients still
+    /// reach the store.
     pub cut_off: bool,
     /// Limits on requests in progress.
     pub limits: Limits,
-    /// Regions with many calls.
+    /// Detection of hot regions.
     pub hot_regions: HotRegions,
     /// Encryption of connections, and the roles of clients.
     pub security: security::Config,
@@ -76,7 +76,7 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Limits {
-    /// Maximum number of calls in progress, over all clients. Further calls are rejected, and clients retry them.
+    /// Maximum number of requests in progress, over all clients. Further requests are rejected, and clients retry them.
     pub calls: u32,
     /// Maximum memory for requests in progress and for responses that clients have not received yet. Further requests
     /// are rejected, and clients retry them. `0` means an eighth of `memory`, and at most 256 MiB.
@@ -91,14 +91,15 @@ impl Default for Limits {
     }
 }
 
-/// When a region is hot.
+/// The thresholds for hot regions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case", deny_unknown_fields)]
 pub struct HotRegions {
-    /// Reads and writes a second at which a region is split, if it has two thirds of the calls of its store. From a
-    /// quarter of this number on, the scheduler spreads the leaders of regions and does not merge them. `0` disables both.
+    /// Reads and writes per second at which a region is split, if it gets two thirds of the requests of its store.
+    /// Above a quarter of this rate, the scheduler spreads the leaders of regions and does not merge them. `0` disables
+    /// both.
     pub calls: u64,
-    /// Time over which the store measures its calls. A split needs two such periods.
+    /// Time over which the store measures its request rate. A split needs two such periods.
     pub period: Period,
 }
 
@@ -236,7 +237,7 @@ pub struct Flags {
     #[arg(long, value_name = "HOST:PORT,...", global = true)]
     scheduler: Option<String>,
 
-    /// Where the store is; the scheduler keeps replicas in different zones and on different hosts.
+    /// Location of the store; the scheduler keeps replicas in different zones and on different hosts.
     #[arg(long, value_name = "zone=NAME,host=NAME", global = true)]
     labels: Option<String>,
 
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_of_both_spellings_win_over_variables() {
+    fn flags_override_environment_variables() {
         let variables = [("TINYKV_ADDR", "127.0.0.1:1"), ("TINYKV_SYNC", "false")];
         for path in [["-path=x", "-loglevel=warn"], ["--path=x", "--loglevel=warn"]] {
             let config = config(&[path[0], path[1], "-addr", "127.0.0.1:2"], &variables);
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_comes_from_its_variable_unless_that_is_empty_or_a_flag_wins() {
+    fn log_level_falls_back_to_its_environment_variable() {
         let level = |arguments: &[&str], value: &str| {
             config(arguments, &[("LOG_LEVEL", value)]).log.level.as_str().to_owned()
         };

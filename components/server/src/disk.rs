@@ -1,10 +1,10 @@
-//! Keeps the disk from running full.
+//! Keeps the disk from filling up.
 //!
 //! A store stops when a write fails, and deleting data needs space, too. So it acts in two steps before that:
 //!
 //! | the disk is | free space | the store |
 //! |---|---|---|
-//! | *almost full* | below the limit | gives its leaders away; the scheduler moves its replicas |
+//! | *almost full* | below the limit | evicts its leaders; the scheduler moves its replicas |
 //! | *full* | below half the limit | also drops snapshots and entries, so its replicas lag until space returns |
 //!
 //! Each Raft message has the state of its sender's disk. A leader accepts new values while a majority of its region is
@@ -28,10 +28,10 @@ use tokio::time::sleep;
 
 use crate::config::Config;
 
-/// How often a node looks at its free space.
+/// How often a node checks its free space.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// Number of checks for which the report of another store holds. A store that has stopped holds up no writes.
+/// Number of checks for which the report of another store is valid, so that a stopped store does not block writes.
 const REPORT_CHECKS: u32 = 12;
 
 /// Why a write is rejected.
@@ -47,7 +47,7 @@ pub(crate) enum NoSpace {
     LeaderFull,
 }
 
-/// What a node knows about its own disk, and about those of other stores.
+/// The disk usage of this node and of other stores.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     path: PathBuf,
@@ -98,7 +98,7 @@ impl Disk {
         self.others.lock()
     }
 
-    /// Notes what a message says about the disk of its sender.
+    /// Records the disk usage that a message reports for its sender.
     pub(crate) fn on_message(&self, message: &RaftMessage) {
         let usage = message.disk_usage();
         if usage != DiskUsage::Enough {
@@ -161,14 +161,14 @@ impl Disk {
                 .is_none()
     }
 
-    /// Takes the result of a check.
+    /// Updates the state after a check.
     fn update(&self, capacity: u64, free: u64, log: &Logger) {
         self.others().retain(|_, (_, checks)| {
             *checks -= 1;
             *checks > 0
         });
         let limit = self.reserve.saturating_mul(4).min(capacity / 4);
-        // The way back needs more space, so that the state does not change with each file.
+        // Hysteresis: leaving the state needs more space, so that the state does not flap with each file.
         let needed = limit + limit / 4;
         if self.is_almost_full() && free >= needed {
             self.is_almost_full.store(false, Ordering::Relaxed);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_store_appends_only_what_its_region_cannot_commit_without_it() {
+    fn full_store_appends_only_if_the_quorum_needs_it() {
         let disk = Disk::new(&Config::default());
         let drops = |index: u64, data: &'static str| {
             let entries = vec![Entry { data: data.into(), ..Entry::default() }];

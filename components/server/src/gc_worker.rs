@@ -1,6 +1,6 @@
 //! Drives the garbage collection of a store: asks the scheduler for the safe point, and collects page by page.
 //!
-//! A page may wait for the disk, so this loop has a thread of its own.
+//! A page may wait for the disk, so this loop has a dedicated thread.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::scheduler_adapter::SchedulerAdapter;
 /// How often the store reports its progress, and learns the safe point.
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(1);
 
-/// An idle collector looks at so many regions for each heartbeat, on average.
+/// Average number of regions that an idle GC worker checks per heartbeat.
 const IDLE_REGIONS: usize = 2000;
 
 /// How long a region without a majority may delay the others.
@@ -31,7 +31,7 @@ pub(crate) async fn run(mut gc_worker: GcWorker, scheduler: &SchedulerAdapter, l
         let reported = gc_worker.stats(SystemClock.now());
         safe_point = heartbeat(scheduler, reported, log).await.unwrap_or(safe_point);
         collect(&mut gc_worker, safe_point, log).await;
-        // News is reported at once, because `tinykv-ctl gc` waits for it.
+        // Changes are reported immediately, because `tinykv-ctl gc` waits for them.
         if reported.regions_pending == 0 && gc_worker.stats(SystemClock.now()) == reported {
             sleep(HEARTBEAT_PERIOD).await;
             for _ in 0..gc_worker.region_count() / IDLE_REGIONS {
@@ -52,7 +52,7 @@ async fn heartbeat(scheduler: &SchedulerAdapter, stats: GcStats, log: &Logger) -
         .ok()
 }
 
-/// Collects until no region is due, or the next heartbeat is.
+/// Runs GC until no region is due, or until the next heartbeat is due.
 async fn collect(gc_worker: &mut GcWorker, safe_point: u64, log: &Logger) {
     let end = SystemClock.now() + HEARTBEAT_PERIOD;
     while SystemClock.now() < end {

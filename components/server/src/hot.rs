@@ -1,9 +1,9 @@
-//! Reports the hot regions of a store to the scheduler, and splits a region that has most of the store's calls.
+//! Reports the hot regions of a store to the scheduler, and splits a region that has most of the store's requests.
 //!
-//! A split helps only because the scheduler can then give a part to another store. A store whose calls are already
+//! A split helps only because the scheduler can then give a part to another store. A store whose requests are already
 //! spread over several regions splits none: more regions would only make the batches smaller.
 //!
-//! The split key must divide the calls of two periods. No key does so for one hot key, or for ascending keys:
+//! The split key must divide the requests of two periods. No key does so for one hot key, or for ascending keys:
 //!
 //! ```text
 //!                 spread        one key      ascending
@@ -28,13 +28,13 @@ use util::reply::Reply;
 use crate::config::{Config, HotRegions};
 use crate::scheduler_adapter::SchedulerAdapter;
 
-/// Fewer keys of a sample say too little about a region. This also limits the number of hot regions in a heartbeat.
+/// Minimum number of sampled keys of a hot region. This also limits the number of hot regions in a heartbeat.
 const KEYS_MIN: usize = 16;
 
-/// A longer key does not become a boundary, which each heartbeat of the region would carry.
+/// Maximum length of a split key, because each heartbeat of the region carries its boundaries.
 const BOUNDARY_BYTES_MAX: usize = 1024;
 
-/// Watches the calls of a store.
+/// Monitors the request rate of a store.
 pub(crate) struct Watcher {
     config: HotRegions,
     sampler: Arc<Sampler>,
@@ -55,7 +55,7 @@ impl Watcher {
         Watcher { config: config.hot_regions.clone(), sampler, router, kv, log }
     }
 
-    /// Looks at the sample of each period. The future never ends, and it reads the disk.
+    /// Evaluates the sample of each period. The future never completes, and may block on the disk.
     pub(crate) async fn run(self, scheduler: &SchedulerAdapter) {
         let mut last = Sample::default();
         let mut began = SystemClock.now();
@@ -70,11 +70,11 @@ impl Watcher {
             // Both halves of a split are below this share.
             let threshold = self.config.calls.max(calls / 3 * 2);
             if let Some(hottest) = hot.iter().find(|region| region.calls >= threshold)
-                && let Some(view) = self.router.delegate(RegionId::new(hottest.region_id))
-                && view.leader == Some(view.peer)
-                && let Some(key) = split_key(&view.region, [&last, &sample], &*self.kv)
+                && let Some(delegate) = self.router.delegate(RegionId::new(hottest.region_id))
+                && delegate.leader == Some(delegate.peer)
+                && let Some(key) = split_key(&delegate.region, [&last, &sample], &*self.kv)
             {
-                self.split(&view, key, scheduler).await;
+                self.split(&delegate, key, scheduler).await;
             }
             last = sample;
             began = now;
@@ -82,19 +82,21 @@ impl Watcher {
     }
 
     /// If the split fails, the next period tries again.
-    async fn split(&self, view: &ReadDelegate, key: Vec<u8>, scheduler: &SchedulerAdapter) {
-        let Ok((id, new_peers)) = scheduler.client.ask_split(&view.region).await else { return };
-        info!(self.log, "splitting a hot region"; "region" => view.region.id);
-        let region = view.region.region_id();
-        let epoch = view.region.epoch();
-        let header = Header { region, peer: Some(view.peer), epoch, term: 0 };
+    async fn split(&self, delegate: &ReadDelegate, key: Vec<u8>, scheduler: &SchedulerAdapter) {
+        let Ok((id, new_peers)) = scheduler.client.ask_split(&delegate.region).await else {
+            return;
+        };
+        info!(self.log, "splitting a hot region"; "region" => delegate.region.id);
+        let region = delegate.region.region_id();
+        let epoch = delegate.region.epoch();
+        let header = Header { region, peer: Some(delegate.peer), epoch, term: 0 };
         let split = Admin::Split { key: key.into(), new_region: RegionId::new(id), new_peers };
         self.router.command(header, Command::Admin(split), Reply::from_fn(|_: CommandResult| ()));
     }
 }
 
-/// Returns the regions with a quarter of the calls for a split. The scheduler merges only others, so a merge never
-/// leads to a split.
+/// Returns the regions with at least a quarter of the split threshold. The scheduler merges only other regions, so a
+/// merge never leads to a split.
 fn hot_regions(sample: &Sample, calls: u64, split_calls: u64) -> Vec<HotRegion> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for (region, _) in &sample.keys {
@@ -108,8 +110,8 @@ fn hot_regions(sample: &Sample, calls: u64, split_calls: u64) -> Vec<HotRegion> 
     regions.filter(|region| split_calls > 0 && region.calls >= split_calls / 4).collect()
 }
 
-/// Returns a boundary with at least a quarter of the calls of both periods on each side, or else a fence for such a boundary
-/// (see [`split_check`]).
+/// Returns a boundary with at least a quarter of the requests of both periods on each side, or else a fence for such a
+/// boundary (see [`split_check`]).
 fn split_key(region: &Region, periods: [&Sample; 2], kv: &dyn Engine) -> Option<Vec<u8>> {
     let periods = periods.map(|sample| {
         let keys = sample.keys.iter().map(|(_, key)| key.as_slice());
@@ -158,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_region_is_split_only_where_that_divides_its_calls() {
+    fn split_key_must_divide_the_load() {
         let region = Region::new(RegionId::new(1), "", "");
         let kv = Memory::new(Layout::Kv);
         let cut = |keys: [fn(u8) -> u8; 2]| {

@@ -3,8 +3,9 @@
 //! An older copy of a directory, such as a restored virtual machine, has forgotten votes and acknowledged entries. A
 //! clone would vote a second time. Either can lose committed writes, so both must stop before their peers start.
 //!
-//! The directory has an *epoch*, which the store renews at its start, periodically, and at a graceful stop. The store syncs the new
-//! epoch, and then registers with it. The scheduler records it, and from then on rejects every copy that lacks it:
+//! The directory has an *epoch*, which the store renews at its start, periodically, and at a graceful stop. The store
+//! syncs the new epoch, and then registers with it. The scheduler records it, and from then on rejects every copy that
+//! lacks it:
 //!
 //! ```text
 //!   directory   (10, 20) ──────► (20, 30) ──► accepted       the scheduler records 30
@@ -12,7 +13,8 @@
 //! ```
 //!
 //! A copy that is younger than one period still passes. As a clone it is rejected because the original responds. As a
-//! restored directory it is stopped by a leader that misses an acknowledged entry (`raftstore`), if that still leads.
+//! restored directory it is stopped by a leader that finds an acknowledged entry missing (`raftstore`), if that still
+//! leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +73,7 @@ impl Renewer {
         Ok(renewer)
     }
 
-    /// Outdates all copies of a store that acknowledges nothing any more.
+    /// Invalidates all copies of the directory. The store must have stopped acknowledging entries.
     pub(crate) fn close(mut self, scheduler: &SchedulerAdapter) {
         if scheduler.failure.reason().is_none() {
             // Without this renewal, the store is as well protected as after a crash.

@@ -1,9 +1,9 @@
-//! The labels that say where a store is, such as `zone=a,host=h1`.
+//! The location labels of a store, such as `zone=a,host=h1`.
 
 /// Maximum length of the value of a label.
 const VALUE_BYTES_MAX: usize = 253;
 
-/// Where a store is. An empty label is not set.
+/// The location of a store. An empty label is not set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Labels {
     pub(crate) zone: String,

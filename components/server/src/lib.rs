@@ -9,7 +9,7 @@
 //!                            /    \
 //!                   standalone    member        a single engine, or a store of a cluster: engines, regions,
 //!                            \    /             scheduler, transport to other stores
-//!        gRPC --> service (a handler per call) --> storage
+//!        gRPC --> service (a handler per RPC)  --> storage
 //!                    |
 //!                 respond                       creates errorpb errors, kvrpcpb errors and gRPC status codes
 //! ```
@@ -18,8 +18,8 @@
 //!
 //! A node starts its parts in this order: directory, engines, scheduler, regions, gRPC server. It logs
 //! "serving" when the port is open. After SIGINT or SIGTERM it stops them in the reverse order: it accepts no
-//! new calls, finishes the calls in progress, and closes the engines. A second signal stops the process at
-//! once. This loses no acknowledged write.
+//! new requests, finishes those in progress, and closes the engines. A second signal stops the process immediately.
+//! This loses no acknowledged write.
 
 mod address;
 pub mod config;

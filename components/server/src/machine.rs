@@ -1,4 +1,4 @@
-//! Fits the settings that are zero to the machine, and to the cgroup of the process.
+//! Derives the settings that are zero from the resources of the machine, and from the cgroup of the process.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use util::units::ByteSize;
 
 use crate::config::Config;
 
-/// The least that a cache or a buffer gets. It has room for the largest message.
+/// Minimum size of a cache or a buffer. It has room for the largest message.
 const SHARE_MIN: ByteSize = ByteSize::mib(32);
 
 /// Larger buffers would only make queues and restarts longer.
@@ -16,7 +16,7 @@ const BUFFER_MAX: ByteSize = ByteSize::mib(256);
 /// The index and the filter of an open file take at most a fifth of this.
 const MEMORY_PER_FILE: u64 = 4 << 20;
 
-/// What the process may use.
+/// The resources that the process may use.
 #[derive(Clone, Copy)]
 pub(crate) struct Machine {
     memory: u64,
@@ -24,7 +24,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// What a store assumes if the system does not tell.
+    /// The fallback if the system does not report its resources.
     pub(crate) const ASSUMED: Machine = Machine { memory: 2 << 30, descriptors: 1024 };
 
     pub(crate) fn measure() -> Self {
@@ -37,7 +37,7 @@ impl Machine {
         }
     }
 
-    /// Returns the settings with a value for each that follows the machine.
+    /// Returns the settings with all derived values filled in.
     pub(crate) fn fit(self, config: &Config) -> Config {
         let fill = |size: &mut ByteSize, value| {
             if size.get() == 0 {
@@ -58,7 +58,7 @@ impl Machine {
     }
 }
 
-/// Returns the least of the machine's memory, and the limits of the process's cgroup and its ancestors.
+/// Returns the minimum of the machine's memory, and the limits of the process's cgroup and its ancestors.
 fn memory(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
     let mut least = number(read(Path::new("/proc/meminfo"))?.strip_prefix("MemTotal:")?)? << 10;

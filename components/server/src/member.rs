@@ -1,7 +1,7 @@
 //! Starts and stops a store of a cluster.
 //!
 //! The store opens its engines, asks the scheduler for its id, and starts its regions. The node opens the
-//! port after that, so the store can serve the first call. Before it stops, it transfers its leaders to other
+//! port after that, so the store can serve the first request. Before it stops, it transfers its leaders to other
 //! stores, so that no region has to wait for an election.
 
 use std::sync::Arc;
@@ -46,7 +46,7 @@ const TRANSFER_CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// The shortest pause between two copies of the scheduler's metadata, and between two renewals of the epoch.
 const RENEWAL_PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// What a store needs to join its cluster.
+/// The dependencies of a store that joins its cluster.
 pub(crate) struct ClusterContext<'a> {
     /// The address for other stores and clients.
     pub(crate) address: &'a str,
@@ -156,7 +156,7 @@ impl Member {
         }
     }
 
-    /// Returns a source of timestamps for the calls on `runtime`.
+    /// Returns a source of timestamps for the requests on `runtime`.
     pub(crate) fn timestamps(&self, runtime: &Handle) -> CommitTimestamps {
         CommitTimestamps::new(&self.scheduler, runtime, self.log.clone())
     }
@@ -176,7 +176,7 @@ impl Member {
         self.scheduler.cut_off()
     }
 
-    /// Returns what the gRPC handlers need of the store.
+    /// Returns the handle for the gRPC handlers.
     pub(crate) fn handle(&self) -> StoreHandle {
         StoreHandle {
             cluster: self.cluster,
@@ -207,9 +207,9 @@ impl Member {
             return;
         }
         info!(self.log, "transferring leaders to other stores"; "regions" => led.len());
-        for view in &led {
-            let others = view.region.voters().filter(|peer| **peer != view.peer);
-            transfer_leader(router, view.clone(), others.copied().collect());
+        for delegate in &led {
+            let others = delegate.region.voters().filter(|peer| **peer != delegate.peer);
+            transfer_leader(router, delegate.clone(), others.copied().collect());
         }
         let clock = SystemClock;
         let deadline = clock.now() + TRANSFER_TIMEOUT;
@@ -234,26 +234,27 @@ impl Member {
 
 /// Returns the regions that this store leads and that have other peers.
 fn led_regions(router: &Router) -> impl Iterator<Item = ReadDelegate> {
-    let is_led =
-        |view: &ReadDelegate| view.leader == Some(view.peer) && view.region.voters().count() > 1;
+    let is_led = |delegate: &ReadDelegate| {
+        delegate.leader == Some(delegate.peer) && delegate.region.voters().count() > 1
+    };
     router.delegates().into_iter().filter(is_led)
 }
 
 /// Asks the last of the peers to become leader, and the one before it if the command fails.
-fn transfer_leader(router: &Router, view: ReadDelegate, mut others: Vec<Peer>) {
+fn transfer_leader(router: &Router, delegate: ReadDelegate, mut others: Vec<Peer>) {
     let Some(to) = others.pop() else { return };
     let header = Header {
-        region: RegionId::new(view.region.id),
-        peer: Some(view.peer),
-        epoch: view.region.epoch(),
+        region: RegionId::new(delegate.region.id),
+        peer: Some(delegate.peer),
+        epoch: delegate.region.epoch(),
         term: 0,
     };
     let command = Command::Admin(Admin::TransferLeader { to });
     let next = router.clone();
-    // `transfer_leaders` checks the result in the views.
+    // `transfer_leaders` checks the result in the read delegates.
     let reply = Reply::from_fn(move |response: CommandResult| {
         if response.0.is_err() {
-            transfer_leader(&next, view, others);
+            transfer_leader(&next, delegate, others);
         }
     });
     router.command(header, command, reply);
@@ -277,7 +278,7 @@ impl PeriodicTasks {
         log: Logger,
     ) -> std::io::Result<Thread> {
         let period = config.raftstore.store_heartbeat_period.get().max(RENEWAL_PERIOD_MIN);
-        Thread::spawn("collector", alarm, move || {
+        Thread::spawn("periodic-tasks", alarm, move || {
             scheduler.run_until_closed(async {
                 tokio::join!(
                     crate::gc_worker::run(self.gc_worker, &scheduler, &log),
@@ -305,8 +306,8 @@ async fn repeat(
     }
 }
 
-/// Fails if a store of an incompatible version is running. The scheduler checks this as well, but only after the directory
-/// has been upgraded, and only for the stores that have reported since its own start.
+/// Fails if a store of an incompatible version is running. The scheduler checks this as well, but only after the
+/// directory has been upgraded, and only for the stores that have reported since its own start.
 fn reject_incompatible_stores(
     address: &str,
     scheduler: &SchedulerAdapter,

@@ -1,6 +1,6 @@
-//! Keeps a copy of the scheduler's records on the disk of the store, from which lost records are rebuilt.
+//! Keeps a copy of the scheduler's metadata on the disk of the store, from which lost metadata is rebuilt.
 //!
-//! The copy also exposes a scheduler with outdated records: its timestamps are before that of the copy. Transactions
+//! The copy also detects a scheduler with outdated metadata: its timestamps are before that of the copy. Transactions
 //! would commit in the past, so the store stops.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::error::NodeError;
 use crate::scheduler_adapter::SchedulerAdapter;
 
-const OUTDATED: &str = "the timestamps of the scheduler have gone back, so its records are outdated; \
+const OUTDATED: &str = "the timestamps of the scheduler have gone back, so its metadata is outdated; \
                         stop it, and rebuild them (see docs/operations/recover.md)";
 
 pub(crate) struct Copier {
@@ -37,13 +37,13 @@ impl Copier {
 
     /// Renews the copy. The write may block the thread.
     pub(crate) async fn copy(&self, scheduler: &SchedulerAdapter) -> Result<(), NodeError> {
-        let Some(mut new) = scheduler.records().await else { return Ok(()) };
+        let Some(mut new) = scheduler.metadata().await else { return Ok(()) };
         new.schedulers.clone_from(&self.schedulers);
         let old = state::metadata_copy(&*self.kv)?.unwrap_or_default();
         if new.timestamp < old.timestamp {
             return Err(NodeError::Failed(OUTDATED.to_owned()));
         }
-        // A rebuild leaps over the timestamps that a power failure loses.
+        // A rebuild skips past the timestamps that a power failure loses.
         let is_same = new == RecordsCopy { timestamp: new.timestamp, ..old };
         let durability = if is_same { Durability::Unsynced } else { Durability::Synced };
         let mut batch = WriteBatch::new();

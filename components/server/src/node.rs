@@ -39,27 +39,26 @@ use crate::status::{self, NodeStatus};
 use crate::waits;
 use crate::watchdog::Watchdog;
 
-/// Maximum number of concurrent calls on a connection. Further calls wait in the client.
-const CALLS_PER_CONNECTION: u32 = 1024;
+/// Maximum number of concurrent requests on a connection. Further requests wait in the client.
+const STREAMS_PER_CONNECTION: u32 = 1024;
 
-/// How many bytes a client may send on a stream before a call has taken them. They count against no limit. Unary calls
-/// always take them. A stream of batches leaves them there while the client does not read its responses, so the limit on
-/// these streams also bounds them.
+/// HTTP/2 flow-control window of a stream. Unread bytes count against no limit. Unary requests are always read. A batch
+/// stream stops reading while the client does not read its responses, so the limit on these streams also bounds them.
 const STREAM_WINDOW: u32 = 512 << 10;
 
-/// How many bytes a client may send on a connection before calls have taken them. At least half of it must have room for
-/// a small frame of each call: the transport counts 256 bytes for it, and ends a connection with more of them.
+/// HTTP/2 flow-control window of a connection. Half of it must have room for one small frame per stream: the transport
+/// charges 256 bytes for such a frame, and closes a connection that exceeds this budget.
 const CONNECTION_WINDOW: u32 = 1 << 20;
-const _: () = assert!(CONNECTION_WINDOW / 2 >= 256 * CALLS_PER_CONNECTION);
+const _: () = assert!(CONNECTION_WINDOW / 2 >= 256 * STREAMS_PER_CONNECTION);
 
-/// Maximum size of the headers of a call.
+/// Maximum size of the headers of a request.
 const HEADERS_BYTES_MAX: u32 = 8 << 10;
 
-/// The node sends a ping on an idle connection, and closes the connection if the client does not answer.
+/// The node sends a ping on an idle connection, and closes the connection if the client does not respond.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long the calls in progress may take after a signal.
+/// How long the requests in progress may take after a signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a node until a signal or an error stops it.
@@ -69,7 +68,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     for address in std::iter::once(addr).chain(config.status_addr.parse()) {
         config.security.check_exposure(address).map_err(NodeError::Exposed)?;
         if !config.security.is_on() && !address.ip().is_loopback() {
-            warn!(logger, "every program that reaches this port has full access"; "addr" => %address);
+            warn!(logger, "every process that reaches this port has full access"; "addr" => %address);
         }
     }
     let security = Security::of_server(&config.security, Arc::new(SystemClock), logger.clone())?;
@@ -81,7 +80,7 @@ pub fn run(config: &Config, about: &About, logger: &Logger) -> Result<(), NodeEr
     stop_on_panic(Arc::clone(&failure));
     let outcome = run_until(&stop.stopping(), &failure, &security, (config, about), logger);
     if failure.is_dismissed() {
-        // No failure: the supervisor of the process must not start it again.
+        // Exit with success, so that the supervisor does not restart the process.
         warn!(logger, "the store was removed from the cluster; delete its data to add it again";
             "path" => %config.path.display());
         return Ok(());
@@ -218,7 +217,7 @@ fn open_port(
     }
 }
 
-/// What a backend needs to start.
+/// The dependencies of a backend.
 struct Environment<'a> {
     /// The address for other stores and clients.
     address: String,
@@ -321,7 +320,7 @@ impl Backend {
 /// Returns a gRPC server with the limits of a node and without services.
 pub fn transport() -> Server {
     Server::builder()
-        .max_concurrent_streams(CALLS_PER_CONNECTION)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
@@ -329,7 +328,7 @@ pub fn transport() -> Server {
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
 }
 
-/// What `serve` needs for the gRPC server.
+/// The parts of the gRPC server.
 struct Frontend {
     listener: TcpListener,
     security: Security,
@@ -378,13 +377,13 @@ async fn serve(
     tokio::select! {
         outcome = &mut serving => outcome?,
         () = tokio::time::sleep(DRAIN_TIMEOUT) => {
-            warn!(logger, "some calls did not end in time"; "waited" => ?DRAIN_TIMEOUT);
+            warn!(logger, "some requests did not finish in time"; "waited" => ?DRAIN_TIMEOUT);
         }
     }
     Ok(())
 }
 
-/// Returns the gRPC reflection service, with which tools list the calls.
+/// Returns the gRPC reflection service, with which tools list the RPCs.
 fn reflection_service() -> Result<ServerReflectionServer<impl ServerReflection>, NodeError> {
     tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)

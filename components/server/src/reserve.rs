@@ -61,7 +61,7 @@ impl Reserve {
         let mut period = tokio::time::interval(CHECK_PERIOD);
         while reserve.bytes > 0 && !reserve.file().exists() {
             period.tick().await;
-            // The call may take a moment, and other tasks must not wait for it.
+            // This may block, and other tasks must not wait for it.
             let own = Arc::clone(&reserve);
             let created = spawn_blocking(move || own.create(free_bytes(&own.dir)?)).await;
             match created.map_err(io::Error::from).flatten() {
@@ -81,8 +81,8 @@ impl Reserve {
         self.dir.join("RESERVE")
     }
 
-    /// Deletes the file if less than its size is free. Returns whether that is so. Also deletes a file whose size is
-    /// not that of the settings, and one that occupies less, because it was copied.
+    /// Deletes the file if less than its size is free, and returns whether that is the case. Also deletes a file whose
+    /// size differs from the setting, and one that has become sparse because it was copied.
     fn release(&self, free: u64) -> io::Result<bool> {
         let is_full = free < self.bytes;
         let file = fs::metadata(self.file())?;
@@ -93,7 +93,7 @@ impl Reserve {
         Ok(is_full)
     }
 
-    /// Creates the file if twice its size is free. Returns whether that is so.
+    /// Creates the file if twice its size is free. Returns whether it did.
     fn create(&self, free: u64) -> io::Result<bool> {
         if free / 2 < self.bytes {
             return Ok(false);
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reserve_is_there_until_a_start_finds_the_disk_full() {
+    fn reserve_is_released_at_startup_on_a_full_disk() {
         let home = tempfile::tempdir().unwrap();
         let reserve = |kib: u64| {
             let config = Config {

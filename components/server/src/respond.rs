@@ -1,4 +1,4 @@
-//! Translates our errors into those of the wire. Only this module creates `errorpb` errors, the errors of `kvrpcpb`,
+//! Translates our errors into protocol errors. Only this module creates `errorpb` errors, the errors of `kvrpcpb`,
 //! and gRPC status codes.
 //!
 //! Clients react to each kind of error differently, and some reactions are expensive:
@@ -10,7 +10,7 @@
 //! | the request is invalid | the error field; `INVALID_ARGUMENT` if the response has none | fails the statement |
 //! | the disk failed | gRPC status `INTERNAL` | drops its cache of this store, and tries others |
 
-mod call;
+mod request_error;
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-pub(crate) use self::call::{CallError, ErrorResponse, Protocol};
+pub(crate) use self::request_error::{ErrorResponse, Protocol, RequestError};
 
 /// Returns the error of an invalid request.
 pub fn abort(text: &str) -> KeyError {
@@ -51,7 +51,7 @@ pub fn region_error(error: &RegionError) -> errorpb::Error {
             });
         }
         RegionError::EpochNotMatch { mut regions } => {
-            // TinySQL fails at a raw boundary in this list, also if its own keys are in another region. With an empty
+            // TinySQL fails at a raw boundary in this list, even if its own keys are in another region. With an empty
             // list, every client asks the scheduler for the region that it needs.
             let is_raw = |key: &[u8]| !key.is_empty() && codec::boundary::user_key(key).is_none();
             if regions.iter().any(|it| is_raw(&it.start_key) || is_raw(&it.end_key)) {
@@ -88,7 +88,7 @@ pub fn key_error(error: &storage::KeyError) -> KeyError {
         Ours::Retryable(reason) => out.retryable = reason.to_string(),
         Ours::Abort(reason) => out.abort = reason.to_string(),
         // The commands of the course have none of the following errors.
-        Ours::PessimisticallyLocked(held) => out.locked = Some(pessimistic_lock_info(held)),
+        Ours::PessimisticallyLocked(locked) => out.locked = Some(pessimistic_lock_info(locked)),
         Ours::AlreadyExists { key } => out.already_exist = Some(AlreadyExist { key: key.clone() }),
         Ours::Deadlock { holder_ts, key, .. } => {
             let lock_ts = *holder_ts;
@@ -112,7 +112,7 @@ pub fn for_tikv(mut error: KeyError) -> KeyError {
         conflict.conflict_commit_ts = conflict.conflict_ts;
     }
     if !error.retryable.is_empty() {
-        // Some applications repeat a transaction only if they find this word.
+        // Some applications retry a transaction only if they find this word.
         error.retryable.insert_str(0, "TxnLockNotFound: ");
     }
     error
@@ -130,14 +130,14 @@ pub fn lock_info(locked: &Locked) -> LockInfo {
 }
 
 /// Returns what a client needs to resolve a pessimistic lock.
-pub fn pessimistic_lock_info(held: &PessimisticallyLocked) -> LockInfo {
+pub fn pessimistic_lock_info(locked: &PessimisticallyLocked) -> LockInfo {
     LockInfo {
-        primary_lock: held.lock.primary.clone(),
-        lock_version: held.lock.start_ts,
-        key: held.key.clone(),
-        lock_ttl: held.lock.ttl,
+        primary_lock: locked.lock.primary.clone(),
+        lock_version: locked.lock.start_ts,
+        key: locked.key.clone(),
+        lock_ttl: locked.lock.ttl,
         lock_type: LockType::Pessimistic.into(),
-        lock_for_update_ts: held.lock.for_update_ts,
+        lock_for_update_ts: locked.lock.for_update_ts,
     }
 }
 
@@ -147,7 +147,7 @@ pub fn locked_pair(locked: &Locked) -> kvrpcpb::KvPair {
     kvrpcpb::KvPair { error: Some(error.into()), key: locked.key.clone(), value: Bytes::new() }
 }
 
-/// Returns the response to a plan.
+/// Returns the response to a coprocessor request.
 pub fn coprocessor_response(response: coprocessor::Response) -> wire::Response {
     wire::Response {
         data: response.data,
@@ -157,19 +157,19 @@ pub fn coprocessor_response(response: coprocessor::Response) -> wire::Response {
     }
 }
 
-/// A thread panicked before it finished the call.
+/// A thread panicked before it finished the request.
 pub fn thread_panicked(reason: &dyn std::error::Error) -> Status {
     Status::internal(reason.to_string())
 }
 
-/// The call needs a store of a cluster.
+/// The request needs a store of a cluster.
 pub fn standalone() -> Status {
-    Status::unimplemented("this node serves alone; it has no peers on other stores")
+    Status::unimplemented("this node is standalone; it has no peers on other stores")
 }
 
 /// The limit on streams is reached.
 pub fn too_many_streams() -> Status {
-    not_done("there are too many streams; send the calls one by one, or raise limits.calls")
+    not_done("there are too many streams; send unary requests, or raise limits.calls")
 }
 
 /// A batch exceeds the limit on requests.
@@ -183,16 +183,16 @@ pub fn unmatched_ids(requests: usize, ids: usize) -> Status {
 }
 
 /// A batched request is empty, or of a type that this version does not know.
-pub fn unknown_call() -> Status {
-    Status::unimplemented("this store does not know the call")
+pub fn unknown_request() -> Status {
+    Status::unimplemented("this store does not know the request type")
 }
 
-/// The client does not wait any longer.
+/// The deadline of the client has passed.
 pub fn deadline_exceeded(waited: Duration) -> Status {
     Status::deadline_exceeded(format!("not done within {waited:?}"))
 }
 
-/// Returns the form that a gRPC status has in a batch.
+/// Converts a gRPC status to a failure in a batch.
 pub fn failure(status: &Status) -> tikvpb::Failure {
     let code = u32::try_from(i32::from(status.code())).expect("codes are small");
     tikvpb::Failure { code, message: status.message().to_owned() }
@@ -208,33 +208,33 @@ pub fn data_loss(error: &raftstore::Error) -> Status {
     Status::data_loss(error.to_string())
 }
 
-/// The limit on calls or on their bytes is reached. The store has not executed the call.
+/// The limit on requests or on their bytes is reached. The store has not executed the request.
 pub fn busy(why: &'static str) -> Box<errorpb::Error> {
     Box::new(region_error(&RegionError::Busy(why)))
 }
 
-/// The limit on the bytes of requests is reached. The store has not executed the call.
+/// The limit on the bytes of requests is reached. The store has not executed the request.
 pub fn too_many_bytes() -> Status {
-    not_done("too many bytes of requests are under way; try again")
+    not_done("too many bytes of requests are in progress; try again")
 }
 
-/// The request has stopped arriving, so the store has not executed the call.
+/// The request has stopped arriving, so the store has not executed the request.
 pub fn stalled() -> Status {
     marked(Code::DeadlineExceeded, "the request has stopped arriving; send it again")
 }
 
-/// The limit on calls is reached. The store has not executed the call.
+/// The limit on requests is reached. The store has not executed the request.
 pub fn too_many_calls() -> Status {
-    not_done("too many calls are under way; try again")
+    not_done("too many requests are in progress; try again")
 }
 
-/// The store has no room for the call, and has not executed it.
+/// The store has no room for the request, and has not executed it.
 fn not_done(why: &'static str) -> Status {
     marked(Code::ResourceExhausted, why)
 }
 
-/// Returns a status that says that the store has not executed the call. gRPC uses the same codes also for calls that
-/// were executed, so the status has a mark.
+/// Returns a status that says that the store has not executed the request. gRPC uses the same codes also for requests
+/// that were executed, so the status has a mark.
 fn marked(code: Code, why: &'static str) -> Status {
     let mark = (HeaderName::from_static(proto::NOT_DONE), HeaderValue::from_static("1"));
     Status::with_metadata(code, why, MetadataMap::from_headers(HeaderMap::from_iter([mark])))
@@ -252,7 +252,7 @@ pub fn snapshot_rejected(why: &str) -> Status {
 
 /// The sender of a snapshot stopped sending.
 pub fn snapshot_timeout(waited: Duration) -> Status {
-    Status::deadline_exceeded(format!("nothing came of the snapshot for {waited:?}"))
+    Status::deadline_exceeded(format!("no chunk of the snapshot arrived for {waited:?}"))
 }
 
 #[cfg(test)]
@@ -348,8 +348,8 @@ mod tests {
     }
 
     #[test]
-    fn an_admin_command_that_is_always_rejected_gets_a_text_and_no_region_error() {
-        let admin = |error| reported::<RawGetResponse>(CallError::of_admin(error)).unwrap();
+    fn permanent_admin_rejection_is_not_a_region_error() {
+        let admin = |error| reported::<RawGetResponse>(RequestError::of_admin(error)).unwrap();
         let never = admin(RegionError::Rejected("no such peer"));
         assert_eq!((never.region_error, never.error.as_str()), (None, "no such peer"));
         let later = admin(RegionError::Busy("a change"));

@@ -1,7 +1,7 @@
 //! Implements the scheduler client of `raftstore` with the crate `client`.
 //!
 //! The functions of `raftstore` block, and those of `client` are async. So this module has its own async
-//! runtime with one thread, which the calls of clients cannot delay. The scheduler's response to a region
+//! runtime with one thread, which the requests of clients cannot delay. The scheduler's response to a region
 //! heartbeat contains the next step for the region. The module sends it to the region as a command.
 
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ pub(crate) struct SchedulerAdapter {
     labels: Labels,
     /// The last known addresses of the stores.
     addresses: Mutex<BTreeMap<u64, String>>,
-    /// The calls a second of the store, and its hot regions.
+    /// The QPS of the store, and its hot regions.
     heat: Mutex<(u64, Vec<HotRegion>)>,
     cut_off: CutOff,
 }
@@ -163,9 +163,9 @@ impl SchedulerAdapter {
         Ok(safe_point.map_err(|error| SchedulerError(error.to_string()))?.get())
     }
 
-    /// Reads the records of the scheduler, and notes the addresses in them. Returns `None` if the scheduler does not
-    /// answer, which the heartbeats already log.
-    pub(crate) async fn records(&self) -> Option<RecordsCopy> {
+    /// Reads the metadata of the scheduler, and caches the store addresses in it. Returns `None` if the scheduler does
+    /// not respond, which the heartbeats already log.
+    pub(crate) async fn metadata(&self) -> Option<RecordsCopy> {
         if self.cut_off.is_on() {
             return None;
         }
@@ -176,7 +176,7 @@ impl SchedulerAdapter {
         }
         let timestamp = timestamp.ok()?.get();
         let mut stores = self.client.stores(true).await.ok()?;
-        // A rebuilt scheduler must accept the directories from which it was rebuilt, whatever their age.
+        // A rebuilt scheduler must accept the directories from which it was rebuilt, regardless of their age.
         for store in &mut stores {
             store.epoch = None;
         }
@@ -207,7 +207,7 @@ impl SchedulerAdapter {
     }
 
     /// Reports the waits for locks, and returns those at other stores. Returns `None` if the scheduler
-    /// does not answer, which the heartbeats already log.
+    /// does not respond, which the heartbeats already log.
     pub(crate) async fn exchange_waits(
         &self,
         store: StoreId,
@@ -224,7 +224,7 @@ impl SchedulerAdapter {
         others.await.ok()?
     }
 
-    /// Sets the calls a second and the hot regions for the next heartbeats of the store.
+    /// Sets the QPS and the hot regions for the next heartbeats of the store.
     pub(crate) fn set_heat(&self, calls: u64, regions: Vec<HotRegion>) {
         *self.heat.lock() = (calls, regions);
     }
@@ -240,8 +240,8 @@ impl SchedulerAdapter {
         *self.router.lock() = Some(router);
     }
 
-    /// Stops the commands of the scheduler, and cancels the calls in progress. Without this, a scheduler that
-    /// is also offline would delay the end of the process by the timeouts of all calls.
+    /// Stops the commands of the scheduler, and cancels the requests in progress. Without this, a scheduler that
+    /// is also offline would delay the end of the process by the timeouts of all requests.
     pub(crate) fn close(&self) {
         self.is_closed.send_replace(true);
         *self.router.lock() = None;
@@ -332,7 +332,7 @@ impl SchedulerClient for SchedulerAdapter {
         (stats.calls, stats.hot_regions) = self.heat.lock().clone();
         if let Some((capacity, free)) = self.disk.space() {
             stats.capacity = capacity;
-            // The rest is not for new data. The scheduler sends no peers, and `status` asks for help.
+            // The remaining space is not for new data. So the scheduler adds no peers, and `status` shows a warning.
             stats.available = if self.disk.is_almost_full() { 0 } else { free };
         }
         self.call(self.client.store_heartbeat(&stats))

@@ -28,7 +28,7 @@ pub(crate) struct BackendStatus {
     pub(crate) engines: Vec<(&'static str, Arc<dyn Engine>)>,
     /// `None` on a standalone node.
     pub(crate) membership: Option<Membership>,
-    /// The work that all writes depend on, by name.
+    /// The progress counters of the threads that all writes depend on, by name.
     pub(crate) steps: Vec<(&'static str, Steps)>,
 }
 
@@ -62,8 +62,8 @@ impl NodeStatus {
         certificate: ExpiryGauge,
         registry: &Registry,
     ) -> Self {
-        let calls = registry.gauge("calls_under_way", Unit::Count, "Calls in progress");
-        let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of calls in progress");
+        let calls = registry.gauge("calls_under_way", Unit::Count, "Requests in progress");
+        let bytes = registry.gauge("calls_held", Unit::Bytes, "Bytes of requests in progress");
         let limits = LimitMetrics::new(registry);
         let registry = registry.clone();
         let backend = OnceLock::new();
@@ -86,7 +86,7 @@ impl NodeStatus {
         let gauges =
             backend.engines.iter().map(|(name, _)| EngineGauges::new(&self.registry, name));
         let gauges = gauges.collect();
-        assert!(self.backend.set((backend, gauges)).is_ok(), "a node opens once what it keeps");
+        assert!(self.backend.set((backend, gauges)).is_ok(), "the backend is set only once");
     }
 
     fn membership(&self) -> Option<&Membership> {
@@ -113,14 +113,15 @@ impl NodeStatus {
 
 impl StatusSource for NodeStatus {
     fn status(&self) -> String {
-        let views =
+        let delegates =
             self.membership().map(|membership| membership.router.delegates()).unwrap_or_default();
-        let leads = views.iter().filter(|view| view.leader == Some(view.peer)).count();
+        let leads =
+            delegates.iter().filter(|delegate| delegate.leader == Some(delegate.peer)).count();
         let store = self.membership().map(|membership| {
             json!({
                 "cluster": membership.cluster,
                 "store": membership.router.store().get(),
-                "regions": views.len(),
+                "regions": delegates.len(),
                 "leaders": leads,
                 "waiting": membership.router.waiting(),
             })

@@ -1,6 +1,6 @@
 //! Gets the timestamps of one-phase commits from the scheduler.
 //!
-//! The connection belongs to the runtime of the calls, so that no other thread takes part. Concurrent commits share a
+//! The connection belongs to the runtime of the requests, which avoids a thread switch. Concurrent commits share a
 //! round trip.
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::transport::CutOff;
 /// How long a commit, and the readers of its keys, wait for a timestamp.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// How long the store does not ask after a failure, so that most commits do not wait in vain.
+/// Backoff after a failure, so that most commits do not wait for a timeout.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) struct CommitTimestamps {

@@ -1,4 +1,4 @@
-//! Drives the requests that wait for locks: lets their time pass, and looks for deadlocks.
+//! Drives the requests that wait for locks: expires their timeouts, and detects deadlocks.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::config::Config;
 use crate::scheduler_adapter::SchedulerAdapter;
 
-/// Returns the limits of the storage. Waiters must leave calls for the commits that they wait for.
+/// Returns the limits of the storage. Waiters must leave request slots for the commits that they wait for.
 pub(crate) fn limits(config: &Config) -> Limits {
     let limits = Limits::default();
     Limits {
@@ -33,7 +33,7 @@ pub(crate) async fn run(kv: Arc<Kv>, cluster: Option<(StoreId, Arc<SchedulerAdap
             }
         }
     };
-    // A scheduler that does not answer must not delay the ticks.
+    // A scheduler that does not respond must not delay the ticks.
     let exchanges = async {
         let Some((store, scheduler)) = cluster else { return };
         while reports.changed().await.is_ok() {

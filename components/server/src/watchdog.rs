@@ -15,7 +15,7 @@ use util::worker::{Alarm, Runner, Tasks, Worker};
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// Reports a failure if one step of some watched work exceeds the timeout.
+/// Reports a failure if one step of a watched thread exceeds the timeout.
 pub(crate) struct Watchdog {
     watched: Vec<(&'static str, Steps, StallDetector)>,
     timeout: Period,
@@ -36,7 +36,7 @@ impl Watchdog {
         Watchdog { watched: watched.collect(), timeout, failure, log }
     }
 
-    /// Runs on a thread of its own, which no disk can block, until the returned sender is dropped.
+    /// Runs on a dedicated thread, which no disk can block, until the returned sender is dropped.
     pub(crate) fn spawn(self) -> io::Result<Tasks<()>> {
         // The panic hook stops the process after a panic on this thread.
         let (alive, worker) = Worker::spawn_ticking("watchdog", 1, TICK, &Alarm::ignored(), self)?;
@@ -66,7 +66,7 @@ impl Runner for Watchdog {
     }
 }
 
-/// A runner whose calls are steps.
+/// Wraps a runner, so that the watchdog sees each of its method invocations as a step.
 pub(crate) struct Watched<R> {
     pub(crate) runner: R,
     pub(crate) steps: Steps,

@@ -42,16 +42,16 @@ use util::reply::Reply;
 
 use super::limiter::bounded;
 use super::read_pool::ResponseMemory;
-use super::{CallResult, Service, TOO_MANY_CALLS, context};
+use super::{RpcResult, Service, TOO_MANY_REQUESTS, context};
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::respond::{
-    CallError, ErrorResponse, Protocol, busy, data_loss, lock_info, overloaded, region_error,
+    ErrorResponse, Protocol, RequestError, busy, data_loss, lock_info, overloaded, region_error,
 };
 
-/// Maximum number of regions whose load a response has.
+/// Maximum number of region loads in a response.
 const LOADS_MAX: usize = 1024;
 
-/// Maximum size of all keys in such a response. The loads for whose keys there is no room are left out.
+/// Maximum size of all keys in such a response. Loads whose keys do not fit are omitted.
 const LOAD_KEYS_MAX: usize = 1 << 20;
 
 impl Service {
@@ -67,7 +67,7 @@ impl Service {
         &self,
         context: Option<Context>,
         admin: Admin,
-    ) -> Result<AdminResponse, CallError> {
+    ) -> Result<AdminResponse, RequestError> {
         let context = context.unwrap_or_default();
         let header = Header {
             region: RegionId::new(context.region_id),
@@ -83,7 +83,7 @@ impl Service {
             Ok(CommandResponse::Written | CommandResponse::Read(_)) => {
                 unreachable!("an admin command has an admin response")
             }
-            Err(error) => Err(CallError::of_admin(error)),
+            Err(error) => Err(RequestError::of_admin(error)),
         }
     }
 
@@ -91,7 +91,7 @@ impl Service {
         &self,
         change: ConfChangeType,
         request: ChangePeerRequest,
-    ) -> CallResult<ChangePeerResponse> {
+    ) -> RpcResult<ChangePeerResponse> {
         let mut response = ChangePeerResponse::default();
         let Some(peer) = request.peer.filter(|peer| peer.id != 0 && peer.store_id != 0) else {
             "the request names no peer".clone_into(&mut response.error);
@@ -105,8 +105,8 @@ impl Service {
         Ok(Response::new(response))
     }
 
-    /// Returns the response of a call, or the one that reports its error.
-    fn finish<R: ErrorResponse>(&self, result: Result<R, CallError>) -> CallResult<R> {
+    /// Returns the response of a request, or the one that reports its error.
+    fn finish<R: ErrorResponse>(&self, result: Result<R, RequestError>) -> RpcResult<R> {
         result
             .or_else(|error| self.report(Protocol::Course, Effect::Idempotent, error))
             .map(Response::new)
@@ -174,7 +174,7 @@ impl TinyKvExt for Service {
     async fn count_range_deletes(
         &self,
         request: Request<CountRangeDeletesRequest>,
-    ) -> CallResult<CountRangeDeletesResponse> {
+    ) -> RpcResult<CountRangeDeletesResponse> {
         let reader = self.kv.storage().snapshot(&context(request.into_inner().context)).await;
         let mut response = CountRangeDeletesResponse::default();
         match reader.and_then(|reader| reader.range_deletes()) {
@@ -187,7 +187,7 @@ impl TinyKvExt for Service {
     async fn transfer_leader(
         &self,
         request: Request<TransferLeaderRequest>,
-    ) -> CallResult<TransferLeaderResponse> {
+    ) -> RpcResult<TransferLeaderResponse> {
         let request = request.into_inner();
         let admin = Admin::TransferLeader { to: request.peer.unwrap_or_default() };
         self.finish(
@@ -195,24 +195,21 @@ impl TinyKvExt for Service {
         )
     }
 
-    async fn add_peer(
-        &self,
-        request: Request<ChangePeerRequest>,
-    ) -> CallResult<ChangePeerResponse> {
+    async fn add_peer(&self, request: Request<ChangePeerRequest>) -> RpcResult<ChangePeerResponse> {
         self.change_peer(ConfChangeType::AddLearnerNode, request.into_inner()).await
     }
 
     async fn remove_peer(
         &self,
         request: Request<ChangePeerRequest>,
-    ) -> CallResult<ChangePeerResponse> {
+    ) -> RpcResult<ChangePeerResponse> {
         self.change_peer(ConfChangeType::RemoveNode, request.into_inner()).await
     }
 
     async fn compute_hash(
         &self,
         request: Request<ComputeHashRequest>,
-    ) -> CallResult<ComputeHashResponse> {
+    ) -> RpcResult<ComputeHashResponse> {
         let mut response = ComputeHashResponse::default();
         match self.command(request.into_inner().context, Admin::ComputeHash).await {
             Ok(AdminResponse::ComputeHash { index }) => response.index = index,
@@ -225,7 +222,7 @@ impl TinyKvExt for Service {
     async fn region_state(
         &self,
         request: Request<RegionStateRequest>,
-    ) -> CallResult<RegionStateResponse> {
+    ) -> RpcResult<RegionStateResponse> {
         let id = RegionId::new(request.into_inner().region_id);
         if let Some(status) = self.peer_status(id).await? {
             let hash = status.hash.unwrap_or(StateHash { index: 0, hash: None });
@@ -255,10 +252,7 @@ impl TinyKvExt for Service {
         Ok(Response::new(response))
     }
 
-    async fn raft_state(
-        &self,
-        request: Request<RaftStateRequest>,
-    ) -> CallResult<RaftStateResponse> {
+    async fn raft_state(&self, request: Request<RaftStateRequest>) -> RpcResult<RaftStateResponse> {
         let RaftStateRequest { region_id, with_messages, messages_after } = request.into_inner();
         let id = RegionId::new(region_id);
         if let Some(status) = self.peer_status(id).await? {
@@ -273,11 +267,11 @@ impl TinyKvExt for Service {
         Ok(Response::new(RaftStateResponse { region_error, ..RaftStateResponse::default() }))
     }
 
-    async fn batch_raft(&self, request: Request<Streaming<BatchRaftMessage>>) -> CallResult<Done> {
+    async fn batch_raft(&self, request: Request<Streaming<BatchRaftMessage>>) -> RpcResult<Done> {
         self.store()?.raft(request, |batch| batch.msgs, &self.disk).await.map(Response::new)
     }
 
-    async fn probe(&self, _: Request<ProbeRequest>) -> CallResult<ProbeResponse> {
+    async fn probe(&self, _: Request<ProbeRequest>) -> RpcResult<ProbeResponse> {
         let (reply, probed) = Reply::new();
         self.store()?.router.probe(reply);
         let Probed(has_passed) = probed.await;
@@ -288,7 +282,7 @@ impl TinyKvExt for Service {
     async fn list_replicas(
         &self,
         request: Request<ListReplicasRequest>,
-    ) -> CallResult<ListReplicasResponse> {
+    ) -> RpcResult<ListReplicasResponse> {
         let (reply, page) = Reply::new();
         self.store()?.router.list_replicas(RegionId::new(request.into_inner().start_id), reply);
         let ReplicaPage(page) = page.await;
@@ -298,14 +292,14 @@ impl TinyKvExt for Service {
     async fn list_lock_free(
         &self,
         request: Request<ListLockFreeRequest>,
-    ) -> CallResult<ListLockFreeResponse> {
+    ) -> RpcResult<ListLockFreeResponse> {
         let router = self.store()?.router.clone();
         let start = request.into_inner().start_id;
         let page = tokio::task::spawn_blocking(move || storage::list_lock_free(&router, start));
         Ok(Response::new(page.await.unwrap_or_default()))
     }
 
-    async fn store_load(&self, _: Request<StoreLoadRequest>) -> CallResult<StoreLoadResponse> {
+    async fn store_load(&self, _: Request<StoreLoadRequest>) -> RpcResult<StoreLoadResponse> {
         let mut reads = Counts::default();
         let mut writes = Counts::default();
         for (effect, latency) in self.metrics.all() {
@@ -334,12 +328,12 @@ impl TinyKvExt for Service {
     async fn scan_changes(
         &self,
         mut request: Request<ScanChangesRequest>,
-    ) -> CallResult<ScanChangesResponse> {
+    ) -> RpcResult<ScanChangesResponse> {
         let mut response = ScanChangesResponse::default();
-        // This call reads data, so it has the limits of a scan.
+        // This RPC reads data, so it has the limits of a scan.
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let Some(permit) = permit.filter(|permit| permit.acquire_slot()) else {
-            response.region_error = Some(busy(TOO_MANY_CALLS));
+            response.region_error = Some(busy(TOO_MANY_REQUESTS));
             return Ok(Response::new(response));
         };
         let budget = ResponseMemory::new(&permit);

@@ -1,28 +1,28 @@
 //! The stream `BatchCommands`: many requests in each message.
 //!
-//! A unary call costs more than the small read or write in it. So a message contains all requests that the client
+//! A unary RPC costs more than the small read or write in it. So a message contains all requests that the client
 //! had at that moment, and a response message contains all responses that are ready:
 //!
 //! ```text
 //!   [put 1, get 2, put 3] ──►  1, 2 and 3 start together
 //!           [get 4] ────────►  4 starts
-//!                          ◄──  [2, 4]       reads are ready at once
+//!                          ◄──  [2, 4]       reads are ready immediately
 //!                          ◄──  [1, 3]       two writes, synced together
 //! ```
 //!
 //! # Guarantees
 //!
-//! - A request has the same handler, the same permit and the same errors as a unary call. A
-//!   [`Failure`](AnyResponse) replaces the gRPC status of the call.
-//! - Every request gets one response, in any order, unless the stream breaks. If the limit on calls is reached,
+//! - A request has the same handler, the same permit and the same errors as a unary request. A
+//!   [`Failure`](AnyResponse) replaces the gRPC status of the request.
+//! - Every request gets one response, in any order, unless the stream breaks. If the limit on requests is reached,
 //!   the response says *busy*. If the store does not know the request, the response is a failure. The other
 //!   requests of the message are executed.
 //! - The stream reads no message while it has [`IN_PROGRESS_MAX`] requests whose responses it has not sent. So it
 //!   executes at most these for a client that does not read.
-//! - If the client disconnects, the requests in progress are dropped, as unary calls are.
+//! - If the client disconnects, the requests in progress are dropped, as unary requests are.
 //! - A message that cannot be decoded, or has more than [`REQUESTS_MAX`] requests, ends the stream with its requests
-//!   in progress. Other streams and calls continue.
-//! - If the node stops, the client is asked to send no more requests. The store answers those that it has sent.
+//!   in progress. Other streams and requests continue.
+//! - If the node stops, the client is asked to send no more requests. The store responds to those that it has sent.
 //!
 //! One task executes all requests of a stream: there is no task and no queue for each request, and one wake-up for all
 //! responses that became ready in the meantime. The task does not wait for the client. Otherwise a client that does not
@@ -48,28 +48,28 @@ use tokio::time::timeout;
 use tonic::codegen::tokio_stream::Stream;
 use tonic::{Code, Request, Status, Streaming};
 
-use super::{Call, Service, TOO_MANY_CALLS};
+use super::{RpcRequest, Service, TOO_MANY_REQUESTS};
 use crate::respond::{
-    Protocol, deadline_exceeded, failure, too_many_requests, too_many_streams, unknown_call,
+    Protocol, deadline_exceeded, failure, too_many_requests, too_many_streams, unknown_request,
     unmatched_ids,
 };
 
 /// Maximum number of requests in a message.
 const REQUESTS_MAX: usize = 1024;
 
-/// The stream reads no message while so many requests are in progress or have a response that was not sent. A connection
-/// may have as many unary calls. Fewer requests may wait for locks, so the commit that they wait for is still read.
+/// The stream stops reading while this many requests are in progress or have an unsent response. A connection may have
+/// as many unary requests. The limit on lock waiters is lower, so the commit that they wait for is still read.
 const IN_PROGRESS_MAX: usize = 1024;
 
 /// Maximum number of responses in a message.
 const RESPONSES_MAX: usize = 256;
 
-/// A message gets no more responses once the permits of its responses hold so many bytes.
+/// A message gets no more responses once the permits of its responses hold this many bytes.
 const RESPONSES_BYTES: usize = 256 << 10;
 
-/// After so many requests or responses, or [`RESPONSES_BYTES`], other tasks run. Otherwise clients with many busy streams
-/// would delay the others for seconds.
-const TURN_REQUESTS: usize = 128;
+/// The task yields after this many requests or responses, or after [`RESPONSES_BYTES`]. Otherwise clients with many
+/// busy streams would delay the others for seconds.
+const YIELD_AFTER_REQUESTS: usize = 128;
 
 /// The id of a request, and its response.
 type TaggedResponse = (u64, AnyResponse);
@@ -110,7 +110,7 @@ impl Stream for Responses {
     type Item = Result<BatchCommandsResponse, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        // The transport encodes the message at once. From then on, its bytes count instead of the permits.
+        // The transport encodes the message immediately. From then on, its bytes count instead of the permits.
         let next = ready!(self.0.poll_recv(context));
         Poll::Ready(next.map(|next| next.map(|(message, _permits)| message)))
     }
@@ -194,7 +194,7 @@ impl Exchange {
                     break;
                 }
             };
-            // From now on, the requests count by themselves.
+            // From now on, each request has its own permit.
             self.reading.release_bytes();
             let requests = batch.requests.len();
             if requests > REQUESTS_MAX {
@@ -203,7 +203,7 @@ impl Exchange {
             if requests != batch.request_ids.len() {
                 return Poll::Ready(Err(unmatched_ids(requests, batch.request_ids.len())));
             }
-            should_yield = requests >= TURN_REQUESTS;
+            should_yield = requests >= YIELD_AFTER_REQUESTS;
             let requests = batch.request_ids.into_iter().zip(batch.requests);
             let rejected = requests.filter_map(|(id, request)| self.start(id, request));
             let rejected: Vec<_> = rejected.map(|response| (response, None)).collect();
@@ -217,7 +217,7 @@ impl Exchange {
             responses += 1;
             bytes += permit.bytes();
             self.ready.push_back((response, Some(permit)));
-            if responses == TURN_REQUESTS || bytes >= RESPONSES_BYTES {
+            if responses == YIELD_AFTER_REQUESTS || bytes >= RESPONSES_BYTES {
                 return Poll::Ready(Ok(true));
             }
         }
@@ -230,15 +230,15 @@ impl Exchange {
         let bytes = request.encoded_len() + lists * PART_BYTES;
         let rejected = |response| Some((id, response));
         let Some(request) = request.request else {
-            return rejected(AnyResponse::Failure(failure(&unknown_call())));
+            return rejected(AnyResponse::Failure(failure(&unknown_request())));
         };
         let Some(permit) = self.reading.acquire_call() else {
-            return rejected(busy(&request, TOO_MANY_CALLS));
+            return rejected(busy(&request, TOO_MANY_REQUESTS));
         };
         if !permit.acquire_bytes(bytes) {
-            return rejected(busy(&request, "too many bytes of requests are under way"));
+            return rejected(busy(&request, "too many bytes of requests are in progress"));
         }
-        let call = BatchedCall { service: Arc::clone(&self.service), permit, id };
+        let call = PendingRequest { service: Arc::clone(&self.service), permit, id };
         self.in_progress.push(call.start(request));
         None
     }
@@ -299,23 +299,23 @@ fn list_length(request: &AnyRequest) -> usize {
 }
 
 /// A request with everything that its execution needs.
-struct BatchedCall {
+struct PendingRequest {
     service: Arc<Service>,
     permit: Permit,
     id: u64,
 }
 
-impl BatchedCall {
-    async fn execute<C: Call>(
+impl PendingRequest {
+    async fn execute<C: RpcRequest>(
         self,
         call: C,
         into_any: fn(C::Response) -> AnyResponse,
     ) -> (TaggedResponse, Permit) {
-        let BatchedCall { service, permit, id } = self;
+        let PendingRequest { service, permit, id } = self;
         let limit = call.context().map_or(0, |context| context.max_execution_duration_ms);
         let limit = Duration::from_millis(limit);
         let result = {
-            // Pinned here, so that the state of the call is in this future only once.
+            // Pinned here, so that the state of the request is in this future only once.
             let executing = pin!(service.execute(Protocol::Tikv, call, &permit));
             if limit.is_zero() {
                 executing.await
@@ -338,7 +338,7 @@ impl BatchedCall {
 
 macro_rules! dispatch {
     ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
-        impl BatchedCall {
+        impl PendingRequest {
             /// Returns the execution of a request; the first poll starts it.
             fn start(self, request: AnyRequest) -> InProgress {
                 match request {
@@ -350,11 +350,11 @@ macro_rules! dispatch {
         }
 
         impl Service {
-            /// Executes one request of a batch, without a stream. Transactional calls need no runtime, and read no
+            /// Executes one request of a batch, without a stream. Transactional RPCs need no runtime, and read no
             /// clock.
             pub async fn respond(&self, request: AnyRequest) -> AnyResponse {
                 let Some(permit) = self.limiter.expect_call(None) else {
-                    return busy(&request, TOO_MANY_CALLS);
+                    return busy(&request, TOO_MANY_REQUESTS);
                 };
                 let result = match request {
                     $(AnyRequest::$batched(request) => {
@@ -378,7 +378,7 @@ macro_rules! dispatch {
         fn busy(request: &AnyRequest, reason: &'static str) -> AnyResponse {
             match request {
                 $(AnyRequest::$batched(_) => {
-                    AnyResponse::$batched(<$request as Call>::busy(reason))
+                    AnyResponse::$batched(<$request as RpcRequest>::busy(reason))
                 })+
             }
         }

@@ -1,8 +1,8 @@
 //! The handler of `Coprocessor`: runs query plans on their own threads.
 //!
-//! A plan may read a million rows, and on the thread of the other calls it would block them. So plans run on the
+//! A plan may read a million rows, and on the thread of the other requests it would block them. So plans run on the
 //! threads for blocking work, at most as many at a time as the machine has cores. A limited number of plans wait;
-//! the region is *busy* for further ones. One connection cannot take all these places: its further plans wait for its
+//! the region is *busy* for further ones. One connection cannot take all these slots: its further plans wait for its
 //! own. If the client disconnects, its plan stops after at most a few hundred rows.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use util::clock::{Clock, SystemClock};
 
 use super::{Service, context};
-use crate::respond::{CallError, coprocessor_response, thread_panicked};
+use crate::respond::{RequestError, coprocessor_response, thread_panicked};
 
 /// Maximum number of plans that wait.
 const WAITING_MAX: usize = 256;
@@ -41,7 +41,7 @@ impl Slots {
     }
 }
 
-/// Cancels a plan when the future of its call is dropped.
+/// Cancels a plan when the future of its request is dropped.
 struct CancelOnDrop(Arc<AtomicBool>);
 
 impl Drop for CancelOnDrop {
@@ -55,7 +55,7 @@ impl Service {
         &self,
         mut request: Request,
         permit: &Permit,
-    ) -> Result<Response, CallError> {
+    ) -> Result<Response, RequestError> {
         let context = context(request.context.take());
         let _plans = permit.begin_plan().await;
         let Ok(waiting) = self.plan_slots.waiting.try_acquire() else {
@@ -78,14 +78,14 @@ impl Service {
         // The plan also keeps its memory until it ends.
         let memory = permit.for_memory();
         let plan = tokio::task::spawn_blocking(move || {
-            // The plan keeps its slot until it ends, also if the client disconnects.
+            // The plan keeps its slot until it ends, even if the client disconnects.
             let _running = running;
             let budget = |bytes| memory.acquire_bytes(bytes);
-            let answered = respond(&*reader, &request, &Options::default(), &budget, &interrupt);
-            (answered, memory)
+            let result = respond(&*reader, &request, &Options::default(), &budget, &interrupt);
+            (result, memory)
         });
-        let (answered, memory) = plan.await.map_err(|panicked| thread_panicked(&panicked))?;
+        let (result, memory) = plan.await.map_err(|panicked| thread_panicked(&panicked))?;
         permit.take_over(&memory);
-        Ok(coprocessor_response(answered?))
+        Ok(coprocessor_response(result?))
     }
 }

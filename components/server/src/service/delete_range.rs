@@ -1,8 +1,8 @@
 //! Deletes ranges of transactional keys for TiKV's clients.
 //!
-//! A range may go only after its locks are resolved in all regions: see [`storage::txn::delete_range`]. Our client does
-//! that itself, and sends the timestamp up to which it holds. TiKV's clients send none, so the store does their part,
-//! as a client of its own cluster.
+//! A range may be deleted only after its locks are resolved in all regions: see [`storage::txn::delete_range`]. Our
+//! client resolves them itself, and sends the timestamp up to which it has done so. TiKV's clients send none, so the
+//! store resolves the locks for them, as a client of its own cluster.
 
 use bytes::Bytes;
 use proto::region::is_before_end;
@@ -14,14 +14,14 @@ use storage::txn::DeleteRange;
 use tinykv_client::Client;
 
 use super::{Service, context};
-use crate::respond::CallError;
+use crate::respond::RequestError;
 
 impl Service {
     pub(super) async fn kv_delete_range(
         &self,
         request: DeleteRangeRequest,
         permit: &Permit,
-    ) -> Result<DeleteRangeResponse, CallError> {
+    ) -> Result<DeleteRangeResponse, RequestError> {
         if request.notify_only {
             return Ok(DeleteRangeResponse::default());
         }
@@ -34,7 +34,7 @@ impl Service {
             self.kv.storage().snapshot(&context).await?;
             version = self.unlock_range(start.clone(), end.clone()).await?;
         }
-        // Not earlier, because the pass over the locks also calls this store.
+        // Not earlier, because resolving the locks also sends requests to this store.
         let _scans = permit.begin_scan().await;
         self.kv.delete_range(&context, DeleteRange { start, end, version }).await?;
         Ok(DeleteRangeResponse::default())
@@ -46,7 +46,7 @@ impl Service {
         &self,
         request: UnsafeDestroyRangeRequest,
         _: &Permit,
-    ) -> Result<UnsafeDestroyRangeResponse, CallError> {
+    ) -> Result<UnsafeDestroyRangeResponse, RequestError> {
         let start = request.start_key;
         let end = request.end_key;
         if is_before_end(&start, &end) {
@@ -57,20 +57,22 @@ impl Service {
         Ok(UnsafeDestroyRangeResponse::default())
     }
 
-    /// Ends the transactions in a range. It does not wait for them, because a lock outlives the timeout of a call.
-    async fn unlock_range(&self, start: Bytes, end: Bytes) -> Result<u64, CallError> {
+    /// Resolves the locks in a range. It does not wait for them, because a lock outlives the timeout of a request.
+    async fn unlock_range(&self, start: Bytes, end: Bytes) -> Result<u64, RequestError> {
         let cluster = self.cluster()?;
         self.kv.release_range(&start, &end)?;
         Box::pin(cluster.unlock_range(start, end, true)).await.map_err(|error| unfinished(&error))
     }
 
-    fn cluster(&self) -> Result<&Client, CallError> {
+    fn cluster(&self) -> Result<&Client, RequestError> {
         let reason = "a standalone node has no timestamps; call KvDeleteRange with a version";
-        let store = self.store.as_ref().ok_or_else(|| CallError::Rejected(reason.to_owned()))?;
+        let store = self.store.as_ref().ok_or_else(|| RequestError::Rejected(reason.to_owned()))?;
         Ok(&store.client)
     }
 }
 
-fn unfinished(error: &tinykv_client::Error) -> CallError {
-    CallError::Rejected(format!("{error}; a part of the range may remain, so repeat the request"))
+fn unfinished(error: &tinykv_client::Error) -> RequestError {
+    RequestError::Rejected(format!(
+        "{error}; a part of the range may remain, so repeat the request"
+    ))
 }

@@ -1,11 +1,10 @@
-//! Limits the calls in progress over all connections, and what a connection may take of the limits.
+//! Global and per-connection limits on requests in progress.
 //!
-//! A call acquires the bytes of its request as they arrive, and then a slot. A read also acquires the bytes of its
-//! response, row by row while it collects them. The call releases both when the client has received the response or has
-//! disconnected.
+//! A request acquires its bytes as they arrive, and then a slot. A read also acquires the bytes of its response, row by
+//! row while it collects them. Both are released when the client has received the response or has disconnected.
 //!
 //! ```text
-//!   call ──► bytes of the request? ──no──► RESOURCE_EXHAUSTED, not executed
+//!   RPC  ──► bytes of the request? ──no──► RESOURCE_EXHAUSTED, not executed
 //!              │yes
 //!            slot? ──no──► busy, not executed
 //!              │yes
@@ -16,8 +15,8 @@
 //!
 //! A write gets its response whatever the limit says: after the write, *busy* would be wrong, and the response is
 //! short. Streams between stores have limits of their own. In a stream of batches each request acquires a slot, as a
-//! unary call does; see [`server_common::limiter`]. Calls for administration have no field for *busy* in their response, so a
-//! rejected one ends with `RESOURCE_EXHAUSTED`.
+//! unary request does; see [`server_common::limiter`]. Administrative RPCs have no field for *busy* in their response,
+//! so a rejected one ends with `RESOURCE_EXHAUSTED`.
 
 use std::sync::Arc;
 
@@ -25,14 +24,14 @@ use server_common::limiter::{Admission, Bounded, CallPolicy, Limiter};
 
 use crate::respond::{stalled, too_many_bytes, too_many_calls, too_many_streams};
 
-/// A call without a slot gets a response with the region error *busy*, which the handler creates.
+/// A request without a slot gets a response with the region error *busy*, which the handler creates.
 const POLICY: CallPolicy = CallPolicy { too_much: too_many_bytes, stalled, no_slot: None };
 
-/// Other calls have no field for this error.
+/// Other RPCs have no field for this error.
 const STATUS_POLICY: CallPolicy = CallPolicy { no_slot: Some(too_many_calls), ..POLICY };
 
-/// Limits the calls of a service. The handler of a read or write finds the permit in the extensions of the request, and
-/// acquires the slot. It rejects a call without a permit.
+/// Limits the requests of a service. The handler of a read or write finds the permit in the extensions of the request,
+/// and acquires the slot. It rejects a request without a permit.
 pub fn bounded<S>(service: S, limiter: Arc<Limiter>) -> Bounded<S> {
     Bounded::new(service, move |path, share| match path {
         "/tinykvpb.TinyKv/Raft"
@@ -79,7 +78,7 @@ mod tests {
 
     use super::*;
 
-    /// Reports whether the call got a slot, and the length of its request.
+    /// Reports whether the request got a slot, and its length.
     #[derive(Clone)]
     struct Recorder;
 
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_over_the_limit_get_no_slot_and_too_many_bytes_end_the_call() {
+    fn request_and_byte_limits_are_enforced() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
             let limiter = Limiter::new(2, 10);

@@ -1,11 +1,11 @@
-//! The gRPC services of a store. Each call has a handler, which translates between the wire and the types of
+//! The gRPC services of a store. Each RPC has a handler, which translates between the wire and the types of
 //! `storage`.
 //!
-//! | module | calls |
+//! | module | RPCs |
 //! |---|---|
-//! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the table in [`proto::calls`] |
+//! | `raw`, `txn`, `tikv`, `coprocessor` | reads and writes: the RPC table in [`proto::calls`] |
 //! | `unsupported` | the requests of TiKV's clients that no handler gets |
-//! | `batch` | the same calls, many in each message of one stream |
+//! | `batch` | the same RPCs, many in each message of one stream |
 //! | `read_pool` | the threads for reads that miss the block cache |
 //! | `store` | Raft messages and snapshots from other stores |
 //! | `admin` | administration |
@@ -47,7 +47,7 @@ use util::shutdown::Stop;
 
 use crate::config::MESSAGE_BYTES_MAX;
 use crate::disk::{Disk, NoSpace};
-use crate::respond::{CallError, ErrorResponse, Protocol, busy, standalone};
+use crate::respond::{ErrorResponse, Protocol, RequestError, busy, standalone};
 
 use self::batch::Responses;
 use self::coprocessor::Slots;
@@ -70,10 +70,10 @@ pub struct Service {
     log: Logger,
 }
 
-type CallResult<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl Service {
-    /// Returns the service of `kv`. It reports failed writes to `failure`, and keeps all calls together within
+    /// Returns the service of `kv`. It reports failed writes to `failure`, and keeps all requests together within
     /// `limiter`.
     pub fn new(
         kv: Arc<storage::Kv>,
@@ -83,14 +83,14 @@ impl Service {
         registry: &Registry,
         log: Logger,
     ) -> Self {
-        let help = "Latency of calls, without rejected ones";
+        let help = "Latency of requests, without rejected ones";
         let metrics = RequestMetrics::new(&registry.latency_by("call", help, "call"));
         let disk = Arc::default();
         let plan_slots = Slots::new();
         Service { kv, failure, plan_slots, store, disk, metrics, limiter, log }
     }
 
-    /// Returns a service without a node, for simulations and tests. They call [`answer`](Self::answer).
+    /// Returns a service without a node, for simulations and tests. They use [`respond`](Self::respond).
     pub fn detached(kv: Arc<storage::Kv>) -> Self {
         let failure = Arc::new(Failure::new(Stop::new().trigger()));
         let limiter = Limiter::new(1 << 20, 1 << 30);
@@ -107,9 +107,9 @@ impl Service {
     fn check_space(&self, context: &Context) -> Result<(), NoSpace> {
         let router = self.store.as_ref().map(|store| &store.router);
         self.disk.admit(router.map(|router| router.store().get()), || {
-            let view = router?.delegate(RegionId::new(context.region_id))?;
+            let delegate = router?.delegate(RegionId::new(context.region_id))?;
             // A follower must respond with the leader.
-            (view.leader == Some(view.peer)).then_some(view.region)
+            (delegate.leader == Some(delegate.peer)).then_some(delegate.region)
         })
     }
 
@@ -132,16 +132,16 @@ impl Service {
         self.store.as_ref().ok_or_else(standalone)
     }
 
-    /// Logs damaged records and disk errors, because the clients only try another store. A failed write stops the
+    /// Logs corrupt records and disk errors, because the clients only try another store. A failed write stops the
     /// node. A failed read does not: the node can serve the other data, and would fail at the same block after a
     /// restart.
     fn log_error(&self, error: &storage::Error) {
         match error {
             storage::Error::Corrupt { .. } => {
-                error!(self.log, "a record is damaged"; "error" => %error);
+                error!(self.log, "a record is corrupt"; "error" => %error);
             }
             storage::Error::Engine(engine) => {
-                error!(self.log, "a call failed on a disk error"; "error" => %engine);
+                error!(self.log, "a request failed on a disk error"; "error" => %engine);
                 if engine.is_poisoned() {
                     self.failure.report(&engine.to_string());
                 }
@@ -158,13 +158,13 @@ impl Service {
         &self,
         protocol: Protocol,
         effect: Effect,
-        mut error: CallError,
+        mut error: RequestError,
     ) -> Result<R, Status> {
-        if let CallError::Storage(error) = &error {
+        if let RequestError::Storage(error) = &error {
             self.log_error(error);
         }
         if protocol == Protocol::Tikv && effect == Effect::NonIdempotent {
-            error = error.without_repetition();
+            error = error.without_retry();
         }
         error.into_response(protocol)
     }
@@ -172,11 +172,11 @@ impl Service {
     /// Rejects a request for a missing feature. Not every client shows the reason, so the log has it as well.
     fn reject<R: ErrorResponse>(&self, why: &'static str) -> Result<R, Status> {
         warn!(self.log, "a client needs a missing feature"; "error" => why);
-        CallError::Rejected(why.to_owned()).into_response(Protocol::Tikv)
+        RequestError::Rejected(why.to_owned()).into_response(Protocol::Tikv)
     }
 
-    /// Runs the handler of a call that the store supports.
-    async fn handle<C: Call>(
+    /// Runs the handler of a request that the store supports.
+    async fn handle<C: RpcRequest>(
         &self,
         protocol: Protocol,
         call: C,
@@ -190,8 +190,8 @@ impl Service {
         result.or_else(|error| self.report(protocol, C::EFFECT, error))
     }
 
-    /// Executes a call that has a permit, and measures its latency.
-    async fn execute<C: Call>(
+    /// Executes a request that has a permit, and measures its latency.
+    async fn execute<C: RpcRequest>(
         &self,
         protocol: Protocol,
         call: C,
@@ -211,29 +211,29 @@ impl Service {
         Ok(C::busy(TOO_MANY_BYTES))
     }
 
-    /// Executes a unary call if the limit allows it.
-    async fn unary<C: Call>(
+    /// Executes a unary request if the limit allows it.
+    async fn unary<C: RpcRequest>(
         &self,
         protocol: Protocol,
         mut request: Request<C>,
-    ) -> CallResult<C::Response> {
+    ) -> RpcResult<C::Response> {
         let permit = request.extensions_mut().remove::<Arc<Permit>>();
         let Some(permit) = permit.filter(|permit| permit.acquire_slot()) else {
-            return Ok(Response::new(C::busy(TOO_MANY_CALLS)));
+            return Ok(Response::new(C::busy(TOO_MANY_REQUESTS)));
         };
         self.execute(protocol, request.into_inner(), &permit).await.map(Response::new)
     }
 }
 
-/// Why a call is rejected that got no slot.
-const TOO_MANY_CALLS: &str = "too many calls are under way";
+/// The reason for rejecting a request that got no slot.
+const TOO_MANY_REQUESTS: &str = "too many requests are in progress";
 
-/// A request of the table of calls. It has the same handler as a unary call and in a batch.
-trait Call: Features + Send + 'static {
+/// A request of the RPC table. Unary and batched requests share the handler.
+trait RpcRequest: Features + Send + 'static {
     type Response: Message + ErrorResponse + 'static;
     const EFFECT: Effect;
 
-    /// Returns the metric for the latency of this call.
+    /// Returns the metric for the latency of this RPC.
     fn latency(metrics: &RequestMetrics) -> &Latency;
 
     /// Returns a response with the region error *busy*.
@@ -248,18 +248,18 @@ trait Call: Features + Send + 'static {
         self,
         service: &Service,
         permit: &Permit,
-    ) -> impl Future<Output = Result<Self::Response, CallError>> + Send;
+    ) -> impl Future<Output = Result<Self::Response, RequestError>> + Send;
 }
 
-/// Implements [`Call`] for a request, with its handler and the name of its metric.
+/// Implements [`RpcRequest`] for a request, with its handler and the name of its metric.
 macro_rules! call {
-    ($handler:ident as $meter:ident, $effect:ident: $request:path => $response:path) => {
-        impl Call for $request {
+    ($handler:ident as $metric:ident, $effect:ident: $request:path => $response:path) => {
+        impl RpcRequest for $request {
             type Response = $response;
             const EFFECT: Effect = Effect::$effect;
 
             fn latency(metrics: &RequestMetrics) -> &Latency {
-                &metrics.$meter
+                &metrics.$metric
             }
 
             fn context(&self) -> Option<&Context> {
@@ -270,7 +270,7 @@ macro_rules! call {
                 self,
                 service: &Service,
                 permit: &Permit,
-            ) -> impl Future<Output = Result<$response, CallError>> + Send {
+            ) -> impl Future<Output = Result<$response, RequestError>> + Send {
                 Service::$handler(service, self, permit)
             }
         }
@@ -279,7 +279,7 @@ macro_rules! call {
 
 macro_rules! calls {
     ($($method:ident as $batched:ident, $effect:ident: $request:path => $response:path;)+) => {
-        /// The latency of each call.
+        /// The latency of each RPC.
         #[derive(Clone)]
         struct RequestMetrics {
             $($method: Latency,)+
@@ -292,8 +292,8 @@ macro_rules! calls {
                 RequestMetrics { $($method: latencies.of(stringify!($method)),)+ split_region }
             }
 
-            /// Returns the effect and the latency of each call, except for the scans of locks: the garbage
-            /// collection makes them also in an idle cluster.
+            /// Returns the effect and the latency of each RPC, except for lock scans, which GC sends even in an idle
+            /// cluster.
             fn all(&self) -> impl Iterator<Item = (Effect, &Latency)> {
                 let all = [$((Effect::$effect, &self.$method),)+].into_iter();
                 all.filter(|(_, latency)| !std::ptr::eq(*latency, &raw const self.kv_scan_lock))
@@ -306,7 +306,7 @@ macro_rules! calls {
 
 proto::for_each_call!(calls);
 
-// The course has other forms of four calls of the table.
+// The course has its own variants of four RPCs of the table.
 call!(course_prewrite as kv_prewrite, Idempotent:
     kvrpcpb::PrewriteRequest => kvrpcpb::PrewriteResponse);
 call!(course_commit as kv_commit, Commit: kvrpcpb::CommitRequest => kvrpcpb::CommitResponse);
@@ -314,7 +314,7 @@ call!(course_check_txn_status as kv_check_txn_status, Idempotent:
     kvrpcpb::CheckTxnStatusRequest => kvrpcpb::CheckTxnStatusResponse);
 call!(course_raw_scan as raw_scan, Read: kvrpcpb::RawScanRequest => kvrpcpb::RawScanResponse);
 
-// A batch cannot contain these calls.
+// A batch cannot contain these RPCs.
 call!(split_region as split_region, Idempotent:
     tikvpb::SplitRegionRequest => tikvpb::SplitRegionResponse);
 call!(unsafe_destroy_range as kv_delete_range, Idempotent:
@@ -326,35 +326,35 @@ macro_rules! serve_tikv {
         impl Tikv for Service {
             type BatchCommandsStream = Responses;
 
-            $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
+            $(async fn $method(&self, request: Request<$request>) -> RpcResult<$response> {
                 self.unary(Protocol::Tikv, request).await
             })+
 
             async fn batch_commands(
                 &self,
                 request: Request<Streaming<tikvpb::BatchCommandsRequest>>,
-            ) -> CallResult<Responses> {
+            ) -> RpcResult<Responses> {
                 self.responses(request).map(Response::new)
             }
 
             async fn split_region(
                 &self,
                 request: Request<tikvpb::SplitRegionRequest>,
-            ) -> CallResult<tikvpb::SplitRegionResponse> {
+            ) -> RpcResult<tikvpb::SplitRegionResponse> {
                 self.unary(Protocol::Tikv, request).await
             }
 
             async fn unsafe_destroy_range(
                 &self,
                 request: Request<tikvpb::UnsafeDestroyRangeRequest>,
-            ) -> CallResult<tikvpb::UnsafeDestroyRangeResponse> {
+            ) -> RpcResult<tikvpb::UnsafeDestroyRangeResponse> {
                 self.unary(Protocol::Tikv, request).await
             }
 
             async fn raw_get_key_ttl(
                 &self,
                 _: Request<tikvpb::RawGetKeyTtlRequest>,
-            ) -> CallResult<tikvpb::RawGetKeyTtlResponse> {
+            ) -> RpcResult<tikvpb::RawGetKeyTtlResponse> {
                 self.reject(unsupported::TTL).map(Response::new)
             }
         }
@@ -367,18 +367,18 @@ macro_rules! serve_course {
     ($($method:ident: $request:path => $response:path;)+) => {
         #[tonic::async_trait]
         impl TinyKv for Service {
-            $(async fn $method(&self, request: Request<$request>) -> CallResult<$response> {
+            $(async fn $method(&self, request: Request<$request>) -> RpcResult<$response> {
                 self.unary(Protocol::Course, request).await
             })+
 
-            async fn raft(&self, request: Request<Streaming<RaftMessage>>) -> CallResult<Done> {
+            async fn raft(&self, request: Request<Streaming<RaftMessage>>) -> RpcResult<Done> {
                 self.store()?.raft(request, std::iter::once, &self.disk).await.map(Response::new)
             }
 
             async fn snapshot(
                 &self,
                 request: Request<Streaming<SnapshotChunk>>,
-            ) -> CallResult<Done> {
+            ) -> RpcResult<Done> {
                 self.store()?.snapshot(request, &self.disk).await.map(Response::new)
             }
         }

@@ -1,4 +1,4 @@
-//! The handlers of raw calls.
+//! The handlers of raw RPCs.
 
 use bytes::Bytes;
 use proto::kvrpcpb::{
@@ -16,14 +16,14 @@ use storage::{RawPair, RawScan, RegionError, RequestContext};
 
 use super::read_pool::ResponseMemory;
 use super::{Service, check_pairs, context};
-use crate::respond::CallError;
+use crate::respond::RequestError;
 
 impl Service {
     pub(super) async fn raw_get(
         &self,
         request: RawGetRequest,
         _: &Permit,
-    ) -> Result<RawGetResponse, CallError> {
+    ) -> Result<RawGetResponse, RequestError> {
         let value = self.kv.raw_get(&context(request.context), &request.cf, request.key).await?;
         let not_found = value.is_none();
         let value = value.unwrap_or_default();
@@ -34,7 +34,7 @@ impl Service {
         &self,
         request: RawBatchGetRequest,
         permit: &Permit,
-    ) -> Result<RawBatchGetResponse, CallError> {
+    ) -> Result<RawBatchGetResponse, RequestError> {
         let context = context(request.context);
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
@@ -47,7 +47,7 @@ impl Service {
         &self,
         request: RawPutRequest,
         _: &Permit,
-    ) -> Result<RawPutResponse, CallError> {
+    ) -> Result<RawPutResponse, RequestError> {
         let context = context(request.context);
         self.check_space(&context)?;
         self.kv.raw_put(&context, &request.cf, request.key, request.value).await?;
@@ -58,7 +58,7 @@ impl Service {
         &self,
         request: RawBatchPutRequest,
         _: &Permit,
-    ) -> Result<RawBatchPutResponse, CallError> {
+    ) -> Result<RawBatchPutResponse, RequestError> {
         let context = context(request.context);
         self.check_space(&context)?;
         let puts = request.pairs.into_iter().map(|pair| (pair.key, Some(pair.value))).collect();
@@ -70,7 +70,7 @@ impl Service {
         &self,
         request: RawDeleteRequest,
         _: &Permit,
-    ) -> Result<RawDeleteResponse, CallError> {
+    ) -> Result<RawDeleteResponse, RequestError> {
         self.kv.raw_delete(&context(request.context), &request.cf, request.key).await?;
         Ok(RawDeleteResponse::default())
     }
@@ -79,7 +79,7 @@ impl Service {
         &self,
         request: RawBatchDeleteRequest,
         _: &Permit,
-    ) -> Result<RawBatchDeleteResponse, CallError> {
+    ) -> Result<RawBatchDeleteResponse, RequestError> {
         let deletes = request.keys.into_iter().map(|key| (key, None)).collect();
         self.kv.raw_batch_write(&context(request.context), &request.cf, deletes).await?;
         Ok(RawBatchDeleteResponse::default())
@@ -89,7 +89,7 @@ impl Service {
         &self,
         request: RawDeleteRangeRequest,
         permit: &Permit,
-    ) -> Result<RawDeleteRangeResponse, CallError> {
+    ) -> Result<RawDeleteRangeResponse, RequestError> {
         let context = context(request.context);
         let start = request.start_key;
         let end = request.end_key;
@@ -102,7 +102,7 @@ impl Service {
         &self,
         request: RawCasRequest,
         permit: &Permit,
-    ) -> Result<RawCasResponse, CallError> {
+    ) -> Result<RawCasResponse, RequestError> {
         let context = context(request.context);
         let pair = (request.key, request.value);
         self.check_space(&context)?;
@@ -125,7 +125,7 @@ impl Service {
         &self,
         request: kvrpcpb::RawScanRequest,
         permit: &Permit,
-    ) -> Result<kvrpcpb::RawScanResponse, CallError> {
+    ) -> Result<kvrpcpb::RawScanResponse, RequestError> {
         let context = context(request.context);
         let budget = ResponseMemory::new(permit);
         let context = RequestContext::new(&context, &budget);
@@ -139,7 +139,7 @@ impl Service {
         &self,
         request: RawScanRequest,
         permit: &Permit,
-    ) -> Result<RawScanResponse, CallError> {
+    ) -> Result<RawScanResponse, RequestError> {
         let RawScanRequest { context, start_key, limit, key_only, cf, reverse, end_key } = request;
         let ranges = vec![KeyRange { start_key, end_key }];
         let each_limit = limit;
@@ -152,7 +152,7 @@ impl Service {
         &self,
         request: RawBatchScanRequest,
         permit: &Permit,
-    ) -> Result<RawBatchScanResponse, CallError> {
+    ) -> Result<RawBatchScanResponse, RequestError> {
         let limit = request.each_limit;
         let reverse = request.reverse;
         let key_only = request.key_only;

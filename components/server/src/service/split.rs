@@ -1,7 +1,7 @@
 //! Splits a region on request.
 //!
 //! A request with several keys becomes several splits, from right to left: the left part keeps its id and its leader.
-//! If one of them fails, the earlier ones stay, and the client repeats the request with the remaining keys.
+//! If one of them fails, the earlier ones stay, and the client retries the request with the remaining keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use raftstore::{Admin, AdminResponse, RegionError, SchedulerError};
 use server_common::limiter::Permit;
 
 use super::{Service, context};
-use crate::respond::{CallError, thread_panicked};
+use crate::respond::{RequestError, thread_panicked};
 
 /// Maximum number of keys in a request. TiKV's Go client sends no more.
 const KEYS_MAX: usize = 2048;
@@ -25,25 +25,25 @@ impl Service {
         &self,
         request: SplitRegionRequest,
         _: &Permit,
-    ) -> Result<SplitRegionResponse, CallError> {
+    ) -> Result<SplitRegionResponse, RequestError> {
         let mut context = context(request.context);
         let mut keys = request.split_keys;
-        let view = self.store()?.router.delegate(RegionId::new(context.region_id));
-        let view = view.ok_or(RegionError::NotFound { region: context.region_id })?;
+        let delegate = self.store()?.router.delegate(RegionId::new(context.region_id));
+        let delegate = delegate.ok_or(RegionError::NotFound { region: context.region_id })?;
         if !request.split_key.is_empty() {
             keys.push(request.split_key);
         }
         if keys.is_empty() || keys.len() > KEYS_MAX {
-            return Err(CallError::Rejected(format!("a split needs 1 to {KEYS_MAX} keys")));
+            return Err(RequestError::Rejected(format!("a split needs 1 to {KEYS_MAX} keys")));
         }
         let mut boundaries = BTreeSet::new();
         for key in keys.into_iter().filter(|key| !key.is_empty()) {
             let wanted = if request.is_raw_kv { key } else { codec::boundary::at(&key).into() };
-            if wanted != view.region.start_key {
-                boundaries.insert(self.boundary(&context, &view.region, &wanted).await?);
+            if wanted != delegate.region.start_key {
+                boundaries.insert(self.boundary(&context, &delegate.region, &wanted).await?);
             }
         }
-        let mut regions = vec![Region::clone(&view.region)];
+        let mut regions = vec![Region::clone(&delegate.region)];
         for boundary in boundaries.into_iter().rev() {
             let parts = self.split(&context, regions.remove(0), boundary).await?;
             context.region_epoch = parts[0].region_epoch;
@@ -60,8 +60,8 @@ impl Service {
         context: &Context,
         region: &Region,
         wanted: &[u8],
-    ) -> Result<Bytes, CallError> {
-        // The leader checks the key again. This check avoids that a useless request takes ids from the scheduler.
+    ) -> Result<Bytes, RequestError> {
+        // The leader checks the key again. This check avoids allocating ids for an invalid request.
         if !region.contains_inside(wanted) {
             return Err(RegionError::key_not_in_region(wanted, region).into());
         }
@@ -69,7 +69,7 @@ impl Service {
         if boundary == region.start_key {
             let text =
                 "the key is among the versions of the region's first key; choose a later key";
-            return Err(CallError::Rejected(text.to_owned()));
+            return Err(RequestError::Rejected(text.to_owned()));
         }
         Ok(boundary)
     }
@@ -80,12 +80,14 @@ impl Service {
         context: &Context,
         region: Region,
         key: Bytes,
-    ) -> Result<Vec<Region>, CallError> {
+    ) -> Result<Vec<Region>, RequestError> {
         let scheduler = Arc::clone(&self.store()?.scheduler);
         let ids = tokio::task::spawn_blocking(move || scheduler.ask_split(&region)).await;
         let ids = ids.map_err(|error| thread_panicked(&error))?;
         let (new_region, new_peers) = ids.map_err(|SchedulerError(error)| {
-            CallError::Rejected(format!("the scheduler gives no ids for the new region: {error}"))
+            RequestError::Rejected(format!(
+                "the scheduler gives no ids for the new region: {error}"
+            ))
         })?;
         let admin = Admin::Split { key, new_region, new_peers };
         let AdminResponse::Split(parts) = self.command(Some(context.clone()), admin).await? else {

@@ -1,4 +1,4 @@
-//! The calls from other stores: Raft messages and snapshots.
+//! The RPCs from other stores: Raft messages and snapshots.
 //!
 //! Both are streams whose metadata contains the cluster id. The store trusts other stores of its cluster, but
 //! not the network: `raftstore` drops invalid messages, and a snapshot must match the sizes and checksums in
@@ -27,14 +27,14 @@ use crate::transport::{CLUSTER_KEY, CutOff, Record};
 /// Maximum number of chunks that were received and not written to disk yet.
 const CHUNKS_WAITING: usize = 4;
 
-/// A Raft message up to this size is accepted whatever waits. The queue of the Raft thread limits the number of
-/// messages, and with small messages a stream also finds out that the thread has taken large ones.
+/// A Raft message up to this size is accepted regardless of the memory limit. The queue of the Raft thread limits their
+/// number, and they let a stream notice that the thread has consumed large ones.
 const SMALL_BYTES: usize = 4 << 10;
 
 /// How long the sender of a snapshot may send nothing.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the handlers need of a store of a cluster.
+/// The parts of a cluster store that the handlers use.
 #[derive(Clone)]
 pub struct StoreHandle {
     /// The id of the cluster.
@@ -275,7 +275,7 @@ mod tests {
             "a small message shows it, too"
         );
         for _ in 0..1000 {
-            assert!(waiting.add(MIB, 10), "a queue that never gets empty is no obstacle");
+            assert!(waiting.add(MIB, 10), "the queue need not become empty");
         }
     }
 }

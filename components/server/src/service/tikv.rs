@@ -1,4 +1,4 @@
-//! The handlers of the calls that `tikvpb.Tikv` adds to the course, or gives another meaning.
+//! The handlers of the RPCs that `tikvpb.Tikv` adds to the course, or gives another meaning.
 
 use std::time::Duration;
 
@@ -22,7 +22,9 @@ use storage::{Error, KeyError, RequestContext};
 use super::read_pool::ResponseMemory;
 use super::txn::{known_locks, pair};
 use super::{Service, check_pairs, context};
-use crate::respond::{CallError, Protocol, for_tikv, key_error, lock_info, pessimistic_lock_info};
+use crate::respond::{
+    Protocol, RequestError, for_tikv, key_error, lock_info, pessimistic_lock_info,
+};
 
 /// How long a request without a `wait_timeout` waits for a lock.
 const DEFAULT_WAIT: Duration = Duration::from_secs(1);
@@ -32,7 +34,7 @@ impl Service {
         &self,
         mut request: PrewriteRequest,
         permit: &Permit,
-    ) -> Result<PrewriteResponse, CallError> {
+    ) -> Result<PrewriteResponse, RequestError> {
         let context = context(request.context.take());
         let try_one_pc = request.try_one_pc;
         if request.mutations.iter().any(|it| matches!(it.op(), Op::Put | Op::Insert)) {
@@ -50,7 +52,7 @@ impl Service {
             Ok(Prewritten::Rejected(errors)) => {
                 response.errors = errors.iter().map(key_error).map(for_tikv).collect();
             }
-            Err(error) if try_one_pc => return Err(CallError::of_commit(error)),
+            Err(error) if try_one_pc => return Err(RequestError::of_commit(error)),
             Err(error) => return Err(error.into()),
         }
         Ok(response)
@@ -60,14 +62,14 @@ impl Service {
         &self,
         request: CommitRequest,
         _: &Permit,
-    ) -> Result<CommitResponse, CallError> {
+    ) -> Result<CommitResponse, RequestError> {
         let context = context(request.context);
         let commit = StrictCommit(Commit {
             keys: request.keys,
             start_ts: request.start_version,
             commit_ts: request.commit_version,
         });
-        self.kv.run(&context, commit).await.map_err(CallError::of_commit)?;
+        self.kv.run(&context, commit).await.map_err(RequestError::of_commit)?;
         Ok(CommitResponse::default())
     }
 
@@ -75,10 +77,10 @@ impl Service {
         &self,
         request: CheckTxnStatusRequest,
         _: &Permit,
-    ) -> Result<CheckTxnStatusResponse, CallError> {
+    ) -> Result<CheckTxnStatusResponse, RequestError> {
         let context = context(request.context);
         let mut response = CheckTxnStatusResponse::default();
-        // TiKV's Rust client takes an open outcome for a rollback, and then removes all locks of the transaction.
+        // TiKV's Rust client treats an undecided status as a rollback, and then removes all locks of the transaction.
         // So it must get a real rollback. Only this client names its own transaction and sets no time limit.
         let needs_outcome = request.caller_start_ts != 0 && context.max_execution_duration_ms == 0;
         let check = CheckTxnStatus {
@@ -92,8 +94,8 @@ impl Service {
         };
         match self.kv.run(&context, check).await? {
             FullStatus::Locked(locked) => response.lock_info = Some(lock_info(&locked)),
-            FullStatus::PessimisticallyLocked(held) => {
-                response.lock_info = Some(pessimistic_lock_info(&held))
+            FullStatus::PessimisticallyLocked(locked) => {
+                response.lock_info = Some(pessimistic_lock_info(&locked));
             }
             FullStatus::Released => response.set_action(Action::TtlExpirePessimisticRollback),
             FullStatus::Missing => response.set_action(Action::LockNotExistDoNothing),
@@ -116,7 +118,7 @@ impl Service {
         &self,
         mut request: PessimisticLockRequest,
         permit: &Permit,
-    ) -> Result<PessimisticLockResponse, CallError> {
+    ) -> Result<PessimisticLockResponse, RequestError> {
         let context = context(request.context.take());
         let mut response = PessimisticLockResponse::default();
         let is_forced = request.wake_up_mode() == WakeUpMode::ForceLock;
@@ -140,7 +142,7 @@ impl Service {
                     response.values = values.collect();
                 }
             }
-            // This may be only a miss of the cache, which the caller must see before anything is logged.
+            // This may be only a block cache miss, which the caller must see before anything is logged.
             Err(error @ storage::Error::Engine(_)) => return Err(error.into()),
             Err(error) => {
                 response = self.report(Protocol::Tikv, Effect::Idempotent, error.into())?;
@@ -157,7 +159,7 @@ impl Service {
         &self,
         request: PessimisticRollbackRequest,
         _: &Permit,
-    ) -> Result<PessimisticRollbackResponse, CallError> {
+    ) -> Result<PessimisticRollbackResponse, RequestError> {
         let context = context(request.context);
         let release = ReleaseLocks {
             keys: request.keys,
@@ -172,7 +174,7 @@ impl Service {
         &self,
         request: TxnHeartBeatRequest,
         _: &Permit,
-    ) -> Result<TxnHeartBeatResponse, CallError> {
+    ) -> Result<TxnHeartBeatResponse, RequestError> {
         let context = context(request.context);
         let heartbeat = Heartbeat {
             primary: request.primary_lock,
@@ -187,7 +189,7 @@ impl Service {
         &self,
         request: BatchGetRequest,
         permit: &Permit,
-    ) -> Result<BatchGetResponse, CallError> {
+    ) -> Result<BatchGetResponse, RequestError> {
         let mut context = context(request.context);
         let known = known_locks(&mut context);
         let get = BatchGet { keys: request.keys, version: request.version, known };
@@ -202,12 +204,12 @@ impl Service {
         &self,
         request: CleanupRequest,
         _: &Permit,
-    ) -> Result<CleanupResponse, CallError> {
+    ) -> Result<CleanupResponse, RequestError> {
         let check = CheckTxnStatus::cleanup(request.key, request.start_version, request.current_ts);
         let commit_version = match self.kv.run(&context(request.context), check).await? {
             FullStatus::Locked(locked) => return Err(Error::from(KeyError::Locked(locked)).into()),
-            FullStatus::PessimisticallyLocked(held) => {
-                return Err(Error::from(KeyError::PessimisticallyLocked(held)).into());
+            FullStatus::PessimisticallyLocked(locked) => {
+                return Err(Error::from(KeyError::PessimisticallyLocked(locked)).into());
             }
             FullStatus::Decided(TxnStatus::Committed { commit_ts }) => commit_ts,
             FullStatus::Decided(_) | FullStatus::Released | FullStatus::Missing => 0,
@@ -219,7 +221,7 @@ impl Service {
         &self,
         request: ScanLockRequest,
         permit: &Permit,
-    ) -> Result<ScanLockResponse, CallError> {
+    ) -> Result<ScanLockResponse, RequestError> {
         let context = context(request.context);
         let scan = ScanLocks {
             start: request.start_key,

@@ -1,4 +1,4 @@
-//! The handlers of the course's transactional calls.
+//! The handlers of the course's transactional RPCs.
 
 use std::mem::take;
 
@@ -19,14 +19,14 @@ use storage::txn::{
 
 use super::read_pool::ResponseMemory;
 use super::{Service, check_pairs, context};
-use crate::respond::{CallError, key_error, locked_pair};
+use crate::respond::{RequestError, key_error, locked_pair};
 
 impl Service {
     pub(super) async fn kv_get(
         &self,
         request: GetRequest,
         _: &Permit,
-    ) -> Result<GetResponse, CallError> {
+    ) -> Result<GetResponse, RequestError> {
         let mut context = context(request.context);
         let get = Get { key: request.key, version: request.version };
         let get = FullGet { get, known: known_locks(&mut context) };
@@ -40,7 +40,7 @@ impl Service {
         &self,
         request: ScanRequest,
         permit: &Permit,
-    ) -> Result<ScanResponse, CallError> {
+    ) -> Result<ScanResponse, RequestError> {
         let mut context = context(request.context);
         let scan = Scan {
             start: request.start_key,
@@ -61,10 +61,10 @@ impl Service {
         &self,
         request: PrewriteRequest,
         permit: &Permit,
-    ) -> Result<PrewriteResponse, CallError> {
+    ) -> Result<PrewriteResponse, RequestError> {
         let context = context(request.context);
-        let mutations =
-            mutations(request.mutations).map_err(|error| CallError::Rejected(error.to_string()))?;
+        let mutations = mutations(request.mutations)
+            .map_err(|error| RequestError::Rejected(error.to_string()))?;
         if mutations.iter().any(|mutation| matches!(mutation, Mutation::Put(..))) {
             self.check_space(&context)?;
         }
@@ -84,7 +84,7 @@ impl Service {
         &self,
         request: CommitRequest,
         _: &Permit,
-    ) -> Result<CommitResponse, CallError> {
+    ) -> Result<CommitResponse, RequestError> {
         let context = context(request.context);
         let commit = Commit {
             keys: request.keys,
@@ -99,7 +99,7 @@ impl Service {
         &self,
         request: CheckTxnStatusRequest,
         _: &Permit,
-    ) -> Result<CheckTxnStatusResponse, CallError> {
+    ) -> Result<CheckTxnStatusResponse, RequestError> {
         let context = context(request.context);
         let mut response = CheckTxnStatusResponse::default();
         let check = CheckStatus {
@@ -121,7 +121,7 @@ impl Service {
         &self,
         request: BatchRollbackRequest,
         _: &Permit,
-    ) -> Result<BatchRollbackResponse, CallError> {
+    ) -> Result<BatchRollbackResponse, RequestError> {
         let context = context(request.context);
         let rollback = Rollback { keys: request.keys, start_ts: request.start_version };
         self.kv.rollback(&context, rollback).await?;
@@ -132,7 +132,7 @@ impl Service {
         &self,
         request: ResolveLockRequest,
         _: &Permit,
-    ) -> Result<ResolveLockResponse, CallError> {
+    ) -> Result<ResolveLockResponse, RequestError> {
         let context = context(request.context);
         // Zero means that the transaction was rolled back.
         let outcome = |commit: u64| (commit > 0).then_some(commit);

@@ -1,4 +1,4 @@
-//! What TiKV's clients can ask for, and a store does not have.
+//! Features that TiKV's clients can request, and that a store does not support.
 //!
 //! A store that ignored these fields would give a request another meaning. So it rejects the request before the
 //! handler runs, with a text that names the feature.

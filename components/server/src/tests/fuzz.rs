@@ -1,7 +1,7 @@
-//! Sends random bytes to every call, and expects a response.
+//! Sends random bytes to every RPC, and expects a response.
 //!
 //! The test covers the gRPC frame, the message, the handler and the storage. It changes a few bytes of a
-//! valid request, and sends it to a random call. A second test does the same with batches. `FUZZ_CASES` sets
+//! valid request, and sends it to a random RPC. A second test does the same with batches. `FUZZ_CASES` sets
 //! the number of requests.
 
 use std::future::poll_fn;
@@ -44,7 +44,7 @@ fn framed(message: &[u8]) -> Vec<u8> {
     frame.to_vec()
 }
 
-/// Returns a valid request for each call.
+/// Returns a valid request for each RPC.
 fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     let key = Bytes::from_static(b"key");
     let value = Bytes::from_static(b"value");
@@ -112,7 +112,7 @@ fn seeds() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Returns a valid request for each call that has another form in `tikvpb.Tikv`, or exists only there.
+/// Returns a valid request for each RPC that has another form in `tikvpb.Tikv`, or exists only there.
 fn tikv_seeds() -> Vec<(&'static str, Vec<u8>)> {
     let mut one_phase = tikv::put("other", 40);
     one_phase.try_one_pc = true;
@@ -194,7 +194,7 @@ impl Node {
 
     /// Checks after each request that the limiter has released everything.
     fn check(&self, name: &str) {
-        assert_eq!((self.limiter.calls(), self.limiter.bytes()), (0, 0), "{name} keeps room");
+        assert_eq!((self.limiter.calls(), self.limiter.bytes()), (0, 0), "{name} leaks a permit");
     }
 }
 
@@ -209,7 +209,7 @@ fn post(path: &str, frames: Vec<u8>) -> http::Request<Body> {
 }
 
 #[tokio::test]
-async fn any_bytes_for_any_call_are_answered() {
+async fn fuzzed_requests_get_responses() {
     let node = Node::new();
     let mut calls = node.calls.clone().into_server();
     let mut tikv_calls = node.calls.clone().into_tikv_server();
@@ -233,7 +233,7 @@ async fn any_bytes_for_any_call_are_answered() {
         } else {
             calls.call(post(&format!("/tinykvpb.TinyKv/{name}"), frame)).await
         };
-        served += u64::from(status(response.expect("a call is answered")).await == 0);
+        served += u64::from(status(response.expect("every request gets a response")).await == 0);
         node.check(name);
     }
     assert_eq!(node.failure.reason(), None);
@@ -283,7 +283,7 @@ fn field(number: u64, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn any_bytes_for_a_stream_of_batches_are_answered() {
+async fn fuzzed_batches_get_responses() {
     let node = Node::new();
     let mut calls = node.calls.clone().into_tikv_server();
     let seeds = [seeds(), tikv_seeds()].concat();
@@ -295,7 +295,7 @@ async fn any_bytes_for_a_stream_of_batches_are_answered() {
         for _ in 0..=rng.below(3) {
             let mut batch = Vec::new();
             for id in 0..rng.below(4) {
-                // The id, and a request that may be damaged.
+                // The id, and a request that may be corrupt.
                 batch.extend([2 << 3, u8::try_from(id).expect("it is small")]);
                 let mut request = rng.pick(&members).unwrap().clone();
                 if rng.chance(1, 4) {
@@ -313,9 +313,9 @@ async fn any_bytes_for_a_stream_of_batches_are_answered() {
             corrupt(&mut frames, &mut rng);
         }
         let response = calls.call(post("/tikvpb.Tikv/BatchCommands", frames)).await;
-        served += u64::from(status(response.expect("a stream is answered")).await == 0);
+        served += u64::from(status(response.expect("every stream gets a response")).await == 0);
         node.check(&format!("stream {number}"));
     }
     assert_eq!(node.failure.reason(), None);
-    assert!(served > cases(CASES) / 16 && served < cases(CASES) / 4, "{served} came to a good end");
+    assert!(served > cases(CASES) / 16 && served < cases(CASES) / 4, "{served} succeeded");
 }

@@ -1,7 +1,7 @@
 //! Checks that the client understands every error of the server: its table is the inverse of `respond.rs`.
 
 use super::reported;
-use crate::respond::{deadline_exceeded, failure, key_error, region_error, unknown_call};
+use crate::respond::{deadline_exceeded, failure, key_error, region_error, unknown_request};
 use bytes::Bytes;
 use proto::kvrpcpb::{CheckTxnStatusResponse, GetResponse, LockInfo};
 use proto::metapb::{Peer, Region};
@@ -53,9 +53,9 @@ fn every_region_error_has_its_failure_and_outcome() {
             Outcome::NotDone,
         ),
     ];
-    for (said, heard, outcome) in cases {
-        let failure = Failure::from_region_error(region_error(&said));
-        assert_eq!((&failure, failure.outcome()), (&heard, outcome), "{said}");
+    for (sent, expected, outcome) in cases {
+        let failure = Failure::from_region_error(region_error(&sent));
+        assert_eq!((&failure, failure.outcome()), (&expected, outcome), "{sent}");
     }
 }
 
@@ -71,21 +71,21 @@ fn every_key_error_has_its_failure() {
     };
     let conflict =
         storage::Conflict { start_ts: 1, conflict_ts: 2, key: key(), primary: Bytes::new() };
-    let heard =
+    let expected =
         Conflict { started_at: Timestamp::new(1), committed_at: Timestamp::new(2), key: key() };
     let retryable = Retryable::RolledBack { start_ts: 1 };
     let abort = Abort::Committed { start_ts: 1, commit_ts: 2 };
     let cases = [
         (KeyError::Locked(Locked { key: key(), lock }), KeyFailure::Locked(info)),
-        (KeyError::Conflict(conflict), KeyFailure::Final(Cause::Conflict(Box::new(heard)))),
+        (KeyError::Conflict(conflict), KeyFailure::Final(Cause::Conflict(Box::new(expected)))),
         (
             KeyError::Retryable(retryable.clone()),
             KeyFailure::Final(Cause::RolledBack(retryable.to_string())),
         ),
         (KeyError::Abort(abort.clone()), KeyFailure::Final(Cause::Rejected(abort.to_string()))),
     ];
-    for (said, heard) in cases {
-        assert_eq!(KeyFailure::from_key_error(key_error(&said)), heard, "{said}");
+    for (sent, expected) in cases {
+        assert_eq!(KeyFailure::from_key_error(key_error(&sent)), expected, "{sent}");
     }
     let invalid = Error::Invalid("the key is empty".to_owned());
     let text = invalid.to_string();
@@ -109,7 +109,7 @@ fn internal_errors_leave_the_outcome_unknown() {
 #[test]
 fn a_status_in_a_batch_has_the_same_failure() {
     let corrupt = Error::Corrupt { record: "lock", reason: "short".to_owned() };
-    let said = [
+    let sent = [
         reported::<GetResponse>(corrupt).expect_err("it has no field"),
         reported::<GetResponse>(Error::Engine(engine::Error::Poisoned {
             reason: "disk".to_owned(),
@@ -117,11 +117,11 @@ fn a_status_in_a_batch_has_the_same_failure() {
         .expect_err("it has no field"),
         reported::<CheckTxnStatusResponse>(Error::Invalid("no".to_owned()))
             .expect_err("it has no field"),
-        unknown_call(),
+        unknown_request(),
         deadline_exceeded(std::time::Duration::from_secs(1)),
     ];
     let all = (0..=16).map(|code| tonic::Status::new(tonic::Code::from(code), "why"));
-    for status in said.into_iter().chain(all) {
+    for status in sent.into_iter().chain(all) {
         assert_eq!(
             Failure::from_batch(&failure(&status)),
             Failure::from_status(&status),

@@ -7,9 +7,11 @@ mod raw;
 mod rejections;
 mod tikv;
 
-use crate::respond::{CallError, ErrorResponse, Protocol};
+use crate::respond::{ErrorResponse, Protocol, RequestError};
 
-/// Returns what a call of the course answers after an error.
-pub(crate) fn reported<R: ErrorResponse>(error: impl Into<CallError>) -> Result<R, tonic::Status> {
+/// Returns the response of a course RPC to an error.
+pub(crate) fn reported<R: ErrorResponse>(
+    error: impl Into<RequestError>,
+) -> Result<R, tonic::Status> {
     error.into().into_response(Protocol::Course)
 }

@@ -1,4 +1,4 @@
-//! The fields of the raw calls of `tikvpb.Tikv` have the meanings on which TiKV's clients rely.
+//! The fields of the raw RPCs of `tikvpb.Tikv` have the meanings on which TiKV's clients rely.
 
 use std::sync::Arc;
 
@@ -82,7 +82,7 @@ async fn a_raw_scan_excludes_its_upper_bound_in_both_directions() {
 }
 
 #[tokio::test]
-async fn a_raw_batch_is_written_whole_or_not_at_all() {
+async fn raw_batch_put_is_atomic() {
     let node = node().await;
     assert!(ask(&node, put(&["e", ""])).await.error.contains("the key is empty"));
     assert_eq!(ask(&node, put(&[])).await.error, "");
@@ -94,7 +94,7 @@ async fn a_raw_batch_is_written_whole_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_swap_tells_an_empty_value_from_a_missing_key() {
+async fn cas_distinguishes_an_empty_value_from_a_missing_key() {
     let node = node().await;
     for (expected, value, previous) in [
         (Some(""), "lost", None),

@@ -113,7 +113,7 @@ async fn a_repeated_prewrite_gets_its_commit_timestamp_only_on_request() {
 }
 
 #[tokio::test]
-async fn what_is_not_supported_is_rejected_by_name_and_writes_nothing() {
+async fn unsupported_prewrite_is_rejected_and_writes_nothing() {
     let node = Node::new().await;
     let with_op = |op: i32| PrewriteRequest { mutations: vec![mutation(op, "k")], ..put("k", 5) };
     let mut beyond = locked_put("k", 5, 5);
@@ -158,7 +158,7 @@ async fn a_commit_without_a_lock_fails_with_the_text_that_clients_retry() {
 }
 
 #[tokio::test]
-async fn a_status_contains_the_lock_exactly_while_the_transaction_lives() {
+async fn txn_status_contains_the_lock_only_while_it_is_live() {
     let node = Node::new().await;
     assert!(node.ask(status("a", 5)).await.error.unwrap().txn_not_found.is_some());
     assert_eq!(node.ask(put("a", 5)).await.errors, [], "the check has written nothing");
@@ -199,7 +199,7 @@ async fn a_lock_returns_values_in_the_order_of_the_request_and_holds_until_its_r
 }
 
 #[tokio::test]
-async fn a_forced_lock_passes_a_commit_only_for_a_prewrite_that_knows_the_commit() {
+async fn forced_lock_requires_a_matching_for_update_ts() {
     let node = Node::new().await;
     let conflict = node.ask(lock(&["old"], 5)).await.errors.remove(0).conflict.unwrap();
     assert_eq!(conflict.conflict_commit_ts, COMMIT);
@@ -268,7 +268,7 @@ async fn reads_follow_the_outcomes_that_the_client_knows() {
 }
 
 #[tokio::test]
-async fn a_cleanup_reports_a_commit_or_a_living_lock_and_removes_an_expired_one() {
+async fn cleanup_removes_only_expired_locks() {
     let node = Node::new().await;
     let cleanup = |key: &'static str, start_version, current_ts| {
         node.ask(CleanupRequest { context: None, key: key.into(), start_version, current_ts })

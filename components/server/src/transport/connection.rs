@@ -235,13 +235,13 @@ mod tests {
     }
 
     #[test]
-    fn the_messages_of_a_turn_leave_together_and_a_large_one_alone() {
+    fn flush_batches_small_messages_and_sends_large_ones_alone() {
         use futures_util::FutureExt as _;
 
         let queue = Queue::default();
         let mut first = Box::pin(queue.next_batch());
         for bytes in [10, 10, 10, 1 << 20, 10, 10] {
-            assert_eq!((&mut first).now_or_never(), None, "the turn has not ended");
+            assert_eq!((&mut first).now_or_never(), None, "there was no flush yet");
             queue.push(message(bytes)).unwrap();
         }
         queue.flush();
@@ -288,10 +288,10 @@ mod tests {
 
     /// The kernel acknowledges everything that it receives, so the sender sees no error.
     #[test]
-    fn the_task_reconnects_to_a_store_that_never_answers() {
+    fn task_reconnects_to_an_unresponsive_store() {
         let home = tempfile::tempdir().unwrap();
-        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = Fixed(silent.local_addr().unwrap().to_string());
+        let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = Fixed(unresponsive.local_addr().unwrap().to_string());
         let shared = shared(home.path(), Arc::new(address));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -299,13 +299,13 @@ mod tests {
             .build()
             .unwrap();
         let connection = Connection::start(runtime.handle(), shared, StoreId::new(2));
-        let (mut first, _) = silent.accept().unwrap();
+        let (mut first, _) = unresponsive.accept().unwrap();
         connection.send(message(100)).unwrap();
-        // The store receives the preface of HTTP/2. It never answers and never closes the connection.
+        // The store receives the preface of HTTP/2. It never responds and never closes the connection.
         let mut preface = [0; 24];
         first.read_exact(&mut preface).unwrap();
         assert_eq!(&preface, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
-        silent.accept().expect("the task connects again");
+        unresponsive.accept().expect("the task connects again");
         let mut rest = Vec::new();
         first.read_to_end(&mut rest).expect("the task closed the first connection");
         assert!(!rest.is_empty());

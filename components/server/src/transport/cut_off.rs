@@ -1,4 +1,4 @@
-//! A failed network, for drills.
+//! A simulated network partition, for failure drills.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

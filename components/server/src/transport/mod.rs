@@ -1,10 +1,9 @@
 //! Sends Raft messages and snapshots to other stores over gRPC.
 //!
 //! One stream to each store carries the messages of all regions. The raft thread only puts messages into a
-//! queue. A task for each store connects, and sends those of a turn as one batch.
-//! Messages are dropped if the queue is full or the
-//! store is unreachable: Raft sends them again. So a slow store costs a bounded amount of memory, and delays
-//! no other store.
+//! queue. A task for each store connects, and sends the messages of one raft loop iteration as a batch. Messages are
+//! dropped if the queue is full or the store is unreachable: Raft sends them again. So a slow store costs a bounded
+//! amount of memory, and delays no other store.
 //!
 //! ```text
 //!   raft thread ── send ──► [ queue to store 2 ] ──► task ──► one stream ──► store 2
@@ -51,7 +50,7 @@ pub enum TransportError {
     /// The store has no address.
     #[error("the scheduler does not know the store")]
     UnknownStore,
-    /// The call to the scheduler failed.
+    /// The request to the scheduler failed.
     #[error("{0}")]
     Scheduler(Box<tinykv_client::Error>),
     /// There is no connection to this address.
@@ -82,7 +81,7 @@ pub trait Resolver: Send + Sync {
     fn resolve(&self, store: StoreId) -> AddressFuture<'_>;
 }
 
-/// What all connections share.
+/// The state that all connections share.
 pub(crate) struct Shared {
     pub(crate) cluster: u64,
     pub(crate) security: Security,
@@ -101,7 +100,7 @@ impl Shared {
     }
 }
 
-/// What a transport needs.
+/// The dependencies of a transport.
 pub struct Setup {
     /// The id of the cluster.
     pub cluster: u64,

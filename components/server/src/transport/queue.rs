@@ -37,7 +37,7 @@ struct Waiting {
 }
 
 impl Queue {
-    /// Adds a message. This wakes the reader only in a turn that might fill the queue.
+    /// Adds a message. This wakes the reader only if the queue might fill before the next flush.
     pub(super) fn push(&self, message: RaftMessage) -> Result<(), Unsent> {
         let bytes = message.encoded_len() + FRAMING_BYTES;
         if bytes > MESSAGE_BYTES_MAX {

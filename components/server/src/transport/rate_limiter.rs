@@ -1,6 +1,6 @@
 //! Limits the rate at which a store sends snapshots.
 //!
-//! A snapshot is as large as a region, and uses the same disk and network as the calls of clients. All
+//! A snapshot is as large as a region, and uses the same disk and network as the requests of clients. All
 //! snapshots share one limit: each chunk reserves the time that its bytes need at this rate, and the next
 //! chunk starts after it.
 

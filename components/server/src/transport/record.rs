@@ -1,6 +1,6 @@
-//! The latest messages to other stores, for people who watch a region.
+//! A trace of the latest Raft messages to other stores, for the console.
 //!
-//! A store records the messages of a region while somebody asks for them. Otherwise a message costs one atomic load.
+//! A store records the messages of a region only while a client polls them. Otherwise a message costs one atomic load.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -17,20 +17,20 @@ const MESSAGES_MAX: usize = 1024;
 /// Maximum number of regions. The store does not record further ones.
 const REGIONS_MAX: usize = 64;
 
-/// How long the store continues after it was last asked for the messages of a region.
+/// How long the store keeps recording a region after the last poll.
 const ASKED_MAX: Duration = Duration::from_secs(5);
 
-/// The latest messages of the regions that somebody watches.
+/// The latest messages of the watched regions.
 #[derive(Default)]
 pub struct Record {
-    /// Whether there are regions.
+    /// Whether any region is watched.
     is_on: AtomicBool,
     regions: Mutex<BTreeMap<u64, Recorded>>,
 }
 
 /// The latest messages of a region.
 struct Recorded {
-    /// When somebody has last asked for them.
+    /// The time of the last poll.
     asked: util::clock::Instant,
     /// The number of the last message.
     last: u64,
@@ -38,7 +38,7 @@ struct Recorded {
 }
 
 impl Record {
-    /// Records a message, if somebody watches its region.
+    /// Records a message, if its region is watched.
     pub(super) fn add(&self, message: &RaftMessage) {
         if self.is_on.load(Relaxed) {
             self.add_at(&SystemClock, message);
@@ -84,7 +84,7 @@ impl Record {
         let new = || Recorded { asked, last: 0, messages: VecDeque::new() };
         let region = regions.entry(region).or_insert_with(new);
         region.asked = asked;
-        // A greater number is from before a restart, or from before a pause in which nobody asked.
+        // A greater number is from before a restart, or from before a pause in polling.
         let known = if number <= region.last { number } else { 0 };
         region.messages.iter().filter(|message| message.number > known).copied().collect()
     }

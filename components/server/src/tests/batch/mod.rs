@@ -16,7 +16,7 @@ use proto::tikvpb::{
 use server_common::limiter::Limiter;
 use tonic::Code;
 
-use self::node::{Node, TaggedResponse, nonsense, responses_of};
+use self::node::{Node, TaggedResponse, responses_of, send_malformed};
 use super::tikv::lock;
 
 /// Limits that no test reaches unless it sets its own.
@@ -77,12 +77,12 @@ async fn responses_are_sent_as_soon_as_they_are_ready() {
     let node = Node::start(Limiter::new(CALLS, BYTES)).await;
     let mut stream = node.stream().await;
     stream.send(vec![request(1, put("a", 1)), request(2, get("x")), request(3, put("b", 1))]).await;
-    let first = stream.answers(1).await;
+    let first = stream.next_responses(1).await;
     assert_eq!(ids(&first), [2], "the writes wait");
     stream.send(vec![request(4, get("x"))]).await;
-    assert_eq!(ids(&stream.answers(1).await), [4]);
+    assert_eq!(ids(&stream.next_responses(1).await), [4]);
     node.open();
-    let message = stream.message().await.expect("it is open").expect("more is to come");
+    let message = stream.message().await.expect("it is open").expect("another message");
     let responses = responses_of(message);
     let mut together = ids(&responses);
     together.sort_unstable();
@@ -91,7 +91,7 @@ async fn responses_are_sent_as_soon_as_they_are_ready() {
 
     stream.send(vec![request(1, get("a"))]).await;
     stream.end();
-    let last = stream.answers(1).await;
+    let last = stream.next_responses(1).await;
     assert!(
         matches!(&last[0].response, Some(AnyResponse::RawGet(get)) if get.value == "v"),
         "{last:?}"
@@ -111,7 +111,7 @@ async fn a_failed_request_gets_a_response_and_the_others_succeed() {
     };
     let mut stream = node.stream().await;
     stream.send(vec![request(1, AnyRequest::RawPut(Box::new(damage)))]).await;
-    assert_eq!(written(&stream.answers(1).await[0]), Ok(()));
+    assert_eq!(written(&stream.next_responses(1).await[0]), Ok(()));
 
     let key = Bytes::from_static(b"a");
     let ill = AnyRequest::Get(Box::new(GetRequest { key, version: 9, ..GetRequest::default() }));
@@ -119,9 +119,9 @@ async fn a_failed_request_gets_a_response_and_the_others_succeed() {
     stream
         .send(vec![request(2, ill), nothing, request(4, put("", 1)), request(5, put("b", 1))])
         .await;
-    let mut responses = stream.answers(4).await;
+    let mut responses = stream.next_responses(4).await;
     responses.sort_unstable_by_key(|response| response.id);
-    assert_eq!(code(&responses[0]), Code::DataLoss, "as the call would end");
+    assert_eq!(code(&responses[0]), Code::DataLoss, "as for a unary request");
     assert_eq!(code(&responses[1]), Code::Unimplemented);
     let Some(AnyResponse::RawPut(rejected)) = &responses[2].response else {
         panic!("{responses:?}")
@@ -139,15 +139,15 @@ async fn a_request_ends_when_its_timeout_expires() {
     stream
         .send(vec![request(1, AnyRequest::Prewrite(hasty.into())), request(2, put("b", 1))])
         .await;
-    let late = stream.answers(1).await;
+    let late = stream.next_responses(1).await;
     assert_eq!((ids(&late), code(&late[0])), (vec![1], Code::DeadlineExceeded));
     let hasty = RawPutRequest { context, key: "c".into(), ..RawPutRequest::default() };
     stream.send(vec![request(3, AnyRequest::RawPut(hasty.into()))]).await;
-    let late = stream.answers(1).await;
+    let late = stream.next_responses(1).await;
     let Some(AnyResponse::RawPut(unknown)) = &late[0].response else { panic!("{late:?}") };
     assert!(unknown.error.starts_with(proto::OUTCOME_UNKNOWN), "a status would be repeated");
     node.open();
-    assert_eq!(ids(&stream.answers(1).await), [2]);
+    assert_eq!(ids(&stream.next_responses(1).await), [2]);
 }
 
 #[tokio::test]
@@ -157,10 +157,10 @@ async fn a_disconnected_client_holds_no_permits() {
     stream
         .send(vec![request(1, put("a", 100)), request(2, put("b", 100)), request(3, get("c"))])
         .await;
-    assert_eq!(ids(&stream.answers(1).await), [3]);
-    node.until("two under way", || node.limiter.calls() == 2 && node.limiter.bytes() > 200).await;
+    assert_eq!(ids(&stream.next_responses(1).await), [3]);
+    node.until("two in progress", || node.limiter.calls() == 2 && node.limiter.bytes() > 200).await;
     drop(stream);
-    node.until("none under way", || (node.limiter.calls(), node.limiter.bytes()) == (0, 0)).await;
+    node.until("none in progress", || (node.limiter.calls(), node.limiter.bytes()) == (0, 0)).await;
 }
 
 #[tokio::test]
@@ -169,26 +169,26 @@ async fn requests_over_the_limits_are_rejected_as_busy() {
     let mut stream = node.stream().await;
     let large = request(2, put("b", 9_900));
     stream.send(vec![request(1, put("a", 100)), large, request(3, put("c", 1))]).await;
-    let rejected = stream.answers(1).await;
-    assert_eq!(ids(&rejected), [2], "its bytes are too many");
+    let rejected = stream.next_responses(1).await;
+    assert_eq!(ids(&rejected), [2], "it is too large");
     assert!(written(&rejected[0]).unwrap_err().contains("bytes of requests"), "{rejected:?}");
     stream.send(vec![request(4, put("d", 1)), request(5, get("e")), request(6, get("f"))]).await;
-    let rejected = stream.answers(2).await;
-    assert_eq!(ids(&rejected), [5, 6], "there is no place");
+    let rejected = stream.next_responses(2).await;
+    assert_eq!(ids(&rejected), [5, 6], "there is no slot");
     for response in rejected {
         let Some(AnyResponse::RawGet(get)) = response.response else { panic!("{response:?}") };
-        assert!(get.region_error.is_some_and(|error| error.message.contains("too many calls")));
+        assert!(get.region_error.is_some_and(|error| error.message.contains("too many requests")));
     }
-    // A unary call finds the same limit.
+    // A unary request finds the same limit.
     let alone = node.raw_get("x").await.region_error.expect("it is rejected");
-    assert!(alone.message.contains("too many calls"), "{alone:?}");
+    assert!(alone.message.contains("too many requests"), "{alone:?}");
     node.open();
-    let mut done = ids(&stream.answers(3).await);
+    let mut done = ids(&stream.next_responses(3).await);
     done.sort_unstable();
     assert_eq!(done, [1, 3, 4]);
     node.until("room again", || (node.limiter.calls(), node.limiter.bytes()) == (0, 0)).await;
     stream.send(vec![request(7, get("a"))]).await;
-    assert_eq!(ids(&stream.answers(1).await), [7]);
+    assert_eq!(ids(&stream.next_responses(1).await), [7]);
 }
 
 #[tokio::test]
@@ -199,12 +199,12 @@ async fn responses_count_against_the_limit_until_they_are_sent() {
     let mut stream = node.stream().await;
     for key in 0..3 {
         stream.send(vec![request(key, put(&format!("k{key}"), 10_000))]).await;
-        assert_eq!(written(&stream.answers(1).await[0]), Ok(()));
+        assert_eq!(written(&stream.next_responses(1).await[0]), Ok(()));
     }
     let scan =
         || AnyRequest::RawScan(Box::new(RawScanRequest { limit: 3, ..RawScanRequest::default() }));
     stream.send(vec![request(10, scan()), request(11, scan())]).await;
-    let mut responses = stream.answers(2).await;
+    let mut responses = stream.next_responses(2).await;
     responses.sort_unstable_by_key(|response| response.id);
     let rows = responses.into_iter().map(|response| match response.response {
         Some(AnyResponse::RawScan(scan)) => (scan.kvs.len(), scan.region_error.is_some()),
@@ -225,12 +225,12 @@ async fn a_stream_limits_its_requests_in_progress() {
         let requests = (0..EACH).map(|id| request(message * EACH + id, put("k", 1)));
         stream.send(requests.collect()).await;
     }
-    node.until("as many as there may be", || node.limiter.calls() > 1024).await;
-    // The node reads a call after everything that the client sent before it on the same connection.
+    node.until("the limit of the stream", || node.limiter.calls() > 1024).await;
+    // The node reads a request after everything that the client sent before it on the same connection.
     assert_eq!(node.raw_get("x").await.region_error, None);
     assert_eq!(node.limiter.calls(), 1500, "the third message was the last one");
     node.open();
-    let mut done = ids(&stream.answers(usize::try_from(MESSAGES * EACH).unwrap()).await);
+    let mut done = ids(&stream.next_responses(usize::try_from(MESSAGES * EACH).unwrap()).await);
     done.sort_unstable();
     assert_eq!(done, (0..MESSAGES * EACH).collect::<Vec<_>>());
 }
@@ -251,29 +251,29 @@ async fn an_invalid_message_ends_only_its_stream() {
     unmatched.send_message(BatchCommandsRequest { requests: vec![], request_ids: vec![1] }).await;
     assert_eq!(unmatched.message().await.unwrap_err().code(), Code::InvalidArgument);
 
-    let status = nonsense(&node.address).await;
+    let status = send_malformed(&node.address).await;
     assert_eq!(status.code(), Code::Internal, "{status}");
 
-    node.until("what came over them is gone", || node.limiter.calls() == 1).await;
+    node.until("their requests to be dropped", || node.limiter.calls() == 1).await;
     node.open();
-    assert_eq!(ids(&other.answers(1).await), [1]);
+    assert_eq!(ids(&other.next_responses(1).await), [1]);
 }
 
 #[tokio::test]
-async fn a_stopping_node_answers_the_requests_in_progress() {
+async fn stopping_node_finishes_requests_in_progress() {
     let node = Node::start(Limiter::new(CALLS, BYTES)).await;
     let mut stream = node.stream().await;
     stream.send(vec![request(1, put("a", 1)), request(2, get("x"))]).await;
-    assert_eq!(ids(&stream.answers(1).await), [2]);
+    assert_eq!(ids(&stream.next_responses(1).await), [2]);
     node.limiter.close();
     let message = stream.message().await.expect("it is open").expect("more is to come");
     assert!(message.is_closing && message.responses.is_empty(), "{message:?}");
     // A client may send this request before it receives `is_closing`.
     stream.send(vec![request(3, put("b", 1))]).await;
     stream.end();
-    node.until("both under way", || node.limiter.calls() == 2).await;
+    node.until("both in progress", || node.limiter.calls() == 2).await;
     node.open();
-    let mut done = ids(&stream.answers(2).await);
+    let mut done = ids(&stream.next_responses(2).await);
     done.sort_unstable();
     assert_eq!(done, [1, 3]);
     assert!(stream.message().await.expect("it ends well").is_none());
@@ -315,12 +315,12 @@ async fn a_client_that_does_not_read_keeps_no_latches() {
     node.open();
     let mut stream = node.stream().await;
     stream.send(vec![request(1, put("large", LARGE))]).await;
-    assert_eq!(written(&stream.answers(1).await[0]), Ok(()));
+    assert_eq!(written(&stream.next_responses(1).await[0]), Ok(()));
     let mut deaf = node.stream().await;
     deaf.send(vec![request(1, get("large")), request(2, prewrite()), request(3, prewrite())]).await;
     node.until("the response waits", || node.limiter.bytes() > LARGE / 4).await;
     stream.send(vec![request(2, prewrite())]).await;
-    assert_eq!(ids(&stream.answers(1).await), [2]);
+    assert_eq!(ids(&stream.next_responses(1).await), [2]);
 }
 
 #[tokio::test]
@@ -335,12 +335,12 @@ async fn requests_that_wait_for_locks_leave_room_in_their_stream() {
         request(ts, AnyRequest::PessimisticLock(patient.into()))
     };
     stream.send(vec![locking(&KEYS, 1)]).await;
-    assert_eq!(ids(&stream.answers(1).await), [1]);
+    assert_eq!(ids(&stream.next_responses(1).await), [1]);
     let waiters = (2..1026).zip(KEYS.into_iter().cycle());
     stream.send(waiters.map(|(ts, key)| locking(&[key], ts)).collect()).await;
     stream.send(vec![request(0, get("x"))]).await;
-    let answered = async { while ids(&stream.answers(1).await) != [0] {} };
-    tokio::time::timeout(std::time::Duration::from_secs(30), answered)
+    let responded = async { while ids(&stream.next_responses(1).await) != [0] {} };
+    tokio::time::timeout(std::time::Duration::from_secs(30), responded)
         .await
         .expect("the get is read");
     assert!(node.limiter.calls() > 500, "the others still wait");

@@ -173,7 +173,7 @@ impl Client {
     }
 
     /// Returns the next `count` responses.
-    pub(crate) async fn answers(&mut self, count: usize) -> Vec<TaggedResponse> {
+    pub(crate) async fn next_responses(&mut self, count: usize) -> Vec<TaggedResponse> {
         while self.ahead.len() < count {
             let message = self.message().await.expect("it is open").expect("more is to come");
             self.ahead.extend(responses_of(message));
@@ -183,7 +183,7 @@ impl Client {
 }
 
 /// Sends a message that is no batch, and returns the status with which the stream ends.
-pub(crate) async fn nonsense(address: &str) -> Status {
+pub(crate) async fn send_malformed(address: &str) -> Status {
     let mut grpc = tonic::client::Grpc::new(connect(address).await);
     grpc.ready().await.expect("the node serves");
     // The first field of this message is a number. In a batch it is a message.
@@ -198,5 +198,5 @@ pub(crate) async fn nonsense(address: &str) -> Status {
         Ok(responses) => responses.into_inner().message().await.map(drop),
         Err(status) => Err(status),
     };
-    ended.expect_err("it makes no sense")
+    ended.expect_err("the message is invalid")
 }

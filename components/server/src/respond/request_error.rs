@@ -1,4 +1,4 @@
-//! Puts the error of a call into the field that its response has for it.
+//! Puts the error of a request into the matching field of its response.
 
 use proto::kvrpcpb::{KeyError, KvPair};
 use proto::{OUTCOME_UNKNOWN, errorpb, kvrpcpb, tikvpb, tinykvext};
@@ -19,54 +19,54 @@ pub(crate) enum Protocol {
 
 /// Why a handler has no result.
 #[derive(Debug)]
-pub(crate) enum CallError {
+pub(crate) enum RequestError {
     /// The storage or the region reports an error.
     Storage(Error),
     /// The client gets this text, and must not send the request again.
     Rejected(String),
-    /// The call ends without a response.
+    /// The request ends without a response.
     Status(Status),
 }
 
-impl From<Error> for CallError {
+impl From<Error> for RequestError {
     fn from(error: Error) -> Self {
-        CallError::Storage(error)
+        RequestError::Storage(error)
     }
 }
 
-impl From<RegionError> for CallError {
+impl From<RegionError> for RequestError {
     fn from(error: RegionError) -> Self {
-        CallError::Storage(error.into())
+        RequestError::Storage(error.into())
     }
 }
 
-impl From<NoSpace> for CallError {
+impl From<NoSpace> for RequestError {
     fn from(error: NoSpace) -> Self {
         match error {
-            NoSpace::AlmostFull(_) => CallError::Rejected(error.to_string()),
+            NoSpace::AlmostFull(_) => RequestError::Rejected(error.to_string()),
             NoSpace::LeaderFull => RegionError::Busy("the disk of the leader is full").into(),
         }
     }
 }
 
-impl From<Status> for CallError {
+impl From<Status> for RequestError {
     fn from(status: Status) -> Self {
-        CallError::Status(status)
+        RequestError::Status(status)
     }
 }
 
-impl CallError {
+impl RequestError {
     /// Returns the error of an admin command. A command that a region will always reject gets no region error, so
     /// that clients do not try again.
     pub(crate) fn of_admin(error: RegionError) -> Self {
         if let RegionError::Rejected(why) = error {
-            return CallError::Rejected(why.to_owned());
+            return RequestError::Rejected(why.to_owned());
         }
         error.into()
     }
 
-    /// Returns the error of a call that commits a transaction. TiKV's clients repeat it after a region error and after
-    /// a status. But if they give up, only a status tells them that the transaction may have committed.
+    /// Returns the error of a request that commits a transaction. TiKV's clients retry it after a region error and
+    /// after a status. But if they give up, only a status tells them that the transaction may have committed.
     pub(crate) fn of_commit(error: Error) -> Self {
         if matches!(&error, Error::Region(region) if region.is_undetermined()) {
             return Status::aborted(error.to_string()).into();
@@ -75,21 +75,21 @@ impl CallError {
     }
 
     /// Turns an unknown outcome into a text, the only form after which TiKV's clients do not send a raw write again.
-    pub(crate) fn without_repetition(self) -> Self {
+    pub(crate) fn without_retry(self) -> Self {
         let why = match &self {
-            CallError::Storage(error) if error.is_undetermined() => error.to_string(),
-            CallError::Status(status) => status.message().to_owned(),
-            CallError::Storage(_) | CallError::Rejected(_) => return self,
+            RequestError::Storage(error) if error.is_undetermined() => error.to_string(),
+            RequestError::Status(status) => status.message().to_owned(),
+            RequestError::Storage(_) | RequestError::Rejected(_) => return self,
         };
-        CallError::Rejected(format!("{OUTCOME_UNKNOWN}: {why}; read the key to find out"))
+        RequestError::Rejected(format!("{OUTCOME_UNKNOWN}: {why}; read the key to find out"))
     }
 
     /// Returns the response that reports the error, or a status if the response has no field for it.
     pub(crate) fn into_response<R: ErrorResponse>(self, protocol: Protocol) -> Result<R, Status> {
         let error = match self {
-            CallError::Storage(error) => error,
-            CallError::Rejected(text) => return R::with_error(abort(&text), text),
-            CallError::Status(status) => return Err(status),
+            RequestError::Storage(error) => error,
+            RequestError::Rejected(text) => return R::with_error(abort(&text), text),
+            RequestError::Status(status) => return Err(status),
         };
         let text = error.to_string();
         match (&error, protocol) {
@@ -107,7 +107,7 @@ impl CallError {
 pub(crate) trait ErrorResponse: Sized {
     fn with_region_error(error: Box<errorpb::Error>) -> Self;
 
-    /// Reports any other error, in the one of its two forms for which the response has a field.
+    /// Reports any other error, as a `KeyError` or as text, depending on the fields of the response.
     fn with_error(key: KeyError, text: String) -> Result<Self, Status>;
 }
 
