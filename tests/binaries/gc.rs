@@ -10,7 +10,7 @@ use tinykv_client::txn::LEASE_PREFIX;
 use tinykv_client::{Client, Timestamp};
 use tonic::transport::{Channel, Endpoint};
 
-/// Waits until the holds of finished transactions have ended.
+/// Waits until the service safe points of finished transactions are gone.
 pub(crate) async fn leases_ended(client: &Client) {
     eventually("the end of all leases", async || {
         let holds = client.scheduler().holds().await.unwrap();
@@ -24,7 +24,7 @@ pub(crate) async fn collect_garbage(client: &Client) -> Timestamp {
     leases_ended(client).await;
     let scheduler = client.scheduler();
     scheduler.update_gc_safe_point(scheduler.timestamp().await.unwrap()).await.unwrap();
-    eventually("the end of the collection", async || {
+    eventually("the end of GC", async || {
         let status = scheduler.gc_status().await.unwrap();
         let is_done =
             |store: &GcStats| store.safe_point == status.safe_point && store.regions_pending == 0;
@@ -83,7 +83,7 @@ async fn the_safe_point_advances_by_itself_but_waits_for_an_open_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_living_lock_holds_the_safe_point_and_a_dead_client_loses_no_commit() {
+async fn gc_waits_for_live_locks_and_resolves_committed_ones() {
     let mut cluster = Cluster::start(1, &Settings::default());
     let client = Client::connect(cluster.address()).await.unwrap();
     let scheduler = client.scheduler();

@@ -1,4 +1,4 @@
-//! Tests each program from outside, as a process.
+//! Tests each binary from outside, as a process.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 

@@ -1,4 +1,4 @@
-//! Liveness and honesty. Every wait also checks the stores and the workloads.
+//! Checks of liveness, and of the accuracy of `status`. Every wait also checks the stores and the workloads.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 
-/// Events without which a run proves too little, as the stores log them.
+/// Log events that every run must cover.
 const EVENTS: [&str; 3] = ["region split", "regions merged", "snapshot installed"];
 
 /// Puts a key into each region. Keeps the regions in which that fails, and returns the first error.
@@ -71,13 +71,13 @@ impl Run {
             };
             assert!(
                 SystemClock.now() < deadline,
-                "liveness: waited in vain until {what}: {reason}"
+                "liveness: timed out waiting until {what}: {reason}"
             );
             self.poll().await;
         }
     }
 
-    /// Every region must take a put.
+    /// Every region must accept a put.
     pub(crate) async fn expect_writes(&mut self) {
         let mut regions = self.regions().await;
         self.within(WRITE_TIMEOUT, "every region takes a write", async |run| {
@@ -107,14 +107,14 @@ impl Run {
         .await;
     }
 
-    /// If `status` says that the cluster survives the loss of any store, kills one, and all regions must go on.
+    /// If `status` says that the cluster survives the loss of any store, kills one, and all regions must continue.
     pub(crate) async fn challenge_status(&mut self) {
         let status = self.site.ctl("status").unwrap();
         if status["survives_store_loss"].as_bool().unwrap() {
             let others: Vec<_> = (0..STORES).filter(|index| !self.site.is_faulty[*index]).collect();
             let victim = *self.rng.pick(&others).unwrap();
             self.site
-                .note(&format!("  honesty: store{victim} is killed after {}", status["summary"]));
+                .note(&format!("  accuracy: store{victim} is killed after {}", status["summary"]));
             self.site.kill(victim);
             self.expect_writes().await;
             self.site.restart(victim);

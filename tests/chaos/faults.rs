@@ -20,7 +20,7 @@ const NO_SPACE: i32 = 28;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Fault {
-    /// No fault, but `status` is taken at its word.
+    /// No fault of its own: checks that the cluster survives what `status` claims.
     Challenge,
     Kill,
     /// A store is away for so long that its replicas are being replaced.
@@ -169,7 +169,7 @@ impl Run {
         (0..STORES).for_each(|index| self.site.restart(index));
     }
 
-    /// Transactions need timestamps, but raw requests go on, even if a store dies as well.
+    /// Transactions need timestamps, but raw requests continue, even if a store dies as well.
     async fn kill_scheduler(&mut self, victim: usize) {
         // A new client has current routes. In an old route, all replicas but the victim may have moved away.
         let client = Client::connect(self.site.cluster.address()).await.unwrap();

@@ -1,4 +1,4 @@
-//! The tasks that run during all faults: the workloads, and an operator who moves replicas.
+//! The tasks that run during all faults: the workloads, and an administrator who moves replicas.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -17,7 +17,7 @@ use crate::workloads::{self, History, Queue};
 
 const REPLICAS: usize = 3;
 
-/// What the tasks do.
+/// The phase of the load.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Phase {
     Running,
@@ -25,7 +25,7 @@ pub(crate) enum Phase {
     Over,
 }
 
-/// What one task needs.
+/// The context of one task.
 pub(crate) struct Task {
     pub(crate) client: Client,
     pub(crate) rng: Rng,

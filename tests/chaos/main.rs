@@ -1,17 +1,18 @@
 //! Real processes on real RocksDB, under mixed load, constant replica moves, and one fault after the other.
 //!
 //! The simulation runs many more histories, but on an engine in memory, and without processes and operators. Here all
-//! periods are short, so that flushes, compactions, snapshots, splits, merges, hibernation and garbage collection overlap.
+//! periods are short, so that flushes, compactions, snapshots, splits, merges, hibernation and garbage collection
+//! overlap.
 //!
 //! | property | what must hold | where |
 //! |---|---|---|
 //! | safety | Reads return what was acknowledged. Replicas are equal. No region loses a voter. | `workloads`, `load`, `checks` |
 //! | liveness | Every region takes writes while a minority is faulty. Afterwards the cluster becomes healthy, the safe point advances, and a backup succeeds. | `checks` |
-//! | honesty | Whenever `status` says that the cluster survives the loss of any store, it does. | `checks` |
+//! | accuracy | Whenever `status` says that the cluster survives the loss of any store, it does. | `checks` |
 //! | bounds | No store exceeds its setting `memory`, hangs, or exits without a reason. | `site` |
 //!
-//! A seed decides the settings, the faults and the requests, but not the timing of the processes. So a replay is likely,
-//! not certain, to fail again. A failure keeps the logs and the stacks of all threads.
+//! A seed decides the settings, the faults and the requests, but not the timing of the processes. So a replay is
+//! likely, not certain, to fail again. A failure keeps the logs and the stacks of all threads.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail at every step")]
 #![expect(clippy::print_stdout, reason = "a long run shows its progress")]
@@ -40,7 +41,7 @@ struct Run {
 }
 
 #[test]
-fn clusters_stay_safe_live_and_honest() {
+fn clusters_stay_safe_and_live_under_faults() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let deadline = SystemClock.now() + Duration::from_secs(number("CHAOS_SECONDS").unwrap_or(300));
     for seed in number("SEED").unwrap_or_else(new_seed).. {

@@ -60,7 +60,7 @@ const VARIANTS: [&[&str]; 3] = [
     &["engine.raft.write-buffer=2MiB", "engine.raft.write-buffer=16MiB"],
 ];
 
-/// A cluster with its client. After a panic, dropping it saves the evidence.
+/// A cluster with its client. After a panic, dropping it saves the logs and stack traces.
 pub(crate) struct Site {
     /// Unmounted before the directory of the cluster is deleted.
     pub(crate) small_disk: Option<SmallDisk>,
@@ -188,11 +188,11 @@ impl Site {
     /// Updates [`Site::peak_hibernated`]. No store may be faulty.
     pub(crate) fn count_hibernated(&mut self) {
         let metrics = self.page(0, "/metrics").unwrap();
-        let count = number_after(&metrics, "tinykv_raftstore_regions_sleeping ").unwrap();
+        let count = number_after(&metrics, "tinykv_raftstore_regions_hibernated ").unwrap();
         self.peak_hibernated = self.peak_hibernated.max(count);
     }
 
-    fn save_evidence(&self, dir: &Path) -> std::io::Result<()> {
+    fn save_diagnostics(&self, dir: &Path) -> std::io::Result<()> {
         fs::create_dir_all(dir)?;
         for command in ["status", "stores", "regions", "operators"] {
             let output = self.ctl(command).map_or_else(|error| error, |output| output.to_string());
@@ -218,7 +218,7 @@ impl Drop for Site {
         }
         let seed = self.seed;
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("chaos-{seed}"));
-        match self.save_evidence(&dir) {
+        match self.save_diagnostics(&dir) {
             Ok(()) => self.note(&format!("logs and stacks are in {}", dir.display())),
             Err(error) => self.note(&format!("{} is incomplete: {error}", dir.display())),
         }

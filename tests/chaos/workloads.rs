@@ -31,7 +31,7 @@ fn value(number: u64, bytes: usize) -> Bytes {
 fn number_of(found: Option<&Bytes>) -> u64 {
     let Some(found) = found else { return 0 };
     let number = u64::from_be_bytes(*found.first_chunk().unwrap());
-    assert!(*found == value(number, found.len()), "the value {number} is damaged");
+    assert!(*found == value(number, found.len()), "the value {number} is corrupt");
     number
 }
 

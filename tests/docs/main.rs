@@ -1,4 +1,4 @@
-//! Does what docs/client.md and docs/tutorial.md tell a newcomer to do, and compares what the programs print with the text.
+//! Follows docs/client.md and docs/tutorial.md as a new user does, and compares the output with the text.
 //!
 //! The tests take commands, programs and output from the fenced blocks of the documents. They change one thing: the
 //! address of the scheduler, because each test has a cluster of its own on free ports.

@@ -99,7 +99,8 @@ impl Newcomer {
     }
 }
 
-/// Creates a directory that contains a clone of this repository: links to its parts, and to a program that `make` builds.
+/// Creates a directory that contains a clone of this repository: links to its parts, and to a binary that `make`
+/// builds.
 fn clone_repository() -> TempDir {
     let home = tempfile::tempdir().expect("the system has a directory for temporary files");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

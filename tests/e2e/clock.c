@@ -1,8 +1,8 @@
-// Moves the wall clock of one program, and of no other: loaded before the C library, it answers for
-// `clock_gettime`. Steady clocks stay as they are.
+// Moves the wall clock of one process only: preloaded before the C library, it intercepts
+// `clock_gettime`. Monotonic clocks stay as they are.
 //
-// The file CLOCKS/<name of the program> holds the distance in seconds, as eight bytes; who writes there moves the
-// clock at once.
+// The file CLOCKS/<name of the binary> contains the offset in seconds, as eight bytes. A write to it moves the
+// clock immediately.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>

@@ -1,7 +1,7 @@
 //! The wall clocks of the machines jump, by minutes and by days, and not all in the same direction.
 //!
-//! Timestamps begin with the scheduler's wall clock. They must only grow all the same, and transactions must
-//! see each other in their order.
+//! Timestamps are based on the scheduler's wall clock. They must still increase, and transactions must see each other
+//! in timestamp order.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -15,20 +15,20 @@ use tinykv_client::{Client, Error, Timestamp, Transaction};
 use tokio::task::JoinSet;
 use util::Rng;
 
-use crate::world::{World, quick};
+use crate::fixture::{Fixture, quick};
 
 const ACCOUNTS: u64 = 5;
 const BALANCE: u64 = 100;
 /// In seconds.
 const DAY: i64 = 24 * 60 * 60;
 
-/// The wall clocks of a cluster's programs.
+/// The wall clocks of a cluster's processes.
 struct Clocks {
     directory: PathBuf,
 }
 
 impl Clocks {
-    /// Compiles the library that moves the clocks, and returns what the programs need in their environment.
+    /// Compiles the library that moves the clocks, and returns the environment variables that load it.
     fn new(directory: &Path) -> (Clocks, Vec<(&'static str, PathBuf)>) {
         let library = preload_library("tests/e2e/clock.c", directory);
         let clocks = Clocks { directory: directory.to_owned() };
@@ -78,7 +78,7 @@ async fn transfer(client: Client, seed: u64, done: Arc<AtomicU32>, is_over: Arc<
     }
 }
 
-/// Adds up all accounts. Returns when that was, as transactions see it.
+/// Adds up all accounts. Returns the timestamp of the read.
 async fn audit(client: &Client) -> tinykv_client::Result<Timestamp> {
     let txn = client.begin().await?;
     let mut sum = 0;
@@ -94,9 +94,9 @@ async fn wall_clocks_jump_and_timestamps_only_grow() {
     let directory = tempfile::tempdir().unwrap();
     let (clocks, environment) = Clocks::new(directory.path());
     let settings = Settings { environment, ..quick() };
-    let mut world = World::with(Cluster::start(3, &settings)).await;
-    world.wait_for_replicas().await;
-    let mut txn = world.client.begin().await.unwrap();
+    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
+    fixture.wait_for_replicas().await;
+    let mut txn = fixture.client.begin().await.unwrap();
     for number in 0..ACCOUNTS {
         txn.put(account(number), BALANCE.to_string()).unwrap();
     }
@@ -106,21 +106,21 @@ async fn wall_clocks_jump_and_timestamps_only_grow() {
     let is_over = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
     for seed in 0..4 {
-        clients.spawn(transfer(world.client.clone(), seed, done.clone(), is_over.clone()));
+        clients.spawn(transfer(fixture.client.clone(), seed, done.clone(), is_over.clone()));
     }
-    let mut newest = world.client.scheduler().timestamp().await.unwrap();
+    let mut newest = fixture.client.scheduler().timestamp().await.unwrap();
     let first = newest;
     let jumps = [(-60, 0), (DAY, -DAY), (-DAY, DAY), (2 * DAY, 0), (0, 0)];
     for (number, (scheduler, stores)) in jumps.into_iter().enumerate() {
         clocks.set(scheduler, stores);
         if number == 3 {
-            // Its successor reads the clock before it has given anything.
-            world.cluster.kill_scheduler();
-            world.cluster.start_scheduler();
+            // The next scheduler reads the clock before it has issued any timestamp.
+            fixture.cluster.kill_scheduler();
+            fixture.cluster.start_scheduler();
         }
         let until = done.load(Relaxed) + 50;
         eventually("transfers", async || {
-            match audit(&world.client).await {
+            match audit(&fixture.client).await {
                 Ok(timestamp) => {
                     assert!(timestamp > newest, "{timestamp} after {newest}");
                     newest = timestamp;
@@ -133,7 +133,7 @@ async fn wall_clocks_jump_and_timestamps_only_grow() {
     }
     is_over.store(true, Relaxed);
     clients.join_all().await;
-    // The clocks did jump: a day of them is in the timestamps.
+    // The clocks did jump: the timestamps have advanced by a day.
     let passed = newest.physical_ms() - first.physical_ms();
     assert!(passed > DAY.unsigned_abs() * 1000, "{passed} ms");
 }

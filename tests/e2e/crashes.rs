@@ -1,11 +1,11 @@
-//! Stores go on without the scheduler, and stop without it.
+//! Stores continue without the scheduler, and stop without it.
 
 use std::time::Duration;
 
 use test_support::cluster::eventually;
 use util::clock::{Clock, SystemClock};
 
-use crate::world::{World, key, value};
+use crate::fixture::{Fixture, key, value};
 
 /// Enough rows for more than one region.
 const ROWS: u32 = 300;
@@ -13,11 +13,11 @@ const ROWS: u32 = 300;
 /// When a machine shuts down, all servers get the signal at the same time. In this test, the scheduler ends first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn stores_stop_in_time_after_the_scheduler() {
-    let mut world = World::start(3).await;
-    world.fill(100).await;
-    world.cluster.stop_scheduler();
+    let mut fixture = Fixture::start(3).await;
+    fixture.fill(100).await;
+    fixture.cluster.stop_scheduler();
     let start = SystemClock.now();
-    let stores = (0..3).map(|index| world.cluster.take_store(index)).collect::<Vec<_>>();
+    let stores = (0..3).map(|index| fixture.cluster.take_store(index)).collect::<Vec<_>>();
     for store in &stores {
         store.terminate();
     }
@@ -25,7 +25,7 @@ async fn stores_stop_in_time_after_the_scheduler() {
         let (status, log) = store.finish();
         assert!(status.success(), "{log:?}");
     }
-    // Each store tries to transfer its leaders for 3 seconds. A single call to the scheduler may take 10 seconds.
+    // Each store tries to transfer its leaders for 3 seconds. A single request to the scheduler may take 10 seconds.
     let took = SystemClock.now().since(start);
     assert!(took < Duration::from_secs(8), "{took:?}");
 }
@@ -33,19 +33,19 @@ async fn stores_stop_in_time_after_the_scheduler() {
 /// Without the scheduler, new transactions wait for a timestamp. Reads and writes of raw keys succeed, for longer than
 /// a lease or the interval of a heartbeat.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn reads_and_writes_go_on_without_the_scheduler() {
-    let mut world = World::start(3).await;
-    let raw = world.client.raw();
+async fn reads_and_writes_continue_without_the_scheduler() {
+    let mut fixture = Fixture::start(3).await;
+    let raw = fixture.client.raw();
     for number in 0..ROWS {
         raw.put(key(number), value(number)).await.unwrap();
     }
-    eventually("two regions", async || (world.regions().await.len() >= 2).then_some(())).await;
-    world.wait_for_replicas().await;
+    eventually("two regions", async || (fixture.regions().await.len() >= 2).then_some(())).await;
+    fixture.wait_for_replicas().await;
     // Now the client knows all leaders.
     for number in 0..ROWS {
         assert_eq!(raw.get(key(number)).await.unwrap(), Some(value(number)));
     }
-    world.cluster.kill_scheduler();
+    fixture.cluster.kill_scheduler();
     let start = SystemClock.now();
     let mut written = 0;
     while SystemClock.now().since(start) < Duration::from_secs(8) {
@@ -57,6 +57,6 @@ async fn reads_and_writes_go_on_without_the_scheduler() {
         written += 1;
     }
     assert!(written > 100, "{written}");
-    world.cluster.start_scheduler();
-    eventually("a transaction", async || world.client.begin().await.ok()).await;
+    fixture.cluster.start_scheduler();
+    eventually("a transaction", async || fixture.client.begin().await.ok()).await;
 }

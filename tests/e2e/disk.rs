@@ -4,7 +4,7 @@
 
 use test_support::cluster::{Cluster, Settings, SmallDisk, eventually};
 
-use crate::world::{World, key, quick};
+use crate::fixture::{Fixture, key, quick};
 
 /// Settings for one large region, whose writes reach their final files early.
 fn small_buffers() -> Settings {
@@ -31,39 +31,39 @@ async fn a_store_with_a_full_disk_stops_and_keeps_its_data() {
     let mut settings = quick();
     settings.store.push("reserve=16MiB");
     // Only a store that its regions depend on writes to a full disk.
-    let mut world = World::with(Cluster::start(0, &settings)).await;
-    let index = world.cluster.add_store_in(disk.path().join("data"));
+    let mut fixture = Fixture::with(Cluster::start(0, &settings)).await;
+    let index = fixture.cluster.add_store_in(disk.path().join("data"));
     let reserve = disk.path().join("data/RESERVE");
     eventually("a reserve", async || reserve.exists().then_some(())).await;
-    let rows = world.fill(500).await;
-    // Clients cannot fill the disk, but another program can.
+    let rows = fixture.fill(500).await;
+    // Clients cannot fill the disk, but another process can.
     let mut other = std::fs::File::create(disk.path().join("other")).unwrap();
     eventually("the store stops", async || {
         std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
         // The log must use up the space that it has allocated in advance.
         for _ in 0..100 {
-            if world.client.raw().delete(vec![b'k'; 8000]).await.is_err() {
+            if fixture.client.raw().delete(vec![b'k'; 8000]).await.is_err() {
                 break;
             }
         }
-        world.cluster.store(index).exit_status()
+        fixture.cluster.store(index).exit_status()
     })
     .await;
-    let (status, log) = world.cluster.take_store(index).finish();
+    let (status, log) = fixture.cluster.take_store(index).finish();
     assert_eq!(status.code(), Some(28), "{log:?}");
     let has_reason = log.iter().any(|line| line.contains("No space left on device"));
     assert!(has_reason, "{:?}", log.last());
 
-    world.cluster.start_store(index);
-    assert!(world.cluster.store(index).log().contains("the store starts with its reserve"));
+    fixture.cluster.start_store(index);
+    assert!(fixture.cluster.store(index).log().contains("the store starts with its reserve"));
     assert!(!reserve.exists());
-    world.cluster.kill_store(index);
+    fixture.cluster.kill_store(index);
     disk.resize("1g");
-    world.cluster.start_store(index);
+    fixture.cluster.start_store(index);
     eventually("a new reserve", async || reserve.exists().then_some(())).await;
-    world.expect(&rows).await;
+    fixture.expect(&rows).await;
     eventually("writes", async || {
-        let mut txn = world.client.begin().await.ok()?;
+        let mut txn = fixture.client.begin().await.ok()?;
         txn.put("after", "it").ok()?;
         txn.commit().await.ok().map(drop)
     })
@@ -77,9 +77,9 @@ async fn an_almost_full_disk_rejects_data_accepts_deletes_and_recovers() {
         .expect("only root can mount a file system");
     let settings = small_buffers();
     // The region has a single replica, so it depends on this disk.
-    let mut world = World::with(Cluster::start(0, &settings)).await;
-    let index = world.cluster.add_store_in(disk.path().join("data"));
-    let raw = world.client.raw();
+    let mut fixture = Fixture::with(Cluster::start(0, &settings)).await;
+    let index = fixture.cluster.add_store_in(disk.path().join("data"));
+    let raw = fixture.client.raw();
     let value = incompressible(1 << 20);
     let before = disk.free();
     for number in 0..32 {
@@ -89,22 +89,22 @@ async fn an_almost_full_disk_rejects_data_accepts_deletes_and_recovers() {
     let other = before - (90 << 20);
     eventually("short logs", async || (disk.free() > other + (40 << 20)).then_some(())).await;
     std::fs::write(disk.path().join("other"), vec![0; usize::try_from(other).unwrap()]).unwrap();
-    let rejection = format!("the disk of store {} is almost full", world.store_id(index).await);
+    let rejection = format!("the disk of store {} is almost full", fixture.store_id(index).await);
     let error = eventually("a rejection", async || raw.put("k", "v").await.err()).await;
     assert!(error.to_string().contains(&rejection) && !error.is_undetermined(), "{error}");
-    let mut txn = world.client.begin().await.unwrap();
+    let mut txn = fixture.client.begin().await.unwrap();
     txn.put("k", "v").unwrap();
     assert!(txn.commit().await.unwrap_err().to_string().contains(&rejection));
 
-    let mut txn = world.client.begin().await.unwrap();
+    let mut txn = fixture.client.begin().await.unwrap();
     txn.delete("k").unwrap();
     txn.commit().await.unwrap();
     for number in 0..32 {
         raw.delete(key(number)).await.unwrap();
     }
     eventually("new data", async || raw.put("k", "v").await.ok()).await;
-    assert!(world.cluster.store(index).exit_status().is_none());
-    assert!(world.cluster.store(index).log().contains("the disk has space again"));
+    assert!(fixture.cluster.store(index).exit_status().is_none());
+    assert!(fixture.cluster.store(index).log().contains("the disk has space again"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -114,10 +114,10 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
         .expect("only root can mount a file system");
     let settings = small_buffers();
     // The first store leads.
-    let mut world = World::with(Cluster::start(0, &settings)).await;
-    let index = world.cluster.add_store_in(disk.path().join("data"));
-    let others = [(); 2].map(|()| world.cluster.add_store());
-    let client = world.client.clone();
+    let mut fixture = Fixture::with(Cluster::start(0, &settings)).await;
+    let index = fixture.cluster.add_store_in(disk.path().join("data"));
+    let others = [(); 2].map(|()| fixture.cluster.add_store());
+    let client = fixture.client.clone();
     let survives = async || gateway::assess_cluster(client.clone()).await.survives_store_loss;
     eventually("health", async || survives().await.then_some(())).await;
 
@@ -130,12 +130,12 @@ async fn a_majority_keeps_writing_and_the_full_store_catches_up_later() {
     for number in 0..160 {
         raw.put(key(number), value.clone()).await.unwrap();
     }
-    assert!(world.cluster.store(index).exit_status().is_none());
+    assert!(fixture.cluster.store(index).exit_status().is_none());
     assert!(!survives().await);
 
     std::fs::remove_file(disk.path().join("other")).unwrap();
     disk.resize("1g");
     eventually("health", async || survives().await.then_some(())).await;
-    world.cluster.kill_store(others[0]);
+    fixture.cluster.kill_store(others[0]);
     eventually("writes", async || raw.put("k", "v").await.ok()).await;
 }

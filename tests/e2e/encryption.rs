@@ -8,10 +8,10 @@ use test_support::cluster::{Cluster, Settings};
 use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
 
+use crate::fixture::{Fixture, quick};
 use crate::load::Load;
-use crate::world::{World, quick};
 
-/// An authority, a certificate that all servers share, and one of a client.
+/// A CA, a certificate that all servers share, and one of a client.
 pub(crate) struct Certificates {
     pub(crate) directory: PathBuf,
     pub(crate) authority: CertificateAuthority,
@@ -25,7 +25,7 @@ impl Certificates {
         Self::of(directory, authority, role)
     }
 
-    /// Makes the certificates, which replaces the files of an earlier authority.
+    /// Creates the certificates, which replaces the files of an earlier CA.
     pub(crate) fn of(directory: &Path, authority: CertificateAuthority, role: Role) -> Self {
         let now = SystemClock.wall();
         let server = authority.store(&[], now).unwrap();
@@ -55,7 +55,7 @@ impl Certificates {
     }
 }
 
-impl World {
+impl Fixture {
     pub(crate) async fn restart_all(&mut self, load: &Load) {
         for index in 0..3 {
             self.cluster.stop_store(index);
@@ -76,54 +76,54 @@ async fn all_certificates_are_replaced_under_load_and_no_write_fails() {
     let settings = Settings { environment: certificates.environment(), ..quick() };
     let cluster = Cluster::start(3, &settings);
     let client = certificates.connect(&cluster).await.unwrap();
-    let mut world = World { cluster, client };
-    world.wait_for_replicas().await;
+    let mut fixture = Fixture { cluster, client };
+    fixture.wait_for_replicas().await;
 
-    let rejected = Client::connect(world.cluster.address()).await;
+    let rejected = Client::connect(fixture.cluster.address()).await;
     let rejected = rejected.err().expect("it has no certificate").to_string();
     assert!(rejected.contains("does not encrypt its connections"), "{rejected}");
-    let rejected = world.client.scheduler().put_store(&proto::metapb::Store::default()).await;
+    let rejected = fixture.client.scheduler().put_store(&proto::metapb::Store::default()).await;
     let rejected = rejected.expect_err("a client is no store").to_string();
     assert!(rejected.contains("the certificate does not permit"), "{rejected}");
 
-    let load = Load::start(&world.client);
+    let load = Load::start(&fixture.client);
     load.wait_for_writes(50).await;
-    // As docs/security.md says. Each server trusts both authorities before it sees a certificate of the new one.
+    // As docs/security.md says. Each server trusts both CAs before it sees a certificate of the new one.
     let authority = certificates.authority.rotate(SystemClock.wall()).unwrap();
     load.wait_for_writes(50).await;
     let certificates = Certificates::of(directory.path(), authority, Role::Client);
     for index in 0..3 {
-        world.cluster.kill_store(index);
+        fixture.cluster.kill_store(index);
         load.wait_for_writes(20).await;
-        world.cluster.start_store(index);
+        fixture.cluster.start_store(index);
         load.wait_for_writes(20).await;
     }
     certificates.authority.retire_previous().unwrap();
-    world.restart_all(&load).await;
+    fixture.restart_all(&load).await;
     let written = load.stop().await;
-    world.expect_written(&written).await;
+    fixture.expect_written(&written).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn encryption_is_switched_on_under_load_and_no_write_fails() {
     let directory = tempfile::tempdir().unwrap();
     let certificates = Certificates::new(directory.path(), Role::Client);
-    let mut world = World::start(3).await;
-    let load = Load::start(&world.client);
+    let mut fixture = Fixture::start(3).await;
+    let load = Load::start(&fixture.client);
     load.wait_for_writes(50).await;
 
     let mut both = certificates.environment();
     both.push(("TINYKV_SECURITY_ACCEPT_PLAIN", "true".into()));
     both.push(("TINYSCHEDULER_SECURITY_ACCEPT_PLAIN", "true".into()));
-    world.cluster.set_environment(both);
-    world.restart_all(&load).await;
+    fixture.cluster.set_environment(both);
+    fixture.restart_all(&load).await;
     let mut written = load.stop().await;
 
-    world.client = certificates.connect(&world.cluster).await.unwrap();
-    let load = Load::continue_after(&world.client, &written);
-    world.cluster.set_environment(certificates.environment());
-    world.restart_all(&load).await;
+    fixture.client = certificates.connect(&fixture.cluster).await.unwrap();
+    let load = Load::continue_after(&fixture.client, &written);
+    fixture.cluster.set_environment(certificates.environment());
+    fixture.restart_all(&load).await;
     written.extend(load.stop().await);
-    world.expect_written(&written).await;
-    Client::connect(world.cluster.address()).await.err().expect("it has no certificate");
+    fixture.expect_written(&written).await;
+    Client::connect(fixture.cluster.address()).await.err().expect("it has no certificate");
 }

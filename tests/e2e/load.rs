@@ -13,7 +13,7 @@ use test_support::cluster::{Cluster, Settings};
 use tinykv_client::Client;
 use tokio::task::JoinSet;
 
-use crate::world::{World, key, quick, value};
+use crate::fixture::{Fixture, key, quick, value};
 
 const WRITERS: u32 = 4;
 
@@ -110,7 +110,7 @@ async fn write(client: &Client, key: &Bytes, value: &Bytes) -> tinykv_client::Re
     txn.commit().await.map(drop)
 }
 
-impl World {
+impl Fixture {
     /// Checks that all acknowledged rows exist. Other rows may exist only if their outcome is unknown.
     pub(crate) async fn expect_written(&self, written: &Written) {
         assert!(written.failures.is_empty(), "{:?}", written.failures);
@@ -131,33 +131,33 @@ async fn a_cluster_is_upgraded_and_no_write_fails() {
     let own = binary("tinykv-server").parent().unwrap().to_owned();
     let earlier = std::env::var_os("EARLIER").map_or(own.clone(), PathBuf::from);
     let settings = Settings { binaries: Some(earlier.clone()), ..quick() };
-    let mut world = World::with(Cluster::start(3, &settings)).await;
-    world.wait_for_replicas().await;
-    let load = Load::start(&world.client);
-    eventually("six regions", async || (world.regions().await.len() >= 6).then_some(())).await;
-    let label = fs::read_to_string(world.cluster.data_of(0).join("kv/ENGINE")).unwrap();
+    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
+    fixture.wait_for_replicas().await;
+    let load = Load::start(&fixture.client);
+    eventually("six regions", async || (fixture.regions().await.len() >= 6).then_some(())).await;
+    let label = fs::read_to_string(fixture.cluster.data_of(0).join("kv/ENGINE")).unwrap();
     let written = if label == format!("kv {}\n", engine::FORMAT) {
         for version in [own, earlier] {
-            world.cluster.use_binaries_in(version);
-            restart_one_by_one(&mut world.cluster, &load).await;
+            fixture.cluster.use_binaries_in(version);
+            restart_one_by_one(&mut fixture.cluster, &load).await;
         }
         load.stop().await
     } else {
         let mut written = load.stop().await;
         // A rolling upgrade is rejected, and leaves the directory to the earlier version.
-        world.cluster.stop_store(0);
-        let cluster = &mut world.cluster;
+        fixture.cluster.stop_store(0);
+        let cluster = &mut fixture.cluster;
         let reason = cluster.start_rejected_store(&cluster.data_of(0), cluster.store_address(0));
         assert!(reason.contains("stop all stores and schedulers"), "{reason}");
         cluster.start_store(0);
-        world.cluster.use_binaries_in(own);
-        restart_together(&mut world.cluster);
-        let load = Load::continue_after(&world.client, &written);
+        fixture.cluster.use_binaries_in(own);
+        restart_together(&mut fixture.cluster);
+        let load = Load::continue_after(&fixture.client, &written);
         load.wait_for_writes(100).await;
         written.extend(load.stop().await);
         written
     };
-    world.expect_written(&written).await;
+    fixture.expect_written(&written).await;
 }
 
 async fn restart_one_by_one(cluster: &mut Cluster, load: &Load) {

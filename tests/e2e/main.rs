@@ -1,6 +1,6 @@
 //! Directed tests on clusters of real processes. `make e2e` runs them. Random faults under load are in `tests/chaos`.
 //!
-//! The simulation runs many more histories, but it leaves out the real programs, their sockets, their disks and the
+//! The simulation runs many more histories, but it leaves out the real binaries, their sockets, their disks and the
 //! system's clock.
 //!
 //! | file | events |
@@ -9,7 +9,7 @@
 //! | `stores` | a store is added, another one is removed |
 //! | `load` | all servers are replaced by another version |
 //! | `disk` | the disk of a store is full |
-//! | `recover` | two of three stores are lost for good |
+//! | `recover` | two of three stores are lost permanently |
 //! | `monitoring` | servers are killed while Prometheus watches |
 //! | `clocks` | wall clocks jump by days |
 //! | `encryption` | all certificates are replaced; encryption is switched on in a running cluster |
@@ -26,10 +26,10 @@ mod clocks;
 mod crashes;
 mod disk;
 mod encryption;
+mod fixture;
 mod load;
 mod monitoring;
 mod proxy;
 mod recover;
 mod s3;
 mod stores;
-mod world;

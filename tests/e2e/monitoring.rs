@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use test_support::cluster::{Cluster, Process, eventually};
 
-use crate::world::{World, quick};
+use crate::fixture::{Fixture, quick};
 
 const RULES: &str = include_str!("../../packaging/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../packaging/monitoring/dashboard.json");
@@ -67,11 +67,11 @@ impl Prometheus {
 async fn every_query_finds_its_metrics_and_killed_servers_raise_alerts() {
     let mut settings = quick();
     settings.scheduler.push("schedule.max-store-disconnect-time=5s");
-    let mut world = World::with(Cluster::start(3, &settings)).await;
-    world.wait_for_replicas().await;
-    let prometheus = Prometheus::watch(&world.cluster);
+    let mut fixture = Fixture::with(Cluster::start(3, &settings)).await;
+    fixture.wait_for_replicas().await;
+    let prometheus = Prometheus::watch(&fixture.cluster);
     prometheus.finds("sum(up) == 4").await;
-    world.fill(10).await;
+    fixture.fill(10).await;
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().unwrap() {
@@ -83,7 +83,7 @@ async fn every_query_finds_its_metrics_and_killed_servers_raise_alerts() {
     for rule in groups["groups"][0]["rules"].as_array().unwrap() {
         let query = rule["query"].as_str().unwrap();
         eventually(query, async || prometheus.query(query).is_empty().then_some(())).await;
-        // A rule with a mistyped metric or label is silent as well.
+        // A rule with a mistyped metric or label would never fire.
         for selector in query.split([' ', '(', ')', '[']).filter(|it| it.starts_with("tiny")) {
             prometheus.finds(selector).await;
         }
@@ -91,11 +91,11 @@ async fn every_query_finds_its_metrics_and_killed_servers_raise_alerts() {
         assert!(include_str!("../../docs/operations/alarms.md").contains(&name), "{name}");
     }
 
-    world.cluster.kill_store(2);
+    fixture.cluster.kill_store(2);
     prometheus.fires("TinyKVStoreDown").await;
-    world.cluster.kill_store(1);
+    fixture.cluster.kill_store(1);
     prometheus.fires("TinyKVRegionsWithoutLeader").await;
     prometheus.fires("TinyKVServerDown").await;
-    world.cluster.kill_scheduler();
+    fixture.cluster.kill_scheduler();
     prometheus.fires("TinyKVNoScheduler").await;
 }

@@ -10,8 +10,8 @@ use tinykv_client::Client;
 use util::clock::{Clock as _, SystemClock};
 
 use crate::encryption::Certificates;
+use crate::fixture::{Fixture, quick};
 use crate::load::Load;
-use crate::world::{World, quick};
 
 /// Starts a proxy with the certificate of the client. Returns its process and its address.
 fn start_proxy(cluster: &Cluster, certificates: &Certificates) -> (Process, String) {
@@ -34,35 +34,35 @@ async fn a_client_without_certificates_uses_an_encrypted_cluster_and_no_write_fa
     let cluster = Cluster::start(3, &settings);
     let (proxy, address) = start_proxy(&cluster, &certificates);
     let client = Client::connect(&address).await.unwrap();
-    let mut world = World { cluster, client };
-    world.wait_for_replicas().await;
-    let load = Load::start(&world.client);
+    let mut fixture = Fixture { cluster, client };
+    fixture.wait_for_replicas().await;
+    let load = Load::start(&fixture.client);
     load.wait_for_writes(50).await;
 
     // After the second restart, the servers reject the certificate with which the proxy has started.
     let authority = certificates.authority.rotate(SystemClock.wall()).unwrap();
     load.wait_for_writes(50).await;
     let certificates = Certificates::of(directory.path(), authority, Role::Admin);
-    world.restart_all(&load).await;
+    fixture.restart_all(&load).await;
     certificates.authority.retire_previous().unwrap();
-    world.restart_all(&load).await;
+    fixture.restart_all(&load).await;
 
-    let known = world.client.scheduler().stores(false).await.unwrap();
-    world.cluster.add_store();
+    let known = fixture.client.scheduler().stores(false).await.unwrap();
+    fixture.cluster.add_store();
     eventually("the new store to lead a region", async || {
         let is_new = |id| known.iter().all(|store| store.id != id);
-        let regions = world.regions().await.into_iter();
+        let regions = fixture.regions().await.into_iter();
         let (region, peer) = regions.map(|found| found.region).find_map(|region| {
             let peer = *region.peers.iter().find(|peer| is_new(peer.store_id))?;
             Some((region, peer))
         })?;
         // The scheduler may move the peer meanwhile.
-        world.client.admin().transfer_leader(&region, peer).await.ok()
+        fixture.client.admin().transfer_leader(&region, peer).await.ok()
     })
     .await;
     load.wait_for_writes(50).await;
     let written = load.stop().await;
-    world.expect_written(&written).await;
+    fixture.expect_written(&written).await;
 
     proxy.terminate();
     let (status, log) = proxy.finish();

@@ -1,11 +1,11 @@
-//! Two of three stores are lost for good. The third one has everything, and becomes a whole cluster again.
+//! Two of three stores are lost permanently. The third one has everything, and becomes a whole cluster again.
 
 use std::process::Command;
 
 use test_support::cluster::binary;
 use test_support::cluster::eventually;
 
-use crate::world::World;
+use crate::fixture::Fixture;
 
 /// Runs `tinykv-ctl`, which must succeed, and returns its output.
 fn ctl(arguments: &[&str]) -> String {
@@ -16,10 +16,10 @@ fn ctl(arguments: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys() {
-    let mut world = World::start(3).await;
-    let mut rows = world.fill(1500).await;
-    let lost = [world.store_id(0).await, world.store_id(1).await];
-    let address = world.cluster.address().to_owned();
+    let mut fixture = Fixture::start(3).await;
+    let mut rows = fixture.fill(1500).await;
+    let lost = [fixture.store_id(0).await, fixture.store_id(1).await];
+    let address = fixture.cluster.address().to_owned();
     // A majority has every row. The check succeeds when all three have them, also those of regions that were split just
     // now, which the scheduler may not know yet.
     eventually("equal replicas", async || {
@@ -29,10 +29,10 @@ async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys(
     })
     .await;
     for store in 0..3 {
-        world.cluster.kill_store(store);
+        fixture.cluster.kill_store(store);
     }
 
-    let dir = world.cluster.data_of(2);
+    let dir = fixture.cluster.data_of(2);
     let dir = dir.to_str().expect("the path is text");
     let planned = ctl(&["recover", dir]);
     assert!(planned.contains("nothing has changed yet"), "{planned}");
@@ -54,7 +54,7 @@ async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys(
         (stores.matches("down for").count() == 3).then_some(())
     })
     .await;
-    world.cluster.start_store(2);
+    fixture.cluster.start_store(2);
     for store in lost {
         let id = store.to_string();
         eventually("the scheduler to forget a store", async || {
@@ -64,13 +64,13 @@ async fn a_cluster_that_has_lost_two_of_three_stores_is_recovered_with_all_keys(
         })
         .await;
     }
-    let log = world.cluster.start_removed_store(0);
+    let log = fixture.cluster.start_removed_store(0);
     assert!(log.contains("the store was removed from the cluster"), "{log}");
-    world.expect(&rows).await;
-    world.cluster.add_store();
-    world.cluster.add_store();
-    world.wait_for_replicas().await;
-    rows.extend(world.fill(2000).await);
-    world.cluster.kill_store(2);
-    world.expect(&rows).await;
+    fixture.expect(&rows).await;
+    fixture.cluster.add_store();
+    fixture.cluster.add_store();
+    fixture.wait_for_replicas().await;
+    rows.extend(fixture.fill(2000).await);
+    fixture.cluster.kill_store(2);
+    fixture.expect(&rows).await;
 }

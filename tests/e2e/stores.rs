@@ -5,121 +5,123 @@ use std::process::{Command, Stdio};
 use test_support::cluster::binary;
 use test_support::cluster::eventually;
 
-use crate::world::World;
+use crate::fixture::Fixture;
 
 /// Runs `tinykv-ctl`. Returns its output, or its error.
-fn ctl(world: &World, arguments: &[&str]) -> Result<String, String> {
+fn ctl(fixture: &Fixture, arguments: &[&str]) -> Result<String, String> {
     let mut ctl = Command::new(binary("tinykv-ctl"));
-    let output = ctl.args(["--scheduler", world.cluster.address()]).args(arguments).output();
+    let output = ctl.args(["--scheduler", fixture.cluster.address()]).args(arguments).output();
     let output = output.unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-fn store(world: &World, command: &str, id: u64) -> Result<String, String> {
-    ctl(world, &["store", command, &id.to_string()])
+fn store(fixture: &Fixture, command: &str, id: u64) -> Result<String, String> {
+    ctl(fixture, &["store", command, &id.to_string()])
 }
 
 /// Returns the number of regions that a store leads.
-async fn leaders(world: &World, id: u64) -> usize {
-    let regions = world.regions().await;
+async fn leaders(fixture: &Fixture, id: u64) -> usize {
+    let regions = fixture.regions().await;
     regions.iter().filter(|found| found.leader.is_some_and(|leader| leader.store_id == id)).count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_new_store_gets_its_share_and_a_removed_store_loses_no_data() {
-    let mut world = World::start(3).await;
-    let rows = world.fill(1500).await;
+    let mut fixture = Fixture::start(3).await;
+    let rows = fixture.fill(1500).await;
     let regions = eventually("ten regions", async || {
-        let count = world.regions().await.len();
+        let count = fixture.regions().await.len();
         (count >= 10).then_some(count)
     })
     .await;
-    let leaving = world.store_id(0).await;
-    let rejected = store(&world, "remove", leaving).unwrap_err();
+    let leaving = fixture.store_id(0).await;
+    let rejected = store(&fixture, "remove", leaving).unwrap_err();
     assert!(rejected.contains("have no store to move to"), "{rejected}");
-    let index = world.cluster.add_store();
-    let new = world.store_id(index).await;
+    let index = fixture.cluster.add_store();
+    let new = fixture.store_id(index).await;
     eventually("the new store to get its share", async || {
-        let peers = world.peers().await;
+        let peers = fixture.peers().await;
         // The share of the new store is a quarter of all replicas.
         (peers.get(&new).copied().unwrap_or_default() >= regions / 2).then_some(())
     })
     .await;
-    world.expect(&rows).await;
+    fixture.expect(&rows).await;
 
     // While a region is being moved, the scheduler may refuse to begin.
-    let removed = eventually("the removal", async || store(&world, "remove", leaving).ok()).await;
+    let removed = eventually("the removal", async || store(&fixture, "remove", leaving).ok()).await;
     assert!(removed.contains("removed"), "{removed}");
-    assert_eq!(world.peers().await.get(&leaving), None, "the store has no peer left");
-    world.wait_for_replicas().await;
-    world.cluster.kill_store(0);
-    world.expect(&rows).await;
+    assert_eq!(fixture.peers().await.get(&leaving), None, "the store has no peer left");
+    fixture.wait_for_replicas().await;
+    fixture.cluster.kill_store(0);
+    fixture.expect(&rows).await;
     // Every region has three replicas, so another store may fail, too.
-    world.cluster.kill_store(1);
-    world.expect(&rows).await;
+    fixture.cluster.kill_store(1);
+    fixture.expect(&rows).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_store_is_maintained_and_then_its_machine_is_lost_and_replaced() {
-    let mut world = World::start(3).await;
-    let rows = world.fill(300).await;
-    let first = world.store_id(0).await;
-    let second = world.store_id(1).await;
-    eventually("a store without leaders", async || store(&world, "drain", first).ok()).await;
-    assert_eq!(leaders(&world, first).await, 0);
-    let rejected = store(&world, "drain", second).unwrap_err();
+    let mut fixture = Fixture::start(3).await;
+    let rows = fixture.fill(300).await;
+    let first = fixture.store_id(0).await;
+    let second = fixture.store_id(1).await;
+    eventually("a store without leaders", async || store(&fixture, "drain", first).ok()).await;
+    assert_eq!(leaders(&fixture, first).await, 0);
+    let rejected = store(&fixture, "drain", second).unwrap_err();
     assert!(rejected.contains("would lose its majority"), "{rejected}");
 
     // The scheduler remembers the change, although it and the store restart.
-    world.cluster.stop_store(0);
-    world.cluster.kill_scheduler();
-    world.cluster.start_scheduler();
-    world.expect(&rows).await;
-    world.cluster.start_store(0);
-    let whole = store(&world, "wait", first).unwrap();
+    fixture.cluster.stop_store(0);
+    fixture.cluster.kill_scheduler();
+    fixture.cluster.start_scheduler();
+    fixture.expect(&rows).await;
+    fixture.cluster.start_store(0);
+    let whole = store(&fixture, "wait", first).unwrap();
     assert!(whole.contains("drained"), "{whole}");
-    assert_eq!(leaders(&world, first).await, 0);
-    store(&world, "resume", first).unwrap();
+    assert_eq!(leaders(&fixture, first).await, 0);
+    store(&fixture, "resume", first).unwrap();
 
-    let rejected = store(&world, "forget", second).unwrap_err();
+    let rejected = store(&fixture, "forget", second).unwrap_err();
     assert!(rejected.contains("is not down"), "{rejected}");
-    world.cluster.kill_store(1);
-    eventually("the scheduler to forget the store", async || store(&world, "forget", second).ok())
-        .await;
-    ctl(&world, &["gc"]).expect("gc does not need the forgotten store");
-    let log = world.cluster.start_removed_store(1);
+    fixture.cluster.kill_store(1);
+    eventually("the scheduler to forget the store", async || {
+        store(&fixture, "forget", second).ok()
+    })
+    .await;
+    ctl(&fixture, &["gc"]).expect("gc does not need the forgotten store");
+    let log = fixture.cluster.start_removed_store(1);
     assert!(log.contains("the store was removed from the cluster"), "{log}");
-    world.cluster.replace_machine(1);
-    world.cluster.start_store(1);
-    assert_ne!(world.store_id(1).await, second, "the address belongs to a new store");
-    world.wait_for_replicas().await;
-    world.expect(&rows).await;
+    fixture.cluster.replace_machine(1);
+    fixture.cluster.start_store(1);
+    assert_ne!(fixture.store_id(1).await, second, "the address belongs to a new store");
+    fixture.wait_for_replicas().await;
+    fixture.expect(&rows).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn all_stores_restart_one_after_the_other_while_the_cluster_serves() {
-    let mut world = World::start(3).await;
-    let rows = world.fill(300).await;
+    let mut fixture = Fixture::start(3).await;
+    let rows = fixture.fill(300).await;
     let home = tempfile::tempdir().unwrap();
     // The command asks this test to restart a store, and waits until that has happened.
     let command = "echo $STORE_ADDRESS > asking; mv asking asked; until rm done; do sleep 0.1; done 2> /dev/null";
     let mut ctl = Command::new(binary("tinykv-ctl"));
-    ctl.args(["--scheduler", world.cluster.address(), "rolling-restart", command]);
+    ctl.args(["--scheduler", fixture.cluster.address(), "rolling-restart", command]);
     let restarting = ctl.current_dir(home.path()).stdout(Stdio::piped()).spawn().unwrap();
     for _ in 0..3 {
         let asked = home.path().join("asked");
         let address =
             eventually("the next store", async || std::fs::read_to_string(&asked).ok()).await;
         std::fs::remove_file(asked).unwrap();
-        let index = world.cluster.index_of(address.trim());
-        assert_eq!(leaders(&world, world.store_id(index).await).await, 0);
-        world.cluster.stop_store(index);
-        world.expect(&rows).await;
-        world.cluster.start_store(index);
+        let index = fixture.cluster.index_of(address.trim());
+        assert_eq!(leaders(&fixture, fixture.store_id(index).await).await, 0);
+        fixture.cluster.stop_store(index);
+        fixture.expect(&rows).await;
+        fixture.cluster.start_store(index);
         std::fs::write(home.path().join("done"), "").unwrap();
     }
     let output = restarting.wait_with_output().unwrap();
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "restarted  3\n");
-    world.expect(&rows).await;
+    fixture.expect(&rows).await;
 }

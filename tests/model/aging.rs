@@ -7,13 +7,13 @@ use tonic::transport::Endpoint;
 
 use crate::backups::{Fault, Form};
 use crate::ctl::{Attempt, until};
+use crate::fixture::Fixture;
 use crate::history::History;
 use crate::model::{Key, NAMES};
 use crate::regions::members;
 use crate::stores::State;
-use crate::world::World;
 
-impl World<'_> {
+impl Fixture<'_> {
     pub(crate) async fn age(&mut self) {
         let mut names = NAMES;
         self.rng.shuffle(&mut names);
@@ -61,7 +61,7 @@ impl World<'_> {
         self.compare().await;
     }
 
-    /// Collects garbage while the record that decides about a lock is garbage.
+    /// Runs GC while the commit record that decides the outcome of a lock is garbage.
     async fn collect_primary(&mut self, primary: &'static str, secondary: &'static str) {
         self.abandon(primary, secondary).await;
         self.write_keys(vec![Key::Txn(primary.into())]).await;
@@ -128,18 +128,18 @@ fn succeeded<T: Default + PartialEq + std::fmt::Debug>(response: &T) -> Attempt<
     if *response == T::default() { Ok(()) } else { Err(format!("{response:?}").into()) }
 }
 
-/// Fixed steps, so that the planted bugs depend on no seed.
+/// Fixed steps, so that the mutants are caught regardless of the seed.
 #[tokio::test]
-async fn collection_range_deletes_and_merges_keep_other_keys_and_backups_right() {
+async fn gc_range_deletes_and_merges_preserve_keys_and_backups() {
     let history = History::new();
-    let mut world = Box::pin(World::start(0, &history)).await;
-    world.change("split", "g").await;
-    world.collect_primary("b", "h").await;
-    world.backup(Form::Nightly, Fault::None).await;
-    world.abandon("h", "a").await;
-    world.delete_range("txn", "h", "i").await;
-    let regions = world.regions.len();
-    world.merge("h").await;
-    assert_eq!(world.regions.len(), regions - 1, "{}", history.text());
-    world.backup(Form::Nightly, Fault::None).await;
+    let mut fixture = Box::pin(Fixture::start(0, &history)).await;
+    fixture.change("split", "g").await;
+    fixture.collect_primary("b", "h").await;
+    fixture.backup(Form::Nightly, Fault::None).await;
+    fixture.abandon("h", "a").await;
+    fixture.delete_range("txn", "h", "i").await;
+    let regions = fixture.regions.len();
+    fixture.merge("h").await;
+    assert_eq!(fixture.regions.len(), regions - 1, "{}", history.text());
+    fixture.backup(Form::Nightly, Fault::None).await;
 }

@@ -1,4 +1,4 @@
-//! The steps that make, damage and restore backups.
+//! The steps that make, corrupt and restore backups.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::ctl::Ctl;
+use crate::fixture::Fixture;
 use crate::model::Pairs;
-use crate::world::World;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
@@ -98,7 +98,7 @@ fn list(directory: &Path) -> Vec<PathBuf> {
     paths
 }
 
-impl World<'_> {
+impl Fixture<'_> {
     pub(crate) async fn any_backup(&mut self) {
         let form = self.choose(&[Form::Full, Form::At, Form::Since, Form::Series, Form::Nightly]);
         let fault = self.choose(&[Fault::None, Fault::None, Fault::Kill, Fault::Writes]);
@@ -123,7 +123,7 @@ impl World<'_> {
         if let Some(output) = self.run_backup(&line, fault).await {
             self.check_backup(&begun, &output).await;
             let is_at = form == Form::At;
-            assert!(!is_at || line.ends_with(&output["timestamp"].to_string()), "M1: {output}");
+            assert!(!is_at || line.ends_with(&output["timestamp"].to_string()), "{output}");
             self.history.count("backup: at a timestamp", is_at);
             self.history.count("backup: resumed", form == Form::Resume);
             self.history.count("backup: resumed after a loss", begun.has_seen_loss);
@@ -187,26 +187,26 @@ impl World<'_> {
         command.finish().await
     }
 
-    /// M1: restores a backup that has just reported success.
+    /// Restores a backup that has just reported success.
     async fn check_backup(&mut self, begun: &Begun, output: &Value) {
         let directory = output["directory"].as_str().unwrap_or(&begun.name);
         let name = directory.rsplit('/').next().unwrap();
         let timestamp = output["timestamp"].as_u64().unwrap();
-        let content = self.restore(name, false).await.expect("M1: a new backup can be restored");
+        let content = self.restore(name, false).await.expect("a new backup can be restored");
         let expected = self.model.backup(timestamp, begun.changes, &content);
-        assert_eq!(content, expected, "M1: {name} (left) differs from the model");
+        assert_eq!(content, expected, "{name} (left) differs from the model");
         let base = output["since"].as_str().map(str::to_owned);
         self.history.count("backup: incremental", base.is_some());
         let backup = Complete { timestamp, base, content, is_damaged: false };
         self.backups.complete.insert(name.to_owned(), backup);
     }
 
-    /// M2: checks what a deletion has left.
+    /// Checks the backups that remain after a deletion.
     async fn check_remaining(&self) {
         let mut intact = self.backups.existing();
         intact.retain(|name| self.backups.is_intact(name));
         for base in intact.iter().filter_map(|name| self.backups.complete[name].base.as_ref()) {
-            assert!(self.backups.exists(base), "M2: {base} is deleted, but another one needs it");
+            assert!(self.backups.exists(base), "{base} is deleted, but another one needs it");
         }
         // A backup that was killed may be complete, too.
         let directories = list(&self.backups.directory);
@@ -216,11 +216,11 @@ impl World<'_> {
                 return;
             }
         }
-        panic!("M2: no backup of the series can be restored: {directories:?}");
+        panic!("no backup of the series can be restored: {directories:?}");
     }
 
-    /// Flips a bit in a backup, and lets the next backup meet the damage.
-    pub(crate) async fn damage_backup(&mut self) {
+    /// Flips a bit in a backup, so that the next backup encounters the corruption.
+    pub(crate) async fn corrupt_backup(&mut self) {
         let mut names = self.backups.existing();
         if self.rng.chance(2, 3) {
             // The next nightly backup depends on the newest full one of the series.
@@ -231,7 +231,7 @@ impl World<'_> {
             names.extend(self.backups.interrupted.iter().map(|begun| begun.name.clone()));
         }
         let Some(name) = self.rng.pick(&names) else { return };
-        // Timing decides which range is in which file. Damage to all data files is the same in each replay.
+        // Timing decides which range is in which file. Corrupting all data files has the same in each replay.
         let mut files = list(&self.backups.directory.join(name));
         if self.rng.chance(1, 2) {
             files.retain(|path| path.extension().is_some_and(|extension| extension == "data"));
@@ -252,7 +252,7 @@ impl World<'_> {
             self.restore_again(name, false).await;
         }
         self.backup(Form::Nightly, Fault::None).await;
-        self.history.count("backup: after damage", true);
+        self.history.count("backup: after corruption", true);
     }
 
     pub(crate) async fn restore_any(&mut self) {
@@ -265,10 +265,10 @@ impl World<'_> {
 
     async fn restore_again(&self, name: &str, is_killed: bool) {
         if let Some(found) = self.restore(name, is_killed).await {
-            assert_eq!(found, self.backups.complete[name].content, "M1: {name} has changed");
+            assert_eq!(found, self.backups.complete[name].content, "{name} has changed");
         } else {
-            assert!(!self.backups.is_intact(name), "M1: {name} can no longer be restored");
-            self.history.count("restore: rejects damage", true);
+            assert!(!self.backups.is_intact(name), "{name} can no longer be restored");
+            self.history.count("restore: rejects corruption", true);
         }
     }
 

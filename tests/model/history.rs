@@ -1,11 +1,11 @@
-//! What has happened in a run.
+//! The log of a run.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use util::clock::{Clock, Instant, SystemClock};
 
-/// What many runs must reach. A command counts only if it succeeds.
+/// The cases that a set of runs must cover. A command counts only if it succeeds.
 pub(crate) const CASES: &[&str] = &[
     "split",
     "add-peer",
@@ -26,10 +26,10 @@ pub(crate) const CASES: &[&str] = &[
     "backup: resumed",
     "backup: resumed after a loss",
     "backup: during writes",
-    "backup: after damage",
+    "backup: after corruption",
     "backup: deletes others",
     "restore: killed",
-    "restore: rejects damage",
+    "restore: rejects corruption",
     "recover: killed",
     "recover: a key is older",
     "recover: a key has no replica",

@@ -1,19 +1,21 @@
-//! Random commands of an administrator on real programs, with interruptions, lost stores and flipped bits.
+//! Random commands of an administrator on real binaries, with interruptions, lost stores and flipped bits.
 //!
 //! ```text
 //!   seed ─► steps ─┬─► tinykv-ctl ─► cluster ─► backups ─► second cluster
-//!                  │                    = M3                    = M1
+//!                  │                    =                       =
 //!                  └──────────────►   model   ──────────►     model
 //! ```
 //!
-//! - M1: a backup that has reported success restores the transactional keys as of its timestamp, and each raw key in a
-//!   state that the key had while the backup ran. After damage, a restore may fail, but never gives other data.
-//! - M2: the last restorable backup is never deleted, nor one that a restorable backup continues.
-//! - M3: after `recover`, each key is as the whole log of the newest surviving replica of this key leaves it. No other
-//!   command of an administrator changes a key, except that `delete-range` removes the keys of its range and kind.
+//! - **Restorable backups:** a backup that has reported success restores the transactional keys as of its timestamp,
+//!   and each raw key in a state that the key had while the backup ran. After corruption, a restore may fail, but
+//!   never returns wrong data.
+//! - **Safe retention:** the last restorable backup is never deleted, nor the base of a restorable backup.
+//! - **Exact recovery:** after `recover`, each key has the value that results from the whole log of its newest
+//!   surviving replica. No other command of an administrator changes a key, except that `delete-range` removes the
+//!   keys of its range and kind.
 //!
-//! A seed decides the commands, but not the timing of the processes. So a replay may differ in its leaders, and in how far
-//! an interrupted command gets.
+//! A seed decides the commands, but not the timing of the processes. So a replay may differ in its leaders, and in how
+//! far an interrupted command gets.
 //!
 //! Left out: crashes while replicas differ or transactions are open, and the balancers. The simulation has those.
 
@@ -22,11 +24,11 @@
 mod aging;
 mod backups;
 mod ctl;
+mod fixture;
 mod history;
 mod model;
 mod regions;
 mod stores;
-mod world;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -36,13 +38,13 @@ use parking_lot::Mutex;
 use sim::swarm::{listed, new_seed};
 
 use crate::backups::{Fault, Form};
+use crate::fixture::Fixture;
 use crate::history::{CASES, History};
-use crate::world::World;
 
 /// A run mostly waits for elections and heartbeats, so several runs share a core.
 const RUNS_PER_CORE: usize = 6;
 
-/// So many seeds must reach all of [`CASES`].
+/// Number of seeds that must cover all of [`CASES`].
 const SEEDS_FOR_ALL_CASES: u64 = 100;
 
 #[test]
@@ -59,11 +61,11 @@ fn new_seeds_violate_no_property() {
     if count >= SEEDS_FOR_ALL_CASES {
         writeln!(std::io::stdout(), "{count} seeds from {first} on: {counts:#?}").unwrap();
         let missing: Vec<_> = CASES.iter().filter(|case| !counts.contains_key(**case)).collect();
-        assert!(missing.is_empty(), "the runs prove too little: none has reached {missing:?}");
+        assert!(missing.is_empty(), "insufficient coverage: no run has reached {missing:?}");
     }
 }
 
-/// Runs seeds side by side until one fails. Returns how many runs have reached each case.
+/// Runs seeds concurrently until one fails. Returns how many runs have reached each case.
 fn run_all(seeds: Vec<u64>) -> BTreeMap<&'static str, u64> {
     let seeds = Mutex::new(seeds.into_iter());
     let counts = Mutex::new(BTreeMap::new());
@@ -94,53 +96,53 @@ fn run_all(seeds: Vec<u64>) -> BTreeMap<&'static str, u64> {
     counts.into_inner()
 }
 
-/// Uniform steps would hardly ever lose data that a backup has. So they fill the gaps of a plot: a store falls behind,
-/// the cluster goes on, and then other stores are lost.
+/// Uniformly random steps would rarely lose data that a backup has. So they are interleaved with a fixed scenario: a
+/// store falls behind, the cluster continues, and then other stores are lost.
 async fn run(seed: u64, history: &History) {
-    let mut world = World::start(seed, history).await;
-    for _ in 0..world.choose(&[1, 1, 1, 2]) {
-        world.grow().await;
-        steps(&mut world).await;
-        if world.rng.chance(5, 6) {
-            world.stop_store().await;
+    let mut fixture = Fixture::start(seed, history).await;
+    for _ in 0..fixture.choose(&[1, 1, 1, 2]) {
+        fixture.grow().await;
+        steps(&mut fixture).await;
+        if fixture.rng.chance(5, 6) {
+            fixture.stop_store().await;
         }
-        if world.rng.chance(2, 3) {
-            world.split_and_spread().await;
+        if fixture.rng.chance(2, 3) {
+            fixture.split_and_spread().await;
         }
-        world.write().await;
-        world.backup(Form::Nightly, Fault::None).await;
-        steps(&mut world).await;
-        if world.rng.chance(1, 3) {
-            world.backup(Form::Full, Fault::Kill).await;
+        fixture.write().await;
+        fixture.backup(Form::Nightly, Fault::None).await;
+        steps(&mut fixture).await;
+        if fixture.rng.chance(1, 3) {
+            fixture.backup(Form::Full, Fault::Kill).await;
         }
-        world.lose_stores_and_recover().await;
-        world.backup(Form::Resume, Fault::None).await;
-        let form = world.choose(&[Form::Nightly, Form::Nightly, Form::Since]);
-        world.backup(form, Fault::None).await;
-        steps(&mut world).await;
+        fixture.lose_stores_and_recover().await;
+        fixture.backup(Form::Resume, Fault::None).await;
+        let form = fixture.choose(&[Form::Nightly, Form::Nightly, Form::Since]);
+        fixture.backup(form, Fault::None).await;
+        steps(&mut fixture).await;
     }
-    world.compare().await;
+    fixture.compare().await;
 }
 
-async fn steps(world: &mut World<'_>) {
-    for _ in 0..world.rng.range(1..6) {
-        match world.rng.below(20) {
-            0 | 1 => world.split().await,
-            2 => world.add_peer().await,
-            3 | 4 => world.remove_peer().await,
-            5 | 6 => world.move_peer().await,
-            7 => world.stop_store().await,
-            8 => world.restart_store().await,
-            9 | 10 => world.collect_garbage().await,
-            11 => world.restore_any().await,
-            12 | 13 => world.damage_backup().await,
-            _ => world.any_backup().await,
+async fn steps(fixture: &mut Fixture<'_>) {
+    for _ in 0..fixture.rng.range(1..6) {
+        match fixture.rng.below(20) {
+            0 | 1 => fixture.split().await,
+            2 => fixture.add_peer().await,
+            3 | 4 => fixture.remove_peer().await,
+            5 | 6 => fixture.move_peer().await,
+            7 => fixture.stop_store().await,
+            8 => fixture.restart_store().await,
+            9 | 10 => fixture.collect_garbage().await,
+            11 => fixture.restore_any().await,
+            12 | 13 => fixture.corrupt_backup().await,
+            _ => fixture.any_backup().await,
         }
-        if world.is_aging {
-            Box::pin(world.age()).await;
+        if fixture.is_aging {
+            Box::pin(fixture.age()).await;
         }
-        if world.rng.chance(1, 2) {
-            world.write().await;
+        if fixture.rng.chance(1, 2) {
+            fixture.write().await;
         }
     }
 }

@@ -6,9 +6,9 @@ use proto::tinykvext::Role;
 use tinykv_client::error::Cause;
 
 use crate::ctl::{Attempt, until};
+use crate::fixture::Fixture;
 use crate::model::{Key, NAMES};
 use crate::stores::State;
-use crate::world::World;
 
 /// Returns the stores of a region.
 pub(crate) fn members(region: &Region) -> Vec<u64> {
@@ -25,7 +25,7 @@ fn names_inside(region: &Region) -> Vec<&'static str> {
     NAMES.into_iter().filter(is_inside).collect()
 }
 
-impl World<'_> {
+impl Fixture<'_> {
     pub(crate) async fn split(&mut self) {
         // Only a long key becomes a raw boundary.
         let arguments = format!("{}{}", self.choose(&NAMES), self.choose(&["", "0000000 --raw"]));

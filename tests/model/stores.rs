@@ -6,9 +6,9 @@ use proto::metapb::Region;
 use proto::tinykvext::Role;
 
 use crate::ctl::until;
+use crate::fixture::Fixture;
 use crate::model::{Key, NAMES};
 use crate::regions::{has_majority, members};
-use crate::world::World;
 
 /// One store more than a region needs, so that the stores have different regions.
 const STORES: usize = 4;
@@ -29,7 +29,7 @@ pub(crate) struct Store {
     state: State,
 }
 
-impl World<'_> {
+impl Fixture<'_> {
     pub(crate) fn stores_in(&self, state: State) -> Vec<u64> {
         self.stores.iter().filter(|(_, store)| store.state == state).map(|(id, _)| *id).collect()
     }
@@ -111,11 +111,11 @@ impl World<'_> {
         let line = format!("recover {} --yes --lost {}", dirs.join(" "), lost.join(","));
         if self.rng.chance(1, 4) {
             let command = self.ctl(&line);
-            // Any moment is right.
+            // The command may be killed at any moment.
             tokio::time::sleep(Duration::from_millis(self.rng.below(150))).await;
             self.history.count("recover: killed", command.kill().await.is_none());
         }
-        self.ctl(&line).finish().await.expect("M3: recover succeeds");
+        self.ctl(&line).finish().await.expect("recover succeeds");
         for store in survivors {
             self.restart(store);
         }
@@ -123,7 +123,7 @@ impl World<'_> {
         self.compare().await;
     }
 
-    /// Chooses some stores, but not all, with at least one replica. Mostly these are the stores that know least.
+    /// Chooses some stores, but not all, with at least one replica. Mostly these are the most outdated stores.
     fn choose_survivors(&mut self) -> Vec<u64> {
         let stopped = self.stores_in(State::Stopped);
         let running = self.stores_in(State::Running);

@@ -31,7 +31,7 @@ async fn next_frame(stream: &mut TcpStream) -> (u8, u8, Vec<u8>) {
     (head[3], head[4], payload)
 }
 
-/// Sends pings on a connection without calls, and waits for each response.
+/// Sends pings on a connection without requests, and waits for each response.
 async fn ping(address: &str, pauses: &[Duration]) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
@@ -54,7 +54,7 @@ async fn ping(address: &str, pauses: &[Duration]) {
     }
 }
 
-/// TinySQL sends pings to every store and to the scheduler, even on connections without calls.
+/// TinySQL sends pings to every store and to the scheduler, even on connections without requests.
 #[tokio::test]
 async fn pings_on_idle_connections_get_responses_and_no_error() {
     let (cluster, _sql) = one_store().await;
@@ -99,9 +99,9 @@ async fn messages_of_ten_mebibytes_are_accepted() {
     assert_eq!((response.other_error.as_str(), &response.data[..]), ("", &b"\x48\x00"[..]));
 }
 
-/// Many statements at the same time: a thousand concurrent calls on one connection.
+/// Many statements at the same time: a thousand concurrent requests on one connection.
 #[tokio::test]
-async fn a_thousand_concurrent_calls_succeed() {
+async fn a_thousand_concurrent_requests_succeed() {
     let (_cluster, mut sql) = one_store().await;
     let version = sql.commit(&[put("t1", "v1")]).await.unwrap();
     let known = sql.locate(b"t1").await;

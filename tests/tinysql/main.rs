@@ -1,4 +1,4 @@
-//! Sends the requests of TinySQL to the real programs, without TinySQL.
+//! Sends the requests of TinySQL to the real binaries, without TinySQL.
 //!
 //! TinySQL depends on many details of the responses. For example, its reads fail after 99 seconds without the
 //! scheduler's etcd keys, and it reads an integer in a float column as the bits of a float. So these tests take the
@@ -12,7 +12,7 @@
 //! | `coprocessor` | query plans | reads of a region, locks |
 //! | `transactions` | transactions | timestamps, routing |
 //! | `regions` | regions that split, and leaders that move | epochs, leaders, errors that name the right store |
-//! | `life` | the first start, and long idle times | all of the others |
+//! | `lifecycle` | the first start, and long idle times | all of the others |
 //! | `scheduler` | timestamps, routing | one scheduler, one store |
 //! | `etcd` | the safe point | the scheduler's etcd keys |
 //! | `connections` | connections | pings, large messages |
@@ -25,7 +25,7 @@
 mod connections;
 mod coprocessor;
 mod etcd;
-mod life;
+mod lifecycle;
 mod other_modes;
 mod regions;
 mod scheduler;

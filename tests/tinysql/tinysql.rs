@@ -1,13 +1,13 @@
-//! A client that calls a cluster as TinySQL does: its requests, its cache of regions, and its reaction to errors.
+//! A client that uses a cluster as TinySQL does: its requests, its cache of regions, and its reaction to errors.
 //!
 //! | error of a region | change of the cache | next step |
 //! |---|---|---|
 //! | not the leader, and the leader is known | use this leader; remove the region if it has no such peer | retry |
 //! | not the leader | use the next peer | retry |
-//! | wrong store, or stale command | none | retry at once |
-//! | epoch not match, with the present regions | add them, with the responding store as leader | group the keys again |
+//! | wrong store, or stale command | none | retry immediately |
+//! | epoch not match, with the current regions | add them, with the responding store as leader | group the keys again |
 //! | any other error | remove the region | ask the scheduler |
-//! | a failed call | remove all regions that this store leads | ask the scheduler |
+//! | a failed request | remove all regions that this store leads | ask the scheduler |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +38,7 @@ const ATTEMPTS_MAX: u32 = 300;
 const LOGICAL_BITS: u32 = 18;
 
 /// A request to a region.
-pub(crate) trait Call: Clone {
+pub(crate) trait RegionRequest: Clone {
     type Response;
     fn address(&mut self, context: Context);
     async fn send(self, stub: Stub) -> Result<Response<Self::Response>, Status>;
@@ -47,7 +47,7 @@ pub(crate) trait Call: Clone {
 
 macro_rules! calls {
     ($($request:ty => $response:ty: $stub:ident;)+) => {
-        $(impl Call for $request {
+        $(impl RegionRequest for $request {
             type Response = $response;
 
             fn address(&mut self, context: Context) {
@@ -237,7 +237,7 @@ impl TinySql {
     }
 
     /// Sends a request to the region of a key until it succeeds. Returns the response and the region.
-    pub(crate) async fn ask<C: Call>(
+    pub(crate) async fn ask<C: RegionRequest>(
         &mut self,
         key: &[u8],
         call: C,

@@ -71,7 +71,7 @@ async fn a_backup_is_a_snapshot_and_is_restored_into_a_new_cluster() {
     let (_new, client) = start().await;
     let restored = restore_from(&client, &path, Options::default()).await.unwrap();
     assert_eq!(restored, Restored { manifest, backups: 1, missing: Vec::new() });
-    assert!(read(&client).await == pairs, "all keys and values, and no mark");
+    assert!(read(&client).await == pairs, "all keys and values, and no restore marker");
     eventually("a region for each file", async || {
         let found = client.scheduler().region(b"z").await.unwrap()?;
         (found.region.start_key == codec::boundary::at(b"k2500")).then_some(())
@@ -133,20 +133,20 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     let manifest = save_to(&client, &path).await.unwrap();
     save_to(&client, &other).await.unwrap();
 
-    // A damaged backup leaves the cluster as it is.
+    // A corrupt backup leaves the cluster as it is.
     let second = path.join(manifest.files[1].name());
     let intact = std::fs::read(&second).unwrap();
-    let mut damaged = intact.clone();
-    damaged[1000] ^= 1;
-    std::fs::write(&second, &damaged).unwrap();
+    let mut corrupt = intact.clone();
+    corrupt[1000] ^= 1;
+    std::fs::write(&second, &corrupt).unwrap();
     let (_new, client) = start().await;
     let error = restore_from(&client, &path, Options::default()).await.unwrap_err();
-    assert!(matches!(&error, Error::Corrupt(damaged) if damaged.file == manifest.files[1]));
+    assert!(matches!(&error, Error::Corrupt(corrupt) if corrupt.file == manifest.files[1]));
     assert_eq!(save_to(&client, &home.path().join("empty")).await.unwrap().pairs(), 0);
 
-    // Damage after the verification interrupts the restore.
+    // Corruption after the verification interrupts the restore.
     std::fs::write(&second, &intact).unwrap();
-    let spoil = &mut |_| std::fs::write(&second, &damaged).unwrap();
+    let spoil = &mut |_| std::fs::write(&second, &corrupt).unwrap();
     restore(&client, &Location::local(&path), Options::default(), spoil).await.unwrap_err();
     assert!(client.begin().await.unwrap().get(mark::KEY).await.unwrap().is_some());
 
@@ -158,7 +158,7 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     assert!(rejected.to_string().contains("a restore is unfinished"), "{rejected}");
     client.raw().delete("half").await.unwrap();
 
-    // Files do not count that were complete in another generation of `recover`.
+    // Files that were completed in another generation of `recover` do not count.
     let mut txn = client.begin().await.unwrap();
     let value = txn.get(mark::KEY).await.unwrap().unwrap();
     let (id, _) = str::from_utf8(&value).unwrap().split_once(' ').unwrap();
@@ -169,18 +169,18 @@ async fn an_interrupted_restore_continues_and_blocks_all_others() {
     restore_from(&client, &path, Options::default()).await.unwrap();
     assert!(read(&client).await == pairs);
 
-    // Another new cluster gets the rest without the damaged file.
-    std::fs::write(&second, &damaged).unwrap();
+    // Another new cluster gets the rest without the corrupt file.
+    std::fs::write(&second, &corrupt).unwrap();
     let (_new, client) = start().await;
     let skip = Options { skip_damaged: true, ..Options::default() };
     let restored = restore_from(&client, &path, skip).await.unwrap();
-    let missing: Vec<&DataFile> = restored.missing.iter().map(|damaged| &damaged.file).collect();
+    let missing: Vec<&DataFile> = restored.missing.iter().map(|corrupt| &corrupt.file).collect();
     assert_eq!(missing, [&manifest.files[1]]);
     assert!(read(&client).await == pairs[..2500]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_restores_at_the_same_time_only_the_newer_continues() {
+async fn newer_of_two_concurrent_restores_wins() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
     let (_old, client) = start().await;
@@ -246,7 +246,7 @@ async fn both_kinds_of_keys_are_restored_whatever_the_boundaries() {
     assert_eq!(read(&other).await, read(&client).await);
 }
 
-/// The programs of 0.1.0 have written these backups.
+/// The binaries of 0.1.0 have written these backups.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_of_the_first_version_are_restored() {
     let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binaries/backup/0.1.0");
@@ -316,7 +316,7 @@ impl Write for Paused {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_shows_one_moment_or_fails() {
+async fn export_is_a_snapshot_or_fails() {
     let (_cluster, client) = start().await;
     fill(&client).await;
     for is_collected in [false, true] {
@@ -350,7 +350,7 @@ async fn an_export_shows_one_moment_or_fails() {
 }
 
 #[tokio::test]
-async fn an_interrupted_backup_continues_at_its_own_time() {
+async fn interrupted_backup_resumes_at_its_timestamp() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("backup");
     let location = Location::local(&path);
@@ -371,10 +371,11 @@ async fn an_interrupted_backup_continues_at_its_own_time() {
     txn.put("k0000", "written later").unwrap();
     txn.commit().await.unwrap();
 
-    let mut told = Vec::new();
-    let manifest =
-        resume(&client, &location, None, &mut |line| told.push(line.into_text())).await.unwrap();
-    assert_eq!(told[0], "continuing after 1 files, 0 MiB");
+    let mut messages = Vec::new();
+    let manifest = resume(&client, &location, None, &mut |line| messages.push(line.into_text()))
+        .await
+        .unwrap();
+    assert_eq!(messages[0], "continuing after 1 files, 0 MiB");
     assert_eq!((manifest.pairs(), manifest.files.len()), (3000, 2));
     leases_ended(&client).await;
     assert_eq!(client.scheduler().holds().await.unwrap(), []);

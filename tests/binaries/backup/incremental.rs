@@ -60,7 +60,7 @@ async fn rearrange(client: &Client, round: usize) {
     .await;
 }
 
-/// Saves the cluster while a program changes keys.
+/// Saves the cluster while an application changes keys.
 async fn save_busy(client: &Client, path: &Path, content: Content<'_>) -> Manifest {
     let writer = client.clone();
     let mut running = JoinSet::new();
@@ -107,7 +107,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
         assert!(manifest.pairs() < pairs.len() as u64, "only changes");
     }
 
-    // Without the hold, nobody knows any more what was deleted.
+    // Without the service safe point, GC removes the records of the deletes.
     let last = &saved[3].1;
     let scheduler = client.scheduler();
     scheduler.release_hold(&format!("chain-{}", last.timestamp)).await.unwrap();
@@ -118,7 +118,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     assert!(rejected.contains("make a full backup"), "{rejected}");
     assert!(!path(4).exists());
 
-    // A damaged file in the middle interrupts the restore, and the next attempt continues it.
+    // A corrupt file in the middle interrupts the restore, and the next attempt continues it.
     let file = path(1).join(saved[1].1.files[0].name());
     let intact = fs::read(&file).unwrap();
     let (_new, client) = start(1).await;
@@ -128,7 +128,7 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
     let spoil = &mut |_| fs::write(&file, &intact[1..]).unwrap();
     let error =
         restore(&client, &Location::local(path(3)), Options::default(), spoil).await.unwrap_err();
-    assert!(matches!(&error, Error::Corrupt(damaged) if damaged.backup == "backup1"), "{error}");
+    assert!(matches!(&error, Error::Corrupt(corrupt) if corrupt.backup == "backup1"), "{error}");
     fs::write(&file, intact).unwrap();
     let restored = attempt(3).await.unwrap();
     assert_eq!((restored.backups, &restored.manifest), (4, last));
@@ -145,12 +145,12 @@ async fn a_chain_restores_the_state_at_its_last_timestamp() {
 async fn a_series_begins_again_with_a_full_backup() {
     let home = tempfile::tempdir().unwrap();
     let (_cluster, client) = start(1).await;
-    let mut told = Vec::new();
+    let mut messages = Vec::new();
     let mut directories = Vec::new();
-    let mut save = async |told: &mut Vec<String>| {
+    let mut save = async |messages: &mut Vec<String>| {
         change(&client, directories.len()).await;
         let keep = NonZeroUsize::new(3).unwrap();
-        let progress = &mut |line: backup::Report| told.push(line.into_text());
+        let progress = &mut |line: backup::Report| messages.push(line.into_text());
         let saved =
             save_and_keep(&client, &Location::local(home.path()), keep, true, None, progress)
                 .await
@@ -158,30 +158,30 @@ async fn a_series_begins_again_with_a_full_backup() {
         directories.push(saved.path);
         (saved.manifest.since.is_some(), saved.deleted)
     };
-    assert_eq!(save(&mut told).await, (false, 0));
+    assert_eq!(save(&mut messages).await, (false, 0));
     let first = collect_garbage(&client).await;
-    assert_eq!(save(&mut told).await, (true, 0));
-    assert_eq!(save(&mut told).await, (true, 0));
-    assert_eq!(save(&mut told).await, (false, 0), "the kept ones need the first one");
-    assert_eq!(save(&mut told).await, (true, 0));
-    assert_eq!(save(&mut told).await, (true, 3), "nothing needs the first three any more");
-    assert!(!told.iter().any(|line| line.contains("is full")), "{told:?}");
+    assert_eq!(save(&mut messages).await, (true, 0));
+    assert_eq!(save(&mut messages).await, (true, 0));
+    assert_eq!(save(&mut messages).await, (false, 0), "the kept ones need the first one");
+    assert_eq!(save(&mut messages).await, (true, 0));
+    assert_eq!(save(&mut messages).await, (true, 3), "nothing needs the first three any more");
+    assert!(!messages.iter().any(|line| line.contains("is full")), "{messages:?}");
 
-    assert_eq!(save(&mut told).await, (false, 0));
+    assert_eq!(save(&mut messages).await, (false, 0));
 
-    // The hold ends, and another program collects garbage.
+    // The service safe point expires, and another client runs GC.
     let held = collect_garbage(&client).await;
     assert!(held > first);
     client.scheduler().release_hold(&format!("chain-{}", held.get())).await.unwrap();
     collect_garbage(&client).await;
-    told.clear();
-    assert!(!save(&mut told).await.0);
+    messages.clear();
+    assert!(!save(&mut messages).await.0);
     let words = "this backup is full: the garbage collection has removed";
-    assert!(told.iter().any(|line| line.starts_with(words)), "{told:?}");
+    assert!(messages.iter().any(|line| line.starts_with(words)), "{messages:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backups_with_data_survive_the_loss_of_all_keys_and_a_damaged_one() {
+async fn retention_keeps_data_despite_empty_or_corrupt_backups() {
     let home = tempfile::tempdir().unwrap();
     let (_cluster, client) = start(1).await;
     let save = async || {
@@ -219,7 +219,7 @@ async fn backups_with_data_survive_the_loss_of_all_keys_and_a_damaged_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_hold_of_an_interrupted_series_ends_within_minutes() {
+async fn service_safe_point_of_an_interrupted_series_expires_soon() {
     let home = tempfile::tempdir().unwrap();
     let (_cluster, client) = start(1).await;
     change(&client, 0).await;

@@ -26,7 +26,8 @@ fn figures(text: &str) -> Vec<(bool, String)> {
     let figure = |row: &str| {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let done: u64 = cells[0].trim_end_matches('*').parse().expect("a figure");
-        // One slow sync can outlast the round. The rate does not count what succeeds after its end, but the median does.
+        // One slow sync can outlast the round. The rate does not count what succeeds after its end, but the median
+        // does.
         let median_ms: f64 = cells[3].parse().expect("a figure");
         (done > 0 || median_ms > 250.0, cells[cells.len() - 2].to_owned())
     };

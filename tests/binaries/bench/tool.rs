@@ -1,4 +1,4 @@
-//! Tests the program from outside: its tables, its files and its errors.
+//! Tests the binary from outside: its tables, its files and its errors.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -7,7 +7,7 @@ use test_support::cluster::Process;
 
 fn tool(arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-bench"));
-    command.args(arguments).output().expect("the program can be started")
+    command.args(arguments).output().expect("the binary can be started")
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -18,7 +18,7 @@ fn file(directory: &Path, name: &str) -> String {
     directory.join(name).display().to_string()
 }
 
-/// Uses the server that stores nothing, so that no other program must exist.
+/// Uses the server that stores nothing, so that no other binary must exist.
 #[test]
 fn a_benchmark_prints_tables_and_writes_files_that_can_be_compared() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Runs `backup` and `restore` of the program on real clusters.
+//! Runs `backup` and `restore` of the binary on real clusters.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ const LINES: &str = "{\"key\":\"a\",\"value\":\"1\"}
 {\"key_base64\":\"_w==\",\"value_base64\":\"_g==\"}
 ";
 
-/// Runs a shell command, in which `ctl` is the program. Returns its exit status, its output and its errors.
+/// Runs a shell command, in which `ctl` is the binary. Returns its exit status, its output and its errors.
 fn run(cluster: &str, dir: &Path, line: &str) -> (i32, String, String) {
     let script = line.replace("ctl", concat!("exec ", env!("CARGO_BIN_EXE_tinykv-ctl")));
     let mut shell = Command::new("sh");
@@ -49,13 +49,13 @@ fn data_is_saved_verified_and_restored() {
     }
     assert_eq!(fs::read_dir(dir.join("all")).unwrap().count(), 2, "a backup and the lock");
 
-    // A limit on the size of files stands for a full disk.
+    // A file size limit simulates a full disk.
     let full = "trap '' XFSZ; ulimit -f 4; ctl backup full";
     let (status, _, error) = run(old.address(), dir, full);
     assert!(status == 1 && error.contains("free some space"), "{status}: {error}");
     let (status, _, error) = run(old.address(), dir, "ctl restore full");
     assert!(status == 1 && error.contains("an incomplete backup"), "{status}: {error}");
-    // It is continued at its own time.
+    // The backup resumes at its original timestamp.
     assert_eq!(run(old.address(), dir, "ctl txn put b later").0, 0);
     let (status, resumed, error) = run(old.address(), dir, "ctl backup full --resume --rate 1MiB");
     assert_eq!((status, error.lines().next()), (0, Some("continuing after 0 files, 0 MiB")));
@@ -171,7 +171,7 @@ fn keys_are_exported_as_text_and_imported() {
 
 #[cfg(not(feature = "s3"))]
 #[test]
-fn a_program_without_s3_says_how_to_get_it() {
+fn build_without_s3_says_how_to_enable_it() {
     let (status, _, error) =
         run("127.0.0.1:1", Path::new("."), "ctl restore s3://bucket/monday --check");
     assert!(status == 1 && error.contains("`make s3` builds it"), "{error}");

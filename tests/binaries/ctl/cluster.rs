@@ -1,4 +1,4 @@
-//! Runs the commands of the program on a cluster of three stores.
+//! Runs the commands of the binary on a cluster of three stores.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
@@ -21,7 +21,7 @@ impl Playground {
             .args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0", "--dir"])
             .arg(dir);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the program is built");
+        let mut child = command.spawn().expect("the binary is built");
         let input = child.stdin.take();
         let mut output = BufReader::new(child.stdout.take().expect("the pipe was requested"));
         let mut scheduler = None;
@@ -97,7 +97,7 @@ impl Drop for Playground {
 fn ctl<'a>(words: impl Iterator<Item = &'a str>) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-ctl"));
     let output =
-        command.args(words).env_remove("TINYKV_SCHEDULER").output().expect("the program is built");
+        command.args(words).env_remove("TINYKV_SCHEDULER").output().expect("the binary is built");
     let text = |bytes| String::from_utf8(bytes).expect("the output is text");
     let status = output.status.code().expect("no signal ended it");
     (status, text(output.stdout), text(output.stderr))
@@ -291,7 +291,7 @@ fn offline(store: &Path) {
 }
 
 #[test]
-fn the_program_writes_its_man_pages() {
+fn man_pages_are_generated() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("man");
     let (status, output, error) = ctl(["--man-pages", dir.to_str().unwrap()].into_iter());

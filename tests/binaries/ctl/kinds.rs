@@ -9,7 +9,7 @@ use tinykv_client::Client;
 fn attempt(cluster: &Cluster, line: &str) -> Output {
     let mut command = Command::new(binary("tinykv-ctl"));
     command.args(line.split(' ')).args(["--scheduler", cluster.address(), "-o", "json"]);
-    command.output().expect("the program is built")
+    command.output().expect("the binary is built")
 }
 
 /// Runs a command that must succeed.

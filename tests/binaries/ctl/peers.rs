@@ -6,7 +6,7 @@ use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::Client;
 
 #[tokio::test]
-async fn no_peer_is_added_on_a_store_that_is_removed_or_forgotten_or_does_not_respond() {
+async fn add_peer_rejects_unavailable_stores() {
     let cluster = Cluster::start(
         1,
         &Settings { scheduler: vec!["replication.max-replicas=1"], ..Settings::default() },

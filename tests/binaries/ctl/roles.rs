@@ -10,7 +10,7 @@ use tinykv_client::{Client, Config};
 use util::clock::{Clock as _, SystemClock};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_role_decides_about_peers_holds_and_hashes() {
+async fn roles_restrict_peers_service_safe_points_and_hashes() {
     let directory = tempfile::tempdir().unwrap();
     let now = SystemClock.wall();
     let authority = CertificateAuthority::create(directory.path(), "shop", now).unwrap();

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::World;
+use super::Fixture;
 
 /// The address of the gateway in the document.
 const DOCUMENTED: &str = "127.0.0.1:2382";
@@ -33,10 +33,10 @@ fn run(command: &mut Command) -> String {
 
 #[test]
 fn the_examples_print_what_the_document_says() {
-    let world = World::start(&[]);
+    let fixture = Fixture::start(&[]);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/http.md");
     let document = std::fs::read_to_string(path).expect("the document exists");
-    let document = document.replace(DOCUMENTED, &world.address);
+    let document = document.replace(DOCUMENTED, &fixture.address);
 
     let [session] = blocks(&document, "curl");
     for step in session.split("$ ").skip(1) {

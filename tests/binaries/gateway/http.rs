@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use serde_json::Value;
 
-use super::World;
+use super::Fixture;
 
 /// A response.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Response {
     }
 }
 
-impl World {
+impl Fixture {
     /// Sends a request. `headers` are lines such as `If-Match: *`.
     pub(crate) fn send(
         &self,

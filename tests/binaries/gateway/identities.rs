@@ -1,4 +1,4 @@
-//! On an encrypted cluster, no client gets what belongs to another one.
+//! On an encrypted cluster, clients are isolated from each other.
 
 use std::process::{Command, Output};
 
@@ -8,7 +8,7 @@ use test_support::cluster::{Cluster, Process, Settings, binary, eventually};
 
 use super::command;
 
-/// How `curl` and `tinykv-ctl` show certificates.
+/// The certificate flags of `curl` and `tinykv-ctl`.
 const ADA: &str = "--cert client-ada.pem --key client-ada-key.pem";
 const EVE: &str = "--cert client-eve.pem --key client-eve-key.pem";
 const ROOT: &str = "--certificate admin-root.pem --key admin-root-key.pem";
@@ -63,10 +63,10 @@ impl Encrypted {
         gateway.arg("--set=limits.bytes=64MiB").envs(variables("TINYGATEWAY", "client"));
         let mut gateway = Process::start(&mut gateway);
         let address = gateway.wait_until_serving();
-        let world = Encrypted { address, token, _gateway: gateway, cluster, directory };
-        let is_known = async || (world.send(&world.bob(), "GET", "/") == "200").then_some(());
+        let fixture = Encrypted { address, token, _gateway: gateway, cluster, directory };
+        let is_known = async || (fixture.send(&fixture.bob(), "GET", "/") == "200").then_some(());
         eventually("the gateway knows the token", is_known).await;
-        world
+        fixture
     }
 
     fn bob(&self) -> String {
@@ -98,29 +98,29 @@ impl Encrypted {
 
 #[tokio::test]
 async fn only_its_owner_uses_a_transaction() {
-    let world = Encrypted::start().await;
-    let bob = world.bob();
+    let fixture = Encrypted::start().await;
+    let bob = fixture.bob();
     for (owner, other) in [(ADA, EVE), (bob.as_str(), ADA)] {
-        let txn = world.begin(owner);
+        let txn = fixture.begin(owner);
         let key = format!("{txn}/keys/a");
         let commit = format!("{txn}/commit");
-        assert_eq!(world.send(&format!("{owner} --data 1"), "PUT", &key), "204");
-        assert_eq!(world.send(other, "GET", &key), "404");
-        assert_eq!(world.send(other, "POST", &commit), "504");
-        assert_eq!(world.send(other, "POST", &format!("{txn}/rollback")), "504");
-        assert_eq!(world.send(owner, "GET", &key), "200");
-        assert_eq!(world.send(owner, "POST", &commit), "200");
-        assert_eq!(world.send(other, "POST", &commit), "504", "the outcome is private, too");
+        assert_eq!(fixture.send(&format!("{owner} --data 1"), "PUT", &key), "204");
+        assert_eq!(fixture.send(other, "GET", &key), "404");
+        assert_eq!(fixture.send(other, "POST", &commit), "504");
+        assert_eq!(fixture.send(other, "POST", &format!("{txn}/rollback")), "504");
+        assert_eq!(fixture.send(owner, "GET", &key), "200");
+        assert_eq!(fixture.send(owner, "POST", &commit), "200");
+        assert_eq!(fixture.send(other, "POST", &commit), "504", "the outcome is private, too");
     }
 }
 
 #[tokio::test]
 async fn one_identity_cannot_take_all_memory() {
-    let world = Encrypted::start().await;
-    std::fs::write(world.directory.path().join("value"), vec![0_u8; 4 << 20]).unwrap();
+    let fixture = Encrypted::start().await;
+    std::fs::write(fixture.directory.path().join("value"), vec![0_u8; 4 << 20]).unwrap();
     let put = |caller: &str| {
-        let key = format!("{}/keys/a", world.begin(caller));
-        world.send(&format!("{caller} --data-binary @value"), "PUT", &key)
+        let key = format!("{}/keys/a", fixture.begin(caller));
+        fixture.send(&format!("{caller} --data-binary @value"), "PUT", &key)
     };
     let kept = (0..16).take_while(|_| put(EVE) == "204").count();
     assert!((8..=10).contains(&kept), "{kept} values are not two thirds of the memory");
@@ -129,31 +129,31 @@ async fn one_identity_cannot_take_all_memory() {
 
 #[tokio::test]
 async fn a_cookie_serves_the_pages_of_the_gateway_until_the_sign_out() {
-    let world = Encrypted::start().await;
-    let form = format!("--cookie-jar jar --data token={}", world.token);
-    assert_eq!(world.send(&form, "POST", "/login"), "303");
-    assert!(!world.read("jar").contains(&world.token));
+    let fixture = Encrypted::start().await;
+    let form = format!("--cookie-jar jar --data token={}", fixture.token);
+    assert_eq!(fixture.send(&form, "POST", "/login"), "303");
+    assert!(!fixture.read("jar").contains(&fixture.token));
     for (scheme, status) in [("https", "201"), ("http", "403")] {
-        let page = format!("--cookie jar --header Origin:{scheme}://{}", world.address);
-        assert_eq!(world.send(&page, "POST", "/v1/txns"), status, "{scheme}");
+        let page = format!("--cookie jar --header Origin:{scheme}://{}", fixture.address);
+        assert_eq!(fixture.send(&page, "POST", "/v1/txns"), status, "{scheme}");
     }
     // The jar keeps the cookie, as a thief would.
     for (method, status) in [("GET", "204"), ("DELETE", "204"), ("GET", "401")] {
-        assert_eq!(world.send("--cookie jar", method, "/session"), status, "{method}");
+        assert_eq!(fixture.send("--cookie jar", method, "/session"), status, "{method}");
     }
-    assert_eq!(world.send(&world.bob(), "GET", "/"), "200", "the token stays valid");
+    assert_eq!(fixture.send(&fixture.bob(), "GET", "/"), "200", "the token stays valid");
 }
 
 #[tokio::test]
 async fn ctl_rejects_a_revoked_server() {
-    let world = Encrypted::start().await;
-    std::fs::write(world.directory.path().join("token"), &world.token).unwrap();
-    printed(ctl(&world.directory, "cert --directory . revoke store-localhost.pem"));
+    let fixture = Encrypted::start().await;
+    std::fs::write(fixture.directory.path().join("token"), &fixture.token).unwrap();
+    printed(ctl(&fixture.directory, "cert --directory . revoke store-localhost.pem"));
     for own in [ROOT, "--token token"] {
-        let scheduler = world.cluster.address();
+        let scheduler = fixture.cluster.address();
         let line =
             format!("--scheduler {scheduler} --ca ca.pem {own} --revoked revoked.pem stores");
-        let output = ctl(&world.directory, &line);
+        let output = ctl(&fixture.directory, &line);
         assert!(String::from_utf8_lossy(&output.stderr).contains("is revoked"), "{output:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the program `tinykv-gateway` on clusters of real processes.
+//! Runs the binary `tinykv-gateway` on clusters of real processes.
 
 mod documents;
 mod encryption;
@@ -15,19 +15,19 @@ use test_support::cluster::Process;
 use test_support::cluster::{Cluster, Settings};
 
 /// A gateway with a cluster of one store.
-struct World {
+struct Fixture {
     /// The address of the gateway.
     address: String,
     gateway: Process,
     cluster: Cluster,
 }
 
-impl World {
+impl Fixture {
     fn start(flags: &[&str]) -> Self {
         let cluster = Cluster::start(1, &Settings::default());
         let mut gateway = Process::start(command(cluster.address()).args(flags));
         let address = gateway.wait_until_serving();
-        World { address, gateway, cluster }
+        Fixture { address, gateway, cluster }
     }
 }
 
@@ -47,9 +47,9 @@ fn a_gateway_without_encryption_serves_only_its_machine() {
 
 #[test]
 fn a_signal_stops_a_gateway() {
-    let world = World::start(&[]);
-    world.gateway.terminate();
-    let (status, log) = world.gateway.finish();
+    let fixture = Fixture::start(&[]);
+    fixture.gateway.terminate();
+    let (status, log) = fixture.gateway.finish();
     assert!(status.success(), "{log:?}");
 
     let mut waiting = Process::start(&mut command("127.0.0.1:1"));

@@ -2,50 +2,50 @@
 
 use serde_json::json;
 
-use super::World;
+use super::Fixture;
 
 #[test]
 fn raw_keys_are_written_read_and_listed() {
-    let mut world = World::start(&[]);
-    world.put("/v1/keys/a", "transactional");
-    world.put("/v1/raw/a", "1");
-    world.put("/v1/raw?key_base64=YgA=", "2");
-    assert_eq!(world.get("/v1/raw/a").text(), "1");
-    let page = world.get("/v1/raw?limit=1").json();
+    let mut fixture = Fixture::start(&[]);
+    fixture.put("/v1/keys/a", "transactional");
+    fixture.put("/v1/raw/a", "1");
+    fixture.put("/v1/raw?key_base64=YgA=", "2");
+    assert_eq!(fixture.get("/v1/raw/a").text(), "1");
+    let page = fixture.get("/v1/raw?limit=1").json();
     assert_eq!(page["pairs"], json!([{"key": "a", "value": "1"}]));
     let cursor = page["next"].as_str().expect("there is more");
-    let page = world.get(&format!("/v1/raw?cursor={cursor}")).json();
+    let page = fixture.get(&format!("/v1/raw?cursor={cursor}")).json();
     assert_eq!(page, json!({"pairs": [{"key": "b\u{0}", "value": "2"}], "next": null}));
-    assert_eq!(world.send("DELETE", "/v1/raw/a", &[], b"").status, 204);
-    world.get("/v1/raw/a").expect_problem(404, "not-found");
+    assert_eq!(fixture.send("DELETE", "/v1/raw/a", &[], b"").status, 204);
+    fixture.get("/v1/raw/a").expect_problem(404, "not-found");
 
-    assert_eq!(world.get("/v1/keys/a").text(), "transactional");
-    world.send("DELETE", "/v1/raw/a", &["If-Match: *"], b"").expect_problem(400, "invalid");
-    world.get("/v1/raw/a?at=1").expect_problem(400, "invalid");
+    assert_eq!(fixture.get("/v1/keys/a").text(), "transactional");
+    fixture.send("DELETE", "/v1/raw/a", &["If-Match: *"], b"").expect_problem(400, "invalid");
+    fixture.get("/v1/raw/a?at=1").expect_problem(400, "invalid");
 
-    // The store receives the write, and does not answer.
-    world.cluster.store(0).pause();
-    let unknown = world.send("PUT", "/v1/raw/a", &[], b"3");
-    world.cluster.store(0).resume();
+    // The store receives the write, and does not respond.
+    fixture.cluster.store(0).pause();
+    let unknown = fixture.send("PUT", "/v1/raw/a", &[], b"3");
+    fixture.cluster.store(0).resume();
     unknown.expect_problem(504, "outcome-unknown");
 }
 
 #[test]
 fn both_kinds_have_conditions_reverse_lists_and_batch_gets() {
-    let world = World::start(&[]);
+    let fixture = Fixture::start(&[]);
     let pair = |key: &str| json!({"key": key, "value": "1"});
     for path in ["/v1/raw", "/v1/keys"] {
         for key in ["a", "b", "c", "d"] {
             let target = format!("{path}/{key}");
             let put = |condition: &str, value: &[u8]| {
-                world.send("PUT", &target, &[condition], value).status
+                fixture.send("PUT", &target, &[condition], value).status
             };
             assert_eq!(put("If-Match: *", b"2"), 412);
             assert_eq!([put("If-None-Match: *", b"0"), put("If-None-Match: *", b"2")], [204, 412]);
-            let same = format!("If-Match: {}", world.get(&target).tag());
+            let same = format!("If-Match: {}", fixture.get(&target).tag());
             assert_eq!([put(&same, b"1"), put(&same, b"2")], [204, 412]);
         }
-        let get = |query: &str| world.get(&format!("{path}?{query}"));
+        let get = |query: &str| fixture.get(&format!("{path}?{query}"));
         let page = get("reverse=true&end=d&limit=1");
         assert_eq!(page.pairs(), [pair("c")]);
         let cursor = format!("cursor={}", page.json()["next"].as_str().expect("there is more"));

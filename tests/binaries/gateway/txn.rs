@@ -4,47 +4,47 @@ use std::thread::scope;
 
 use serde_json::{Value, json};
 
-use super::World;
+use super::Fixture;
 use super::http::Response;
 
-fn send(world: &World, transaction: &Value) -> Response {
-    world.send("POST", "/v1/txn", &[], transaction.to_string().as_bytes())
+fn send(fixture: &Fixture, transaction: &Value) -> Response {
+    fixture.send("POST", "/v1/txn", &[], transaction.to_string().as_bytes())
 }
 
-fn run(world: &World, transaction: &Value) -> Value {
-    let response = send(world, transaction);
+fn run(fixture: &Fixture, transaction: &Value) -> Value {
+    let response = send(fixture, transaction);
     assert_eq!(response.status, 200, "{}", response.text());
     response.json()
 }
 
 #[test]
-fn a_transaction_writes_everything_or_nothing() {
-    let world = World::start(&[]);
+fn transaction_is_atomic() {
+    let fixture = Fixture::start(&[]);
     let create = json!({
         "if": [{"key": "a", "exists": false}],
         "put": [{"key": "a", "value": "1"}, {"key_base64": "_w==", "value_base64": "_g=="}],
     });
-    assert_eq!(run(&world, &create), json!({"held": true}));
-    assert_eq!(run(&world, &create), json!({"held": false, "found": {"key": "a", "value": "1"}}));
-    assert_eq!(world.get("/v1/keys/%ff").body, b"\xfe");
+    assert_eq!(run(&fixture, &create), json!({"held": true}));
+    assert_eq!(run(&fixture, &create), json!({"held": false, "found": {"key": "a", "value": "1"}}));
+    assert_eq!(fixture.get("/v1/keys/%ff").body, b"\xfe");
     let replace = json!({
         "if": [{"key": "a", "value": "1"}, {"key": "b", "exists": true}],
         "delete": [{"key": "a"}],
     });
     assert_eq!(
-        run(&world, &replace),
+        run(&fixture, &replace),
         json!({"held": false, "found": {"key": "b", "exists": false}})
     );
-    world.put("/v1/keys/b", "2");
-    assert_eq!(run(&world, &replace), json!({"held": true}));
-    world.get("/v1/keys/a").expect_problem(404, "not-found");
+    fixture.put("/v1/keys/b", "2");
+    assert_eq!(run(&fixture, &replace), json!({"held": true}));
+    fixture.get("/v1/keys/a").expect_problem(404, "not-found");
 
-    send(&world, &json!({"put": [{"key": "a"}]})).expect_problem(400, "invalid");
-    conditions_hold_at_the_commit(&world);
+    send(&fixture, &json!({"put": [{"key": "a"}]})).expect_problem(400, "invalid");
+    conditions_hold_at_the_commit(&fixture);
 }
 
 /// Of two transactions that each check what the other one writes, only one may succeed.
-fn conditions_hold_at_the_commit(world: &World) {
+fn conditions_hold_at_the_commit(fixture: &Fixture) {
     for round in 0..20 {
         let take = |mine: &str, other: &str| {
             let key = |name| format!("{name}{round}");
@@ -52,7 +52,7 @@ fn conditions_hold_at_the_commit(world: &World) {
                 "if": [{"key": key(other), "exists": false}],
                 "put": [{"key": key(mine), "value": ""}],
             });
-            run(world, &transaction)["held"] == json!(true)
+            run(fixture, &transaction)["held"] == json!(true)
         };
         let (left, right) = scope(|threads| {
             let left = threads.spawn(|| take("left", "right"));

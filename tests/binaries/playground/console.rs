@@ -18,7 +18,7 @@ impl Playground {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
         command.args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the program is built");
+        let mut child = command.spawn().expect("the binary is built");
         let input = child.stdin.take().expect("the pipe was requested");
         let output = child.stdout.take().expect("the pipe was requested");
         let mut output = BufReader::new(output).lines();

@@ -30,7 +30,7 @@ fn memory(id: u32) -> Vec<u32> {
 
 // The worker closes the connections while the test waits for the servers to stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn one_store_serves_without_a_prompt_or_an_election_timeout_in_little_memory() {
+async fn single_store_starts_quickly_in_little_memory() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
     command.args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"]);
     command.args(["--stores", "1", "--no-prompt"]).stdin(Stdio::piped()).stdout(Stdio::piped());

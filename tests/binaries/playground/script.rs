@@ -8,7 +8,7 @@ fn run_script(flags: &[&str], script: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
     command.args(["--scheduler-port", "0", "--store-port", "0", "--console-port", "0"]).args(flags);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the program is built");
+    let mut child = command.spawn().expect("the binary is built");
     let mut input = child.stdin.take().expect("the pipe was requested");
     input.write_all(script.as_bytes()).expect("the playground reads its input");
     drop(input);
@@ -101,7 +101,7 @@ impl Playground {
             "--raw",
         ]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("the program is built");
+        let mut child = command.spawn().expect("the binary is built");
         let input = child.stdin.take().expect("the pipe was requested");
         let output = BufReader::new(child.stdout.take().expect("the pipe was requested"));
         let mut playground = Playground { child, input, output };
@@ -148,7 +148,7 @@ fn a_store_is_killed_and_restarted_while_the_others_serve() {
     }
     assert_eq!(regions.matches(',').count(), 2, "{regions}");
     assert_eq!(playground.run("kill 1"), "killed store 1\n");
-    // The client repeats a failed read at another store. It may not repeat a raw write.
+    // The client retries a failed read at another store. It must not retry a raw write.
     assert!(playground.run("get k").contains("value  before\n"));
     playground.run("put k while");
     assert!(playground.run("get k").contains("value  while\n"));

@@ -31,7 +31,7 @@ impl Terminal {
         unlockpt(&user).unwrap();
         let name = ptsname(&user, Vec::new()).unwrap();
         let path = Path::new(OsStr::from_bytes(name.as_bytes()));
-        let program = File::options().read(true).write(true).open(path).unwrap();
+        let terminal_side = File::options().read(true).write(true).open(path).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-playground"));
         command.args([
             "--scheduler-port",
@@ -44,8 +44,10 @@ impl Terminal {
             stores,
         ]);
         command.env("XDG_DATA_HOME", home).env("TERM", "xterm");
-        command.stdin(program.try_clone().unwrap()).stdout(program.try_clone().unwrap());
-        let playground = command.stderr(program).spawn().expect("the program is built");
+        command
+            .stdin(terminal_side.try_clone().unwrap())
+            .stdout(terminal_side.try_clone().unwrap());
+        let playground = command.stderr(terminal_side).spawn().expect("the binary is built");
         let mut terminal = Terminal { playground, user: user.into(), shown: String::new() };
         terminal.wait_for(PROMPT);
         terminal

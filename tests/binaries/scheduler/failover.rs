@@ -20,7 +20,7 @@ use super::load::Load;
 /// The default.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// Starts the program with its own data directory.
+/// Starts the binary with its own data directory.
 fn process(etcd: &[String], home: &Path, name: &str) -> Process {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tinyscheduler-server"));
     command.args(["-client-urls=http://127.0.0.1:0", "-status-addr=", "-name", name]);
@@ -39,7 +39,7 @@ async fn move_safe_point(load: &Load, safe_point: u64) -> Result<u64, Status> {
 /// The test kills the leading scheduler twice while clients request timestamps, and in between the leader of the three
 /// etcd members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_under_load_repeat_no_timestamp_and_a_successor_serves_within_two_leases() {
+async fn failover_takes_at_most_two_leases_and_repeats_no_timestamp() {
     let mut etcd = Etcd::start_members(3).await;
     let home = tempfile::tempdir().unwrap();
     let names = ["a", "b", "c"];

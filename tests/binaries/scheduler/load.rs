@@ -84,7 +84,7 @@ impl Load {
     pub(crate) async fn stop(mut self) -> usize {
         self.shared.is_over.store(true, Ordering::SeqCst);
         while let Some(ended) = self.clients.join_next().await {
-            ended.expect("time never goes back");
+            ended.expect("timestamps never decrease");
         }
         let mut given = std::mem::take(&mut *self.shared.given.lock());
         given.sort_unstable();

@@ -1,4 +1,4 @@
-//! The scheduler is lost with all its records.
+//! The scheduler is lost with all its metadata.
 
 use std::process::Command;
 
@@ -42,7 +42,7 @@ fn rebuild(cluster: &Cluster, flags: &str, expected: &str) {
     command.current_dir(cluster.home()).args(flags.split(' '));
     let mut process = Process::start(&mut command);
     process.wait_for(expected);
-    assert_eq!(process.finish().0.success(), expected == "records rebuilt");
+    assert_eq!(process.finish().0.success(), expected == "metadata rebuilt");
 }
 
 /// Writes a value, and returns the previous one.
@@ -66,7 +66,7 @@ async fn stores_reconnect_without_the_scheduler() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_cluster_goes_on_after_the_loss_of_its_scheduler_and_of_a_store() {
+async fn cluster_is_rebuilt_after_losing_its_scheduler_and_a_store() {
     let (mut cluster, client) = start("log.level=info").await;
     let scheduler = client.scheduler();
     swap(&client, "old").await;
@@ -82,8 +82,8 @@ async fn a_cluster_goes_on_after_the_loss_of_its_scheduler_and_of_a_store() {
     lose_scheduler(&mut cluster);
     rebuild(&cluster, "--data-dir=scheduler --rebuild=0,1", "is missing");
     let flags = format!("--data-dir=scheduler --rebuild=0,1 --lost={lost}");
-    rebuild(&cluster, &flags, "records rebuilt");
-    rebuild(&cluster, &flags, "the cluster has records");
+    rebuild(&cluster, &flags, "metadata rebuilt");
+    rebuild(&cluster, &flags, "the cluster has metadata");
 
     cluster.start_scheduler();
     assert!(scheduler.alloc_id().await.unwrap() > id + 1_000_000);
@@ -98,7 +98,7 @@ async fn a_cluster_goes_on_after_the_loss_of_its_scheduler_and_of_a_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn records_are_rebuilt_in_etcd_and_stores_reject_the_old_scheduler() {
+async fn metadata_is_rebuilt_in_etcd_and_stores_reject_the_old_scheduler() {
     let etcd = Etcd::start().await;
     let store = vec!["raftstore.store-heartbeat-period=1s"];
     let mut cluster = Cluster::start(1, &Settings { store, ..Settings::default() });
@@ -107,8 +107,8 @@ async fn records_are_rebuilt_in_etcd_and_stores_reject_the_old_scheduler() {
     lose_scheduler(&mut cluster);
     take_inventory(&mut cluster, 0);
     let flags = format!("--data-dir=scheduler --rebuild=0 --etcd-endpoints={}", etcd.url);
-    rebuild(&cluster, &flags, "records rebuilt");
-    rebuild(&cluster, &flags, "the cluster has records");
+    rebuild(&cluster, &flags, "metadata rebuilt");
+    rebuild(&cluster, &flags, "the cluster has metadata");
     cluster.set_environment(vec![("TINYSCHEDULER_ETCD_ENDPOINTS", etcd.url.as_str().into())]);
     cluster.start_scheduler();
     cluster.start_store(0);

@@ -3,7 +3,7 @@
 mod failover;
 mod load;
 mod loss;
-mod program;
+mod process;
 
 use tonic::transport::{Channel, Endpoint};
 

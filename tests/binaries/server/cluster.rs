@@ -83,7 +83,7 @@ impl ConnectTo for TinyKvClient {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_cluster_of_three_survives_the_loss_of_its_leader_and_of_everything() {
+async fn cluster_survives_a_leader_crash_and_a_full_restart() {
     let store = vec!["raftstore.region-heartbeat-period=200ms"];
     let mut cluster = Cluster::start(3, &Settings { store, ..Settings::default() });
     let rng = Rng::new(1);

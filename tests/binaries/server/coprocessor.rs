@@ -43,7 +43,7 @@ async fn ask(client: &mut TinyKvClient, request: Request) -> Response {
 }
 
 #[tokio::test]
-async fn a_plan_is_answered_and_a_lock_is_reported() {
+async fn dag_request_is_executed_and_reports_locks() {
     let dir = tempfile::tempdir().expect("a place for the data");
     let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-server"));
     command.args(["--standalone", "-addr=127.0.0.1:0"]);

@@ -28,7 +28,7 @@ fn prewrite(context: &Context, keys: [&'static str; 2], start_version: u64) -> P
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_range_delete_without_a_version_tears_no_transaction() {
+async fn range_delete_without_a_version_keeps_transactions_atomic() {
     let cluster = Cluster::start(1, &Settings::default());
     let client = Client::connect(cluster.address()).await.unwrap();
     client.raw().put("a", "raw").await.unwrap();

@@ -33,7 +33,7 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use util::clock::{Clock, SystemClock};
 
 /// The timeout for all conditions that a test waits for.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Node {
     process: Process,
@@ -61,8 +61,8 @@ impl Node {
         let request = format!("{request} HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{body}");
         stream.write_all(request.as_bytes()).expect("it reads");
         let mut response = String::new();
-        stream.read_to_string(&mut response).expect("it answers");
-        let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
+        stream.read_to_string(&mut response).expect("the node responds");
+        let (head, body) = response.split_once("\r\n\r\n").expect("headers and a body");
         let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
         (code.expect("a code"), body.to_owned())
     }
@@ -96,7 +96,7 @@ async fn connect(address: &str) -> Channel {
 async fn until(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let start = SystemClock.now();
     while !is_so().await {
-        assert!(SystemClock.now().since(start) < PATIENCE, "{what} does not come about");
+        assert!(SystemClock.now().since(start) < TIMEOUT, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -187,9 +187,9 @@ async fn a_store_without_a_scheduler_is_live_and_not_ready() {
     assert!(status.success(), "{log:?}");
 }
 
-/// A call that never ends blocks the graceful stop.
+/// A request that never ends blocks the graceful stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_second_signal_ends_at_once() {
+async fn second_signal_exits_immediately() {
     let home = tempfile::tempdir().unwrap();
     let mut node = Node::start(home.path(), &["--standalone", "--set", "reflection=true"]);
     let mut tools = ServerReflectionClient::new(node.channel().await);
@@ -199,13 +199,13 @@ async fn a_second_signal_ends_at_once() {
     node.process.terminate();
     let (status, log) = node.process.finish();
     assert_eq!(status.code(), Some(1), "{log:?}");
-    assert!(!log.iter().any(|line| line.contains("some calls did not end in time")), "{log:?}");
+    assert!(!log.iter().any(|line| line.contains("did not finish in time")), "{log:?}");
     drop(endless);
 }
 
-/// The clients never send the requests, so these calls take no slots from other clients.
+/// The clients never send the request bodies, so these RPCs take no slots from other clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn calls_without_a_request_take_no_slots() {
+async fn requests_without_a_body_take_no_slots() {
     let home = tempfile::tempdir().unwrap();
     let mut node = Node::start(home.path(), &["--standalone", "--set", "limits.calls=10"]);
     let channel = node.channel().await;
@@ -225,15 +225,15 @@ async fn calls_without_a_request_take_no_slots() {
         let response = client.raw_put(put(format!("key{key}"), Bytes::from_static(b"v"))).await;
         assert_eq!(response.unwrap().into_inner().region_error, None);
     }
-    // A call ends if its request does not arrive.
-    let ended = opened.join_next().await.expect("there are some").expect("no call panics");
-    let status = Status::from_header_map(ended.expect("it is answered").headers());
+    // An RPC times out if its request body does not arrive.
+    let ended = opened.join_next().await.expect("there are some").expect("no request panics");
+    let status = Status::from_header_map(ended.expect("there is a response").headers());
     assert_eq!(status.map(|status| status.code()), Some(Code::DeadlineExceeded));
 }
 
-/// Rejected calls get an error that clients retry, and acknowledged writes are not lost.
+/// Rejected requests get an error that clients retry, and acknowledged writes are not lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn ten_thousand_calls_at_once_are_answered_or_rejected() {
+async fn ten_thousand_concurrent_requests_are_served_or_rejected() {
     const CALLS: usize = 10_000;
     const CONNECTIONS: usize = 16;
     let home = tempfile::tempdir().unwrap();
@@ -253,14 +253,14 @@ async fn ten_thousand_calls_at_once_are_answered_or_rejected() {
     }
     let mut written = Vec::new();
     let mut rejected = 0;
-    while let Some(answered) = calls.join_next().await {
-        let (number, response) = answered.expect("no call panics");
+    while let Some(joined) = calls.join_next().await {
+        let (number, response) = joined.expect("no request panics");
         // On a busy machine this client can send a body so late that the store rejects the request.
         if response.as_ref().is_err_and(|status| status.metadata().contains_key(proto::NOT_DONE)) {
             rejected += 1;
             continue;
         }
-        let response = response.expect("it is answered").into_inner();
+        let response = response.expect("there is a response").into_inner();
         assert_eq!(response.error, "");
         match response.region_error {
             None => written.push(number),
@@ -297,8 +297,8 @@ async fn the_memory_of_requests_is_limited() {
         calls.spawn(async move { client.raw_put(put(format!("key{number}"), value)).await });
     }
     let mut rejected = 0;
-    while let Some(answered) = calls.join_next().await {
-        match answered.expect("no call panics") {
+    while let Some(joined) = calls.join_next().await {
+        match joined.expect("no request panics") {
             Ok(response) => assert_eq!(response.into_inner().error, ""),
             Err(status) => {
                 assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
@@ -333,8 +333,8 @@ async fn disconnected_clients_leave_nothing_behind() {
             let request = RawScanRequest { limit: 300, ..RawScanRequest::default() };
             calls.spawn(async move { client.raw_scan(request).await.is_ok() });
         }
-        // One call has its response. The others are at different stages when the connection closes.
-        assert!(calls.join_next().await.expect("there are some").expect("no call panics"));
+        // One request has its response. The others are at different stages when the connection closes.
+        assert!(calls.join_next().await.expect("there are some").expect("no request panics"));
     }
     until("nothing left of them", async || {
         node.metric("tinykv_engine_kv_snapshots") < 0.5
@@ -344,8 +344,8 @@ async fn disconnected_clients_leave_nothing_behind() {
     .await;
 }
 
-fn of_cluster<T>(said: T, cluster: Option<u64>) -> Request<Once<T>> {
-    let mut request = Request::new(once(said));
+fn of_cluster<T>(message: T, cluster: Option<u64>) -> Request<Once<T>> {
+    let mut request = Request::new(once(message));
     if let Some(cluster) = cluster {
         let value = MetadataValue::from(cluster);
         request.metadata_mut().insert(server::transport::CLUSTER_KEY, value);
@@ -354,7 +354,7 @@ fn of_cluster<T>(said: T, cluster: Option<u64>) -> Request<Once<T>> {
 }
 
 /// Returns invalid Raft messages.
-fn nonsense() -> Vec<RaftMessage> {
+fn invalid_messages() -> Vec<RaftMessage> {
     let peer = |id| Some(Peer { id, store_id: id });
     let inner = |msg_type| Some(eraftpb::Message { msg_type, ..eraftpb::Message::default() });
     let empty = RaftMessage::default();
@@ -410,7 +410,7 @@ async fn streams_of_other_clusters_and_invalid_messages_are_rejected() {
         assert_eq!(rejected.code(), Code::FailedPrecondition, "{rejected}");
     }
     assert!((node.metric("tinykv_stores_foreign_total") - 4.0).abs() < 0.1);
-    for message in nonsense() {
+    for message in invalid_messages() {
         client.raft(of_cluster(message.clone(), Some(own))).await.unwrap();
         let chunk = SnapshotChunk { message: Some(message), data: Bytes::from_static(b"x") };
         let rejected = client.snapshot(of_cluster(chunk, Some(own))).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! What clients and `status` make of servers that are gone.
+//! How clients and `status` behave when servers are down.
 
 use test_support::cluster::{Cluster, Settings, eventually};
 use tinykv_client::Client;
@@ -16,7 +16,7 @@ async fn survives(client: &Client) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn raw_puts_go_on_without_the_scheduler_and_the_leader() {
+async fn raw_puts_survive_the_loss_of_scheduler_and_leader() {
     let (mut cluster, observer) = healthy().await;
     // This client has no connection to the followers.
     let client = Client::connect(cluster.address()).await.unwrap();
@@ -25,7 +25,7 @@ async fn raw_puts_go_on_without_the_scheduler_and_the_leader() {
     let leader = observer.scheduler().store(leader.store_id).await.unwrap().unwrap();
     cluster.kill_scheduler();
     cluster.kill_store(cluster.index_of(&leader.address));
-    // Unlike a put, a read is repeated if it meets the broken connection.
+    // Unlike a put, a read is retried if it meets the broken connection.
     assert_eq!(client.raw().get("apple").await.unwrap().unwrap(), "red");
     for number in 0..100 {
         client.raw().put("apple", number.to_string()).await.unwrap();
@@ -33,7 +33,7 @@ async fn raw_puts_go_on_without_the_scheduler_and_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_verdict_follows_a_store_at_once_and_without_heartbeats() {
+async fn status_detects_a_down_store_without_heartbeats() {
     let (mut cluster, client) = healthy().await;
     let stores = client.scheduler().stores(false).await.unwrap();
     let index = cluster.index_of(&stores[0].address);

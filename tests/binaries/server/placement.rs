@@ -29,7 +29,7 @@ async fn a_cluster_survives_the_loss_of_a_zone_once_its_status_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn reads_split_a_region_among_the_keys_that_they_ask_for() {
+async fn read_load_splits_a_hot_region() {
     let store = vec!["hot-regions.calls=10", "hot-regions.period=2s"];
     let cluster = Cluster::start(1, &Settings { store, ..Settings::default() });
     let client = Client::connect(cluster.address()).await.unwrap();

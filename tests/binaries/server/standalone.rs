@@ -1,4 +1,4 @@
-//! A standalone node in its own process: start, calls over gRPC, kill, and restart.
+//! A standalone node in its own process: start, requests over gRPC, kill, and restart.
 
 use std::path::Path;
 use std::process::Command;
@@ -21,14 +21,14 @@ type Client = TinyKvClient;
 
 const SERVES: &str = "the node serves";
 
-fn program(dir: &Path) -> Command {
+fn server_command(dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-server"));
     command.args(["--standalone", "-addr=127.0.0.1:0"]).arg(format!("-path={}", dir.display()));
     command
 }
 
 async fn start(dir: &Path) -> (Process, Client) {
-    let mut process = Process::start(&mut program(dir));
+    let mut process = Process::start(&mut server_command(dir));
     let client = connect(&process.wait_until_serving()).await;
     (process, client)
 }
@@ -92,7 +92,7 @@ async fn kv_get(client: &mut Client, key: &str, version: u64) -> Option<Bytes> {
     (!response.not_found).then_some(response.value)
 }
 
-/// Waiting for the process blocks this thread, so another thread has to answer when the server closes the
+/// Waiting for the process blocks this thread, so another thread has to respond when the server closes the
 /// connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn acknowledged_writes_survive_a_kill() {
@@ -127,14 +127,14 @@ async fn acknowledged_writes_survive_a_kill() {
     let (status, log) = process.finish();
     assert!(status.success(), "{log:?}");
     assert!(log.last().unwrap().contains("stopped"), "{log:?}");
-    assert!(!log.iter().any(|line| line.contains("did not end in time")), "{log:?}");
+    assert!(!log.iter().any(|line| line.contains("did not finish in time")), "{log:?}");
 }
 
 /// A stream that the client never ends does not keep a node from stopping.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_stopping_node_ends_its_streams_after_the_requests_in_progress() {
     let home = tempfile::tempdir().unwrap();
-    let mut process = Process::start(&mut program(home.path()));
+    let mut process = Process::start(&mut server_command(home.path()));
     let address = process.wait_until_serving();
     let endpoint = Endpoint::try_from(format!("http://{address}")).expect("an address");
     let mut tikv = TikvClient::new(endpoint.connect().await.expect(SERVES));
@@ -158,13 +158,13 @@ async fn a_stopping_node_ends_its_streams_after_the_requests_in_progress() {
     assert_eq!(responses.message().await.unwrap(), None);
     let (status, log) = process.finish();
     assert!(status.success(), "{log:?}");
-    assert!(!log.iter().any(|line| line.contains("did not end in time")), "{log:?}");
+    assert!(!log.iter().any(|line| line.contains("did not finish in time")), "{log:?}");
     let (_process, mut client) = start(home.path()).await;
     assert_eq!(raw_get(&mut client, "key").await, Some(bytes("value")));
 }
 
 #[tokio::test]
-async fn every_transactional_call_is_answered() {
+async fn every_transactional_rpc_works() {
     let home = tempfile::tempdir().unwrap();
     let (_process, mut client) = start(home.path()).await;
     commit(&mut client, &["a", "b", "c"], 10, 11).await;
@@ -261,7 +261,7 @@ async fn an_invalid_request_gets_an_error_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_large_ends_only_its_call() {
+async fn oversized_message_fails_only_its_request() {
     let home = tempfile::tempdir().unwrap();
     let (_process, mut client) = start(home.path()).await;
     let value = Bytes::from(vec![0; 11 << 20]);
@@ -277,11 +277,11 @@ async fn a_directory_and_a_port_belong_to_one_process() {
     let dir = home.path().join("first");
     let (_process, mut client) = start(&dir).await;
     raw_put(&mut client, "key", "value").await;
-    let (status, log) = Process::start(&mut program(&dir)).finish();
+    let (status, log) = Process::start(&mut server_command(&dir)).finish();
     assert_eq!(status.code(), Some(1));
     assert!(log.join("\n").contains("in use by another process"), "{log:?}");
 
-    let mut other = Process::start(&mut program(&home.path().join("second")));
+    let mut other = Process::start(&mut server_command(&home.path().join("second")));
     let address = other.wait_until_serving();
     let mut third = Command::new(env!("CARGO_BIN_EXE_tinykv-server"));
     third.args(["--standalone", "-addr", &address, "-path"]).arg(home.path().join("third"));
@@ -296,7 +296,7 @@ async fn a_directory_and_a_port_belong_to_one_process() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_failed_disk_stops_the_node_and_loses_nothing() {
     let home = tempfile::tempdir().unwrap();
-    let plain = program(home.path());
+    let plain = server_command(home.path());
     let mut limited = Command::new("sh");
     // The unit is 512 bytes. The process ignores the signal for the limit, so that writes fail as on a full
     // disk.
@@ -333,18 +333,18 @@ async fn a_failed_disk_stops_the_node_and_loses_nothing() {
 }
 
 #[test]
-fn wrong_flags_stop_the_program_before_it_creates_files() {
+fn invalid_flags_fail_before_files_are_created() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     for arguments in [["--nonsense", ""], ["--set", "syn=true"], ["-addr", "nowhere"]] {
-        let (status, log) = Process::start(program(&dir).args(arguments)).finish();
+        let (status, log) = Process::start(server_command(&dir).args(arguments)).finish();
         assert_eq!(status.code(), Some(2), "{log:?}");
     }
     assert!(!dir.exists());
 }
 
 #[tokio::test]
-async fn a_damaged_record_fails_its_call_and_is_logged() {
+async fn corrupt_record_fails_its_request_and_is_logged() {
     let dir = tempfile::tempdir().unwrap();
     let (process, mut client) = start(dir.path()).await;
     let damage = RawPutRequest {
@@ -361,5 +361,5 @@ async fn a_damaged_record_fails_its_call_and_is_logged() {
     process.terminate();
     let (status, lines) = process.finish();
     assert!(status.success(), "{lines:?}");
-    assert!(lines.iter().any(|line| line.contains("a record is damaged")), "{lines:?}");
+    assert!(lines.iter().any(|line| line.contains("a record is corrupt")), "{lines:?}");
 }

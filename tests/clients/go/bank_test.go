@@ -25,7 +25,7 @@ import (
 
 const accounts = 24
 
-// The errors that contention, faults and collection explain.
+// The errors that contention, faults and GC explain.
 var explained = regexp.MustCompile(`(?i)conflict|deadlock|lock wait timeout|TxnLockNotFound|rolled back|` +
 	`region unavailable|safe point|GC life time`)
 

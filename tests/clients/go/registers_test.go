@@ -132,9 +132,9 @@ func (r *recorder) record(a attempt, request, response any) {
 		}
 	}
 	if response == nil {
-		event, a.unknown = "unanswered", true
+		event, a.unknown = "no response", true
 	} else if response.(interface{ GetError() string }).GetError() != "" {
-		event, a.unknown = "answered as unknown", true
+		event, a.unknown = "unknown outcome", true
 	}
 	if a.unknown && a.kind == get {
 		return
@@ -174,7 +174,7 @@ func TestRegistersAreLinearizable(t *testing.T) {
 	for key, history := range r.histories {
 		require.Equal(t, porcupine.Ok, judge(history), "%d attempts on %s", len(history), key)
 	}
-	require.Positive(t, load.count("unanswered"), "no fault met a write")
+	require.Positive(t, load.count("no response"), "no fault hit a write")
 	require.Positive(t, load.count("rejected"))
 }
 

@@ -20,7 +20,7 @@ func TestRolesHoldOverTLS(t *testing.T) {
 			settings.Security = config.NewSecurity(filepath.Join(directory, "ca.pem"), own+".pem", own+"-key.pem", nil)
 		}))
 	}
-	// The client repeats a request that is not permitted until its time is over.
+	// The client retries a denied request until its timeout.
 	briefly := func() context.Context {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		t.Cleanup(cancel)

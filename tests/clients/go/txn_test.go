@@ -58,7 +58,7 @@ func requireRows(t *testing.T, client *txnkv.Client, expected string) {
 	require.Equal(t, expected, strings.Join(rows, " "))
 }
 
-// prewrite leaves locks that expire at once, as a client that crashes. The first key is the primary.
+// prewrite leaves locks that expire immediately, like a crashed client. The first key is the primary.
 func prewrite(t *testing.T, client *txnkv.Client, rows ...string) transaction.CommitterProbe {
 	committer, err := transaction.TxnProbe{KVTxn: begin(t, client, rows...)}.NewCommitter(0)
 	require.NoError(t, err)
@@ -143,7 +143,7 @@ func TestReadersResolveAbandonedLocks(t *testing.T) {
 	ours, err := c.http("GET", "/v1/keys/g", "")
 	require.NoError(t, err)
 	require.Equal(t, "yes", string(ours))
-	// JuiceFS repeats a transaction only after this word.
+	// JuiceFS retries a transaction only if the error contains this word.
 	require.ErrorContains(t, late.CommitMutations(ctx), "TxnLockNotFound")
 	requireRows(t, client, "a=yes b=2 c=yes d=4 e=yes f=6 g=yes")
 }

@@ -1,4 +1,4 @@
-"""Our descriptors and TiKV's, and calls to the cluster with TiKV's messages."""
+"""Our descriptors and TiKV's, and requests to the cluster with TiKV's messages."""
 
 import os
 import subprocess

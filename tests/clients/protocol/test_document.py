@@ -25,7 +25,7 @@ def code(text):
 
 
 def state_of(address, name):
-    """A call that is served may answer an empty request with any other error."""
+    """A supported RPC may respond to an empty request with any other error."""
     try:
         text = str(call(address, name))
     except grpc.RpcError as error:

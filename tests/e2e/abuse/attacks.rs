@@ -32,7 +32,7 @@ const PRIMARY_BYTES: usize = 8000;
 /// An attack.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Attack {
-    /// Thousands of calls begin, and their requests never arrive.
+    /// Thousands of RPCs begin, and their bodies never arrive.
     UnsentRequests,
     /// Thousands of requests stop arriving in the middle.
     HalfRequests,
@@ -54,7 +54,7 @@ pub(crate) enum Attack {
     Locks,
     /// Statistics about millions of columns.
     Columns,
-    /// Ten thousand connections without calls.
+    /// Ten thousand connections without requests.
     Connections,
     /// Writes and reads of as many etcd keys as possible.
     EtcdKeys,
@@ -77,8 +77,8 @@ impl Attack {
         Attack::EtcdKeys,
     ];
 
-    /// Returns how many times slower the service of others may become. Attacks that make the store work also take the
-    /// processor, as any busy client does.
+    /// Returns the tolerated slowdown of other clients. Attacks that make the store work also use CPU time, as any busy
+    /// client does.
     pub(crate) fn slowdown(self) -> f64 {
         match self {
             Attack::UnsentRequests | Attack::UnreadResponses | Attack::Connections => 2.0,
@@ -119,7 +119,7 @@ impl Attack {
     }
 }
 
-/// Makes a call whose request begins with these bytes and never ends.
+/// Sends a request whose body begins with these bytes and never ends.
 async fn call(mut channel: Channel, path: &str, start: Bytes) -> Option<http::Response<Body>> {
     poll_fn(|context| channel.poll_ready(context)).await.ok()?;
     let start = tokio_stream::once(Ok::<_, Status>(Frame::data(start)));
@@ -128,7 +128,7 @@ async fn call(mut channel: Channel, path: &str, start: Bytes) -> Option<http::Re
     channel.call(request.unwrap()).await.ok()
 }
 
-/// Returns a message in the form of gRPC.
+/// Returns a message with its gRPC framing.
 fn framed(message: &impl Message) -> Bytes {
     let mut bytes = BytesMut::new();
     bytes.put_u8(0);

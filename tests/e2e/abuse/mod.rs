@@ -33,7 +33,7 @@ const MEMORY_MAX: u64 = 1536 << 20;
 /// How long an attack takes in the short form.
 const SHORT: Duration = Duration::from_millis(400);
 
-/// The data that hostile clients read again and again.
+/// The data that hostile clients read repeatedly.
 const ROWS: usize = 200;
 const ROW_BYTES: usize = 100 << 10;
 
@@ -99,7 +99,7 @@ fn peak(process: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
 }
 
-/// Returns the threads of the hostile clients. They leave the processor to all others, as if they ran on another machine.
+/// Returns the runtime of the hostile clients. Its threads have a low CPU priority, as if they ran on another machine.
 fn attackers() -> Runtime {
     let threads = Builder::new_multi_thread()
         .worker_threads(2)
@@ -114,7 +114,7 @@ fn attackers() -> Runtime {
 #[cfg(target_os = "linux")]
 #[expect(clippy::print_stdout, reason = "`make abuse` shows this table")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hostile_clients_take_neither_the_memory_nor_the_service_of_others() {
+async fn hostile_clients_cannot_exhaust_memory_or_starve_others() {
     let seconds = std::env::var("ABUSE").ok().map(|seconds| seconds.parse::<u64>().unwrap());
     let only = std::env::var("ONLY").unwrap_or_default();
     let length = seconds.map_or(SHORT, Duration::from_secs);
@@ -132,7 +132,7 @@ async fn hostile_clients_take_neither_the_memory_nor_the_service_of_others() {
         "attack", "before", "during", "store", "scheduler"
     );
     for attack in Attack::ALL.into_iter().filter(|attack| format!("{attack:?}").contains(&only)) {
-        // The first half of the time is for the beginning of the attack: thousands of connections and calls.
+        // The first half of the time is for the beginning of the attack: thousands of connections and requests.
         let half = length / 2;
         let before = normal.rate(half).await;
         let attackers = attackers();

@@ -18,7 +18,7 @@ use super::{Target, connect};
 const CLIENTS: usize = 8;
 
 /// The longest time that a client waits for a response other than *busy*.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause after a response that says *busy*.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -26,25 +26,26 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// Some clients that send one request after the other.
 pub(crate) struct NormalClients {
     clients: JoinSet<()>,
-    answered: Arc<AtomicU64>,
+    responses: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
 }
 
 impl NormalClients {
     pub(crate) async fn start(target: &Target) -> Self {
-        let answered = Arc::<AtomicU64>::default();
+        let responses = Arc::<AtomicU64>::default();
         let is_over = Arc::<AtomicBool>::default();
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
             let stub = TinyKvClient::new(connect(&target.store).await.unwrap());
-            let answered = Arc::clone(&answered);
+            let responses = Arc::clone(&responses);
             let is_over = Arc::clone(&is_over);
             let context = target.context.clone();
             clients.spawn(async move {
                 while !is_over.load(Relaxed) {
-                    let served = timeout(PATIENCE, exchange(stub.clone(), &context, number));
+                    let served =
+                        timeout(RESPONSE_TIMEOUT, exchange(stub.clone(), &context, number));
                     served.await.expect("a well-behaved client is served");
-                    answered.fetch_add(2, Relaxed);
+                    responses.fetch_add(2, Relaxed);
                 }
             });
         }
@@ -54,22 +55,23 @@ impl NormalClients {
             while !has_ended.load(Relaxed) {
                 let key = Bytes::from_static(b"/tidb/tame");
                 let put = stub.put(PutRequest { key, ..PutRequest::default() });
-                let response = timeout(PATIENCE, put).await.expect("the scheduler answers");
+                let response =
+                    timeout(RESPONSE_TIMEOUT, put).await.expect("the scheduler responds");
                 // A rejection is a response, too: then the client tries again.
                 if response.is_err() {
                     sleep(PAUSE).await;
                 }
             }
         });
-        NormalClients { clients, answered, is_over }
+        NormalClients { clients, responses, is_over }
     }
 
-    /// Returns the number of responses a second, measured for this time.
+    /// Returns the number of responses per second, measured for this time.
     #[expect(clippy::cast_precision_loss, reason = "counts are small")]
     pub(crate) async fn rate(&self, length: Duration) -> f64 {
-        let before = self.answered.load(Relaxed);
+        let before = self.responses.load(Relaxed);
         sleep(length).await;
-        (self.answered.load(Relaxed) - before) as f64 / length.as_secs_f64()
+        (self.responses.load(Relaxed) - before) as f64 / length.as_secs_f64()
     }
 
     /// Stops the clients. Panics if one of them was not served.

@@ -1,6 +1,6 @@
 //! A browser that a test controls, over the protocol WebDriver.
 //!
-//! The calls block, because `drop` must close the browser. So a test needs a runtime with several threads.
+//! The methods block, because `drop` must close the browser. So a test needs a runtime with several threads.
 
 use std::error::Error;
 use std::io::{BufRead as _, BufReader};
@@ -21,7 +21,7 @@ const RESPONSE_MAX: Duration = Duration::from_secs(30);
 /// How many drivers a test starts. The driver takes a port that is free for IPv4, and ends if it is not free for IPv6.
 const DRIVERS_MAX: usize = 5;
 
-/// Starts a driver. Returns its process and its port, or `None` if it ends at once.
+/// Starts a driver. Returns its process and its port, or `None` if it ends immediately.
 fn start_driver() -> Option<(Driver, String)> {
     let mut command = Command::new("chromedriver");
     let spawned = command.arg("--port=0").stdout(Stdio::piped()).spawn();

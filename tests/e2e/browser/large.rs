@@ -1,5 +1,4 @@
-//! The console of a large cluster: the scheduler is real, and a program reports 50 stores and 100,000 regions to it that do
-//! not exist.
+//! The console of a large cluster: the scheduler is real, and the test reports 50 fake stores and 100,000 fake regions.
 
 use std::time::Duration;
 
@@ -27,15 +26,15 @@ const FIRST_REGION: u64 = 1_000_000;
 /// How long the browser may take to show anything, in milliseconds.
 const FIRST_PAINT_MAX: f64 = 1000.0;
 
-/// The number of pictures per second while somebody scrolls.
+/// The number of frames per second while somebody scrolls.
 const FRAMES_MIN: f64 = 10.0;
 
 /// A cluster of which only the scheduler exists.
 struct FakeCluster {
     cluster: Cluster,
-    /// The stream ends with this value.
+    /// Dropping this closes the stream.
     _reports: RegionHeartbeats,
-    /// End with this value.
+    /// Dropping this aborts the tasks.
     _tasks: JoinSet<()>,
 }
 
@@ -73,7 +72,7 @@ impl FakeCluster {
     }
 }
 
-/// Passes everything on to the scheduler. It rejects the calls of a store, so the console sees that somebody responds.
+/// Forwards all connections to the scheduler. It rejects the RPCs of a store, which shows the console that it is up.
 async fn respond(port: TcpListener, scheduler: String) {
     let mut connections = JoinSet::new();
     while let Ok((mut caller, _)) = port.accept().await {
@@ -126,14 +125,15 @@ fn region(number: u64, stores: &[u64]) -> Region {
 
 async fn report(reports: &RegionHeartbeats, region: &Region) {
     eventually("room in the queue", async || {
-        let (region, leader) = (Some(region.clone()), region.peers.first().copied());
+        let leader = region.peers.first().copied();
+        let region = Some(region.clone());
         let report = RegionHeartbeatRequest { region, leader, ..RegionHeartbeatRequest::default() };
         reports.report(report).ok()
     })
     .await;
 }
 
-/// Scrolls up and down for two seconds, and returns the number of pictures per second.
+/// Scrolls up and down for two seconds, and returns the number of frames per second.
 fn frames(browser: &Browser) -> f64 {
     let script = "return new Promise((done) => {
         const start = performance.now();
@@ -150,7 +150,7 @@ fn frames(browser: &Browser) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_hundred_thousand_regions_are_no_burden() {
+async fn console_stays_responsive_with_100_000_regions() {
     let fake = FakeCluster::start().await;
     let mut gateway = std::process::Command::new(binary("tinykv-gateway"));
     let gateway = gateway.args(["-addr=127.0.0.1:0", "-scheduler", fake.cluster.address()]);
@@ -164,7 +164,7 @@ async fn a_hundred_thousand_regions_are_no_burden() {
         })
         .await;
     };
-    // Other programs only make it slower, so the best of three results counts.
+    // Other processes only make it slower, so the best of three results counts.
     let mut painted = f64::MAX;
     for _ in 0..3 {
         browser.open(&format!("http://{address}"));
@@ -173,11 +173,11 @@ async fn a_hundred_thousand_regions_are_no_burden() {
         let first = "return performance.getEntriesByName('first-contentful-paint')[0].startTime";
         painted = painted.min(browser.run(first).as_f64().unwrap());
     }
-    assert!(painted < FIRST_PAINT_MAX, "the first picture came after {painted} ms");
+    assert!(painted < FIRST_PAINT_MAX, "the first paint came after {painted} ms");
     let columns = "return document.querySelectorAll('.key-columns > a').length";
     assert_eq!(browser.run(columns), 256);
     let frames = (0..3).map(|_| frames(&browser)).fold(0.0, f64::max);
-    assert!(frames >= FRAMES_MIN, "{frames} pictures per second");
+    assert!(frames >= FRAMES_MIN, "{frames} frames per second");
 
     browser.run("document.querySelectorAll('.key-columns > a')[100].click()");
     shown("user00039100 to user00039491: 391 regions").await;

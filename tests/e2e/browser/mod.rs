@@ -149,13 +149,13 @@ async fn a_region_with_writes_is_hot() {
     assert_eq!(browser.run(shown).as_bool(), Some(true), "the map and the table show the region");
 }
 
-/// Returns what happened at the moment that the page of a region shows.
+/// Returns the changes in the snapshot that the page of a region shows.
 fn changes(browser: &Browser) -> String {
     let text = browser.run("return document.querySelector('.changes').textContent");
     text.as_str().unwrap().to_owned()
 }
 
-/// Writes a key, and waits until the page of the region has one more moment.
+/// Writes a key, and waits until the page of the region has one more snapshot.
 async fn write_key(browser: &Browser, key: &str) {
     let moments = || browser.run("return document.querySelector('.steps input').max").to_string();
     let before = moments();

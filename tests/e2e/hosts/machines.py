@@ -11,7 +11,7 @@ from pages import Failure, commands, missing
 
 HERE = Path(__file__).parent
 
-# Other programs may keep the processors busy.
+# Other processes may keep the CPUs busy.
 DEADLINE = 300
 
 
@@ -101,7 +101,7 @@ class Machine:
         events = self.cgroup / "cgroup.events"
         wait(f"{self.name} is dead", lambda: "populated 0" in events.read_text(encoding="utf-8"))
         run("umount", "--lazy", self.root)
-        # The kernel removes the links of a namespace only later, and the next machine may need this name at once.
+        # The kernel removes the links of a namespace only later, and the next machine may need this name immediately.
         run("ip", "link", "delete", self.name)
         run("ip", "netns", "delete", self.name)
         run("rm", "-r", "--one-file-system", self.directory)
@@ -139,7 +139,7 @@ class Machine:
 
 
 class Shell:
-    """The terminal of an administrator who may use sudo, and who answers every question with the return key."""
+    """The terminal of an administrator who may use sudo, and who confirms every prompt with the return key."""
 
     END = "the-command-has-ended"
 
@@ -181,7 +181,7 @@ class Shell:
 
 
 class Terminal:
-    """A second terminal, for a program that runs until ctrl-d."""
+    """A second terminal, for a command that runs until ctrl-d."""
 
     def __init__(self, machine, command):
         self.keyboard, end = pty.openpty()

@@ -1,4 +1,4 @@
-//! Runs backups into S3 and restores from it, with the real programs.
+//! Runs backups into S3 and restores from it, with the real binaries.
 
 use std::fs;
 use std::process::Command;
@@ -7,13 +7,13 @@ use test_support::cluster::{Cluster, Settings};
 
 use super::server::{KEY_ID, SECRET, Server};
 
-/// Runs the program with words as its arguments. Returns its exit status, its output and its errors.
+/// Runs the binary with words as its arguments. Returns its exit status, its output and its errors.
 fn run(cluster: &str, server: &Server, secret: &str, line: &str) -> (i32, String, String) {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_tinykv-ctl"));
-    let program = program.args(line.split(' ')).env("TINYKV_SCHEDULER", cluster);
-    let program = program.env("AWS_ENDPOINT_URL", server.endpoint()).env("AWS_ALLOW_HTTP", "true");
-    let program = program.env("AWS_ACCESS_KEY_ID", KEY_ID).env("AWS_SECRET_ACCESS_KEY", secret);
-    let output = program.output().expect("the program is built");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tinykv-ctl"));
+    let command = command.args(line.split(' ')).env("TINYKV_SCHEDULER", cluster);
+    let command = command.env("AWS_ENDPOINT_URL", server.endpoint()).env("AWS_ALLOW_HTTP", "true");
+    let command = command.env("AWS_ACCESS_KEY_ID", KEY_ID).env("AWS_SECRET_ACCESS_KEY", secret);
+    let output = command.output().expect("the binary is built");
     let text = |bytes| String::from_utf8(bytes).expect("the output is text");
     let status = output.status.code().expect("no signal ended it");
     (status, text(output.stdout), text(output.stderr))

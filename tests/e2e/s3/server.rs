@@ -1,4 +1,4 @@
-//! A server with the protocol of S3, for tests. Each object is a file in a directory, so tests can damage it.
+//! A server with the protocol of S3, for tests. Each object is a file in a directory, so tests can corrupt it.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Tests the life of a TinySQL server: its first start, and long idle times in which servers restart.
+//! Tests the lifecycle of a TinySQL server: its first start, and long idle times in which servers restart.
 
 use bytes::Bytes;
 use proto::etcdserverpb::kv_client::KvClient;

@@ -96,7 +96,7 @@ impl Site {
 }
 
 /// Everything that belongs to a run.
-pub(crate) struct World<'a> {
+pub(crate) struct Fixture<'a> {
     pub(crate) rng: Rng,
     pub(crate) history: &'a History,
     pub(crate) model: Model,
@@ -118,11 +118,11 @@ pub(crate) struct World<'a> {
     pub(crate) merged: Vec<u64>,
 }
 
-impl<'a> World<'a> {
+impl<'a> Fixture<'a> {
     pub(crate) async fn start(seed: u64, history: &'a History) -> Self {
         let main = Site::start(0).await;
         let spare = Site::start(1).await;
-        let mut world = World {
+        let mut fixture = Fixture {
             rng: Rng::new(seed),
             history,
             model: Model::default(),
@@ -136,13 +136,13 @@ impl<'a> World<'a> {
             is_aging: seed.is_multiple_of(2),
             merged: Vec::new(),
         };
-        world.grow().await;
+        fixture.grow().await;
         // Only a region without transactional keys is split at a raw key.
-        if world.rng.chance(1, 2) {
-            world.split().await;
+        if fixture.rng.chance(1, 2) {
+            fixture.split().await;
         }
-        world.write_keys(Key::all().collect()).await;
-        world
+        fixture.write_keys(Key::all().collect()).await;
+        fixture
     }
 
     pub(crate) fn choose<T: Clone>(&mut self, items: &[T]) -> T {
@@ -173,7 +173,7 @@ impl<'a> World<'a> {
 
     pub(crate) async fn compare(&self) {
         let found = self.main.read().await;
-        assert_eq!(found, self.model.present(), "M3: the cluster (left) differs from the model");
+        assert_eq!(found, self.model.present(), "the cluster (left) differs from the model");
     }
 
     /// Removes all old versions.
@@ -191,7 +191,7 @@ impl<'a> World<'a> {
     }
 }
 
-impl Drop for World<'_> {
+impl Drop for Fixture<'_> {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             return;

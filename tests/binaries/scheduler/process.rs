@@ -1,4 +1,4 @@
-//! The program as a process that is killed, paused and restarted.
+//! The scheduler as a process that is killed, paused and restarted.
 
 use std::path::Path;
 use std::process::Command;
@@ -114,7 +114,7 @@ async fn kills_lose_no_data_and_repeat_no_timestamp() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_paused_process_goes_on_with_the_time_of_day() {
+async fn timestamps_catch_up_after_a_pause() {
     let home = tempfile::tempdir().unwrap();
     let begin = tokio::time::Instant::now();
     let mut running = start(home.path()).await;
@@ -132,7 +132,7 @@ async fn a_paused_process_goes_on_with_the_time_of_day() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn it_stops_when_asked_and_logs_why_it_cannot_start() {
+async fn stops_on_a_signal_and_logs_startup_errors() {
     let home = tempfile::tempdir().unwrap();
     let running = start(home.path()).await;
     let second = Process::start(&mut command(home.path()));

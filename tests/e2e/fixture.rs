@@ -9,7 +9,7 @@ use tinykv_client::Client;
 use tinykv_client::scheduler::RegionAndLeader;
 
 /// A cluster, and a client of it.
-pub(crate) struct World {
+pub(crate) struct Fixture {
     pub(crate) cluster: Cluster,
     pub(crate) client: Client,
 }
@@ -31,17 +31,17 @@ pub(crate) fn quick() -> Settings {
     }
 }
 
-impl World {
+impl Fixture {
     /// Starts a cluster whose only region has three replicas.
     pub(crate) async fn start(stores: usize) -> Self {
-        let world = World::with(Cluster::start(stores, &quick())).await;
-        world.wait_for_replicas().await;
-        world
+        let fixture = Fixture::with(Cluster::start(stores, &quick())).await;
+        fixture.wait_for_replicas().await;
+        fixture
     }
 
     pub(crate) async fn with(cluster: Cluster) -> Self {
         let client = Client::connect(cluster.address()).await.unwrap();
-        World { cluster, client }
+        Fixture { cluster, client }
     }
 
     pub(crate) async fn regions(&self) -> Vec<RegionAndLeader> {
@@ -94,7 +94,7 @@ impl World {
         written
     }
 
-    /// Returns all rows at the present time. A read of many regions may time out, because the client finds each dead
+    /// Returns all rows at the current time. A read of many regions may time out, because the client finds each dead
     /// store separately. Then this function reads again.
     pub(crate) async fn rows(&self) -> Vec<(Bytes, Bytes)> {
         eventually("a read of all rows", async || {
@@ -110,7 +110,7 @@ impl World {
         .await
     }
 
-    /// Reads all rows at the present time, and compares them with `rows`.
+    /// Reads all rows at the current time, and compares them with `rows`.
     pub(crate) async fn expect(&self, rows: &BTreeMap<Bytes, Bytes>) {
         let found = self.rows().await;
         let missing: Vec<_> = rows.iter().filter(|row| !has(&found, row)).take(3).collect();
