@@ -10,7 +10,7 @@ CLUSTER := $(filter-out tinykv-gateway tinykv-bench,$(PROGRAMS))
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 TEST := scripts/run-tests
 
-# Builds the programs $(1) with the options $(2). A program that runs can be replaced.
+# Builds the binaries $(1) with the options $(2). A running binary can be replaced.
 define programs
 @scripts/first-build "$(TARGET_DIR)" "9 to 18"
 $(CARGO) build --release -p tinykv $(1:%=--bin %) $(2)
@@ -24,7 +24,7 @@ endef
 playground: packages ## a cluster with a prompt; STORES=3 TLS=1
 	$(call programs,$(CLUSTER),--no-default-features --features jemalloc)
 	@bin/tinykv-playground --stores $(or $(STORES),3) $(if $(TLS),--tls)
-build s3: packages ## all programs into bin/; s3 adds backups in S3
+build s3: packages ## all binaries into bin/; s3 adds backups in S3
 	$(call programs,$(PROGRAMS),$(if $(filter s3,$@),--features s3))
 
 PACKAGES := $(TARGET_DIR)/packages
@@ -124,7 +124,7 @@ e2e-hosts: ## docs/operations, in namespaces; needs root
 	@tests/e2e/hosts/run "$$(ls -t $(PACKAGES)/tinykv_*.deb | head -n 1)" $(PACKAGES)/empty-machine.tar
 
 FUZZ_CASES ?= 1000000
-mutants fuzz: packages ## planted bugs; random bytes for the decoders
+mutants fuzz: packages ## mutation tests; random bytes for the decoders
 mutants:
 	scripts/mutants $(ONLY)
 fuzz:

@@ -48,7 +48,7 @@ groups:
         expr: avg_over_time(tinykv_raftstore_slow[5m]) > 0.5
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "A store gives its leaders away, because its disk is slow."}
+        annotations: {summary: "A store evicts its leaders, because its disk is slow."}
 
       - alert: TinyKVWritesStalled
         expr: tinykv_engine_kv_stalled + tinykv_engine_raft_stalled > 0
@@ -60,16 +60,16 @@ groups:
         expr: tinykv_raftstore_raft_loop_share_ratio{activity="working"} > 0.8
         for: 10m
         labels: {severity: warning}
-        annotations: {summary: "The Raft thread of a store is almost always working."}
+        annotations: {summary: "The Raft thread of a store is almost always busy."}
 
       - alert: TinyKVLimitReached
         expr: rate(tinykv_limit_rejected_total[1m]) > 0 or rate(tinyscheduler_limit_rejected_total[1m]) > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "Clients reach a limit, and repeat their requests."}
+        annotations: {summary: "Clients reach a limit, and retry their requests."}
 
       - alert: TinyKVCertificateExpires
         expr: (tinykv_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
           or (tinyscheduler_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
         labels: {severity: warning}
-        annotations: {summary: "A certificate ends in less than 30 days."}
+        annotations: {summary: "A certificate expires in less than 30 days."}
