@@ -12,7 +12,7 @@ fn source(number: usize) -> String {
     format!("{}/f{number}.cc", if number < 8 { "db" } else { "utilities" })
 }
 
-/// Creates a library in the form in which the crate of RocksDB has it. Two files cannot share a unit if they
+/// Creates a library with the layout of the RocksDB crate. Two files cannot share a unit if they
 /// `collide`. All files contain a function that says whether the compiler has optimised it.
 fn library(directory: &Path, collide: bool) {
     fs::create_dir_all(directory.join("rocksdb/db")).expect("a new directory");
@@ -31,12 +31,12 @@ fn library(directory: &Path, collide: bool) {
             "#include \"shared.h\"\n{own} int f{number}() {{ return {number} * optimised(); }}\n"
         );
         fs::write(directory.join("rocksdb").join(source(number)), text).expect("a new file");
-        writeln!(list, "{}", source(number)).expect("a string takes all text");
+        writeln!(list, "{}", source(number)).expect("writing to a string cannot fail");
     }
     fs::write(directory.join("rocksdb_lib_sources.txt"), list).expect("a new file");
 }
 
-/// Compiles a file as the crate does; answers how large the object is.
+/// Compiles a file as the crate does, and returns the size of the object.
 fn compile(directory: &Path, source: &str, object: &str) -> u64 {
     let mut command = Command::new(root().join("scripts/c++"));
     command.args(["-O1", "-I", ".", "-o", object, "-c", source]).current_dir(directory);
@@ -74,7 +74,7 @@ fn every_function_of_the_library_is_in_its_units() {
 }
 
 #[test]
-fn a_second_profile_takes_the_units_of_the_first_one_if_the_flags_are_the_same() {
+fn profiles_with_equal_flags_share_compiled_units() {
     let home = tempfile::tempdir().unwrap();
     library(home.path(), false);
     let compiles = |profile: &str, flag: &str| {

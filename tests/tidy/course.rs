@@ -1,19 +1,18 @@
-//! Is `docs/course.md` true? Every test that it names exists, and every test of the course's lessons is
-//! named by it, once.
+//! Checks `docs/course.md`: every test that it names exists, and it names every test of the course's lessons once.
 
 use std::collections::BTreeMap;
 
 use crate::{File, assert_none, files};
 
-/// A row of the document: a test of the course, and what stands for it here.
+/// A row of the document: a test of the course, and its counterpart here.
 #[derive(Debug, PartialEq)]
 struct Row<'a> {
     theirs: &'a str,
     ours: &'a str,
 }
 
-/// Files whose tests all stand for one of the course, which is called the same but for the label: how
-/// their paths begin in the document, the label, and how many tests there are.
+/// Files of ported tests, which have the course's names without the label: the prefix of their paths in the document,
+/// the label, and the number of tests.
 const PORTED: [(&str, &str, &str, usize); 19] = [
     ("components/storage/src/tests/project1.rs", "storage::tests::project1", "1", 10),
     ("components/raft/src/tests/project2aa.rs", "raft::tests::project2aa", "2AA", 24),
@@ -69,8 +68,7 @@ fn tests(source: &str) -> Vec<&str> {
         .collect()
 }
 
-/// The files in which a test may be: that of its module, or, where the module is a part of a file, that
-/// of a module around it.
+/// The files that may contain a test: that of its module, or that of an enclosing module if the module is inline.
 fn paths(ours: &str) -> Vec<String> {
     let mut modules: Vec<&str> = ours.split("::").collect();
     modules.pop();
@@ -146,7 +144,7 @@ fn every_ported_test_has_its_row() {
     }
 }
 
-/// The tests of this lesson lie in modules of one file, which `make project3c` runs.
+/// The tests of this lesson are in modules of one file, which `make project3c` runs.
 #[test]
 fn lesson_3c_has_all_its_rows() {
     let document = document();
@@ -156,7 +154,7 @@ fn lesson_3c_has_all_its_rows() {
     assert!(of_lesson.iter().all(|row| row.ours.contains("project3c")), "{of_lesson:?}");
 }
 
-/// The course's tests that rows name in their first cell. Some are called the same, so each counts.
+/// The course's tests that rows name in their first cell. Duplicate names count separately.
 fn named(rows: &str) -> usize {
     let cells = rows.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
     let words = cells.flat_map(|cell| cell.split(|letter: char| !letter.is_alphanumeric()));
@@ -168,9 +166,9 @@ fn all_other_tests_of_the_scheduler_have_a_test_or_a_reason() {
     let document = document();
     let (_, rest) = document.text.split_once("Without a label, 102 tests.").expect("the table");
     assert_eq!(named(rest), 102);
-    let is_answered = |line: &&str| line.contains("| none: ") || line.contains("::");
+    let is_covered = |line: &&str| line.contains("| none: ") || line.contains("::");
     let rows = rest.lines().filter(|line| line.contains("Test"));
-    assert_none(rows.filter(|line| !is_answered(line)).map(str::to_owned));
+    assert_none(rows.filter(|line| !is_covered(line)).map(str::to_owned));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Which crate may know which, and what every manifest has in common.
+//! Rules about the dependencies between crates, and about their manifests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -70,7 +70,7 @@ const ON_TOP: &[&str] = &[
     "tidy",
 ];
 
-/// Libraries that only some crates may use, so that their subject stays in one place.
+/// Libraries that only some crates may use, so that their use stays in one place.
 const RESERVED: &[(&str, &[&str])] = &[
     ("rocksdb", &["engine"]),
     (
@@ -217,9 +217,9 @@ fn manifests_take_what_is_common_from_the_workspace() {
     assert_none(manifests().iter().flat_map(check_common));
 }
 
-/// Cargo builds the programs only for the tests of the root package.
+/// Cargo builds the binaries only for the tests of the root package.
 #[test]
-fn no_other_package_starts_the_programs_in_its_tests() {
+fn only_the_root_package_starts_binaries_in_tests() {
     let mut all = manifests();
     all.retain(|manifest| {
         let support =
@@ -241,7 +241,7 @@ fn compiled(options: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn programs_and_tests_use_each_library_with_the_same_features() {
+fn binaries_and_tests_use_the_same_library_features() {
     let most = compiled("--features=e2e,criterion");
     for options in
         ["-p=tinykv --edges=no-dev --no-default-features", "--edges=no-dev", "--workspace"]

@@ -1,4 +1,4 @@
-//! Rules about documents: one title each, links that lead somewhere, commands that exist.
+//! Rules about documents: one title each, no broken links, and only existing commands.
 
 use std::path::Path;
 
@@ -26,7 +26,7 @@ fn check_title(file: &File) -> Option<String> {
 fn links(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     for (number, line) in prose(text) {
-        // What stands between backticks is code.
+        // Text between backticks is code.
         let outside: String = line.split('`').step_by(2).collect::<Vec<_>>().join("code");
         for rest in outside.split("](").skip(1) {
             if let Some((target, _)) = rest.split_once(')') {
@@ -37,7 +37,7 @@ fn links(text: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// A heading's anchor, as hosts of repositories make it.
+/// Returns the anchor of a heading, as GitHub generates it.
 fn anchor(heading: &str) -> String {
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
     kept.collect::<String>().trim().to_lowercase().replace(' ', "-")
@@ -65,7 +65,7 @@ fn check_links(file: &File, read: &dyn Fn(&str) -> Option<String>) -> Vec<String
     complaints
 }
 
-/// Joins and resolves `..` without asking the disk.
+/// Joins and resolves `..` without accessing the disk.
 fn join(directory: &Path, target: &str) -> String {
     let mut parts: Vec<&str> = directory.to_str().unwrap_or_default().split('/').collect();
     parts.retain(|part| !part.is_empty());
@@ -79,8 +79,7 @@ fn join(directory: &Path, target: &str) -> String {
     parts.join("/")
 }
 
-/// What a document shows as code: what stands between backticks, and the lines of fenced blocks, without a
-/// prompt before them. With the number of the line.
+/// Returns the code of a document with its line numbers: inline code, and the lines of fenced blocks without a prompt.
 fn code(text: &str) -> Vec<(usize, &str)> {
     let mut found = Vec::new();
     let mut is_fenced = false;
@@ -97,7 +96,7 @@ fn code(text: &str) -> Vec<(usize, &str)> {
     found
 }
 
-/// Every `make x` that a document shows is a target of the Makefile, and every `bin/x` a program that it builds.
+/// Every `make x` that a document shows is a target of the Makefile, and every `bin/x` a binary that it builds.
 fn check_commands(file: &File, makefile: &str) -> Vec<String> {
     let is_target = |name: &str| {
         let rules = makefile.lines().filter_map(|line| line.split_once(':'));
@@ -143,7 +142,7 @@ fn every_document_has_one_title() {
 }
 
 #[test]
-fn every_link_leads_somewhere() {
+fn no_link_is_broken() {
     assert_none(files(&[".md"]).iter().flat_map(|file| check_links(file, &read)));
 }
 

@@ -1,14 +1,14 @@
-//! The repository checks itself: rules that no compiler knows, as tests.
+//! Repository rules that the compiler cannot check, as tests.
 //!
-//! Each rule is a function from the tree to a list of complaints, and has a test beside it that shows
-//! it complaining: a check that cannot fail proves nothing. Exceptions are listed by name, with the
-//! reason, in the file of their rule.
+//! Each rule is a function from files to a list of complaints, and has a test that shows that it can fail. Exceptions
+//! are listed by name, with the reason, in the file of their rule.
 
 mod compiler;
 mod course;
 mod crates;
 mod documents;
 mod sources;
+mod vocabulary;
 
 use std::fs;
 use std::path::{Path, PathBuf};

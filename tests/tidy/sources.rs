@@ -1,24 +1,24 @@
-//! Rules about source files: a head, no loose ends, and marks that a test asserts.
+//! Rules about source files: a module comment, no markers of unfinished work, and a test for each coverage mark.
 
 use std::collections::BTreeMap;
 
 use crate::{File, assert_none, files, files_where};
 
-/// Words of unfinished work. A caveat section says what is left out, and why.
-const LOOSE_ENDS: [&str; 4] = ["TODO", "FIXME", "XXX", "HACK"];
+/// Markers of unfinished work. Use a section "What is left out" instead.
+const UNFINISHED_MARKERS: [&str; 4] = ["TODO", "FIXME", "XXX", "HACK"];
 
 /// Paths that exist on one machine only.
 const PRIVATE_PATHS: [&str; 3] = ["/root/", "/home/", "/Users/"];
 
-fn check_head(file: &File) -> Option<String> {
+fn check_module_comment(file: &File) -> Option<String> {
     let first = file.text.lines().next().unwrap_or_default();
-    (!first.starts_with("//! ")).then(|| format!("{}: open with a `//!` head", file.path))
+    (!first.starts_with("//! ")).then(|| format!("{}: open with a `//!` module comment", file.path))
 }
 
 fn check_words(file: &File) -> Vec<String> {
     let mut complaints = Vec::new();
     for (number, line) in file.text.lines().enumerate() {
-        for word in LOOSE_ENDS.iter().chain(&PRIVATE_PATHS) {
+        for word in UNFINISHED_MARKERS.iter().chain(&PRIVATE_PATHS) {
             if line.contains(word) {
                 complaints.push(format!("{}:{}: {word}", file.path, number + 1));
             }
@@ -27,12 +27,12 @@ fn check_words(file: &File) -> Vec<String> {
     complaints
 }
 
-/// Bans from which some crates are exempt; `clippy.toml` has those that hold everywhere.
+/// Bans from which some crates are exempt; `clippy.toml` has those that apply everywhere.
 fn check_effects(file: &File) -> Vec<String> {
     let is_in = |names: &[&str]| names.iter().any(|name| file.path.split('/').nth(1) == Some(name));
     let mut banned = Vec::new();
     if !is_in(&["client", "gateway", "scheduler", "server", "binaries", "benches"]) {
-        // Only these, and their tests, have tasks that nobody waits for.
+        // Only these crates and their tests may spawn detached tasks.
         banned.extend(["tokio::spawn", "task::spawn("]);
     }
     if is_in(&["raft"]) {
@@ -79,8 +79,8 @@ fn sources() -> Vec<File> {
 }
 
 #[test]
-fn every_source_file_has_a_head() {
-    assert_none(sources().iter().filter_map(check_head));
+fn every_source_file_has_a_module_comment() {
+    assert_none(sources().iter().filter_map(check_module_comment));
 }
 
 #[test]
@@ -109,8 +109,8 @@ fn every_mark_has_its_test() {
 #[test]
 fn the_checks_of_sources_can_fail() {
     let file = |text: &str| File::new("a.rs", text);
-    assert!(check_head(&file("//! A head.\n")).is_none());
-    assert!(check_head(&file("use std::fs;\n")).is_some());
+    assert!(check_module_comment(&file("//! A head.\n")).is_none());
+    assert!(check_module_comment(&file("use std::fs;\n")).is_some());
     assert_eq!(
         check_words(&file("// TODO\n\n// see /root/x\n")),
         ["a.rs:1: TODO", "a.rs:3: /root/"]
